@@ -1,6 +1,8 @@
-//! Certificates of the simulated nodes. Ed25519: handshakes have fixed sizes, so that packets repeat.
+//! TLS certificates for the simulated nodes.
 //!
-//! Made once a process, outside of the simulation; in the binary with seeded randomness, so that they are the same in each process.
+//! They use Ed25519, whose handshake messages have fixed sizes, so that packets are reproducible.
+//! They are generated once per process, outside the simulation. The simulator binary seeds the key
+//! generation, so every process gets identical certificates.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
@@ -8,17 +10,17 @@ use rcgen::{
 };
 use warren_transport::{SERVER_NAME, Tls};
 
-/// The certificates that the nodes show to each other.
+/// The certificates that the nodes use on their peer links.
 #[derive(Clone, Debug)]
 pub struct Certificates {
     nodes: Vec<Tls>,
 }
 
 impl Certificates {
-    /// A cluster's CA, and certificates of this many nodes.
+    /// Generates a cluster CA and one certificate for each of `nodes` nodes.
     ///
     /// # Errors
-    /// If they cannot be made.
+    /// If key or certificate generation fails.
     pub fn generate(nodes: usize) -> anyhow::Result<Self> {
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -45,10 +47,10 @@ impl Certificates {
         })
     }
 
-    /// A node's.
+    /// Returns the TLS configuration of a node.
     ///
     /// # Panics
-    /// If there are fewer nodes.
+    /// If `node` is out of range.
     #[must_use]
     pub fn for_node(&self, node: usize) -> Tls {
         self.nodes[node].clone()

@@ -1,4 +1,9 @@
-//! The simulated hosts that run nodes: disks that outlive them, and what each start does.
+//! The simulated hosts that run Warren nodes.
+//!
+//! Each host has a disk that survives process restarts. On every start the host runs a real `Node`
+//! with a supervisor loop that stands in for the server's `main`: it quarantines corrupt or
+//! rolled-back data, executes `NodeCommand`s from the fault driver and the workloads, and lets the
+//! oracle observe the node.
 
 use crate::certificates::Certificates;
 use crate::faults::FaultKind;
@@ -22,16 +27,16 @@ use warren_storage::Storage;
 use warren_storage::memory::{Completion, Disk, InjectedCorruption, Job};
 use warren_transport::PeerAddress;
 
-/// UDP port of the links between nodes.
+/// UDP port for peer links.
 const PEER_PORT: u16 = 25_672;
-/// TCP port of AMQP.
+/// TCP port for AMQP.
 pub(crate) const AMQP_PORT: u16 = 5_672;
-/// How often a node is looked at.
+/// Interval at which the oracle observes each node.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(2);
-/// Setting damaged data aside is as good as a fault for so long.
+/// A node counts as faulted for this long after it quarantines its data.
 const QUARANTINE_FAULT_DURATION: Duration = Duration::from_secs(1);
 
-/// The nodes of a run.
+/// A shared handle to the hosts and disks of one run.
 #[derive(Clone)]
 pub(crate) struct Cluster {
     inner: Rc<Inner>,
@@ -41,63 +46,64 @@ struct Inner {
     options: Options,
     certificates: Certificates,
     disks: RefCell<Vec<Disk>>,
-    /// Copies of disks that are to be put back, by node.
+    /// Disk backups waiting to be restored, by node.
     backups: RefCell<Vec<Option<Disk>>>,
     networks: Vec<HostNetwork>,
-    /// Pending orders, by node.
+    /// Pending commands, by node.
     commands: RefCell<Vec<VecDeque<NodeCommand>>>,
-    /// The further node has been told to join.
+    /// Whether the extra node should run and join the cluster.
     joined: Cell<bool>,
-    /// The node that is gone for good.
+    /// The node that has been lost permanently, if any.
     gone: Cell<Option<usize>>,
-    /// The cluster is to forget it.
+    /// Whether the lost node should be removed from the cluster.
     forget_requested: Cell<bool>,
-    /// Damage of the disks, by node.
+    /// Injected disk damage, by node.
     damage: RefCell<Vec<DiskDamage>>,
-    /// Nodes that have set damaged data aside and are to be started again.
+    /// Nodes that exited to recover their data and must be restarted.
     pending_restarts: RefCell<Vec<usize>>,
-    /// The level that each node knows at its next start.
+    /// The highest feature level that each node supports at its next start.
     supported_levels: RefCell<Vec<FeatureLevel>>,
 }
 
-/// The state of a disk that rots.
+/// The corruption and rollback that have been injected into one disk.
 #[derive(Default)]
 struct DiskDamage {
     corrupted: Vec<InjectedCorruption>,
-    /// The process that runs has read some of it.
+    /// Whether the running process has read a corrupted entry.
     detected: bool,
-    /// Data was set aside: the node founds no cluster any more.
+    /// Whether the data has been quarantined, so that the node must rejoin instead of bootstrapping
+    /// a cluster.
     rejoins: bool,
-    /// An older copy was put back.
+    /// Whether an older backup has been restored.
     rolled_back: bool,
 }
 
-/// How a process's life ended.
+/// The reason why a node process exited.
 enum ExitReason {
     Stopped,
-    /// Its stored data is damaged, and the others can do without it.
+    /// Its stored data is corrupt, and the other nodes have a quorum without it.
     Damaged,
-    /// Its stored data is older than it was.
+    /// It detected that its stored data was rolled back.
     RolledBack(RecoveryAction),
 }
 
-/// An order to a node.
+/// A command that is executed on a node's own host.
 #[derive(Clone, Debug)]
 pub(crate) enum NodeCommand {
-    /// To stop in good order.
+    /// Shut down gracefully.
     Stop,
-    /// To give a shard, counted from 0 and around, to another node.
+    /// Move a shard to another node. `shard` is taken modulo the number of shards.
     Move { shard: u64, to: usize },
-    /// To have its clock leap.
+    /// Advance the node's clock.
     Jump(Duration),
-    /// To ask for so many replicas of each queue.
+    /// Request this many replicas for every shard.
     Replicate(u32),
-    /// To act on a queue.
+    /// Perform an operator action on a queue.
     Operate(OperatorRequest),
 }
 
 impl Cluster {
-    /// Disks and certificates; hosts come with [`Self::add_hosts`].
+    /// Creates the disks and networks. [`Self::add_hosts`] creates the hosts.
     pub(crate) fn new(options: &Options, certificates: &Certificates) -> Self {
         let hosts = options.hosts();
         Self {
@@ -122,34 +128,35 @@ impl Cluster {
         }
     }
 
-    /// Hosts of nodes, one that has not joined included.
+    /// Returns the number of node hosts, including the one that may join later.
     pub(crate) fn hosts(&self) -> usize {
         self.inner.options.hosts()
     }
 
-    /// Nodes that belong to the cluster, or are to.
+    /// Returns the nodes that are, or are about to become, cluster members.
     pub(crate) fn members(&self) -> Vec<usize> {
         let joined = usize::from(self.inner.joined.get());
         let all = 0..(self.inner.options.nodes + joined).min(self.hosts());
         all.filter(|node| !self.is_gone(*node)).collect()
     }
 
-    /// From now on a node is gone: it does not run any more.
+    /// Marks a node as permanently lost. It never runs again.
     pub(crate) fn mark_lost(&self, node: usize) {
         self.inner.gone.set(Some(node));
     }
 
-    /// Whether a node is gone for good.
+    /// Returns whether a node has been lost permanently.
     pub(crate) fn is_gone(&self, node: usize) -> bool {
         self.inner.gone.get() == Some(node)
     }
 
-    /// From now on each node that runs, now or later, has the cluster forget the one that is gone.
+    /// Makes every running node, including those started later, propose removing the lost node from
+    /// the cluster.
     pub(crate) fn forget_gone(&self) {
         self.inner.forget_requested.set(true);
     }
 
-    /// The node that the cluster is to forget.
+    /// Returns the node that should be removed from the cluster.
     fn to_forget(&self) -> Option<usize> {
         self.inner
             .gone
@@ -157,17 +164,17 @@ impl Cluster {
             .filter(|_| self.inner.forget_requested.get())
     }
 
-    /// From now on the further node is to run.
+    /// Allows the extra node to run.
     pub(crate) fn join(&self) {
         self.inner.joined.set(true);
     }
 
-    /// From its next start on a node runs the newer release.
+    /// Makes a node run the newest release from its next start.
     pub(crate) fn upgrade(&self, node: usize) {
         self.inner.supported_levels.borrow_mut()[node] = FeatureLevel::NEWEST;
     }
 
-    /// Tells a node to do something, if it runs.
+    /// Queues a command for a node. Pending commands are discarded when the node restarts.
     pub(crate) fn send_command(&self, node: usize, order: NodeCommand) {
         self.inner.commands.borrow_mut()[node].push_back(order);
     }
@@ -176,7 +183,7 @@ impl Cluster {
         self.inner.commands.borrow_mut()[node].pop_front()
     }
 
-    /// Has packets that a node sends doubled and delayed, or not any more.
+    /// Starts duplicating and delaying a node's outgoing packets, or stops if `seed` is `None`.
     pub(crate) fn garble(&self, node: usize, seed: Option<u64>) {
         self.inner.networks[node].garble(seed);
     }
@@ -185,23 +192,24 @@ impl Cluster {
         self.inner.disks.borrow()[node].clone()
     }
 
-    /// A node gets a new, empty disk.
+    /// Replaces a node's disk with an empty one.
     pub(crate) fn replace_disk(&self, node: usize) {
         self.inner.disks.borrow_mut()[node] = new_disk(&self.inner.options);
     }
 
-    /// Whether a copy may be put back while other nodes are away.
+    /// Returns whether nodes wait for all peers at startup. If so, a backup may be restored while
+    /// other nodes are down.
     pub(crate) fn awaits_all(&self) -> bool {
         self.inner.options.awaits_all()
     }
 
-    /// Makes a copy of a node's disk, to be put back later.
+    /// Takes a backup of a node's disk for [`Self::restore_disk`].
     pub(crate) fn back_up_disk(&self, node: usize) {
         let copy = self.disk(node).copy();
         self.inner.backups.borrow_mut()[node] = Some(copy);
     }
 
-    /// Puts the copy of a node's disk in its place.
+    /// Replaces a node's disk with its backup.
     pub(crate) fn restore_disk(&self, node: usize) {
         if let Some(copy) = self.inner.backups.borrow_mut()[node].take() {
             self.inner.disks.borrow_mut()[node] = copy;
@@ -209,7 +217,7 @@ impl Cluster {
         }
     }
 
-    /// So many of a node's log entries rot.
+    /// Corrupts `entries` of a node's log entries.
     pub(crate) fn corrupt_log(&self, node: usize, entries: u64, draw: &mut impl FnMut(u64) -> u64) {
         let entries = usize::try_from(entries).unwrap_or_default();
         let corrupted = self.disk(node).corrupt_entries(entries, draw);
@@ -218,7 +226,8 @@ impl Cluster {
             .extend(corrupted);
     }
 
-    /// Heals the rot on a node's disk. Returns whether its process has read some of it meanwhile.
+    /// Undoes the corruption on a node's disk. Returns whether the running process has read a
+    /// corrupted entry.
     pub(crate) fn repair_log(&self, node: usize) -> bool {
         let damage = &mut self.inner.damage.borrow_mut()[node];
         self.disk(node)
@@ -226,20 +235,23 @@ impl Cluster {
         std::mem::take(&mut damage.detected)
     }
 
-    /// Nodes that have set damaged data aside, and are to be started again.
+    /// Takes the list of nodes that must be restarted to recover their data.
     pub(crate) fn take_pending_restarts(&self) -> Vec<usize> {
         std::mem::take(&mut self.inner.pending_restarts.borrow_mut())
     }
 
-    /// A node has found that its data is older than it was.
+    /// Reports a violation if a node detects a rollback although no backup was restored.
     fn check_rollback_expected(&self, node: usize, oracle: &Oracle) {
         if !self.inner.damage.borrow()[node].rolled_back {
-            let description = format!("{} takes its data for older than it was", node_name(node));
+            let description = format!(
+                "{} detected a data rollback, but no backup was restored",
+                node_name(node)
+            );
             oracle.report_violation("nodes-start", description);
         }
     }
 
-    /// Does with data that is older than it was as the shipped program does.
+    /// Handles a detected rollback in the same way as the real server.
     fn recover_from_rollback(&self, node: usize, remedy: RecoveryAction, oracle: &Oracle) {
         match remedy {
             RecoveryAction::Quarantine => self.quarantine(node, oracle),
@@ -247,18 +259,21 @@ impl Cluster {
         }
     }
 
-    /// Does with damaged data as the shipped program does.
+    /// Handles detected corruption in the same way as the real server.
     fn recover_from_corruption(&self, node: usize, oracle: &Oracle) {
         if self.inner.damage.borrow()[node].corrupted.is_empty() {
-            let description = format!("{} finds damage where nothing rots", node_name(node));
+            let description = format!(
+                "{} detected corruption, but none was injected",
+                node_name(node)
+            );
             oracle.report_violation("nodes-start", description);
         }
         self.quarantine(node, oracle);
     }
 
-    /// The node starts again without any data.
+    /// Discards a node's data and schedules a restart with an empty disk.
     fn quarantine(&self, node: usize, oracle: &Oracle) {
-        oracle.record_disturbance(format_args!("{} sets its data aside", node_name(node)));
+        oracle.record_disturbance(format_args!("{} quarantines its data", node_name(node)));
         oracle.node_faulted(node, oracle.now() + QUARANTINE_FAULT_DURATION);
         let mut damage = self.inner.damage.borrow_mut();
         damage[node] = DiskDamage {
@@ -271,13 +286,13 @@ impl Cluster {
         self.inner.pending_restarts.borrow_mut().push(node);
     }
 
-    /// The disk is as fast again as the run's options say.
+    /// Resets a disk's sync delay to the run's default.
     pub(crate) fn reset_disk(&self, node: usize) {
         self.disk(node)
             .set_sync_delay(self.inner.options.sync_delay);
     }
 
-    /// Adds a host for each node. It starts at once.
+    /// Adds a host for each node. Member nodes start immediately.
     pub(crate) fn add_hosts(&self, sim: &mut turmoil::Sim<'_>, oracle: &Oracle) {
         for node in 0..self.hosts() {
             let (cluster, oracle) = (self.clone(), oracle.clone());
@@ -294,16 +309,17 @@ impl Cluster {
                             cluster.recover_from_rollback(node, remedy, &oracle)
                         }
                         Err(error) if oracle.is_faulted(node) && !reports_corruption(&*error) => {
-                            // A process that cannot use its disk ends; it is started again when the disk is well.
+                            // A process exits if it cannot use its disk. The fault driver restarts
+                            // it when the fault ends.
                             oracle.record(
                                 &node_name(node),
-                                format_args!("does not start or stops by itself: {error}"),
+                                format_args!("failed to start or exited unexpectedly: {error}"),
                             );
                         }
                         Err(error) => oracle.report_violation(
                             "nodes-start",
                             format_args!(
-                                "{} does not start or stops by itself: {error}",
+                                "{} failed to start or exited unexpectedly: {error}",
                                 node_name(node)
                             ),
                         ),
@@ -314,7 +330,7 @@ impl Cluster {
         }
     }
 
-    /// One process's life.
+    /// Runs one node process from startup to exit.
     async fn run(
         &self,
         number: usize,
@@ -323,7 +339,7 @@ impl Cluster {
         let start = oracle.node_starts(number);
         self.inner.commands.borrow_mut()[number].clear();
         self.inner.damage.borrow_mut()[number].detected = false;
-        // The system has closed an earlier process's sockets.
+        // The operating system would have closed the previous process's sockets.
         self.inner.networks[number].close_all();
         let (storage, network) = (
             Arc::new(self.disk(number).open()),
@@ -338,7 +354,7 @@ impl Cluster {
         );
         let node = match (node.await, storage.corruption()) {
             (Err(error), Some(_)) => {
-                let description = format!("cannot be started: {error}");
+                let description = format!("failed to start: {error}");
                 oracle.record(&node_name(number), description);
                 return Ok(ExitReason::Damaged);
             }
@@ -403,9 +419,9 @@ impl Cluster {
         oracle.node_down(number);
         drop(listener);
         node.shutdown().await;
-        // The process is gone, and so are its sockets.
+        // The process has exited, so its sockets are closed.
         self.inner.networks[number].close_all();
-        oracle.record(&node_name(number), "has stopped in good order");
+        oracle.record(&node_name(number), "stopped gracefully");
         Ok(end)
     }
 
@@ -418,7 +434,7 @@ impl Cluster {
                 address: address(node),
             })
             .collect();
-        // Simulated clients are on hosts of their own.
+        // Simulated clients connect from another host, so guest must not be restricted to loopback.
         let settings = Settings {
             loopback_users: Vec::new(),
             logs: options.logs,
@@ -452,7 +468,8 @@ impl Cluster {
     }
 }
 
-/// The level that a node knows at first. One that joins a cluster is of its newest release.
+/// Returns a node's initial feature level. In an upgrade run the initial members start at the first
+/// level; a node that joins always runs the newest release.
 fn initial_level(options: &Options, node: usize) -> FeatureLevel {
     if options.kinds.contains(&FaultKind::Upgrade) && node < options.nodes {
         FeatureLevel::FIRST
@@ -465,7 +482,8 @@ fn new_disk(options: &Options) -> Disk {
     let disk = Disk::new();
     disk.set_completion(Completion::Spawned(Arc::new(
         |after: Duration, job: Job| {
-            // On the host that has the disk: its clock, and gone with its process.
+            // Spawn on the disk's host, so that the job uses that host's clock and dies with its
+            // process.
             tokio::spawn(async move {
                 tokio::time::sleep(after).await;
                 job();
@@ -476,12 +494,13 @@ fn new_disk(options: &Options) -> Disk {
     disk
 }
 
-/// Whether a node that does not start has found its disk's contents wrong: no fault that there is may lead to that.
+/// Returns whether a startup error reports corrupt data. No injected fault may cause such an error.
 fn reports_corruption(error: &dyn std::error::Error) -> bool {
     error.to_string().contains("corrupt")
 }
 
-/// Has this host's clock run faster than the true time: a part of a step is passed over now and then.
+/// Makes this host's clock run faster than simulated time by the fraction `rate`, by periodically
+/// skipping a tick.
 fn start_clock_drift(rate: f64) {
     if rate <= 0.0 {
         return;
@@ -490,13 +509,14 @@ fn start_clock_drift(rate: f64) {
     tokio::task::spawn_local(async move {
         loop {
             tokio::time::sleep(period).await;
-            // Beyond the end of this step by one.
+            // Advancing by two ticks ends one tick past the current step.
             tokio::time::advance(TICK * 2).await;
         }
     });
 }
 
-/// One of the cluster's shards, and the node of that number, if both are known.
+/// Resolves a shard number (modulo the shard count) and a node index to their ids, if the routing
+/// table has both.
 fn shard_and_node(node: &Node, shard: u64, to: usize) -> Option<(ShardId, NodeId)> {
     let table = node.metadata().table().read();
     let (_, shards) = table.cluster()?;
@@ -506,18 +526,18 @@ fn shard_and_node(node: &Node, shard: u64, to: usize) -> Option<(ShardId, NodeId
     Some((ShardId(shard), to.id))
 }
 
-/// Gives a shard to another node, as an operator would.
+/// Moves a shard to another node, as an operator would.
 async fn move_shard(node: Arc<Node>, shard: ShardId, to: NodeId) {
     let command = Command::MoveShard { shard, to };
-    // It may be refused, if that node is down.
+    // The command may be refused if the target node is down.
     let _ = node
         .metadata()
         .propose(command, Duration::from_secs(5))
         .await;
 }
 
-/// Gives each shard so many replicas, by a queue of its own that asks for them. A policy would pass
-/// over the classic queues that clients declare.
+/// Gives every shard `replicas` replicas by declaring a quorum queue of that size in it. A policy
+/// would not apply to the classic queues that clients declare.
 async fn replicate(node: Arc<Node>, replicas: u32, shards: u16) {
     let mut arguments = OwnedTable::new();
     arguments
@@ -535,7 +555,7 @@ async fn replicate(node: Arc<Node>, replicas: u32, shards: u16) {
             session: node.own_session(),
             location: QueueLocation::Shard(ShardId(shard)),
         };
-        // Without it, the shard goes on with as many as usual.
+        // If this fails, the shard keeps the default number of replicas.
         let _ = node
             .metadata()
             .propose(Command::DeclareQueue(declare), Duration::from_secs(5))
@@ -543,11 +563,12 @@ async fn replicate(node: Arc<Node>, replicas: u32, shards: u16) {
     }
 }
 
-/// Has the cluster forget a node, as an operator would that does not give up.
+/// Removes a node from the cluster, retrying until it is gone.
 async fn forget(node: Arc<Node>, gone: usize) {
     let (name, timeout) = (node_name(gone), Duration::from_secs(5));
     loop {
-        // As the HTTP API does: a node that has just started may not know yet that there was one of that name.
+        // Wait for a read barrier, as the HTTP API does. A node that has just started may not have
+        // the lost node in its table yet.
         if node.metadata().barrier(timeout).await.is_err() {
             continue;
         }
@@ -561,7 +582,7 @@ async fn forget(node: Arc<Node>, gone: usize) {
         let Some(known) = known else {
             return;
         };
-        // It may be refused or time out while there is no leader.
+        // The command may be refused or time out while there is no leader.
         let _ = node
             .metadata()
             .propose(Command::NodeForgotten { node: known }, timeout)

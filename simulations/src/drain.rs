@@ -1,4 +1,5 @@
-//! Empties the shared traffic's queues at the end of a run, so that what was confirmed can be held against what came out.
+//! Drains the shared queues at the end of a run, then checks that every confirmed message was
+//! delivered and acknowledged.
 
 use crate::client::{Client, ClientError, Event};
 use crate::invariants::Messages;
@@ -6,14 +7,14 @@ use crate::oracle::{Oracle, Phase};
 use crate::workloads::traffic::QUEUES;
 use std::time::Duration;
 
-/// Its name in the timeline.
+/// This client's name in the timeline.
 pub(crate) const HOST: &str = "drain";
-/// A queue that delivers nothing for so long is empty.
+/// A queue counts as empty after this long without a delivery.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long emptying a queue may be tried.
+/// How long to keep retrying to drain a queue.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits until all clients have finished, then empties the queues.
+/// Waits until all clients have finished, then drains the queues.
 pub(crate) async fn run(oracle: Oracle) {
     while oracle.phase() < Phase::Checking {
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -21,11 +22,13 @@ pub(crate) async fn run(oracle: Oracle) {
     for queue in QUEUES {
         let begun = oracle.now();
         while let Err(failure) = drain(&oracle, queue).await {
-            // Through whichever node: the last faults may still have broken a connection.
+            // Retry, because the last faults may still break a connection.
             if oracle.now() > begun + DRAIN_TIMEOUT {
                 oracle.report_violation(
                     "serves-again",
-                    format_args!("queue '{queue}' could not be emptied at the end: {failure}"),
+                    format_args!(
+                        "failed to drain queue '{queue}' at the end of the run: {failure}"
+                    ),
                 );
                 return;
             }

@@ -1,4 +1,7 @@
-//! Seeds that are drawn from a commit's id: each commit runs others, and a commit's own can be run again exactly, on any machine and before it is handed in.
+//! The `fresh` command: runs seeds derived from a commit id.
+//!
+//! Every commit is tested with different seeds, and a commit's seeds can be reproduced on any
+//! machine, even before the commit is pushed.
 
 use crate::processes::{self, SeedBatch};
 use anyhow::bail;
@@ -9,13 +12,13 @@ use warren_simulations::options::{
     UPGRADE_SEEDS, VOTER_SEEDS,
 };
 
-/// So many short seeds there are to draw from: as many as of each other sort.
+/// Width of the seed range for each family of short runs, equal to that of the other families.
 const FAMILY_SIZE: u64 = 1_000_000;
 
-/// The revision that stands for the commit that is checked out.
+/// The revision of the checked-out commit.
 pub(crate) const HEAD: &str = "HEAD";
 
-/// A commit's whole id.
+/// Resolves a revision to a full commit id.
 pub(crate) fn resolve_commit(revision: &str) -> anyhow::Result<String> {
     let rev_parse = Command::new("git")
         .args(["rev-parse", "--verify", "--quiet", "--end-of-options"])
@@ -27,17 +30,17 @@ pub(crate) fn resolve_commit(revision: &str) -> anyhow::Result<String> {
     }
     let is_id = revision.len() == 40 && revision.bytes().all(|byte| byte.is_ascii_hexdigit());
     if revision == HEAD {
-        // Sources without their history can be tested, too.
-        eprintln!("git knows no commit here: the seeds are the same each time");
+        // Allow testing a source tree without git history.
+        eprintln!("no git commit found; the same seeds will be used on every run");
     } else if !is_id {
         bail!(
-            "git knows no commit '{revision}' here: give its whole id, or be inside of its checkout"
+            "unknown git revision '{revision}'; give a full commit id or run inside the checkout"
         );
     }
     Ok(revision.to_owned())
 }
 
-/// Numbers from a commit's id: SplitMix64, begun with a hash of the id (FNV-1a).
+/// A SplitMix64 generator seeded with the FNV-1a hash of a commit id.
 pub(crate) struct CommitRng {
     state: u64,
 }
@@ -62,8 +65,8 @@ impl Iterator for CommitRng {
     }
 }
 
-/// A commit's seeds, without end: in turn one that draws from everything, one about queues, one about metadata, one about leaders, one about
-/// upgrades, one about queues in use, a short one, one about rules, and one about five voters.
+/// Returns an endless sequence of seeds for a commit. It cycles through the seed families: general,
+/// queues, metadata, leaders, upgrades, inspections, short, queue settings and five voters.
 pub(crate) fn seeds(id: &str) -> impl Iterator<Item = u64> + Send + use<> {
     CommitRng::new(id)
         .enumerate()
@@ -80,7 +83,7 @@ pub(crate) fn seeds(id: &str) -> impl Iterator<Item = u64> + Send + use<> {
         })
 }
 
-/// Runs a commit's seeds: until so much real time has passed, or so many.
+/// Runs a commit's seeds until `limit` of wall-clock time has passed or `count` seeds have run.
 pub(crate) fn run(
     revision: &str,
     limit: Option<Duration>,
@@ -88,7 +91,7 @@ pub(crate) fn run(
     jobs: Option<usize>,
 ) -> anyhow::Result<bool> {
     let id = resolve_commit(revision)?;
-    println!("seeds of commit {id}");
+    println!("running the seeds of commit {id}");
     let seeds = seeds(&id).take(count.unwrap_or(usize::MAX));
     let source = SeedBatch {
         seeds: Box::new(seeds),
@@ -96,7 +99,7 @@ pub(crate) fn run(
         limit,
     };
     let (passed, count) = processes::run_seeds(source, jobs)?;
-    println!("the same seeds again: cargo xtask simulate fresh --commit {id} --seeds {count}");
+    println!("repeat with: cargo xtask simulate fresh --commit {id} --seeds {count}");
     Ok(passed)
 }
 

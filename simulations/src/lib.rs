@@ -1,14 +1,19 @@
-//! Deterministic fault simulation of whole Warren clusters: one seed, one history.
+//! Deterministic simulation of whole Warren clusters under faults. One seed always produces the
+//! same history.
 //!
-//! Flow: [`Options::from_seed`] draws a run from its seed (cluster, latencies, workloads, faults); [`run`]
-//! builds the hosts on turmoil, steps them, strikes the faults on time, and ends with the last
-//! checks. Nodes run the product's code as it ships; only UDP, TCP, the clock and the disk are
-//! simulated. Clients speak AMQP through [`client`]. All observations go to the [`oracle`], which
-//! checks them against the [`invariants`]; the first broken one ends the run.
+//! [`Options::from_seed`] derives a run from its seed: cluster size, latencies, workloads and
+//! faults. [`run`] creates the hosts on turmoil, steps them, injects the faults on schedule and
+//! performs the final checks. Nodes run the production code; only UDP, TCP, the clock and the disk
+//! are simulated. Clients speak AMQP through [`client`]. All observations go to the [`oracle`],
+//! which checks them against the [`invariants`]. The first violation ends the run, and a [`Report`]
+//! describes the result.
 //!
-//! Invariants: all randomness comes from the seed, and nothing here reads the real clock to decide
-//! anything. The randomness that the libraries below draw from the system (TLS keys, hash seeds) is
-//! seeded by the binary; without it a run is as good but may not repeat to the byte.
+//! All randomness comes from the seed, and no decision depends on the real clock. The simulator
+//! binary also seeds the system randomness that libraries use (TLS keys, hash seeds). Without that
+//! a run is still valid, but may not repeat byte for byte.
+//!
+//! This crate may depend on the node, management and client crates and on everything below them. No
+//! production crate depends on it.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]

@@ -1,4 +1,8 @@
-//! The simulator: runs seeds, replays one, and proves that a seed repeats.
+//! Command line of the simulator: runs and replays seeds, checks determinism, and searches for
+//! mutants.
+//!
+//! The simulation itself is in the library. This binary runs each seed of a batch in a child
+//! process, seeds the system randomness, and detects runs that are stuck.
 
 mod fresh;
 #[cfg(feature = "planted-bugs")]
@@ -19,20 +23,21 @@ use warren_simulations::faults::FaultKind;
 use warren_simulations::workloads::Workload;
 use warren_simulations::{Certificates, Detail, Options, Report, invariants, run};
 
-/// Nodes that certificates are made for.
+/// Number of nodes to generate certificates for.
 const NODES: usize = 6;
-/// How often a run is looked at, in real time.
+/// Wall-clock interval at which the watchdog checks a run's progress.
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(20);
-/// A run whose simulated time stands still for so many looks never goes on. Time alone would not
-/// tell: at the lowest priority, or stopped, a run may get none of it.
+/// A run is stuck if simulated time does not advance for this many watchdog checks. Elapsed time
+/// alone would be misleading, because a process that is stopped or runs at idle priority may get no
+/// CPU time.
 const STUCK_CHECKS: u32 = 3000;
-/// Seeds that once failed, with what was wrong.
+/// Regression seeds, each with a description of the bug that it found.
 const PINNED: &str = include_str!("../seeds.txt");
 
 /// Deterministic simulation of whole Warren clusters under faults.
 #[derive(Parser)]
 #[command(
-    after_help = "Example: cargo xtask simulate run --seeds 30\nEach failure is printed with the one line that repeats it."
+    after_help = "Example: cargo xtask simulate run --seeds 30\nEach failure is printed with the command that reproduces it."
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -41,129 +46,131 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Runs many seeds, one line each; fails if any does.
+    /// Run a range of seeds and print one line for each. Fails if any seed fails.
     Run {
-        /// How many.
+        /// Number of seeds.
         #[arg(long, default_value_t = 30)]
         seeds: u64,
-        /// The first.
+        /// First seed.
         #[arg(long, default_value_t = 1)]
         first: u64,
-        /// How long clients work and faults strike, in simulated minutes; each seed has its own length if not given.
+        /// Simulated minutes of load and faults [default: derived from each seed].
         #[arg(long)]
         minutes: Option<f64>,
-        /// Begins no further seed after so many minutes of real time, however many are left.
+        /// Start no new seed after MINUTES of wall-clock time.
         #[arg(long, value_name = "MINUTES")]
         limit: Option<f64>,
-        /// Runs at once; as many as there are cores if not given.
+        /// Number of parallel runs [default: number of cores].
         #[arg(long)]
         jobs: Option<usize>,
     },
-    /// Runs one seed again, exactly.
+    /// Replay one seed exactly.
     Replay {
-        /// The seed.
+        /// Seed to replay.
         #[arg(long)]
         seed: u64,
-        /// Simulated minutes, as given to the run.
+        /// Simulated minutes, as given to the original run.
         #[arg(long)]
         minutes: Option<f64>,
-        /// Prints everything that happens.
+        /// Print every event.
         #[arg(long)]
         trace: bool,
-        /// Writes everything that happens, packets included, into a file.
+        /// Write every event and packet to FILE.
         #[arg(long, value_name = "FILE")]
         record: Option<PathBuf>,
-        /// Has the oracle believe in a queue that nobody declares: shows that a broken invariant is found and reported.
+        /// Make the oracle expect a queue that is never declared, to test that violations are
+        /// detected and reported.
         #[arg(long, hide = true)]
         sabotage: bool,
     },
-    /// Runs one seed as a part of a run of many.
+    /// Run one seed as the child process of a batch.
     #[command(hide = true)]
     One {
-        /// The seed.
+        /// Seed to run.
         #[arg(long)]
         seed: u64,
         /// Simulated minutes.
         #[arg(long)]
         minutes: Option<f64>,
     },
-    /// Runs seeds twice each in fresh processes; fails if two runs differ in any event or packet.
+    /// Run each seed twice in separate processes. Fails if any event or packet differs.
     Determinism {
-        /// The first seed.
+        /// First seed.
         #[arg(long)]
         seed: u64,
-        /// How many.
+        /// Number of seeds.
         #[arg(long, default_value_t = 1)]
         seeds: u64,
         /// Simulated minutes.
         #[arg(long)]
         minutes: Option<f64>,
-        /// Seeds at once; twice as many processes run.
+        /// Number of seeds to check in parallel; each uses two processes.
         #[arg(long)]
         jobs: Option<usize>,
     },
-    /// Measures how fast three nodes with 200 messages a second and without faults are simulated, on one core.
+    /// Measure simulation speed on one core: three nodes, 200 messages per second, no faults.
     Bench {
-        /// The seed.
+        /// Seed to run.
         #[arg(long, default_value_t = 1)]
         seed: u64,
         /// Simulated minutes of load.
         #[arg(long, default_value_t = 2.0)]
         minutes: f64,
-        /// Shards.
+        /// Number of shards.
         #[arg(long, default_value_t = 16)]
         shards: u16,
     },
-    /// Runs the seeds that once failed.
+    /// Run the regression seeds.
     Pinned {
-        /// Begins no further seed after so many minutes of real time, and says how many were left
-        /// out.
+        /// Start no new seed after MINUTES of wall-clock time, and report how many were skipped.
         #[arg(long, value_name = "MINUTES")]
         limit: Option<f64>,
     },
-    /// Runs seeds that are drawn from a commit's id, some of each kind; fails if any does.
+    /// Run seeds of every family, derived from a commit id. Fails if any seed fails.
     Fresh {
-        /// The commit.
+        /// Commit to derive the seeds from.
         #[arg(long, value_name = "REVISION", default_value = fresh::HEAD)]
         commit: String,
-        /// Begins with no further seed after so many minutes of real time.
+        /// Start no new seed after this many minutes of wall-clock time.
         #[arg(long, required_unless_present = "seeds")]
         minutes: Option<f64>,
-        /// How many, at most.
+        /// Maximum number of seeds.
         #[arg(long)]
         seeds: Option<usize>,
-        /// Runs at once; as many as there are cores if not given.
+        /// Number of parallel runs [default: number of cores].
         #[arg(long)]
         jobs: Option<usize>,
     },
-    /// Plants one bug after the other, and shows in how many seeds each is found; fails if one is not. Only if built with the bugs, as by `cargo xtask`.
+    /// Enable each mutant in turn and report how many seeds detect it. Fails if one goes
+    /// undetected. Requires a build with mutants, as made by `cargo xtask`.
     Mutants {
-        /// How many seeds each bug is looked for in, besides those that are known to find it: some of each kind if not given.
+        /// Number of seeds to try per mutant, in addition to those known to detect it [default: a
+        /// few of each family].
         #[arg(long)]
         seeds: Option<u64>,
-        /// The first of them.
+        /// First seed of that range.
         #[arg(long, default_value_t = 1)]
         first: u64,
-        /// Ends with each bug's first find.
+        /// Stop testing a mutant once a seed detects it.
         #[arg(long)]
         short: bool,
-        /// Only so many bugs, drawn from a commit's id.
-        #[arg(long, value_name = "BUGS")]
+        /// Test only COUNT mutants, chosen from the commit id.
+        #[arg(long, value_name = "COUNT")]
         few: Option<usize>,
-        /// That commit.
+        /// Commit used by --few.
         #[arg(long, value_name = "REVISION", default_value = fresh::HEAD)]
         commit: String,
-        /// Begins with no further bug after so many minutes of real time, and says which were left out.
+        /// Start no new mutant after MINUTES of wall-clock time, and report which were skipped.
         #[arg(long, value_name = "MINUTES")]
         limit: Option<f64>,
-        /// Only this bug.
-        #[arg(long, value_name = "BUG")]
+        /// Test only this mutant.
+        #[arg(long, value_name = "MUTANT")]
         only: Option<String>,
-        /// Runs at once; as many as there are cores if not given.
+        /// Number of parallel runs [default: number of cores].
         #[arg(long)]
         jobs: Option<usize>,
     },
-    /// Shows invariants, workloads, kinds of faults, and pinned seeds.
+    /// List the invariants, workloads, fault kinds and regression seeds.
     List,
 }
 
@@ -252,7 +259,7 @@ fn run_action(action: Action) -> anyhow::Result<bool> {
         }),
         #[cfg(not(feature = "planted-bugs"))]
         Action::Mutants { .. } => {
-            bail!("this simulator is built without planted bugs: cargo xtask simulate mutants")
+            bail!("this simulator was built without mutants; use `cargo xtask simulate mutants`")
         }
         Action::Pinned { limit } => run_pinned(limit),
         Action::List => {
@@ -266,13 +273,14 @@ fn duration_from_minutes(minutes: Option<f64>) -> Option<Duration> {
     minutes.map(|minutes| Duration::from_secs_f64(minutes.clamp(0.0, 1e6) * 60.0))
 }
 
-/// A run on a thread of its own, whose randomness is the seed's.
+/// Runs a simulation on a new thread whose system randomness is seeded. Fails if simulated time
+/// stops advancing.
 fn run_on_thread(options: Options, detail: Detail) -> anyhow::Result<Report> {
     let seed = options.seed;
     let progress = Arc::new(AtomicU64::new(0));
     let watched = progress.clone();
     let simulation = move || -> anyhow::Result<Report> {
-        // The same certificates for all seeds and in all processes.
+        // Use a fixed seed, so that certificates are identical for all seeds and processes.
         seeded::seed(0);
         let certificates = Certificates::generate(NODES)?;
         seeded::seed(seed);
@@ -289,20 +297,21 @@ fn run_on_thread(options: Options, detail: Detail) -> anyhow::Result<Report> {
         idle_checks = if now == last { idle_checks + 1 } else { 0 };
         last = now;
         if idle_checks > STUCK_CHECKS {
-            // The thread cannot be stopped: this ends the process.
+            // The thread cannot be stopped, so the error must end the process.
             bail!(
-                "seed {seed} is stuck at {:.3} s: simulated code runs without end. Repeat it with a debugger: cargo xtask simulate replay --seed {seed}",
+                "seed {seed} is stuck at {:.3} s: simulated code is looping without advancing time; reproduce it in a debugger with: cargo xtask simulate replay --seed {seed}",
                 last as f64 / 1000.0
             );
         }
     }
     match thread.join() {
         Ok(report) => report,
-        Err(_) => bail!("the simulator itself failed at seed {seed}"),
+        Err(_) => bail!("the simulator panicked on seed {seed}"),
     }
 }
 
-/// A seed's run for [`processes::run_seeds`]: the first line says how long and what broke, the rest is for people.
+/// Runs one seed for [`processes::run_seeds`]. The first output line is machine-readable: simulated
+/// milliseconds and the violated invariant. The rest is for the user.
 fn run_one(seed: u64, minutes: Option<f64>) -> anyhow::Result<bool> {
     let began = Instant::now();
     let report = run_on_thread(
@@ -330,7 +339,7 @@ fn summary_line(report: &Report, took: Duration) -> String {
         "ok"
     };
     format!(
-        "seed {}: {status}, {:.0} s in {:.1} s; {}; {} operations, {} deliveries ({} again), checks: {} drained, {} digests, {} declares, {} rings, {} exclusives, {} inspections",
+        "seed {}: {status}, {:.0} s in {:.1} s; {}; {} operations, {} deliveries ({} repeated), checks: {} drained, {} digests, {} declares, {} rings, {} exclusives, {} inspections",
         report.options.seed,
         report.simulated.as_secs_f64(),
         took.as_secs_f64(),
@@ -347,7 +356,7 @@ fn summary_line(report: &Report, took: Duration) -> String {
     )
 }
 
-/// How fast a run without faults is.
+/// Measures the speed of a run without faults.
 fn bench(seed: u64, minutes: f64, shards: u16) -> anyhow::Result<bool> {
     let work = duration_from_minutes(Some(minutes)).unwrap_or_default();
     let began = Instant::now();
@@ -361,30 +370,30 @@ fn bench(seed: u64, minutes: f64, shards: u16) -> anyhow::Result<bool> {
     let simulated = report.simulated.as_secs_f64();
     let cpu = cpu_time().map_or_else(String::new, |cpu| {
         let speed = simulated / cpu.as_secs_f64().max(0.001);
-        format!(", {speed:.1} a second of a core's own time, whatever else the machine does")
+        format!(", {speed:.1} per second of CPU time")
     });
     println!(
-        "{:.1} simulated seconds a second{cpu}",
+        "{:.1} simulated seconds per second{cpu}",
         simulated / took.as_secs_f64().max(0.001)
     );
     print_failure(&report, None);
     Ok(report.violation.is_none())
 }
 
-/// How long this process has had a core so far, where the system says so.
+/// Returns the CPU time that this process has used, if `/proc` reports it.
 fn cpu_time() -> Option<Duration> {
-    /// The unit in which the system reports processes' time to programs: a hundredth of a second on
-    /// every platform that there is.
+    /// The unit of the times in `/proc` (`USER_HZ`), which is 10 ms on all relevant platforms.
     const TICK: Duration = Duration::from_millis(10);
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name, in brackets, may hold blanks itself. Behind it, the 12th and 13th: in the program, and in the system for it.
+    // The command name is in parentheses and may contain spaces. The 12th and 13th fields after it
+    // are user and system time.
     let (_, rest) = stat.rsplit_once(')')?;
     let mut times = rest.split_whitespace().skip(11);
     let mut time = || times.next()?.parse::<u32>().ok();
     Some(TICK * (time()? + time()?))
 }
 
-/// Prints the details that a person needs to know of a failed run.
+/// Prints the last events of a failed run, the violation, and the command that reproduces it.
 fn print_failure(report: &Report, minutes: Option<f64>) {
     let Some(violation) = &report.violation else {
         return;
@@ -394,14 +403,14 @@ fn print_failure(report: &Report, minutes: Option<f64>) {
     }
     let minutes = minutes.map_or_else(String::new, |minutes| format!(" --minutes {minutes}"));
     println!(
-        "seed {} has broken {} at {:.3} s: {}",
+        "seed {} violated {} at {:.3} s: {}",
         report.options.seed,
         violation.invariant,
         violation.at.as_secs_f64(),
         violation.description
     );
     println!(
-        "repeat it with: cargo xtask simulate replay --seed {}{minutes}",
+        "reproduce with: cargo xtask simulate replay --seed {}{minutes}",
         report.options.seed
     );
 }
@@ -422,7 +431,7 @@ fn replay(
     if let Some(file) = record {
         let mut all = report.timeline.all().join("\n");
         all.push('\n');
-        std::fs::write(file, all).with_context(|| format!("cannot write {}", file.display()))?;
+        std::fs::write(file, all).with_context(|| format!("failed to write {}", file.display()))?;
     }
     if trace {
         report
@@ -437,7 +446,7 @@ fn replay(
         print_failure(&report, minutes);
     } else if let Some(violation) = &report.violation {
         println!(
-            "seed {} has broken {} at {:.3} s: {}",
+            "seed {} violated {} at {:.3} s: {}",
             options.seed,
             violation.invariant,
             violation.at.as_secs_f64(),
@@ -456,12 +465,12 @@ fn run_pinned(limit_minutes: Option<f64>) -> anyhow::Result<bool> {
     let (passed, run) = run_seeds(source, None)?;
     let skipped = pinned().count() as u64 - run;
     if skipped > 0 {
-        println!("{skipped} pinned seeds were LEFT OUT for want of time");
+        println!("{skipped} pinned seeds were SKIPPED: time limit reached");
     }
     Ok(passed)
 }
 
-/// Pinned seeds, with what was wrong.
+/// Returns the regression seeds with their descriptions.
 fn pinned() -> impl Iterator<Item = (u64, &'static str)> {
     let lines = PINNED
         .lines()

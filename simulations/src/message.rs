@@ -1,13 +1,15 @@
-//! The messages that workloads publish: each names itself, so that whoever gets one can tell whether it is the one that was sent.
+//! The messages that workloads publish. Each body is derived from the message's id, so a consumer
+//! can verify that it is intact.
 
 use std::fmt;
 
-/// Identity of a message: who published it, and its number there. A publisher is one connection's life, so numbers say in which order they were published.
+/// Identifies a message by its publisher and sequence number. A publisher lasts as long as one
+/// channel, so the numbers reflect publish order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct MessageId {
-    /// Counted over the run.
+    /// Publisher number, unique within the run.
     pub publisher: u32,
-    /// Counted from 1.
+    /// Sequence number, starting at 1.
     pub number: u32,
 }
 
@@ -18,7 +20,8 @@ impl fmt::Display for MessageId {
 }
 
 impl MessageId {
-    /// The body of this message: its name, and as much filling as its numbers say.
+    /// Returns the body of this message: its id, followed by padding whose length and content are
+    /// derived from the id.
     pub(crate) fn body(self) -> Vec<u8> {
         let mut body = format!("{self};").into_bytes();
         let mixed = (u64::from(self.publisher) << 32 | u64::from(self.number))
@@ -36,7 +39,7 @@ impl MessageId {
         body
     }
 
-    /// Reads a body; none if it is not exactly what this message's body is.
+    /// Parses the id from a body. Returns `None` unless the whole body matches that id.
     pub(crate) fn from_body(body: &[u8]) -> Option<Self> {
         let end = body.iter().position(|b| *b == b';')?;
         let (publisher, number) = std::str::from_utf8(body.get(..end)?)

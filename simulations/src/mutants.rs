@@ -1,8 +1,12 @@
-//! Proof that the simulator finds bugs: plants one after the other in the product, and counts the seeds that show it.
+//! The `mutants` command: shows that the simulator detects bugs by enabling each mutant in turn and
+//! counting the seeds that fail.
 //!
-//! Flow: each run is a process of its own, whose environment names the bug; [`enable_from_env`] plants it before anything else. Built only with the feature
-//! `planted-bugs`. Every seed that is used runs without a bug, too: one that fails then proves nothing about a bug, and fails the whole.
-//! `mutants.txt` knows for each bug some seeds that found it, which come first.
+//! Each run is a child process whose environment names the mutant, which [`enable_from_env`]
+//! activates at startup. Every seed also runs without a mutant. A seed that fails in that baseline
+//! proves nothing about a mutant, and fails the whole command. `mutants.txt` lists seeds that are
+//! known to detect each mutant; these run first.
+//!
+//! This module is compiled only with the `planted-bugs` feature.
 
 use crate::fresh::{self, CommitRng};
 use crate::processes::{SeedResult, child_command, in_parallel, lock, run_child};
@@ -16,35 +20,35 @@ use warren_simulations::options::{
     UPGRADE_SEEDS, VOTER_SEEDS,
 };
 
-/// Names the bug of a process.
+/// Environment variable that names the mutant to enable.
 const VARIABLE: &str = "WARREN_PLANTED_BUG";
-/// Bugs, and seeds that found them.
+/// Mutant names, each with seeds that have detected it.
 const KNOWN_SEEDS: &str = include_str!("../mutants.txt");
 
-/// Plants the bug that the environment names, if any.
+/// Enables the mutant named in the environment, if any.
 pub(crate) fn enable_from_env() -> anyhow::Result<()> {
     match std::env::var(VARIABLE) {
-        Ok(name) if planted::plant(&name).is_none() => bail!("no bug is called '{name}'"),
+        Ok(name) if planted::plant(&name).is_none() => bail!("unknown mutant '{name}'"),
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
-/// The bugs to look for, and how.
+/// Selects the mutants to test and the seeds to try.
 pub(crate) struct MutantSearch {
-    /// Besides the seeds that are known to find a bug; some of each kind if none are given.
+    /// Seeds to try in addition to the known ones. Defaults to a few of each family.
     pub(crate) seeds: Option<Vec<u64>>,
-    /// Until a bug is found.
+    /// Stop testing a mutant once a seed detects it.
     pub(crate) short: bool,
-    /// Begins with no further bug once so much real time has passed.
+    /// Start no new mutant after this much wall-clock time.
     pub(crate) limit: Option<Duration>,
-    /// Only this bug.
+    /// Test only this mutant.
     pub(crate) only: Option<String>,
-    /// Only so many bugs, drawn from the id of this commit.
+    /// Test only this many mutants, chosen from the id of this revision.
     pub(crate) few: Option<(usize, String)>,
     pub(crate) jobs: Option<usize>,
 }
 
-/// How often a bug was found, and by which invariants.
+/// The seeds that detected a mutant, and how often each invariant did.
 #[derive(Default)]
 struct Detections {
     runs: usize,
@@ -52,7 +56,7 @@ struct Detections {
     by_invariant: BTreeMap<String, usize>,
 }
 
-/// Looks for each bug.
+/// Tests each selected mutant. Returns false if one goes undetected or a baseline run fails.
 pub(crate) fn find(search: &MutantSearch) -> anyhow::Result<bool> {
     let known = known_seeds()?;
     let mutants = select_mutants(search, &known)?;
@@ -69,7 +73,8 @@ pub(crate) fn find(search: &MutantSearch) -> anyhow::Result<bool> {
         let others = others.iter().filter(|seed| !first.contains(seed));
         let others: Vec<u64> = others.copied().collect();
         let mut found = Detections::default();
-        // The seeds known to find it run first, alone: in most cases nothing else has to be run.
+        // Run the known seeds first and separately, because they usually make the others
+        // unnecessary.
         for seeds in [first, &others] {
             if !search.short || found.seeds.is_empty() {
                 test_mutant(mutant, seeds, search, &mut baseline, &mut found)?;
@@ -81,25 +86,25 @@ pub(crate) fn find(search: &MutantSearch) -> anyhow::Result<bool> {
         println!("{}", summary_line(mutant, &found));
     }
     println!(
-        "{} seeds were run without a bug, too; {:.0} s in all",
+        "{} seeds also ran without a mutant; {:.0} s in total",
         baseline.passed.len() + baseline.failed.len(),
         began.elapsed().as_secs_f64()
     );
     if !baseline.failed.is_empty() {
         let failed = baseline.failed.values().map(String::as_str);
         println!(
-            "FAILED without any bug: {:?}\n{}",
+            "FAILED without a mutant: {:?}\n{}",
             baseline.failed.keys().collect::<Vec<_>>(),
             failed.collect::<String>()
         );
     }
     if !skipped.is_empty() {
-        println!("left out for want of time: {}", skipped.join(", "));
+        println!("skipped, time limit reached: {}", skipped.join(", "));
     }
     if !missed.is_empty() {
         println!("NOT FOUND: {}", missed.join(", "));
     } else if skipped.is_empty() {
-        println!("every planted bug that was looked for is found");
+        println!("all tested mutants were detected");
     }
     Ok(missed.is_empty() && baseline.failed.is_empty())
 }
@@ -124,7 +129,7 @@ fn summary_line(mutant: Bug, found: &Detections) -> String {
     )
 }
 
-/// The bugs that are asked for. If only a few, they are drawn from those that some seed is known to find.
+/// Returns the selected mutants. A sample includes only mutants that have a known detecting seed.
 fn select_mutants(
     search: &MutantSearch,
     known: &BTreeMap<&str, Vec<u64>>,
@@ -136,11 +141,11 @@ fn select_mutants(
         .filter(|mutant| only.is_none_or(|only| mutant.name() == only))
         .collect();
     if mutants.is_empty() {
-        bail!("no bug is called '{}'", only.unwrap_or_default());
+        bail!("unknown mutant '{}'", only.unwrap_or_default());
     }
     if let Some((few, revision)) = &search.few {
         let id = fresh::resolve_commit(revision)?;
-        println!("{few} bugs drawn from commit {id}");
+        println!("testing {few} mutants chosen from commit {id}");
         mutants.retain(|mutant| {
             known
                 .get(mutant.name())
@@ -157,7 +162,7 @@ fn select_mutants(
     Ok(mutants)
 }
 
-/// Seeds that are known to find bugs, by the bug's name.
+/// Parses `mutants.txt` into the known detecting seeds, by mutant name.
 fn known_seeds() -> anyhow::Result<BTreeMap<&'static str, Vec<u64>>> {
     let mut known: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for line in KNOWN_SEEDS.lines().filter(|line| !line.starts_with('#')) {
@@ -169,14 +174,16 @@ fn known_seeds() -> anyhow::Result<BTreeMap<&'static str, Vec<u64>>> {
         match (Bug::ALL.iter().find(|mutant| mutant.name() == name), seeds) {
             (Some(mutant), Ok(seeds)) => known.insert(mutant.name(), seeds),
             (None, _) | (_, Err(_)) => {
-                bail!("mutants.txt: '{line}' does not begin with a bug and go on with seeds")
+                bail!(
+                    "mutants.txt: invalid line '{line}': expected a mutant name followed by seeds"
+                )
             }
         };
     }
     Ok(known)
 }
 
-/// Some seeds of each kind.
+/// Returns a few seeds of each family.
 fn default_seeds() -> Vec<u64> {
     let families = [
         (1, 4),
@@ -195,7 +202,7 @@ fn default_seeds() -> Vec<u64> {
         .collect()
 }
 
-/// How seeds go without a bug.
+/// Results of running seeds without a mutant.
 #[derive(Default)]
 struct Baseline {
     passed: Vec<u64>,

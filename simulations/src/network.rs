@@ -1,6 +1,9 @@
-//! A host's network as the system keeps it: sockets of a process that is gone are closed, whatever still refers to them.
+//! The UDP network of a simulated host: closes a dead process's sockets and injects packet
+//! duplication and delay.
 //!
-//! A simulated process that is killed leaves its memory behind where parts of it refer to each other. A real one's goes with it, and so do its sockets.
+//! A killed simulated process can leak objects that are part of reference cycles, including its
+//! sockets. A real operating system would close them, so this module closes them explicitly, even
+//! if they are still referenced.
 
 use futures::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;
@@ -16,30 +19,31 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use warren_transport::{Network, SimNetwork};
 
-/// The network of one host, over all its processes.
+/// The network of one host, shared by all its successive processes.
 #[derive(Clone, Default)]
 pub(crate) struct HostNetwork {
     open: Arc<Mutex<Vec<Arc<Socket>>>>,
     garble: GarbleRng,
 }
 
-/// The generator that garbles sent packets, if they are garbled.
+/// The generator that decides which packets to duplicate or delay. `None` while that fault is
+/// inactive.
 type GarbleRng = Arc<Mutex<Option<StdRng>>>;
 
-/// How often a packet is sent twice.
+/// Probability that a packet is sent twice.
 const DUPLICATE_PROBABILITY: f64 = 0.1;
-/// How often it is held back, and comes behind later ones.
+/// Probability that a packet is delayed, and therefore reordered.
 const DELAY_PROBABILITY: f64 = 0.1;
-/// For how long at most.
+/// Upper bound of that delay.
 const MAX_DELAY_MS: u64 = 60;
 
 impl HostNetwork {
-    /// From now on packets are doubled and delayed, or not any more.
+    /// Starts duplicating and delaying outgoing packets, or stops if `seed` is `None`.
     pub(crate) fn garble(&self, seed: Option<u64>) {
         *self.garble.lock() = seed.map(StdRng::seed_from_u64);
     }
 
-    /// Closes all sockets. To be called on the host.
+    /// Closes all sockets. Must be called on the host.
     pub(crate) fn close_all(&self) {
         let open = std::mem::take(&mut *self.open.lock());
         for socket in open {
@@ -72,7 +76,7 @@ impl Network for HostNetwork {
     }
 }
 
-/// A socket that can be closed from outside.
+/// A socket that `HostNetwork` can close while it is still referenced.
 #[derive(Debug)]
 struct Socket {
     local: SocketAddr,
@@ -80,7 +84,7 @@ struct Socket {
     garble: GarbleRng,
 }
 
-/// A packet that is held back.
+/// A packet that will be sent after a delay.
 struct DelayedPacket {
     destination: SocketAddr,
     contents: Vec<u8>,
@@ -96,7 +100,8 @@ impl Socket {
             .ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
-    /// How often a packet goes out now, and in how many milliseconds once more.
+    /// Returns how many copies of a packet to send now, and the delay in milliseconds if it is sent
+    /// later instead.
     fn plan_send(&self) -> (u32, Option<u64>) {
         let mut garble = self.garble.lock();
         let Some(rng) = garble.as_mut() else {
@@ -123,7 +128,7 @@ impl Socket {
         };
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(after_ms)).await;
-            // A packet that cannot be sent is lost.
+            // A failed send is equivalent to packet loss.
             let _ = socket.try_send(&Transmit {
                 destination: late.destination,
                 ecn: None,
@@ -170,7 +175,7 @@ impl AsyncUdpSocket for Socket {
     }
 }
 
-/// Datagrams are taken at any time.
+/// A poller that is always ready, because the simulated network never blocks a send.
 #[derive(Debug)]
 struct Writable;
 

@@ -1,7 +1,7 @@
-//! An operator's actions on a queue, which clients ask for.
+//! Operator actions on queues, for workloads that need more than AMQP.
 //!
-//! Flow: an [`OperatorRequest`] goes to a node as an order, since it needs that host's clock and sockets.
-//! There it calls what the HTTP API would call.
+//! An [`OperatorRequest`] is sent to a node as a `NodeCommand`, because it must run with that
+//! host's clock and sockets. There it calls the same functions as the HTTP API.
 
 use crate::client::ClientError;
 use crate::cluster::{Cluster, NodeCommand};
@@ -16,22 +16,22 @@ use warren_node::shelves::{self, Bookmark, QueueBrowser};
 use warren_protocol::OwnedTable;
 use warren_queue::calls::MessageSet;
 
-/// An operator waits so long for an answer. The action may still take effect later.
+/// Timeout for an operator action. The action may still take effect afterwards.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An action that may be repeated.
+/// An idempotent operator action on a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum OperatorAction {
     Pause,
     Resume,
     /// Returns parked messages to their queue.
     Unpark,
-    /// Sets a time to live, in milliseconds. It takes an operator policy, which leaves the policy
-    /// for the number of replicas in force.
+    /// Sets the message TTL in milliseconds. It uses an operator policy, so that a regular policy
+    /// for the replica count stays in force.
     SetTtl(i32),
 }
 
-/// An action on its way to a node.
+/// An action for a node to perform, with a channel that reports its success.
 #[derive(Clone, Debug)]
 pub(crate) struct OperatorRequest {
     queue: String,
@@ -39,7 +39,7 @@ pub(crate) struct OperatorRequest {
     done: mpsc::UnboundedSender<()>,
 }
 
-/// Has a node act on a queue, and waits until that is done.
+/// Makes `node` perform `action` on a queue, and waits until it has succeeded.
 pub(crate) async fn operate(
     cluster: &Cluster,
     node: usize,
@@ -58,10 +58,11 @@ pub(crate) async fn operate(
 }
 
 impl OperatorRequest {
-    /// Runs on the node's host. A failure has no answer.
+    /// Performs the action on the node's host. On failure nothing is sent, and the caller sees a
+    /// timeout.
     pub(crate) async fn run(self, node: Arc<Node>) {
         if self.perform(&node).await.is_some() {
-            // The client may have given up.
+            // The client may have timed out.
             let _ = self.done.send(());
         }
     }

@@ -1,6 +1,11 @@
-//! The options of a run, drawn from its seed: cluster, network, disks, workloads and faults.
+//! Derives the options of a run from its seed: cluster, network, disks, workloads and faults.
 //!
-//! Swarm testing: each run has a part of the workloads and fault kinds switched off, since what is always on hides what only shows without it.
+//! The seed's range selects a *family* of runs that targets one area, such as metadata or upgrades.
+//! Within a family the simulator uses swarm testing: each run disables some workloads and fault
+//! kinds, because a feature that is always on can hide bugs that appear only without it.
+//!
+//! Existing seeds must keep their meaning. Do not change the order or number of random draws; give
+//! a new option its own generator.
 
 use crate::faults::{Fault, FaultKind};
 use crate::workloads::{ConsumeMode, Workload};
@@ -11,36 +16,39 @@ use std::ops::Range;
 use std::time::Duration;
 use warren_node::ShardLogLimits;
 
-/// Seeds from this one on are about replicated queues.
+/// First seed of the family that targets replicated queues.
 pub const QUEUE_SEEDS: u64 = 1_000_000;
-/// Seeds from this one on are about the cluster's metadata.
+/// First seed of the family that targets cluster metadata.
 pub const METADATA_SEEDS: u64 = 2_000_000;
-/// Seeds from this one on are about leaders that others take for dead.
+/// First seed of the family that isolates leaders until they are replaced.
 pub const LEADER_SEEDS: u64 = 3_000_000;
-/// Seeds from this one on are about clusters whose nodes are upgraded one after the other.
+/// First seed of the family that performs rolling upgrades.
 pub const UPGRADE_SEEDS: u64 = 4_000_000;
-/// Seeds from this one on are about what is asked of queues in use.
+/// First seed of the family that counts, purges and deletes queues while they are in use.
 pub const INSPECTION_SEEDS: u64 = 5_000_000;
-/// Seeds from this one on are short, with a little of everything: many different runs in the time that one of the others takes.
+/// First seed of the family of short general runs. Several of them fit into the time of one
+/// ordinary run.
 pub const SHORT_SEEDS: u64 = 6_000_000;
-/// Seeds from this one on are about the rules of queues, and short as well.
+/// First seed of the family of short runs that target queue settings.
 pub const SETTINGS_SEEDS: u64 = 7_000_000;
-/// Among those, seeds from this one on try `x-consumer-disconnected-timeout` as well.
+/// Seeds of that family from this one on also test `x-consumer-disconnected-timeout`.
 const LOST_NODE_SEEDS: u64 = 7_500_000;
-/// And these kill nodes for so long that they are marked down.
+/// Seeds of that family that keep killed nodes down until they are marked down.
 const LONG_KILL_SEEDS: Range<u64> = 7_600_000..7_700_000;
-/// Seeds from this one on are about shards with five voters, and short as well.
+/// First seed of the family of short runs with five voters per shard.
 pub const VOTER_SEEDS: u64 = 8_000_000;
-/// Seeds from this one on are about reads that find nothing. No fresh seed is drawn from here on.
+/// First seed of the family in which log reads miss committed entries. Fresh seeds never come from
+/// this or a later family.
 const MISSED_READ_SEEDS: u64 = 9_000_000;
-/// Seeds from this one on have very many shards, which makes them dear.
+/// First seed of the family with hundreds of shards. These runs are expensive.
 const MANY_SHARD_SEEDS: u64 = 10_000_000;
-/// Seeds from this one on are about nodes that take each start for one on a copy.
+/// First seed of the family in which nodes treat every start as a possible restore from backup.
 const BACKUP_SEEDS: u64 = 11_000_000;
-/// The first seeds of each sort lack the latest kinds of faults, and so go on meaning what they meant.
+/// This many seeds at the start of each family omit the fault kinds that were added later, so that
+/// they keep their meaning.
 const LEGACY_SEED_COUNT: u64 = 100;
 
-/// Faults that make shards change their leader, or that lose what is on its way to it.
+/// Faults that change a shard's leader or drop messages on their way to it.
 const LEADER_CHANGE_FAULTS: [FaultKind; 11] = [
     FaultKind::PowerLoss,
     FaultKind::Kill,
@@ -55,10 +63,11 @@ const LEADER_CHANGE_FAULTS: [FaultKind; 11] = [
     FaultKind::Move,
 ];
 
-/// Faults that part a leader from its majority and leave it running.
+/// Faults that isolate a leader from its majority without stopping it.
 const ISOLATION_FAULTS: [FaultKind; 3] = [FaultKind::Partition, FaultKind::OneWay, FaultKind::Hold];
 
-/// Faults that give a shard another leader, in good order or not, and leave its queues' consumers on other nodes alone.
+/// Faults that replace a shard's leader, gracefully or not, without affecting consumers on other
+/// nodes.
 const LEADER_REPLACEMENT_FAULTS: [FaultKind; 6] = [
     FaultKind::PowerLoss,
     FaultKind::Kill,
@@ -68,52 +77,54 @@ const LEADER_REPLACEMENT_FAULTS: [FaultKind; 6] = [
     FaultKind::Move,
 ];
 
-/// Everything that is drawn before a run begins.
+/// All parameters of a run, fixed before it starts.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The seed.
     pub seed: u64,
-    /// Nodes of the cluster.
+    /// Initial number of nodes.
     pub nodes: usize,
-    /// Shards that it is founded with.
+    /// Number of shards that the cluster is bootstrapped with.
     pub shards: u16,
-    /// Replicas that each queue is to have, if not as many as usual.
+    /// Replicas per queue, or `None` for the default.
     pub replicas: Option<u32>,
-    /// Least and greatest latency of a packet.
+    /// Minimum and maximum packet latency.
     pub latency: (Duration, Duration),
     /// How long a disk takes to sync.
     pub sync_delay: Duration,
-    /// Workloads, one a client host.
+    /// One workload per client.
     pub workloads: Vec<Workload>,
-    /// Longest pause of a client between two things it does.
+    /// Maximum think time between two operations of a client.
     pub think: Duration,
-    /// Heartbeat that clients agree on, in seconds; 0: none.
+    /// AMQP heartbeat interval in seconds; 0 disables heartbeats.
     pub heartbeat_s: u16,
-    /// How much of the shards' logs is kept.
+    /// Size limits of the shard logs.
     pub logs: ShardLogLimits,
-    /// How much faster than the true time each node's clock runs.
+    /// The fraction by which each node's clock runs faster than simulated time.
     pub drifts: Vec<f64>,
-    /// How likely a client cuts its connection in the middle of what it writes, at each write.
+    /// Probability, per write, that a client drops its connection partway through the write.
     pub disconnect_probability: f64,
-    /// How clients take messages from queues: one of these each time.
+    /// The modes from which a consumer picks for each connection.
     pub consume_modes: Vec<ConsumeMode>,
-    /// How long consumers take over a message, in milliseconds: one of these each time. Slow ones have queues fill up.
+    /// The per-message processing times, in milliseconds, from which a consumer picks. Slow
+    /// consumers let queues fill up.
     pub processing_times_ms: Vec<u64>,
-    /// Everybody publishes to one queue and consumes from it.
+    /// Whether all clients publish to and consume from a single queue.
     pub one_queue: bool,
-    /// Kinds of faults of this run.
+    /// The fault kinds enabled in this run.
     pub kinds: Vec<FaultKind>,
-    /// The faults, in the order of their beginnings.
+    /// The fault schedule, ordered by start time.
     pub faults: Vec<Fault>,
-    /// How long clients work while faults strike, from when the cluster stands.
+    /// Duration of the load and fault phase, measured from when the cluster has formed.
     pub work: Duration,
-    /// The oracle is told something false, to show that it finds out.
+    /// Whether to give the oracle a false fact, to test that it reports a violation.
     pub sabotage: bool,
 }
 
 impl Options {
-    /// How much more often than another rule `x-consumer-disconnected-timeout` is tried: most of its
-    /// tries see no kill. Lower seeds go on meaning what they meant.
+    /// Returns the weight of the `x-consumer-disconnected-timeout` scenario relative to the others.
+    /// It is high because most attempts see no kill, and zero for lower seeds so that they keep
+    /// their meaning.
     pub(crate) fn lost_node_weight(&self) -> usize {
         match self.seed {
             seed if LONG_KILL_SEEDS.contains(&seed) => 100,
@@ -122,7 +133,9 @@ impl Options {
         }
     }
 
-    /// How long a short run goes on once all is well again. Some rules of queues hold only in calm.
+    /// Returns how long a short run continues once the cluster has recovered, or `None` for a
+    /// full-length run. Queue settings need longer, because some of their guarantees hold only in
+    /// steady state.
     pub(crate) fn time_after_recovery(&self) -> Option<Duration> {
         match self.seed {
             SETTINGS_SEEDS..VOTER_SEEDS => Some(Duration::from_secs(9)),
@@ -131,30 +144,31 @@ impl Options {
         }
     }
 
-    /// Whether nodes take each start for one on a copy of their data.
+    /// Returns whether nodes treat every start as a possible restore from backup, and so wait for
+    /// all peers.
     pub(crate) fn awaits_all(&self) -> bool {
         self.seed >= BACKUP_SEEDS
     }
 
-    /// Nodes that there may be: those that found the cluster, and one that may join.
+    /// Returns the number of node hosts: the initial nodes, plus one if a node may join.
     #[must_use]
     pub fn hosts(&self) -> usize {
         self.nodes + usize::from(self.kinds.contains(&FaultKind::Join))
     }
 }
 
-/// Name of a node, and of its host.
+/// Returns the name of a node, which is also its host name.
 #[must_use]
 pub fn node_name(node: usize) -> String {
     format!("n{}", node + 1)
 }
 
 impl Options {
-    /// The options of a seed. Faults strike for `work`, or for as long as the seed says.
+    /// Derives the options from `seed`. `work` overrides the duration of the load and fault phase.
     #[must_use]
     pub fn from_seed(seed: u64, work: Option<Duration>) -> Self {
         let options = match seed {
-            // The faults that are drawn later would take a second node's disk.
+            // The faults added below could destroy the data of a second node.
             BACKUP_SEEDS.. => return Self::backup_run(seed, work).with_more_replicas(),
             MANY_SHARD_SEEDS.. => Self::many_shard_run(seed, work),
             MISSED_READ_SEEDS.. => Self::missed_read_run(seed, work),
@@ -174,14 +188,14 @@ impl Options {
             .with_more_replicas()
     }
 
-    /// In a part of the runs bits rot, and in a part clocks leap.
+    /// Adds log corruption, clock jumps and a restored backup, each to a fraction of the runs.
     fn with_newer_faults(mut self) -> Self {
         if self.seed % QUEUE_SEEDS < LEGACY_SEED_COUNT {
             return self;
         }
         let mut rng = StdRng::seed_from_u64(self.seed ^ 0x1a7e57);
         let (corrupts, jumps) = (rng.random_bool(0.25), rng.random_bool(0.25));
-        // A run takes the disk of one node at most.
+        // A run may destroy the data of at most one node.
         let loses_data =
             self.kinds.contains(&FaultKind::Wipe) || self.kinds.contains(&FaultKind::Leave);
         let corruptions =
@@ -203,7 +217,7 @@ impl Options {
         self.with_older_disk()
     }
 
-    /// In a part of the runs somebody puts a backup of a node's disk back.
+    /// Restores an older backup of one node's disk in a fraction of the runs.
     fn with_older_disk(mut self) -> Self {
         let mut rng = StdRng::seed_from_u64(self.seed ^ 0x01dd15c);
         let loses_data = [FaultKind::Wipe, FaultKind::Leave, FaultKind::Corruption]
@@ -220,8 +234,8 @@ impl Options {
         self
     }
 
-    /// Half of the clusters of five nodes have five replicas of each queue: what is on two of them
-    /// may be lost and may be committed.
+    /// Gives half of the five-node clusters five replicas per queue. An entry that is on two of
+    /// them may then be either lost or committed.
     fn with_more_replicas(mut self) -> Self {
         let mut rng = StdRng::seed_from_u64(self.seed ^ 0x5e7);
         if self.nodes == 5 && self.seed % QUEUE_SEEDS >= LEGACY_SEED_COUNT && rng.random_bool(0.5) {
@@ -230,7 +244,7 @@ impl Options {
         self
     }
 
-    /// In a part of the runs all disks are very slow for a while.
+    /// Makes all disks very slow for a while in a fraction of the runs.
     fn with_slow_disks(mut self) -> Self {
         let mut rng = StdRng::seed_from_u64(self.seed ^ 0x510d);
         if self.seed % QUEUE_SEEDS >= LEGACY_SEED_COUNT && rng.random_bool(0.2) {
@@ -250,7 +264,8 @@ impl Options {
         let latency_min = Duration::from_micros(*pick(&mut rng, &[200, 500, 1000, 2000]));
         let latency = (
             latency_min,
-            // Packets overtake each other within this: much more, and QUIC takes all the time for lost what is only late.
+            // Packets are reordered within this window. If it were much wider, QUIC would
+            // constantly treat late packets as lost.
             latency_min + Duration::from_millis(*pick(&mut rng, &[1, 2, 5, 10])),
         );
         let mut kinds: Vec<FaultKind> = FaultKind::ALL
@@ -260,8 +275,8 @@ impl Options {
             .filter(|kind| rng.random_bool(0.35) && kind.fits(nodes))
             .collect();
         let mut faults = crate::faults::plan(&mut rng, &kinds, nodes, work);
-        // Options added later draw from a generator of their own, so that seeds go on meaning what
-        // they meant.
+        // Options that were added later use their own generator, so that existing seeds keep their
+        // meaning.
         let mut later = StdRng::seed_from_u64(seed ^ 0x1a7e);
         let leaves = later.random_bool(0.2) && FaultKind::Leave.fits(nodes);
         if leaves
@@ -302,7 +317,8 @@ impl Options {
 }
 
 impl Options {
-    /// A run that is all about replicated queues: few shards, many who publish and take, and faults close to each other that make leaders change.
+    /// A run that targets replicated queues: few shards, many publishers and consumers, and
+    /// frequent faults that change leaders.
     fn queue_run(seed: u64, work: Option<Duration>) -> Self {
         use Workload::{Consume, Publish};
         let mut rng = StdRng::seed_from_u64(seed);
@@ -350,7 +366,8 @@ impl Options {
         }
     }
 
-    /// A run that is all about metadata: many changes at once, through leaders that lose their majority while they are proposed.
+    /// A run that targets metadata: many concurrent changes, proposed through leaders that lose
+    /// their majority.
     fn metadata_run(seed: u64, work: Option<Duration>) -> Self {
         use Workload::{Contend, Exclusive, Topology};
         let mut rng = StdRng::seed_from_u64(seed);
@@ -370,8 +387,8 @@ impl Options {
         options
     }
 
-    /// A run whose leaders are parted from the others, one at a time and for long, while queues are full, and some consumers slow: what two that both take
-    /// themselves for a shard's leader would deliver shows.
+    /// A run that isolates one node at a time for seconds while the queue is full and some
+    /// consumers are slow. It exposes deliveries from a stale leader.
     fn leader_run(seed: u64, work: Option<Duration>) -> Self {
         use Workload::{Consume, Publish};
         let mut options = Self::queue_run(seed, work);
@@ -388,13 +405,13 @@ impl Options {
             .collect();
         options.think = Duration::from_millis(*pick(&mut rng, &[5, 20]));
         options.consume_modes = vec![ConsumeMode::ManualAck];
-        // The queue fills up, and the consumers of one leader get ahead of the other's.
+        // The queue fills up, and one leader's consumers get ahead of the other's.
         options.processing_times_ms = vec![20, 200, 400];
         options.one_queue = true;
         options
     }
 
-    /// A run with whatever there is, whose nodes begin as an older release and are upgraded one after the other.
+    /// A general run whose nodes start on an older release and are upgraded one at a time.
     fn upgrade_run(seed: u64, work: Option<Duration>) -> Self {
         let mut options = Self::general_run(seed, work);
         let mut rng = StdRng::seed_from_u64(seed ^ 0x1e7e1);
@@ -404,7 +421,8 @@ impl Options {
         options
     }
 
-    /// A run whose clients ask about queues in use, at another node than their consumers', while leaders come and go.
+    /// A run whose clients count, purge and delete queues that have a consumer on another node,
+    /// while leaders change.
     fn inspection_run(seed: u64, work: Option<Duration>) -> Self {
         use Workload::{Consume, Inspect, Publish};
         let mut options = Self::queue_run(seed, work);
@@ -428,10 +446,10 @@ impl Options {
         options
     }
 
-    /// A run whose clients try the rules of queues while leaders come and go.
+    /// A run whose clients test queue settings while leaders change.
     fn settings_run(seed: u64, work: Option<Duration>) -> Self {
         let mut options = Self {
-            // A queue and its dead-letter queue are mostly led apart.
+            // With three shards, a queue and its dead-letter queue usually have different leaders.
             shards: 3,
             workloads: vec![Workload::Rules; 8],
             ..Self::inspection_run(seed, Some(work.unwrap_or(Duration::from_secs(15))))
@@ -442,8 +460,8 @@ impl Options {
         options
     }
 
-    /// A run whose one shard has five voters that are split again and again, so that entries which
-    /// two of them have are overwritten on one, and committed all the same.
+    /// A run with one shard whose five voters are split repeatedly. An entry that is on two of them
+    /// is overwritten on one and still gets committed.
     fn voter_run(seed: u64, work: Option<Duration>) -> Self {
         let mut options = Self {
             nodes: 5,
@@ -458,15 +476,15 @@ impl Options {
         options
     }
 
-    /// A run whose nodes do not find entries of the metadata that they are to apply.
+    /// A run in which nodes fail to read metadata entries that they need to apply.
     fn missed_read_run(seed: u64, work: Option<Duration>) -> Self {
         let mut options = Self::metadata_run(seed, Some(work.unwrap_or(Duration::from_secs(14))));
         options.use_sequential_faults(FaultKind::MissedRead);
         options
     }
 
-    /// A run without faults whose nodes lead more shards than the 128 operations that tokio lets a
-    /// task do in a turn: one task sends the heartbeats of all.
+    /// A fault-free run in which each node leads more shards than tokio's cooperative budget of 128
+    /// operations per poll. One task sends the heartbeats for all of them.
     fn many_shard_run(seed: u64, work: Option<Duration>) -> Self {
         Self {
             shards: 450,
@@ -475,8 +493,8 @@ impl Options {
         }
     }
 
-    /// A short run about queues in which copies of one node's disk are put back, whatever else is
-    /// going on, and however little they lack.
+    /// A short queue run that repeatedly restores backups of one node's disk, regardless of other
+    /// faults and of how recent the backup is.
     fn backup_run(seed: u64, work: Option<Duration>) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0xc091e5);
         let mut options = Self::queue_run(seed, Some(work.unwrap_or(Duration::from_secs(14))));
@@ -487,14 +505,14 @@ impl Options {
         options
     }
 
-    /// The run's faults are of one kind, one at a time, and long.
+    /// Replaces the fault schedule with long, non-overlapping faults of one kind.
     fn use_sequential_faults(&mut self, kind: FaultKind) {
         let mut rng = StdRng::seed_from_u64(self.seed);
         self.kinds = vec![kind];
         self.faults = crate::faults::plan_sequential(&mut rng, &self.kinds, self.nodes, self.work);
     }
 
-    /// A short run with one client of a sort at most, few shards, and faults close to each other.
+    /// A short run with at most one client per workload, few shards and frequent faults.
     fn short_run(seed: u64, work: Option<Duration>) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0xb21ef);
         let drawn = Duration::from_secs(rng.random_range(5..14));
@@ -510,13 +528,14 @@ impl Options {
             }
         }
         options.workloads = distinct;
-        // A client that does more in a moment shows little more, and takes the time of another run.
+        // Faster clients would add little coverage and cost time that is better spent on another
+        // run.
         options.think = Duration::from_millis(*pick(&mut rng, &[30, 100, 300]));
         options
     }
 
-    /// The run that the simulator's speed is measured by: three nodes, 16 shards, no faults, and
-    /// 200 messages a second through queues on all of them.
+    /// Returns the options of the speed benchmark: three nodes, 16 shards, no faults, and 200
+    /// messages per second through queues on all nodes.
     #[must_use]
     pub fn bench(seed: u64, work: Duration) -> Self {
         use Workload::{Consume, Publish};
@@ -548,7 +567,7 @@ impl Options {
     }
 }
 
-/// The one of a few plans with the most to bear.
+/// Generates three fault schedules and returns the one with the longest total fault duration.
 fn busiest_schedule(
     rng: &mut StdRng,
     kinds: &[FaultKind],
@@ -561,14 +580,15 @@ fn busiest_schedule(
     plans.into_iter().max_by_key(weight).unwrap_or_default()
 }
 
-/// Clocks of the nodes, and of one that may join.
+/// Draws the clock drift of each node, including one that may join.
 fn drifts(rng: &mut StdRng, nodes: usize) -> Vec<f64> {
     let most = *pick(rng, &[0.0, 0.0, 0.001, 0.01]);
     let drift = |_| most * rng.random_range(0.0..1.0);
     (0..=nodes).map(drift).collect()
 }
 
-/// A third of the runs have acknowledgements only, as it excuses nothing; the others mix.
+/// Draws the consume modes. A third of the runs use only manual acks, where no message loss is
+/// tolerated; the others mix modes.
 fn draw_consume_modes(rng: &mut StdRng) -> Vec<ConsumeMode> {
     use ConsumeMode::{Get, ManualAck, NoAck};
     let of: [&[ConsumeMode]; 6] = [
@@ -582,7 +602,8 @@ fn draw_consume_modes(rng: &mut StdRng) -> Vec<ConsumeMode> {
     pick(rng, &of).to_vec()
 }
 
-/// Between three and seven clients, of one to four sorts.
+/// Draws three to seven clients from a random subset of the workloads. Adds a publisher if there
+/// are consumers without one.
 fn workloads(rng: &mut StdRng) -> Vec<Workload> {
     let mut all = Workload::ALL.to_vec();
     all.retain(|workload| !workload.is_drawn_later());
@@ -605,7 +626,7 @@ fn workloads(rng: &mut StdRng) -> Vec<Workload> {
     all
 }
 
-/// One of these.
+/// Picks a random element of `from`.
 pub(crate) fn pick<'a, T>(rng: &mut StdRng, from: &'a [T]) -> &'a T {
     &from[rng.random_range(0..from.len())]
 }
@@ -639,16 +660,20 @@ impl fmt::Display for Options {
         }
         let drift = self.drifts.iter().copied().fold(0.0, f64::max);
         if drift > 0.0 {
-            write!(f, ", clocks apart by {:.2} %", drift * 100.0)?;
+            write!(f, ", clock drift up to {:.2} %", drift * 100.0)?;
         }
         if self.disconnect_probability > 0.0 {
-            write!(f, ", cuts of {}", self.disconnect_probability)?;
+            write!(
+                f,
+                ", disconnect probability {}",
+                self.disconnect_probability
+            )?;
         }
         if self.consume_modes.contains(&ConsumeMode::NoAck) {
-            write!(f, ", some need not acknowledge")?;
+            write!(f, ", with no-ack consumers")?;
         }
         if self.consume_modes.contains(&ConsumeMode::Get) {
-            write!(f, ", some get one by one")?;
+            write!(f, ", with basic.get")?;
         }
         write!(f, ", {workloads}, {kinds}")
     }

@@ -1,8 +1,11 @@
-//! The oracle: what everybody in a run has seen, and the first invariant that does not hold.
+//! The oracle: collects the observations of a run and records the first invariant violation.
 //!
-//! Flow: nodes are looked at every few milliseconds ([`Oracle::observe_node`]); clients tell what they ask for and what they are told. Both go on to the invariants.
-//! "Disturbed" is whatever may excuse a client's trouble: a fault's beginning or end, a change of the members, a lost lease. Invariants that hold in calm only
-//! ask how long ago the last one was.
+//! Each node is observed every few milliseconds, and clients report their requests and the
+//! responses. The oracle passes both on to the invariants.
+//!
+//! A *disturbance* is any event that can explain a client-visible failure: the start or end of a
+//! fault, a membership change, or a lost lease. Invariants that hold only in steady state check how
+//! long ago the last disturbance was.
 
 use crate::invariants::{
     Breach, Declares, Digests, Exclusives, HashRing, Homes, Inspections, Levels, Messages, Moves,
@@ -20,21 +23,21 @@ use std::time::Duration;
 use warren_model::{NodeId, ShardId};
 use warren_node::Node;
 
-/// A broken invariant.
+/// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Its name.
+    /// Name of the invariant.
     pub invariant: &'static str,
-    /// When.
+    /// Simulated time of the violation.
     pub at: Duration,
-    /// The observation that breaks it.
+    /// The observation that violates the invariant.
     pub description: String,
 }
 
-/// A leader that has lost its majority gives its term up within this time after that is back.
+/// A leader that lost its majority steps down at most this long after the majority returns.
 const STEP_DOWN_DELAY: Duration = Duration::from_secs(1);
 
-/// A handle of the run's oracle.
+/// A shared handle to the oracle of one run.
 #[derive(Clone)]
 pub struct Oracle {
     inner: Rc<Inner>,
@@ -42,12 +45,12 @@ pub struct Oracle {
 
 struct Inner {
     timeline: Timeline,
-    /// Simulated time as of the latest step, for those outside of the hosts.
+    /// Simulated time at the latest step, for callers outside any host.
     clock: Cell<Duration>,
     state: RefCell<OracleState>,
 }
 
-/// Everything known.
+/// The oracle's observations and the state of each invariant.
 pub(crate) struct OracleState {
     violation: Option<Violation>,
     phase: Phase,
@@ -68,44 +71,44 @@ pub(crate) struct OracleState {
     pub(crate) moves: Moves,
     /// Nodes that have served a client since the last fault.
     served: BTreeSet<usize>,
-    /// The shared traffic's queues are empty.
+    /// Whether the shared queues have been drained.
     drained: bool,
-    /// Bytes published to queues that nobody drains.
+    /// Bytes published to queues that are never drained.
     pub(crate) kept_bytes: u64,
 }
 
-/// Where a run is.
+/// The phases of a run, in order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Phase {
-    /// The cluster comes up for the first time.
+    /// The cluster starts for the first time.
     Forming,
-    /// Clients work, faults strike.
+    /// Clients run their workloads while faults are injected.
     Working,
-    /// All faults are over; clients still work.
+    /// All faults have ended, and clients are still running.
     Healing,
-    /// Clients finish.
+    /// Clients finish their operations and exit.
     Stopping,
-    /// Last checks.
+    /// The final checks run.
     Checking,
 }
 
-/// The known state of a node.
+/// The oracle's view of one node.
 #[derive(Default)]
 struct ObservedNode {
     node: Option<Arc<Node>>,
     starts: u64,
-    /// When its process was last started or ended, or it was paused or went on.
+    /// When the process last started, exited, was paused or was resumed.
     changed_at: Duration,
-    /// Until when a fault of the node, or of one of its links, lasts.
+    /// The end of the latest fault that affects the node or one of its links.
     faulted_until: Duration,
-    /// When its process was last killed.
+    /// When the process was last killed.
     killed_at: Option<Duration>,
     paused: bool,
     routes: bool,
-    /// Since its process began.
+    /// Whether the current process has been able to route at any point.
     has_routed: bool,
     epoch: u64,
-    /// The table's index when it was last looked at.
+    /// The routing table's applied index at the last observation.
     index: Option<u64>,
     observations: u64,
 }
@@ -147,32 +150,32 @@ impl Oracle {
         self.inner.state.borrow_mut()
     }
 
-    /// Simulated time since the run began.
+    /// Returns the simulated time since the start of the run.
     #[must_use]
     pub fn now(&self) -> Duration {
         turmoil::sim_elapsed().unwrap_or_else(|| self.inner.clock.get())
     }
 
-    /// The simulation has come this far.
+    /// Records the simulated time after a step.
     pub(crate) fn set_time(&self, to: Duration) {
         self.inner.clock.set(to);
         crate::wall_clock::set_time(to);
         self.inner.timeline.set_time(to);
     }
 
-    /// Adds to the timeline.
+    /// Adds an event to the timeline.
     pub fn record(&self, source: &str, text: impl fmt::Display) {
         self.inner.timeline.add_event(self.now(), source, text);
     }
 
-    /// Adds to the timeline where everything is wanted.
+    /// Adds an event to the timeline only if a detailed trace was requested.
     pub(crate) fn trace(&self, source: &str, text: impl fmt::Display) {
         if self.inner.timeline.is_detailed() {
             self.record(source, text);
         }
     }
 
-    /// An invariant is broken. The first one is kept, and ends the run.
+    /// Reports a violation. Only the first one is kept, and it ends the run.
     pub fn report_violation(&self, invariant: &'static str, description: impl fmt::Display) {
         let at = self.now();
         let violation = Violation {
@@ -184,14 +187,15 @@ impl Oracle {
         self.state().violation.get_or_insert(violation);
     }
 
-    /// Passes on what an invariant has found.
+    /// Reports a violation of `invariant` if `verdict` is an error.
     pub fn report_if_failed(&self, invariant: &'static str, verdict: Result<(), String>) {
         if let Err(description) = verdict {
             self.report_violation(invariant, description);
         }
     }
 
-    /// A queue has broken a rule. One that holds only in calm is judged a little later.
+    /// Reports a breach of a queue guarantee. If the guarantee holds only in steady state, the
+    /// decision is deferred.
     pub(crate) fn report_breach(&self, breach: Breach) {
         let now = self.now();
         match breach.steady_from {
@@ -204,7 +208,7 @@ impl Oracle {
         self.state().violation.clone()
     }
 
-    /// Where the run is.
+    /// Returns the current phase.
     #[must_use]
     pub fn phase(&self) -> Phase {
         self.state().phase
@@ -215,39 +219,39 @@ impl Oracle {
         self.record("run", format_args!("{phase:?}"));
     }
 
-    /// Whether clients are to finish.
+    /// Returns whether clients should finish.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.phase() >= Phase::Stopping
     }
 
-    /// Something happened that may excuse a client's trouble.
+    /// Records a disturbance at the current time.
     pub(crate) fn record_disturbance(&self, description: impl fmt::Display) {
         self.record("fault", description);
         let now = self.now();
         self.state().last_disturbance = now;
     }
 
-    /// When something last happened that may excuse a client's trouble.
+    /// Returns the time of the last disturbance.
     #[must_use]
     pub fn last_disturbance(&self) -> Duration {
         self.state().last_disturbance
     }
 
-    /// Whether nothing has happened for so long.
+    /// Returns whether there has been no disturbance for at least `duration`.
     #[must_use]
     pub fn is_steady_for(&self, duration: Duration) -> bool {
         self.last_disturbance() + duration <= self.now()
     }
 
-    /// The number of a new publisher.
+    /// Allocates a publisher number.
     pub(crate) fn new_publisher(&self) -> u32 {
         let mut state = self.state();
         state.publishers += 1;
         state.publishers
     }
 
-    /// A client has done something.
+    /// Counts one client operation.
     pub(crate) fn count_operation(&self) {
         self.state().operations += 1;
     }
@@ -264,13 +268,13 @@ impl Oracle {
         self.state().clients_done
     }
 
-    /// These messages were confirmed.
+    /// Records that these messages were confirmed.
     pub(crate) fn confirmed(&self, ids: &[crate::message::MessageId]) {
         let mut state = self.state();
         ids.iter().for_each(|id| state.messages.confirmed(*id));
     }
 
-    /// These messages were refused.
+    /// Records that these messages were nacked.
     pub(crate) fn refused(&self, ids: &[crate::message::MessageId]) {
         for id in ids {
             let verdict =
@@ -281,7 +285,7 @@ impl Oracle {
         }
     }
 
-    /// A node has served a client since the last fault.
+    /// Records that a node has served a client since the last fault.
     pub(crate) fn mark_served(&self, node: usize) {
         self.state().served.insert(node);
     }
@@ -290,7 +294,7 @@ impl Oracle {
         self.state().served.contains(&node)
     }
 
-    /// The shared queues are empty.
+    /// Records that the shared queues have been drained.
     pub(crate) fn mark_drained(&self) {
         self.state().drained = true;
     }
@@ -299,35 +303,36 @@ impl Oracle {
         self.state().drained
     }
 
-    /// A node has a fault, or one of its links, until then.
+    /// Records that a node, or one of its links, is faulted until `until`.
     pub(crate) fn node_faulted(&self, node: usize, until: Duration) {
         let mut state = self.state();
         let seen = &mut state.nodes[node];
         seen.faulted_until = seen.faulted_until.max(until);
     }
 
-    /// A node is gone for good.
+    /// Records that a node has been lost permanently.
     pub(crate) fn node_gone(&self, node: usize) {
         self.node_faulted(node, Duration::MAX);
     }
 
-    /// Whether a node is gone for good: nobody can expect anything of it.
+    /// Returns whether a node has been lost permanently, and is therefore exempt from all checks.
     pub(crate) fn is_gone(&self, node: usize) -> bool {
         self.state().nodes[node].faulted_until == Duration::MAX
     }
 
-    /// Whether a node has a fault now, or its aftermath.
+    /// Returns whether a node is currently faulted or still recovering from a fault.
     pub(crate) fn is_faulted(&self, node: usize) -> bool {
         let now = self.now();
         self.state().nodes[node].faulted_until >= now
     }
 
-    /// Whether a node has had a fault since then, or its aftermath.
+    /// Returns whether a node has been faulted or recovering at any time since `since`.
     pub(crate) fn was_faulted_since(&self, node: usize, since: Duration) -> bool {
         self.state().nodes[node].faulted_until >= since
     }
 
-    /// Whether a shard may have lost its majority since then, while the cluster had its own.
+    /// Returns whether a shard may have lost its quorum since `since` while the metadata group kept
+    /// its own.
     pub(crate) fn shard_may_have_lost_quorum_since(&self, since: Duration) -> bool {
         let state = self.state();
         let faulted = state
@@ -337,7 +342,7 @@ impl Oracle {
         state.nodes.len() > 3 && faulted.count() >= 2
     }
 
-    /// Judges what had to wait for what comes after it.
+    /// Evaluates the suspected violations whose waiting period has ended.
     pub(crate) fn check_suspicions(&self) {
         let now = self.now();
         let verdict = {
@@ -351,7 +356,7 @@ impl Oracle {
         self.report_if_failed(SettingsChecker::NAME, verdict);
     }
 
-    /// A process starts on a node. Returns how many have.
+    /// Records that a process is starting on a node. Returns the node's number of starts so far.
     pub(crate) fn node_starts(&self, node: usize) -> u64 {
         self.record(&node_name(node), "process starts");
         let now = self.now();
@@ -362,7 +367,7 @@ impl Oracle {
         seen.starts
     }
 
-    /// A node accepts clients.
+    /// Records that a node accepts clients.
     pub(crate) fn node_up(&self, number: usize, node: Arc<Node>) {
         let now = self.now();
         let mut state = self.state();
@@ -378,10 +383,11 @@ impl Oracle {
         state.declares.node_up(number);
     }
 
-    /// A node's process is about to end.
+    /// Records that a node's process is about to exit.
     pub(crate) fn node_down(&self, node: usize) {
         let now = self.now();
-        // The last handle may go here: not while the state is borrowed.
+        // This may be the last handle to the node, so it must be dropped after the state borrow
+        // ends.
         let last = {
             let mut state = self.state();
             state.nodes[node].changed_at = now;
@@ -393,14 +399,15 @@ impl Oracle {
         }
     }
 
-    /// A node's process is about to be killed.
+    /// Records that a node's process is about to be killed.
     pub(crate) fn node_killed(&self, node: usize) {
         let now = self.now();
         self.state().nodes[node].killed_at = Some(now);
         self.node_down(node);
     }
 
-    /// When a node's process was killed, unless another one accepts clients by now.
+    /// Returns when a node's process was killed, or `None` if a new process has accepted clients
+    /// since.
     pub(crate) fn killed_at(&self, node: usize) -> Option<Duration> {
         self.state().nodes[node].killed_at
     }
@@ -414,7 +421,7 @@ impl Oracle {
         }
     }
 
-    /// Whether a client could have talked with a node all the time since then.
+    /// Returns whether a node has been running and not paused for the whole time since `since`.
     #[must_use]
     pub fn was_reachable_since(&self, node: usize, since: Duration) -> bool {
         let state = self.state();
@@ -422,7 +429,7 @@ impl Oracle {
         seen.node.is_some() && !seen.paused && seen.changed_at < since
     }
 
-    /// Nodes whose processes run.
+    /// Returns the running nodes with their indexes.
     pub(crate) fn running(&self) -> Vec<(usize, Arc<Node>)> {
         self.state()
             .nodes
@@ -432,7 +439,7 @@ impl Oracle {
             .collect()
     }
 
-    /// Whether these nodes run and were seen to route.
+    /// Returns whether each of the first `nodes` nodes is running and able to route.
     pub(crate) fn all_route(&self, nodes: usize) -> bool {
         self.state()
             .nodes
@@ -441,7 +448,8 @@ impl Oracle {
             .all(|seen| seen.routes)
     }
 
-    /// Looks at who leads the shards, by all nodes that have no fault.
+    /// Observes the shard leaders on which all fault-free nodes agree, and checks that no shard has
+    /// moved without a reason.
     pub(crate) fn observe_shards(&self) {
         let now = self.now();
         let running = self.running();
@@ -462,7 +470,7 @@ impl Oracle {
             let verdict = {
                 let mut state = self.state();
                 let OracleState { moves, nodes, .. } = &mut *state;
-                // One that has lost its data has no vote until the others have taken it in.
+                // A node that lost its data cannot vote until the others have readmitted it.
                 let is_starting = |seen: &ObservedNode| seen.starts > 0 && !seen.has_routed;
                 let absent = |since| {
                     (nodes.iter())
@@ -471,7 +479,7 @@ impl Oracle {
                 moves.check(now, shard, seen, |leader, since| {
                     let entry = running.iter().find(|(_, node)| node.id() == leader);
                     let led = entry.is_some_and(|(node, _)| nodes[*node].faulted_until < since);
-                    // Without a majority nobody leads for long.
+                    // Without a majority, no leader lasts.
                     !led || absent(since.saturating_sub(STEP_DOWN_DELAY)).count() > 1
                 })
             };
@@ -479,7 +487,7 @@ impl Oracle {
         }
     }
 
-    /// Looks at what a node takes itself for in each shard.
+    /// Records a node's own view of its Raft role in each shard.
     fn observe_roles(&self, node: &Node) {
         let cluster = node
             .metadata()
@@ -500,13 +508,14 @@ impl Oracle {
         }
     }
 
-    /// An operator gives a shard to a node.
+    /// Records that an operator has moved a shard to a node.
     pub(crate) fn record_shard_move(&self, shard: ShardId, to: NodeId) {
         let now = self.now();
         self.state().moves.record_manual_move(now, shard.0, to);
     }
 
-    /// Looks at a node, on its own host: its lease counts by its own clock.
+    /// Observes a node and checks its routing table. Must run on the node's host, because its lease
+    /// is measured by that host's clock.
     pub(crate) fn observe_node(&self, number: usize, node: &Arc<Node>) {
         let routes = node.metadata().may_route();
         let table = node.metadata().table().read();
@@ -565,7 +574,7 @@ impl Oracle {
     }
 }
 
-/// The shards that are led, as a node sees them.
+/// Returns the shards that have a leader, according to `node`.
 fn shard_leaders_seen_by(node: &Node) -> BTreeMap<u16, SeenShard> {
     let table = node.metadata().table().read();
     let ownership = node.queue_leaders(&table);

@@ -1,14 +1,15 @@
-//! Panics of simulated code: tokio keeps those of tasks to itself, so a hook writes them down.
+//! Captures panics in simulated code. Tokio catches the panics of tasks, so a panic hook records
+//! them for the run to report.
 
 use std::cell::RefCell;
 use std::sync::Once;
 
 thread_local! {
-    /// The panics on this thread since it was last asked, while a simulation runs on it.
+    /// Panic messages since the last `take`. `None` unless a simulation is running on this thread.
     static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
-/// From now on, panics of this thread are written down.
+/// Starts recording this thread's panics.
 pub(crate) fn watch() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -30,7 +31,7 @@ pub(crate) fn watch() {
     PANICS.with(|panics| *panics.borrow_mut() = Some(Vec::new()));
 }
 
-/// The panics since the last call.
+/// Returns the panics recorded since the last call.
 pub(crate) fn take() -> Vec<String> {
     PANICS.with(|panics| {
         panics
@@ -41,7 +42,7 @@ pub(crate) fn take() -> Vec<String> {
     })
 }
 
-/// The simulation on this thread is over.
+/// Stops recording this thread's panics.
 pub(crate) fn unwatch() {
     PANICS.with(|panics| *panics.borrow_mut() = None);
 }

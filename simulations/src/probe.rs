@@ -1,4 +1,7 @@
-//! The cluster serves again: soon after the last fault, each node takes declares and routes, confirms and delivers a message.
+//! Checks the `serves-again` invariant: soon after the last fault, each node must accept declares,
+//! and route, confirm and deliver a message.
+//!
+//! One probe client runs for each node.
 
 use crate::client::{Client, ClientError, Event};
 use crate::cluster::Cluster;
@@ -6,16 +9,16 @@ use crate::options::node_name;
 use crate::oracle::{Oracle, Phase};
 use std::time::Duration;
 
-/// How soon.
+/// Time after the last fault within which every node must serve clients.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Name in the timeline of what looks at a node.
+/// Returns the timeline name of a node's probe.
 pub(crate) fn host(node: usize) -> String {
     format!("p{}", node + 1)
 }
 
-/// Waits until all faults are over, then until the node serves.
+/// Waits until all faults have ended, then probes the node until it serves clients.
 pub(crate) async fn run(oracle: Oracle, cluster: Cluster, node: usize) {
     while oracle.phase() < Phase::Healing {
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -34,7 +37,7 @@ pub(crate) async fn run(oracle: Oracle, cluster: Cluster, node: usize) {
             oracle.report_violation(
                 "serves-again",
                 format_args!(
-                    "{} does not serve {RECOVERY_TIMEOUT:?} after the last fault: {last_error}",
+                    "{} is not serving {RECOVERY_TIMEOUT:?} after the last fault: {last_error}",
                     node_name(node)
                 ),
             );
@@ -53,7 +56,7 @@ pub(crate) async fn run(oracle: Oracle, cluster: Cluster, node: usize) {
     );
 }
 
-/// Has a message go through the node. Returns the problem, if there is one.
+/// Sends one message through the node. Returns a description of the problem, or `None` on success.
 async fn round_trip(
     oracle: &Oracle,
     node: usize,

@@ -1,4 +1,5 @@
-//! Runs of seeds in processes of their own: what libraries keep for the whole process would else depend on the runs before.
+//! Runs each seed in its own child process. Libraries keep process-wide state, which would
+//! otherwise make a run depend on the runs before it.
 
 use anyhow::{Context as _, bail};
 use std::collections::BTreeMap;
@@ -7,27 +8,27 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Stands for no invariant's name.
+/// Printed in place of an invariant name when a seed passes.
 pub(crate) const PASSED: &str = "-";
 
-/// How a seed went in a process of its own.
+/// The result of running one seed in a child process.
 pub(crate) struct SeedResult {
     pub(crate) simulated_ms: u64,
     pub(crate) violated: Option<String>,
     pub(crate) text: String,
 }
 
-/// Seeds to run.
+/// A batch of seeds to run.
 pub(crate) struct SeedBatch {
-    /// In this order.
+    /// The seeds, in the order in which they start.
     pub(crate) seeds: Box<dyn Iterator<Item = u64> + Send>,
-    /// Simulated minutes; each seed has its own length if not given.
+    /// Simulated minutes per seed. Derived from each seed if `None`.
     pub(crate) minutes: Option<f64>,
-    /// Begins with no further seed once so much real time has passed.
+    /// Start no new seed after this much wall-clock time.
     pub(crate) limit: Option<Duration>,
 }
 
-/// Runs seeds. Whether all held, and how many there were.
+/// Runs a batch of seeds in parallel. Returns whether all passed, and how many ran.
 pub(crate) fn run_seeds(source: SeedBatch, jobs: Option<usize>) -> anyhow::Result<(bool, u64)> {
     let SeedBatch {
         seeds,
@@ -46,7 +47,7 @@ pub(crate) fn run_seeds(source: SeedBatch, jobs: Option<usize>) -> anyhow::Resul
             let result = run_child(seed, &mut child_command("one", seed, minutes)?)?;
             simulated_ms.fetch_add(result.simulated_ms, Ordering::Relaxed);
             count.fetch_add(1, Ordering::Relaxed);
-            // One lock for the whole report: reports do not mix.
+            // Hold the lock while printing, so that reports do not interleave.
             let mut failed = lock(&failed);
             print!("{}", result.text);
             if let Some(invariant) = result.violated {
@@ -58,7 +59,7 @@ pub(crate) fn run_seeds(source: SeedBatch, jobs: Option<usize>) -> anyhow::Resul
     let simulated = simulated_ms.into_inner() as f64 / 1000.0;
     let (real, count) = (began.elapsed().as_secs_f64(), count.into_inner());
     println!(
-        "{count} seeds, {simulated:.0} s simulated in {real:.0} s ({:.0} a second)",
+        "{count} seeds, {simulated:.0} s simulated in {real:.0} s ({:.0} per second)",
         simulated / real.max(0.001)
     );
     let failed = lock(&failed);
@@ -78,7 +79,7 @@ pub(crate) fn run_seeds(source: SeedBatch, jobs: Option<usize>) -> anyhow::Resul
     Ok((failed.is_empty(), count))
 }
 
-/// Runs the same work on several threads, as many as there are cores unless said; the first error is passed on.
+/// Runs `work` on `jobs` threads, by default one per core, and returns the first error.
 pub(crate) fn in_parallel(
     jobs: Option<usize>,
     work: impl Fn() -> anyhow::Result<()> + Sync,
@@ -94,16 +95,18 @@ pub(crate) fn in_parallel(
             .map(|thread| {
                 thread
                     .join()
-                    .unwrap_or_else(|_| bail!("a thread of the simulator failed"))
+                    .unwrap_or_else(|_| bail!("a simulator thread panicked"))
             })
             .collect();
         results.into_iter().collect()
     })
 }
 
-/// Runs a process that runs a seed.
+/// Runs the child process for a seed and parses its result.
 pub(crate) fn run_child(seed: u64, process: &mut Command) -> anyhow::Result<SeedResult> {
-    let output = process.output().context("cannot run this program again")?;
+    let output = process
+        .output()
+        .context("failed to start a simulator process")?;
     let text = String::from_utf8_lossy(&output.stdout);
     let head = text
         .split_once('\n')
@@ -118,7 +121,7 @@ pub(crate) fn run_child(seed: u64, process: &mut Command) -> anyhow::Result<Seed
         });
     }
     let text = format!(
-        "seed {seed}: FAILED, the simulator did not end well: {}",
+        "seed {seed}: FAILED, the simulator exited abnormally: {}",
         String::from_utf8_lossy(&output.stderr)
     );
     Ok(SeedResult {
@@ -128,13 +131,15 @@ pub(crate) fn run_child(seed: u64, process: &mut Command) -> anyhow::Result<Seed
     })
 }
 
-/// This program again, with one seed.
+/// Returns a command that runs this executable with `action` for one seed.
 pub(crate) fn child_command(
     action: &str,
     seed: u64,
     minutes: Option<f64>,
 ) -> anyhow::Result<Command> {
-    let mut command = Command::new(std::env::current_exe().context("cannot find this program")?);
+    let mut command = Command::new(
+        std::env::current_exe().context("failed to get the path of the simulator executable")?,
+    );
     command.args([action, "--seed", &seed.to_string()]);
     if let Some(minutes) = minutes {
         command.args(["--minutes", &minutes.to_string()]);

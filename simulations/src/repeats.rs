@@ -1,13 +1,14 @@
-//! Proof that seeds repeat: runs each twice, at the same time, and compares everything that happened, packets included.
+//! The `determinism` command: runs each seed twice and compares all events and packets.
 //!
-//! At the same time, so that the two see different loads and times: what depends on either shows.
+//! The two runs execute concurrently, so they see different load and timing. Any dependence on
+//! either shows up as a difference.
 
 use crate::processes::{child_command, in_parallel, lock};
 use anyhow::{Context as _, bail};
 use std::path::Path;
 use std::sync::Mutex;
 
-/// Whether all of these seeds repeat.
+/// Returns whether all of these seeds are deterministic.
 pub(crate) fn check_seeds(
     seeds: Vec<u64>,
     minutes: Option<f64>,
@@ -24,7 +25,7 @@ pub(crate) fn check_seeds(
             let mut failed = lock(&failed);
             match difference {
                 Comparison::Same(events) => println!(
-                    "seed {seed} repeats: {events} events, packets included, are the same in both runs"
+                    "seed {seed} repeats: all {events} events and packets are identical in both runs"
                 ),
                 Comparison::Different(how) => {
                     println!("{how}");
@@ -44,9 +45,9 @@ pub(crate) fn check_seeds(
 }
 
 enum Comparison {
-    /// So many events.
+    /// The runs are identical, with this many events.
     Same(usize),
-    /// Where they part, for people.
+    /// A description of the first difference.
     Different(String),
 }
 
@@ -54,18 +55,18 @@ fn compare(seed: u64, minutes: Option<f64>) -> anyhow::Result<Comparison> {
     let directory =
         std::env::temp_dir().join(format!("warren-determinism-{}-{seed}", std::process::id()));
     std::fs::create_dir_all(&directory)
-        .with_context(|| format!("cannot make {}", directory.display()))?;
+        .with_context(|| format!("failed to create {}", directory.display()))?;
     let both = std::thread::scope(|scope| {
         let first = scope.spawn(|| record_run(seed, minutes, &directory.join("first")));
         let second = record_run(seed, minutes, &directory.join("second"))?;
         let first = first
             .join()
-            .unwrap_or_else(|_| bail!("a thread of the simulator failed"))?;
+            .unwrap_or_else(|_| bail!("a simulator thread panicked"))?;
         Ok::<_, anyhow::Error>((first, second))
     });
     let removed = std::fs::remove_dir_all(&directory);
     let (first, second) = both?;
-    removed.with_context(|| format!("cannot remove {}", directory.display()))?;
+    removed.with_context(|| format!("failed to remove {}", directory.display()))?;
     let (one, other): (Vec<&str>, Vec<&str>) = (first.lines().collect(), second.lines().collect());
     let position =
         (0..one.len().max(other.len())).find(|position| one.get(*position) != other.get(*position));
@@ -77,7 +78,7 @@ fn compare(seed: u64, minutes: Option<f64>) -> anyhow::Result<Comparison> {
         .map(|event| format!("    {event}\n"))
         .collect();
     Ok(Comparison::Different(format!(
-        "seed {seed} does NOT repeat: the runs differ from event {} of {} on\n{before}  1 {}\n  2 {}",
+        "seed {seed} does NOT repeat: the runs diverge at event {} of {}\n{before}  1 {}\n  2 {}",
         position + 1,
         one.len(),
         one.get(position).unwrap_or(&"(ended)"),
@@ -85,18 +86,18 @@ fn compare(seed: u64, minutes: Option<f64>) -> anyhow::Result<Comparison> {
     )))
 }
 
-/// Everything that happens in a run, in a process of its own.
+/// Runs a seed in a child process and returns its full event log.
 fn record_run(seed: u64, minutes: Option<f64>, file: &Path) -> anyhow::Result<String> {
     let output = child_command("replay", seed, minutes)?
         .arg("--record")
         .arg(file)
         .output()
-        .context("cannot run this program again")?;
+        .context("failed to start a simulator process")?;
     if output.status.code() == Some(2) {
         bail!(
-            "the run did not end well: {}",
+            "the simulator exited abnormally: {}",
             String::from_utf8_lossy(&output.stderr)
         );
     }
-    std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
+    std::fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))
 }

@@ -1,7 +1,11 @@
-//! One run: hosts, steps, faults on time, and the last checks.
+//! Drives one simulation run through its phases.
 //!
-//! Flow: the cluster forms; clients work while faults strike; faults end, every node must serve again soon and clients go on for a while; clients finish; queues
-//! are emptied, exclusive queues must be gone, and the tables must have come together.
+//! 1. The cluster forms.
+//! 2. Clients run their workloads while faults are injected.
+//! 3. Faults end. Every node must soon serve again, and clients continue for a while.
+//! 4. Clients finish.
+//! 5. The shared queues are drained, exclusive queues must be gone, and the routing tables must
+//!    have converged.
 
 use crate::certificates::Certificates;
 use crate::cluster::{Cluster, NodeCommand};
@@ -21,59 +25,66 @@ use std::time::Duration;
 use turmoil::Sim;
 use warren_model::{FeatureLevel, ShardId};
 
-/// One step of the simulation.
+/// Simulated time per step.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
-/// A cluster that comes up for the first time routes within this time.
+/// Time within which a new cluster must be able to route.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long clients go on after the last fault: until every node must serve again, and then in calm.
+/// How long clients continue after the last fault. This covers the recovery timeout and a period of
+/// steady state.
 const HEALING_DURATION: Duration = Duration::from_secs(16);
-/// Every client ends within this time: a few operations, each within its deadline.
+/// Time within which all clients must finish. It allows each a few operations that run into their
+/// timeouts.
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(120);
-/// Tables have come together and left-overs are gone within this time after the last client.
+/// Time after the last client has finished within which tables must converge and leftovers must be
+/// removed.
 const CHECKING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The host that all clients are on: each host costs time at every step, whether anything happens on it or not.
+/// The host of all clients. They share one because every host costs time at every step, even when
+/// idle.
 pub(crate) const CLIENTS: &str = "clients";
 
-/// How a run went.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Its options.
+    /// The options of the run.
     pub options: Options,
-    /// How much time was simulated.
+    /// Total simulated time.
     pub simulated: Duration,
-    /// The first invariant that did not hold.
+    /// The first violation, if any.
     pub violation: Option<Violation>,
-    /// Its events.
+    /// The recorded events.
     pub timeline: Timeline,
-    /// Counts of operations and checks, for people: a run that does nothing proves nothing.
+    /// Counts of operations and checks, which show whether the run did meaningful work.
     pub counts: RunCounts,
 }
 
-/// The counts of a run's work.
+/// Counts of the operations and checks in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RunCounts {
-    /// Operations of clients.
+    /// Client operations.
     pub operations: u64,
     /// Messages delivered.
     pub deliveries: u64,
-    /// Digests of two nodes compared.
+    /// Digest comparisons between two nodes.
     pub digests: u64,
-    /// Answered declares held against tables that routed.
+    /// Acknowledged topology changes checked against the table of a routing node.
     pub declares: u64,
-    /// Hash rings compared.
+    /// Hash ring comparisons.
     pub rings: u64,
-    /// Names of exclusive queues taken again.
+    /// Exclusive queue names that were reclaimed.
     pub exclusives: u64,
-    /// Answers about queues in use held against what is known of them.
+    /// Checked responses about queues in use.
     pub inspections: u64,
-    /// Confirmed messages looked for at the end.
+    /// Confirmed messages checked after the final drain.
     pub drained: u64,
-    /// Deliveries that were not the first of their message.
+    /// Deliveries of a message that had been delivered before.
     pub repeated_deliveries: u64,
 }
 
-/// Runs a seed's simulation. `progress` follows the simulated time, in milliseconds: a run whose time stands still has code that runs without end.
+/// Runs one simulation.
+///
+/// `progress` is updated with the simulated time in milliseconds, so that a watchdog can detect
+/// code that loops without advancing time.
 #[must_use]
 pub fn run(
     options: &Options,
@@ -113,7 +124,7 @@ pub fn run(
     }
 }
 
-/// Everything that talks with nodes as a client.
+/// Returns the futures of all AMQP clients: the workloads, the probes and the final drain.
 fn clients(
     options: &Options,
     cluster: &Cluster,
@@ -164,7 +175,7 @@ impl<'a> Run<'a> {
         sim.client(CLIENTS, async move {
             let clients: Vec<_> = clients.into_iter().map(tokio::task::spawn_local).collect();
             for client in clients {
-                // One that has panicked has left it with `panics`.
+                // The panic hook has already recorded any panic.
                 let _ = client.await;
             }
             Ok(())
@@ -179,13 +190,14 @@ impl<'a> Run<'a> {
     }
 
     fn run(mut self) -> (Oracle, Duration) {
-        // A phase that fails has said why.
+        // A failed phase has already reported its violation.
         if self.run_phases().is_none() {
             self.record_shards();
             self.record_links();
         }
         let simulated = self.sim.elapsed();
-        // Nodes go before the simulation does; what they say in going is of no matter.
+        // Release the nodes before the simulation is dropped. Their output during shutdown is
+        // irrelevant.
         (0..self.cluster.hosts()).for_each(|node| self.oracle.node_down(node));
         drop(self.sim);
         (self.oracle, simulated)
@@ -194,7 +206,7 @@ impl<'a> Run<'a> {
     fn run_phases(&mut self) -> Option<()> {
         self.step_until(
             "serves-again",
-            "the cluster has formed",
+            "the cluster to form",
             FORMING_TIMEOUT,
             |run| run.oracle.all_route(run.options.nodes),
         )?;
@@ -228,7 +240,8 @@ impl<'a> Run<'a> {
         let stored = (0..self.cluster.hosts()).map(|node| self.cluster.disk(node).used_bytes());
         let leader_deadline = healed + Leaders::timeout(stored.max().unwrap_or(0));
         while self.sim.elapsed() < end || leaders_restored_at.is_none() {
-            // No fault is left, but a node may just have set damaged data aside.
+            // All faults have ended, but a node may have just quarantined its data and need a
+            // restart.
             driver.step(&mut self.sim, &self.cluster, &self.oracle);
             self.step()?;
             if leaders_restored_at.is_none() && self.is_periodic_check_due() {
@@ -247,7 +260,7 @@ impl<'a> Run<'a> {
                 if leaders_restored_at.is_some() {
                     self.oracle.record(
                         "run",
-                        format_args!("preferred leaders lead after {:?}", now - healed),
+                        format_args!("preferred leaders restored after {:?}", now - healed),
                     );
                 }
             }
@@ -262,14 +275,14 @@ impl<'a> Run<'a> {
         let clients = self.options.workloads.len();
         self.step_until(
             "no-hang",
-            "all clients have finished",
+            "all clients to finish",
             STOPPING_TIMEOUT,
             |run| run.oracle.clients_done() == clients,
         )?;
         self.oracle.enter(Phase::Checking);
         self.step_until(
             Exclusives::NAME,
-            "exclusive queues are gone",
+            "exclusive queues to be deleted",
             CHECKING_TIMEOUT,
             |run| {
                 run.all_tables_satisfy(|name, table| {
@@ -279,13 +292,13 @@ impl<'a> Run<'a> {
         )?;
         self.step_until(
             Digests::NAME,
-            "all tables have come together",
+            "all routing tables to converge",
             CHECKING_TIMEOUT,
             Self::tables_are_equal,
         )?;
         self.step_until(
             Levels::NAME,
-            "the cluster has come to the newest level",
+            "the cluster to reach the newest feature level",
             CHECKING_TIMEOUT,
             |run| run.all_tables_satisfy(|_, table| table.level() == FeatureLevel::NEWEST),
         )?;
@@ -293,22 +306,22 @@ impl<'a> Run<'a> {
         self.check_resource_usage()
     }
 
-    /// Whether each node has served a client since the last fault.
+    /// Returns whether every node has served a client since the last fault.
     fn all_serve(&self) -> bool {
         let members = self.cluster.members();
         members.iter().all(|node| self.oracle.has_served(*node))
     }
 
-    /// Whether it is time for a look that costs something.
+    /// Returns whether the expensive checks, which run every 100 ms, are due.
     fn is_periodic_check_due(&self) -> bool {
         self.sim.elapsed().as_millis().is_multiple_of(100)
     }
 
-    /// A shard that some node does not know to be led by its preferred leader.
+    /// Describes a shard that, according to some node, is not led by its preferred leader.
     fn leader_mismatch(&self) -> Option<String> {
         let running = self.oracle.running();
         if running.len() != self.cluster.members().len() {
-            return Some("not all nodes run".to_owned());
+            return Some("not all nodes are running".to_owned());
         }
         let mismatch_on =
             |(_, node): &(usize, Arc<warren_node::Node>)| Leaders::find_mismatch(node);
@@ -318,7 +331,7 @@ impl<'a> Run<'a> {
             .map(|mismatch| mismatch.to_string())
     }
 
-    /// Writes down how each node sees each shard.
+    /// Records every node's status of every shard in the timeline.
     fn record_shards(&self) {
         for (number, node) in self.oracle.running() {
             for shard in 0..self.options.shards {
@@ -330,7 +343,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Writes down each node's links: what waits on one that is stuck, for example.
+    /// Records every node's peer links in the timeline, which shows for example the backlog of a
+    /// stuck link.
     fn record_links(&self) {
         for (number, node) in self.oracle.running() {
             for link in node.admin().links() {
@@ -340,7 +354,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Holds what disks and memory hold against what they may, where all was drained.
+    /// Checks disk and memory usage against their bounds, if the queues have been drained.
     fn check_resource_usage(&mut self) -> Option<()> {
         if !self.oracle.is_drained() {
             return Some(());
@@ -373,7 +387,7 @@ impl<'a> Run<'a> {
         self.oracle.violation().is_none().then_some(())
     }
 
-    /// Steps until something is so; a violation if it does not come about in time.
+    /// Steps until `condition` holds. Reports a violation of `invariant` on timeout.
     fn step_until(
         &mut self,
         invariant: &'static str,
@@ -386,7 +400,7 @@ impl<'a> Run<'a> {
             if self.sim.elapsed() > end {
                 self.oracle.report_violation(
                     invariant,
-                    format_args!("not so within {timeout:?}: {awaited}"),
+                    format_args!("timed out after {timeout:?} waiting for {awaited}"),
                 );
                 return None;
             }
@@ -395,7 +409,8 @@ impl<'a> Run<'a> {
         Some(())
     }
 
-    /// One tick of everything. None once an invariant is broken; true when all clients are done.
+    /// Advances the simulation by one tick. Returns `None` after a violation, and otherwise whether
+    /// all clients have finished.
     fn step(&mut self) -> Option<bool> {
         let stepped = self.sim.step();
         self.oracle.set_time(self.sim.elapsed());

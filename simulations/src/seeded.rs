@@ -1,10 +1,16 @@
-//! Seeds what the libraries draw from the system: TLS keys, hash keys, tokio's order of polling; and gives them one date. In the simulator's binary only.
+//! Makes system randomness and the calendar deterministic by overriding libc functions. Used only
+//! in the simulator binary.
 //!
-//! Where there is a seam, Warren takes its seed through it. These have none: ring draws keys with the `getrandom` system call, std and tokio draw hash seeds
-//! with libc's `getrandom`. The linker prefers this binary's functions to libc's; on a thread that is seeded they answer from its generator, elsewhere they pass
-//! the call on. So it is with the date, which openraft writes into what it logs. Clocks that measure time are tokio's and the simulation's own.
+//! Warren's own code takes a seed through its configuration, but some libraries cannot be seeded.
+//! ring generates TLS keys with the `getrandom` system call. std and tokio get hash seeds and
+//! polling order from libc's `getrandom`. openraft includes the current date in its log output.
+//!
+//! The linker prefers this binary's definitions to libc's. On a seeded thread they use that
+//! thread's generator and a fixed date; on other threads they forward to libc. Monotonic time comes
+//! from tokio and the simulation and needs no override.
 
-// Replacing functions of libc means exporting symbols and calling through pointers. The rest of the workspace has no part in it.
+// Overriding libc functions requires exported symbols and calls through raw pointers. This is
+// confined to this module.
 #![allow(unsafe_code)]
 
 use std::cell::Cell;
@@ -15,21 +21,22 @@ thread_local! {
     static STATE: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// The date that a seeded thread's calendar shows all the time, in seconds since 1970: the
-/// beginning of 2026.
+/// The fixed date on a seeded thread, in seconds since the Unix epoch: the start of 2026.
 const DATE: libc::time_t = 1_767_225_600;
 
-/// From now on this thread's system randomness comes from the seed, and its date stands still.
+/// Seeds this thread's system randomness and freezes its date.
 pub fn seed(seed: u64) {
     STATE.with(|state| state.set(Some(seed)));
 }
 
-/// Fills a buffer from the thread's generator (SplitMix64), if it is seeded.
+/// Fills a buffer from the thread's SplitMix64 generator. Returns false if the thread is not
+/// seeded.
 ///
 /// # Safety
 /// `buffer` must be valid for writes of `len` bytes.
 unsafe fn fill(buffer: *mut u8, len: usize) -> bool {
-    // While a thread ends there is no state any more: then the system answers.
+    // The thread-local is unavailable during thread teardown, so the call then falls through to the
+    // system.
     STATE
         .try_with(|state| {
             let Some(mut x) = state.get() else {
@@ -40,7 +47,7 @@ unsafe fn fill(buffer: *mut u8, len: usize) -> bool {
                 let mut z = x;
                 z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
                 z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-                // SAFETY: the caller vouches for the buffer.
+                // SAFETY: the caller guarantees that the buffer is valid for `len` bytes.
                 unsafe { buffer.add(offset).write((z ^ (z >> 31)) as u8) };
             }
             state.set(Some(x));
@@ -49,13 +56,13 @@ unsafe fn fill(buffer: *mut u8, len: usize) -> bool {
         .unwrap_or(false)
 }
 
-/// libc's own function of a name.
+/// Looks up and caches libc's definition of `name`.
 fn libc_symbol(cache: &AtomicPtr<c_void>, name: &CStr) -> *mut c_void {
     let cached = cache.load(Ordering::Relaxed);
     if !cached.is_null() {
         return cached;
     }
-    // SAFETY: `name` is a C string, and RTLD_NEXT asks for the next definition after this binary's.
+    // SAFETY: `name` is a C string, and RTLD_NEXT selects the next definition after this binary's.
     let found = unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr()) };
     assert!(!found.is_null(), "libc has no {name:?}");
     cache.store(found, Ordering::Relaxed);
@@ -67,14 +74,14 @@ type ClockGettime = unsafe extern "C" fn(libc::clockid_t, *mut libc::timespec) -
 type Syscall =
     unsafe extern "C" fn(c_long, c_long, c_long, c_long, c_long, c_long, c_long) -> c_long;
 
-/// In place of libc's.
+/// Overrides libc's `getrandom`.
 ///
 /// # Safety
-/// As for libc's.
+/// The requirements of libc's function apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(buffer: *mut c_void, len: usize, flags: u32) -> isize {
     static NEXT: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
-    // SAFETY: libc's contract is the caller's, and its function has this type.
+    // SAFETY: the caller upholds libc's contract, and libc's function has this type.
     unsafe {
         if fill(buffer.cast(), len) {
             return len as isize;
@@ -85,13 +92,13 @@ pub unsafe extern "C" fn getrandom(buffer: *mut c_void, len: usize, flags: u32) 
     }
 }
 
-/// In place of libc's.
+/// Overrides libc's `getentropy`.
 ///
 /// # Safety
-/// As for libc's.
+/// The requirements of libc's function apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getentropy(buffer: *mut c_void, len: usize) -> c_int {
-    // SAFETY: libc's contract is the caller's.
+    // SAFETY: the caller upholds libc's contract.
     if unsafe { getrandom(buffer, len, 0) } == len as isize {
         0
     } else {
@@ -99,15 +106,15 @@ pub unsafe extern "C" fn getentropy(buffer: *mut c_void, len: usize) -> c_int {
     }
 }
 
-/// In place of libc's.
+/// Overrides libc's `clock_gettime`.
 ///
 /// # Safety
-/// As for libc's.
+/// The requirements of libc's function apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
     static NEXT: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
     let is_seeded = STATE.try_with(|state| state.get().is_some());
-    // SAFETY: libc's contract is the caller's, and its function has this type.
+    // SAFETY: the caller upholds libc's contract, and libc's function has this type.
     unsafe {
         if clock == libc::CLOCK_REALTIME && is_seeded.unwrap_or(false) {
             time.write(libc::timespec {
@@ -122,10 +129,11 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
     }
 }
 
-/// In place of libc's. It takes any number of arguments, of which a call has six at most; passing on more than the caller gave does no harm.
+/// Overrides libc's `syscall`. The original is variadic with at most six arguments; forwarding more
+/// than the caller passed is harmless.
 ///
 /// # Safety
-/// As for libc's.
+/// The requirements of libc's function apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn syscall(
     number: c_long,
@@ -137,7 +145,7 @@ pub unsafe extern "C" fn syscall(
     f: c_long,
 ) -> c_long {
     static NEXT: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
-    // SAFETY: libc's contract is the caller's; for getrandom, `a` is a buffer of `b` bytes.
+    // SAFETY: the caller upholds libc's contract. For getrandom, `a` is a buffer of `b` bytes.
     unsafe {
         if number == libc::SYS_getrandom && b > 0 && fill(a as *mut u8, b as usize) {
             return b;

@@ -1,10 +1,12 @@
-//! A run's events, with place and time: the log of the simulated processes and the simulator's own
-//! actions, in one list.
+//! The event log of a run: the logs of all simulated processes and the simulator's own actions,
+//! each with its time and source.
 //!
-//! Flow: a [`Timeline`] is the tracing subscriber of a simulation's thread. turmoil enters a span
-//! that names the host whenever it runs one, which says whose event it is; the simulator adds its
-//! own with [`Timeline::add_event`]. Cost: spans are interned by the host's name; an event costs its
-//! formatting. An event that nobody asked to see is not formatted.
+//! A [`Timeline`] is the tracing subscriber of the simulation thread. turmoil enters a span with
+//! the host's name whenever it runs a host, which identifies the source of each event. The
+//! simulator adds its own events directly.
+//!
+//! Spans are interned by host name, so the main cost is formatting events. Events that the detail
+//! level disables are not formatted.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -17,24 +19,24 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// Events kept of each source, to show when a run fails.
+/// Number of recent events kept per source for a failure report.
 const RECENT_EVENTS: usize = 60;
 
-/// Events that happen all the time and would push important ones out of the last events.
+/// Prefixes of frequent events that would push important ones out of the recent events.
 const ROUTINE_EVENTS: [&str; 2] = ["connection opened", "connection closed"];
 
-/// How much is taken down.
+/// How much a timeline records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Detail {
-    /// The last events of each host, for a report.
+    /// Only the most recent events of each host, for a failure report.
     Last,
     /// All events.
     All,
-    /// All events and every packet, with a hash of its bytes: what a repeated run must repeat.
+    /// All events, and every packet with a hash of its bytes. The determinism check compares these.
     Packets,
 }
 
-/// The list.
+/// A shared handle to the event log of one run.
 #[derive(Clone, Debug)]
 pub struct Timeline {
     inner: Arc<Inner>,
@@ -43,14 +45,15 @@ pub struct Timeline {
 #[derive(Debug)]
 struct Inner {
     detail: Detail,
-    /// Simulated time as of the latest step, in milliseconds: what turmoil says outside of a host's turn depends on the real clock.
+    /// Simulated time at the latest step, in milliseconds. Outside a host's step, turmoil's own
+    /// time depends on the real clock.
     clock_ms: AtomicU64,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Names of hosts; a span's id is the place of its host's name, counted from 1.
+    /// Host names. A span's id is the index of its host's name plus one.
     names: Vec<String>,
     entered: Vec<u64>,
     all: Vec<String>,
@@ -59,7 +62,7 @@ struct State {
 }
 
 impl Timeline {
-    /// An empty list.
+    /// Creates an empty timeline.
     #[must_use]
     pub fn new(detail: Detail) -> Self {
         Self {
@@ -71,29 +74,29 @@ impl Timeline {
         }
     }
 
-    /// The simulation has come this far.
+    /// Records the simulated time after a step.
     pub(crate) fn set_time(&self, to: Duration) {
         let ms = u64::try_from(to.as_millis()).unwrap_or(u64::MAX);
         self.inner.clock_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// Adds what the simulator does.
+    /// Adds one of the simulator's own events.
     pub(crate) fn add_event(&self, at: Duration, source: &str, text: impl fmt::Display) {
         self.inner.add(at, source, text.to_string());
     }
 
-    /// Whether everything is wanted.
+    /// Returns whether all events are recorded.
     pub(crate) fn is_detailed(&self) -> bool {
         self.inner.detail != Detail::Last
     }
 
-    /// All events in order, where all were asked for.
+    /// Returns all events in order. Empty with [`Detail::Last`].
     #[must_use]
     pub fn all(&self) -> Vec<String> {
         self.inner.state.lock().all.clone()
     }
 
-    /// The last events of each source, in the order of time.
+    /// Returns the most recent events of each source, ordered by time.
     #[must_use]
     pub fn last(&self) -> Vec<String> {
         let state = self.inner.state.lock();
@@ -112,7 +115,7 @@ impl Timeline {
             .collect()
     }
 
-    /// Packets seen, where they were asked for.
+    /// Returns the number of recorded packets. Zero unless the detail level is [`Detail::Packets`].
     #[must_use]
     pub fn packets(&self) -> u64 {
         self.inner.state.lock().packets
@@ -155,7 +158,8 @@ impl Subscriber for Timeline {
             Detail::Last => Level::INFO,
             Detail::All | Detail::Packets => Level::DEBUG,
         };
-        // Spans of the product are not shown, and cost without being of use. openraft has much to say, little of which helps.
+        // Warren's own spans are never shown, so they stay disabled. openraft is verbose, and only
+        // its warnings are useful.
         let max_level = if target.starts_with("openraft") {
             Level::WARN
         } else if target == "warren::messages" && self.inner.detail == Detail::All {
@@ -190,7 +194,7 @@ impl Subscriber for Timeline {
             if text.0.starts_with("step ") {
                 return;
             }
-            // The bytes matter only in that they are the same.
+            // Only equality of the bytes matters, so a hash is enough.
             let mut hasher = std::hash::DefaultHasher::new();
             text.0.hash(&mut hasher);
             let short: String = text.0.chars().take(80).collect();
@@ -203,8 +207,8 @@ impl Subscriber for Timeline {
             text.0.push(' ');
         }
         event.record(&mut text);
-        // Each heartbeat that does not reach a node that is down is a warning of its own, several times a second and shard: people see nothing else then. A
-        // repeated run is held to them, too.
+        // openraft warns about every heartbeat to a node that is down, several times per second and
+        // shard, which would drown a trace. The determinism check still compares these warnings.
         if self.inner.detail == Detail::All
             && event.metadata().target().starts_with("openraft")
             && text.0.contains("HeartbeatWorker")
@@ -240,7 +244,8 @@ impl Subscriber for Timeline {
     }
 }
 
-/// Finds the host that a span names: at every step for every host, so without writing its name down anew.
+/// Interns the host name of a span. This runs for every host at every step, so it allocates only
+/// for a new name.
 struct HostVisitor<'a> {
     names: &'a mut Vec<String>,
     id: u64,
@@ -261,7 +266,7 @@ impl Visit for HostVisitor<'_> {
     }
 }
 
-/// An event's message and fields as text.
+/// Formats an event's message and fields.
 #[derive(Default)]
 struct TextVisitor(String);
 

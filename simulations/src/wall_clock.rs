@@ -1,21 +1,24 @@
-//! The nodes' wall clock: the true time of the run, which the system's does not know.
+//! The wall clock of the simulated nodes. It follows the run's global simulated time, not the
+//! system clock.
 //!
-//! turmoil's own time has a host's leap in it until the step ends, and deadlines would come early.
+//! turmoil's own time includes a host's clock jump until the end of the step, which would make
+//! deadlines expire early.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 thread_local! {
-    /// A run has a thread to itself, and nodes ask by a plain function.
+    /// Thread-local because nodes read the clock through a plain function pointer and each run has
+    /// its own thread.
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// The run has come this far.
+/// Records the simulated time after a step.
 pub(crate) fn set_time(to: Duration) {
     NOW.set(to);
 }
 
-/// Milliseconds since a date that is not 0, which stands for none.
+/// Returns the time in milliseconds. It is offset by one, because 0 means "no time".
 pub(crate) fn now_ms() -> u64 {
     1 + NOW.get().as_millis() as u64
 }

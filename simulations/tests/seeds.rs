@@ -1,4 +1,7 @@
-//! The simulator's binary: a few seeds hold, those that once failed do, and a seed repeats. In processes of their own, as the seeded randomness asks for.
+//! Integration tests of the simulator binary: a few seeds pass, the regression seeds pass, and a
+//! seed is deterministic.
+//!
+//! They run the binary because only it seeds the system randomness.
 #![allow(clippy::unwrap_used)]
 
 use std::process::{Command, Output};
@@ -24,7 +27,7 @@ fn succeeds(arguments: &[&str]) -> String {
 
 #[test]
 fn first_seeds_pass() {
-    // Just so many that the binary is seen to work: many more are run by `cargo xtask test simulate`.
+    // Only enough seeds to show that the binary works. `cargo xtask test simulate` runs many more.
     let count = 2;
     let text = succeeds(&["run", "--seeds", &count.to_string(), "--minutes", "0.1"]);
     assert!(text.contains("all invariants held"), "{text}");
@@ -33,7 +36,7 @@ fn first_seeds_pass() {
 }
 
 #[test]
-#[ignore = "`cargo xtask test simulate` runs them, by `cargo xtask simulate pinned`"]
+#[ignore = "`cargo xtask test simulate` runs these through `cargo xtask simulate pinned`"]
 fn regression_seeds_pass() {
     let text = succeeds(&["pinned"]);
     assert!(text.contains("all invariants held"), "{text}");
@@ -41,7 +44,8 @@ fn regression_seeds_pass() {
 
 #[test]
 fn seed_repeats_packet_for_packet() {
-    // Three nodes, crashes and partitions; and a full disk, of which openraft says when it was by the calendar.
+    // Seed 3 has three nodes with crashes and partitions. Seed 6155004 has a full disk, for which
+    // openraft logs the calendar time.
     for seed in [&["3", "--minutes", "0.15"][..], &["6155004"]] {
         let text = succeeds(&[&["determinism", "--seed"], seed].concat());
         assert!(text.contains("repeats"), "{text}");
@@ -54,7 +58,7 @@ fn violation_is_reported_with_replay_command() {
     let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{text}");
     assert!(
-        text.contains("has broken") && text.contains("cargo xtask simulate replay --seed 3"),
+        text.contains("violated") && text.contains("cargo xtask simulate replay --seed 3"),
         "{text}"
     );
 }

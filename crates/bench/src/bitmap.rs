@@ -1,6 +1,6 @@
-//! A growing set of small numbers, a bit each.
+//! A growable bit set, used to track which sequence numbers were confirmed or delivered.
 
-/// The set. Its memory is that of its largest member: an eighth of a byte per number up to there.
+/// A set of integers. It uses one bit for every number up to its largest member.
 #[derive(Clone, Debug, Default)]
 pub struct Bitmap {
     words: Vec<u64>,
@@ -10,7 +10,7 @@ pub struct Bitmap {
 const BITS: u64 = u64::BITS as u64;
 
 impl Bitmap {
-    /// Adds a number; false if it was there already.
+    /// Inserts a number. Returns false if it was already present.
     #[inline]
     pub fn insert(&mut self, number: u64) -> bool {
         let word = index(number);
@@ -24,7 +24,7 @@ impl Bitmap {
         added
     }
 
-    /// Whether a number is in it.
+    /// Returns whether the set contains `number`.
     #[inline]
     pub fn contains(&self, number: u64) -> bool {
         self.words
@@ -32,12 +32,12 @@ impl Bitmap {
             .is_some_and(|word| word >> (number % BITS) & 1 == 1)
     }
 
-    /// How many numbers are in it.
+    /// Returns the number of members.
     pub const fn count(&self) -> u64 {
         self.count
     }
 
-    /// Adds all of another set; returns how many were in both.
+    /// Adds all members of `other` and returns the size of the intersection.
     pub fn merge(&mut self, other: &Self) -> u64 {
         if self.words.len() < other.words.len() {
             self.words.resize(other.words.len(), 0);

@@ -1,28 +1,29 @@
-//! The first 16 bytes of every body: which run and stream the message belongs to, its number in the stream, and when it was sent.
+//! The 16-byte stamp at the start of every message body: run id, stream, send time and sequence
+//! number.
 //!
-//! The rest of the body is filler. The run keeps a message that an earlier run left behind from
-//! being counted.
+//! A stream is the message sequence of one producer. The run id keeps messages left by an earlier
+//! run from being counted. The rest of the body is filler.
 
-/// Bytes of a stamp, and the smallest body.
+/// Size of a stamp in bytes, and the minimum body size.
 pub const STAMP_LEN: usize = 16;
-/// The byte that bodies are filled up with.
+/// The byte that pads bodies after the stamp.
 pub const FILLER: u8 = b'w';
 
-/// A message's sender, number and time of sending.
+/// Identifies a message and records when it was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
-    /// The run: a number that two runs hardly share.
+    /// Id of the run, which two runs are unlikely to share.
     pub run: u16,
-    /// The producer.
+    /// Index of the producer.
     pub stream: u16,
     /// Microseconds since the run began, modulo 2³².
     pub sent_us: u32,
-    /// Position in the stream, from 0.
+    /// Sequence number within the stream, starting at 0.
     pub seq: u64,
 }
 
 impl Stamp {
-    /// As it stands in the body.
+    /// Encodes the stamp.
     #[inline]
     pub fn to_bytes(self) -> [u8; STAMP_LEN] {
         let head =
@@ -30,7 +31,7 @@ impl Stamp {
         (u128::from(head) << 64 | u128::from(self.seq)).to_be_bytes()
     }
 
-    /// From a body's first bytes.
+    /// Decodes a stamp from the first bytes of a body.
     #[inline]
     pub fn from_bytes(bytes: [u8; STAMP_LEN]) -> Self {
         let whole = u128::from_be_bytes(bytes);

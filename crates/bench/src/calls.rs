@@ -1,7 +1,7 @@
-//! Remote calls by direct reply-to or by queues: each caller has a connection and one call under
-//! way.
+//! `warren-bench calls`: measures RPC round trips over direct reply-to or reply queues.
 //!
-//! The server answers at the first broker; callers are spread over the others, if there are any.
+//! Each caller has its own connection and one call in flight. The RPC server connects to the first
+//! broker; the callers are spread over the remaining brokers, if any.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use crate::connection;
 const QUEUE: &str = "bench.calls";
 const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
-/// Returns the round trips a second.
+/// Runs the benchmark and returns the round trips per second.
 pub fn run(options: &CallsOptions) -> Result<f64> {
     let brokers = &options.urls.url;
     let mut server = connection::open(&brokers[0], "warren-bench server")?;
@@ -46,7 +46,7 @@ pub fn run(options: &CallsOptions) -> Result<f64> {
     for caller in callers {
         calls += caller
             .join()
-            .map_err(|_| anyhow!("a caller has panicked"))??;
+            .map_err(|_| anyhow!("a caller thread panicked"))??;
     }
     Ok(calls as f64 / duration.as_secs_f64())
 }
@@ -58,7 +58,8 @@ fn exclusive(queue: &str) -> QueueDeclare<'_> {
     }
 }
 
-/// Its last message asks for no reply, which tells the server that it is done.
+/// Makes calls until `deadline` and returns their count. A final message without `reply_to` signals
+/// to the server that this caller is done.
 fn run_caller(mut caller: Connection, reply_to: &str, deadline: Instant) -> Result<u64> {
     let (mut rpc_request, mut done_message, mut calls) = (Vec::new(), Vec::new(), 0);
     write_message(
@@ -69,7 +70,7 @@ fn run_caller(mut caller: Connection, reply_to: &str, deadline: Instant) -> Resu
     write_message(&mut done_message, QUEUE.into(), None);
     while Instant::now() < deadline {
         caller.send(&rpc_request)?;
-        next_delivery(&mut caller).context("a caller")?;
+        next_delivery(&mut caller).context("caller failed to receive a reply")?;
         calls += 1;
     }
     caller.send(&done_message)?;
@@ -80,7 +81,8 @@ fn run_caller(mut caller: Connection, reply_to: &str, deadline: Instant) -> Resu
 fn serve(mut server: Connection, mut callers: u16) -> Result<()> {
     let mut out = Vec::new();
     while callers > 0 {
-        let rpc_request = next_delivery(&mut server).context("the server")?;
+        let rpc_request =
+            next_delivery(&mut server).context("server failed to receive a request")?;
         match Properties::parse(&rpc_request.properties)?.reply_to {
             Some(address) => write_message(&mut out, address, None),
             None => callers -= 1,
@@ -96,7 +98,7 @@ fn serve(mut server: Connection, mut callers: u16) -> Result<()> {
 fn next_delivery(connection: &mut Connection) -> Result<Delivery> {
     let event = connection.event("delivery")?;
     let Event::Delivered(delivery) = event else {
-        bail!("the broker sent {event:?}");
+        bail!("unexpected event from the broker: {event:?}");
     };
     Ok(delivery)
 }

@@ -1,10 +1,13 @@
-//! Checks deliveries against publishes: lost, duplicated, reordered, misrouted.
+//! Checks deliveries against publishes and counts lost, duplicated, reordered and misrouted
+//! messages.
 //!
-//! Flow: each consumer notes its deliveries in a [`Received`] of its own, without locks; at the end they are put together
-//! ([`Received::merge`]) and compared with the streams' ends ([`Received::verify`]).
+//! Each consumer records its deliveries in its own [`DeliveryChecker`], without locks. At the end
+//! of a run they are combined with [`DeliveryChecker::merge`] and compared with the producers'
+//! totals by [`DeliveryChecker::verify`].
 //!
-//! A bit per message and queue says that it came. Reordering is seen per stream, queue and consumer, which is what AMQP promises: a message
-//! that stands before one that has already come, for the first time and not marked as redelivered.
+//! One bit per message and queue records its arrival. Order is checked per stream (producer), queue
+//! and consumer, which is what AMQP guarantees. A message is reordered if it first arrives after a
+//! later one and is not marked as redelivered.
 
 use std::sync::Arc;
 
@@ -13,64 +16,64 @@ use crate::body::Stamp;
 use crate::confirms::Confirms;
 use crate::plan::Plan;
 
-/// The deliveries that one consumer, or all of them, received.
+/// Records the deliveries of one consumer or, after merging, of all consumers.
 #[derive(Debug)]
 pub struct DeliveryChecker {
     plan: Arc<Plan>,
     size: u64,
-    /// By queue, then stream; allocated when the first message comes.
+    /// Indexed by queue, then by stream. Each bitmap allocates on its first message.
     arrivals: Vec<StreamArrivals>,
     counts: AnomalyCounts,
 }
 
-/// One stream in one queue.
+/// The arrivals of one stream in one queue.
 #[derive(Clone, Debug, Default)]
 struct StreamArrivals {
     seen: Bitmap,
     next: u64,
 }
 
-/// Deliveries that are not simply right.
+/// Counts of irregular deliveries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AnomalyCounts {
-    /// Came more than once.
+    /// Delivered more than once.
     pub duplicated: u64,
-    /// Came after a later one.
+    /// Delivered after a later message of the same stream.
     pub reordered: u64,
-    /// Marked as perhaps delivered before.
+    /// Marked as redelivered.
     pub redelivered: u64,
-    /// Came to a queue where they do not belong.
+    /// Delivered from the wrong queue.
     pub misrouted: u64,
-    /// Of another run, or damaged: wrong size, or no such stream.
+    /// From another run, or corrupt: wrong size or unknown stream.
     pub foreign: u64,
 }
 
-/// The messages sent in one stream.
+/// The publishes of one stream.
 #[derive(Debug)]
 pub struct SentStream<'a> {
-    /// Messages written.
+    /// Number of messages written.
     pub count: u64,
-    /// The broker's answers, if it was asked for any.
+    /// The broker's acks and nacks, if confirms were enabled.
     pub confirms: Option<&'a Confirms>,
 }
 
-/// The result.
+/// Result of checking a run's deliveries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeliveryVerdict {
-    /// Deliveries that are due.
+    /// Number of deliveries expected.
     pub expected: u64,
-    /// Different deliveries that came.
+    /// Number of distinct deliveries received.
     pub received: u64,
-    /// Deliveries that did not come.
+    /// Number of expected deliveries that did not arrive.
     pub missing: u64,
-    /// Of those, of messages that the broker had confirmed.
+    /// Number of missing deliveries whose message the broker had confirmed.
     pub missing_confirmed: u64,
-    /// Counts of faulty deliveries.
+    /// Counts of irregular deliveries.
     pub counts: AnomalyCounts,
 }
 
 impl DeliveryChecker {
-    /// Nothing yet. `size` is the bodies' size.
+    /// Creates an empty checker. `size` is the expected body size.
     pub fn new(plan: Arc<Plan>, size: u32) -> Self {
         let arrivals =
             vec![StreamArrivals::default(); plan.queues.len() * usize::from(plan.streams)];
@@ -82,7 +85,7 @@ impl DeliveryChecker {
         }
     }
 
-    /// A delivery from a queue.
+    /// Records a delivery from `queue`.
     #[inline]
     pub fn record(&mut self, queue: u32, stamp: Stamp, size: u64, redelivered: bool) {
         if stamp.run != self.plan.run || size != self.size || stamp.stream >= self.plan.streams {
@@ -105,7 +108,8 @@ impl DeliveryChecker {
         }
     }
 
-    /// How many of `deliveries`, all that were noted, are certainly no repetition of another one.
+    /// Returns a lower bound on the number of distinct valid deliveries, given the total number
+    /// recorded.
     pub fn distinct_lower_bound(&self, deliveries: u64) -> u64 {
         let counts = &self.counts;
         deliveries
@@ -113,7 +117,7 @@ impl DeliveryChecker {
                 .min(deliveries)
     }
 
-    /// Adds what another consumer received; what both did is duplicated.
+    /// Adds another consumer's deliveries. Messages that both received count as duplicates.
     pub fn merge(&mut self, other: &Self) {
         for (mine, theirs) in self.arrivals.iter_mut().zip(&other.arrivals) {
             self.counts.duplicated += mine.seen.merge(&theirs.seen);
@@ -125,7 +129,7 @@ impl DeliveryChecker {
         self.counts.foreign += other.counts.foreign;
     }
 
-    /// Compares with what was sent, stream by stream.
+    /// Compares the deliveries with the publishes of each stream.
     pub fn verify(mut self, streams: &[SentStream<'_>]) -> DeliveryVerdict {
         if self.plan.broker_chooses_queue() {
             self.pool_queues();
@@ -144,7 +148,8 @@ impl DeliveryChecker {
                 .map(|arrived| arrived.seen.count())
                 .sum::<u64>();
         }
-        // Messages of a write that failed half-way may come without having been counted as sent, so equal counts alone prove nothing.
+        // Equal totals prove nothing: messages from a partly failed write can arrive without being
+        // counted as sent. Check every sequence number.
         for (stream, sent) in streams.iter().enumerate() {
             for seq in 0..sent.count {
                 let missing = self.missing(stream, seq);
@@ -157,7 +162,7 @@ impl DeliveryChecker {
         verdict
     }
 
-    /// How many of a message's deliveries did not come.
+    /// Returns how many of a message's expected deliveries did not arrive.
     #[inline]
     fn missing(&self, stream: usize, seq: u64) -> u64 {
         let streams = usize::from(self.plan.streams);
@@ -175,7 +180,8 @@ impl DeliveryChecker {
         queues.map(|queue| u64::from(!was_delivered(queue))).sum()
     }
 
-    /// Where the broker chooses the queue, a message must be in one of them: puts all into the first, and counts what is in several.
+    /// Merges all queues into the first, for plans in which the broker chooses the queue. A message
+    /// found in several queues counts as a duplicate.
     fn pool_queues(&mut self) {
         let streams = usize::from(self.plan.streams);
         for index in streams..self.arrivals.len() {
@@ -250,7 +256,7 @@ mod tests {
         assert_eq!(
             (verdict.missing, verdict.missing_confirmed),
             (3, 1),
-            "2 is confirmed, 5 refused, 6 unanswered"
+            "2 is acked, 5 nacked, 6 unconfirmed"
         );
         assert_eq!((verdict.expected, verdict.received), (7, 4));
     }

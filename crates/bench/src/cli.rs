@@ -1,4 +1,5 @@
-//! The command line.
+//! Command-line definition of `warren-bench`. The doc comments on these types are the `--help`
+//! text.
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
@@ -6,7 +7,7 @@ use crate::rules::QueueFeature;
 use crate::target::Target;
 use crate::workloads::Workload;
 
-/// Load a broker that speaks AMQP 0-9-1, measure it, and check what comes back. Only loopback addresses are accepted.
+/// Benchmark an AMQP 0-9-1 broker and verify its deliveries. Only loopback addresses are accepted.
 #[derive(Debug, Parser)]
 #[command(name = "warren-bench", version, after_help = EXAMPLES, arg_required_else_help = true)]
 pub struct Cli {
@@ -17,35 +18,36 @@ pub struct Cli {
 
 const EXAMPLES: &str = "\
 Examples:
-  warren-bench load --transient --prefetch 0                      as fast as it goes, 16-byte messages, no acks
+  warren-bench load --transient --prefetch 0                      maximum rate, 16-byte messages, no acks
   warren-bench load --confirm 1000 --multi-ack --size 1024        persistent and confirmed
   warren-bench load --url 127.0.0.1:5672,127.0.0.1:5673 --producers 2 --consumers 2 --queues 8
   warren-bench load --exchange-type topic --queues 10 --bindings 10000 --transient
   warren-bench declare --count 10000
   warren-bench compare --base 127.0.0.1:5672 --other 127.0.0.1:5673 transient-16 declare-bindings
 
-Every command prints lines for people and, last, one line of JSON.
-Exit codes: 0 done, 1 something confirmed is lost, 2 it could not be run to its end.";
+Every command prints a readable summary followed by one line of JSON.
+Exit codes: 0 success, 1 confirmed messages were lost, 2 the run did not complete.";
 
-/// The commands.
+/// Subcommands of `warren-bench`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Publish and consume for a while; count, time and check every message.
+    /// Publish and consume for a fixed time; count, time and verify every message.
     Load(LoadOptions),
-    /// Declare queues and bind them, one at a time and pipelined; delete them again.
+    /// Measure queue and binding declarations, sequential and pipelined, then delete them.
     Declare(DeclareOptions),
-    /// Send messages through a queue that has rules, and count those that come to their end.
+    /// Measure throughput of a queue with a TTL, length limit, priorities or dead-lettering.
     Rules(RulesOptions),
-    /// Make remote calls by direct reply-to, and count the round trips.
+    /// Measure RPC round trips over direct reply-to.
     Calls(CallsOptions),
-    /// Run named workloads against two brokers in turn, and print the ratios.
+    /// Run named workloads against two brokers alternately and print the ratios.
     Compare(CompareOptions),
 }
 
-/// Where to connect to.
+/// The brokers to connect to.
 #[derive(Debug, Clone, Args)]
 pub struct Urls {
-    /// Broker, as host:port or amqp://user:password@host:port/vhost; several, separated by commas, share the connections.
+    /// Broker, as host:port or amqp://user:password@host:port/vhost; connections are spread over a
+    /// comma-separated list.
     #[arg(
         long,
         value_name = "URL",
@@ -55,164 +57,168 @@ pub struct Urls {
     pub url: Vec<Target>,
 }
 
-/// `warren-bench load`
+/// Arguments of `warren-bench load`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
-Where messages go: without --exchange-type, to each queue in turn through the default exchange. Otherwise binding i leads to queue
+Routing: without --exchange-type, messages go round-robin to the queues through the default exchange. Otherwise binding i targets queue
 i modulo --queues and each message matches one binding (fanout: all queues; x-consistent-hash: any one queue).
 Interrupted runs leave queues named bench.* behind.")]
 pub struct LoadOptions {
     /// The brokers.
     #[command(flatten)]
     pub urls: Urls,
-    /// Queues.
+    /// Number of queues.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub queues: u32,
-    /// Publishing connections.
+    /// Number of publishing connections.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub producers: u16,
-    /// Consuming connections, the queues shared among them; 0: publish only.
+    /// Number of consuming connections, which share the queues; 0 means publish only.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(0..=1000))]
     pub consumers: u16,
     /// Body size in bytes, at least 16.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(16..=16_777_216))]
     pub size: u32,
-    /// Transient messages and non-durable queues and exchange, instead of persistent and durable ones.
+    /// Use transient messages, non-durable queues and a non-durable exchange.
     #[arg(long)]
     pub transient: bool,
-    /// With --transient: durable queues all the same, for brokers that refuse non-durable queues which are not exclusive.
+    /// Keep queues durable with --transient, for brokers that reject non-durable, non-exclusive
+    /// queues.
     #[arg(long)]
     pub durable_queues: bool,
-    /// The queues' x-queue-type, such as classic or quorum.
+    /// Value of x-queue-type, such as classic or quorum.
     #[arg(long, value_name = "TYPE")]
     pub queue_type: Option<String>,
-    /// Publisher confirms, with at most WINDOW messages unconfirmed per producer; 0: none.
+    /// Enable publisher confirms with at most WINDOW unconfirmed messages per producer; 0 disables
+    /// them.
     #[arg(long, value_name = "WINDOW", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=100_000))]
     pub confirm: u32,
-    /// Unacknowledged deliveries per consumer of a queue; 0: no acknowledgements at all.
+    /// Prefetch count per queue consumer; 0 disables acknowledgements.
     #[arg(long, value_name = "COUNT", default_value_t = 1000)]
     pub prefetch: u16,
-    /// Acknowledge everything that one read brought with one ack.
+    /// Send one cumulative ack per socket read.
     #[arg(long)]
     pub multi_ack: bool,
-    /// The exchange's name, which must be free; one of its own by default.
+    /// Name of the exchange, which must not exist yet; generated by default.
     #[arg(long, value_name = "NAME", requires = "exchange_type")]
     pub exchange: Option<String>,
     /// Publish through an exchange of this type.
     #[arg(long, value_name = "TYPE")]
     pub exchange_type: Option<ExchangeType>,
-    /// Bindings, at least one a queue, which is the default.
+    /// Number of bindings; the default and minimum is one per queue.
     #[arg(long, value_name = "COUNT", requires = "exchange_type", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub bindings: Option<u32>,
-    /// Messages a second, over all producers; unlimited by default.
+    /// Total messages per second across all producers; unlimited by default.
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..))]
     pub rate: Option<u32>,
-    /// Measured time.
+    /// Duration of the measurement.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
-    /// Time before the measured time.
+    /// Warm-up time before the measurement.
     #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=600))]
     pub warmup: u32,
-    /// Stop after so many messages, over all producers, if time does not end first; without warm-up. Without consumers 5000000 by
-    /// default, and at most 1 GiB.
+    /// Stop after COUNT messages in total, unless time runs out first; skips the warm-up. Without
+    /// consumers the default is 5000000, capped at 1 GiB.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub messages: Option<u64>,
-    /// Deliveries that may be under way before producers wait; 0: no bound. By default 200000 and at most 64 MiB.
+    /// Maximum pending deliveries before producers wait; 0 means unlimited. The default is 200000,
+    /// capped at 64 MiB.
     #[arg(long, value_name = "COUNT")]
     pub backlog: Option<u64>,
-    /// Longest time for confirms and deliveries to come in after publishing.
+    /// Maximum time to wait for confirms and deliveries after publishing ends.
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=600))]
     pub drain: u32,
 }
 
-/// `warren-bench declare`
+/// Arguments of `warren-bench declare`.
 #[derive(Debug, Clone, Args)]
 pub struct DeclareOptions {
-    /// The brokers; the first one is used.
+    /// The brokers; only the first is used.
     #[command(flatten)]
     pub urls: Urls,
-    /// The phases to time; everything by default.
+    /// Phases to measure; defaults to all.
     #[arg(value_enum, value_name = "PHASE")]
     pub phases: Vec<Phase>,
-    /// Queues, or bindings, per phase.
+    /// Number of queues or bindings per phase.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub count: u32,
-    /// Longest time per phase; a phase that it ends is measured up to there.
+    /// Maximum duration of a phase; a phase that is cut short reports its rate so far.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
-    /// Commands sent ahead of their answers in the pipelined phases.
+    /// Maximum in-flight commands in the pipelined phases.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(2..=100_000))]
     pub window: u32,
-    /// The exchange that is bound to.
+    /// Type of the exchange that queues are bound to.
     #[arg(long, value_name = "TYPE", default_value = "topic")]
     pub exchange_type: ExchangeType,
-    /// Queues that the bindings lead to, in turn.
+    /// Number of queues that the bindings are spread over.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub queues: u32,
-    /// Non-durable instead of durable queues and exchange.
+    /// Use non-durable queues and a non-durable exchange.
     #[arg(long)]
     pub transient: bool,
 }
 
-/// `warren-bench rules`
+/// Arguments of `warren-bench rules`.
 #[derive(Debug, Clone, Args)]
 pub struct RulesOptions {
-    /// The brokers; the first one is used.
+    /// The brokers; only the first is used.
     #[command(flatten)]
     pub urls: Urls,
-    /// The rule that each message meets.
+    /// Queue feature to exercise.
     #[arg(value_enum)]
     pub rule: QueueFeature,
-    /// Measured time.
+    /// Duration of the measurement.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
 }
 
-/// `warren-bench calls`
+/// Arguments of `warren-bench calls`.
 #[derive(Debug, Clone, Args)]
 pub struct CallsOptions {
     /// The brokers.
     #[command(flatten)]
     pub urls: Urls,
-    /// Connections that call, each one call at a time.
+    /// Number of calling connections, each with one call in flight.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub callers: u16,
-    /// Measured time.
+    /// Duration of the measurement.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
-    /// Each caller has an exclusive queue for its replies, instead of direct reply-to.
+    /// Give each caller an exclusive reply queue instead of using direct reply-to.
     #[arg(long)]
     pub reply_queues: bool,
 }
 
-/// `warren-bench compare`
+/// Arguments of `warren-bench compare`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = crate::workloads::HELP)]
 pub struct CompareOptions {
-    /// The broker to compare with: URL, or several separated by commas.
+    /// Baseline broker: one URL or a comma-separated list.
     #[arg(long, value_name = "URL", value_delimiter = ',', required = true)]
     pub base: Vec<Target>,
-    /// The broker to compare.
+    /// Broker to compare with the baseline.
     #[arg(long, value_name = "URL", value_delimiter = ',', required = true)]
     pub other: Vec<Target>,
-    /// Workloads; all of them by default.
+    /// Workloads to run; defaults to all.
     #[arg(value_enum, value_name = "NAME")]
     pub names: Vec<Workload>,
-    /// Measured seconds per run (loads), or longest time (declarations).
+    /// Measured seconds per run; for declarations, the maximum duration.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
-    /// Seconds before the measured time of a load.
+    /// Warm-up seconds before each load measurement.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=600))]
     pub warmup: u32,
-    /// Runs per workload and broker, alternating; the median counts.
+    /// Number of alternating runs per workload and broker; the median is reported.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=99))]
     pub rounds: u32,
-    /// Durable queues for transient messages too, for brokers that refuse non-durable queues which are not exclusive.
+    /// Use durable queues for transient messages, for brokers that reject non-durable,
+    /// non-exclusive queues.
     #[arg(long)]
     pub durable_queues: bool,
 }
 
-/// Exchange types whose routing the checker can foretell.
+/// Exchange types whose routing the checker can predict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ExchangeType {
     /// `direct`
@@ -229,7 +235,7 @@ pub enum ExchangeType {
 }
 
 impl ExchangeType {
-    /// The type's name on the wire.
+    /// Returns the AMQP name of the type.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Direct => "direct",
@@ -241,7 +247,7 @@ impl ExchangeType {
     }
 }
 
-/// A phase that `declare` times.
+/// A phase of `warren-bench declare`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Phase {
     /// Queues, one at a time.
@@ -255,7 +261,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// All of them, in the order in which they run.
+    /// All phases, in execution order.
     pub const ALL: [Self; 4] = [
         Self::Queues,
         Self::QueuesPipelined,
@@ -263,7 +269,7 @@ impl Phase {
         Self::BindingsPipelined,
     ];
 
-    /// The name in reports.
+    /// Returns the name used in reports.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Queues => "queues",
@@ -289,7 +295,7 @@ mod tests {
         let cli =
             Cli::try_parse_from(["warren-bench", "load", "--url", "127.0.0.1:1,[::1]:2"]).unwrap();
         let Command::Load(load) = cli.command else {
-            panic!("not a load")
+            panic!("expected the load command")
         };
         assert_eq!(load.urls.url.len(), 2);
     }

@@ -1,4 +1,5 @@
-//! Two brokers, the same workloads in turn, and how many times faster the other one is.
+//! `warren-bench compare`: runs the same workloads alternately against two brokers and prints the
+//! ratio of their median rates.
 
 use anyhow::Result;
 use clap::ValueEnum as _;
@@ -10,17 +11,17 @@ use crate::target::Target;
 use crate::workloads::{Workload, WorkloadSettings};
 use crate::{EXIT_FAILED, EXIT_LOST};
 
-/// One workload's rates, in the order of the rounds.
+/// The rates of one workload, in round order.
 #[derive(Debug, Default)]
 struct Rates {
     base: Vec<f64>,
     other: Vec<f64>,
 }
 
-/// Runs the comparison; returns the exit code.
+/// Runs the comparison and returns the exit code.
 ///
 /// # Errors
-/// None of its own: a workload that cannot be run is told, and the others go on.
+/// Never fails: a failed workload is reported on standard error, and the rest still run.
 pub fn run(options: &CompareOptions) -> Result<u8> {
     let names = if options.names.is_empty() {
         Workload::value_variants()
@@ -68,7 +69,8 @@ pub fn run(options: &CompareOptions) -> Result<u8> {
     Ok(code)
 }
 
-/// One run's rate; what goes wrong is told and leaves its mark on the exit code, where a loss outweighs a failure.
+/// Runs a workload once and returns its rate. Errors are printed and recorded in the exit `code`,
+/// where message loss takes precedence over other failures.
 fn measure(
     workload: Workload,
     brokers: &[Target],
@@ -122,7 +124,7 @@ fn format_number(value: Option<f64>, digits: usize) -> String {
     value.map_or_else(|| "failed".to_owned(), |value| format!("{value:.digits$}"))
 }
 
-/// The middle value, or the mean of the two in the middle.
+/// Returns the median. For an even count, this is the mean of the two middle values.
 fn median(values: &mut [f64]) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     let half = values.len() / 2;

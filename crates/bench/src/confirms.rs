@@ -1,7 +1,8 @@
-//! One producer's confirms: which messages the broker has answered for, and how.
+//! Tracks the publisher confirms of one producer, and their latency.
 //!
-//! Delivery tags are the messages' numbers plus one, as there is one publishing channel a connection. Below `low` everything is answered, so
-//! an ack of many costs no more than the messages that it answers.
+//! Each connection has one publishing channel, so a delivery tag is the message's sequence number
+//! plus one. Every message below `low` is settled (acked or nacked), so a cumulative ack only scans
+//! from there.
 
 use std::collections::VecDeque;
 
@@ -10,31 +11,35 @@ use anyhow::{Result, ensure};
 use crate::bitmap::Bitmap;
 use crate::histogram::Histogram;
 
-/// Acks and nacks so far.
+/// The acks and nacks that a producer has received.
 #[derive(Debug, Default)]
 pub struct Confirms {
     acked: Bitmap,
     nacked: Bitmap,
-    /// The first message without an answer.
+    /// Sequence number of the first unsettled message.
     low: u64,
-    /// Ends of written blocks, with when they were written.
+    /// End sequence number and write time of each block that is not fully settled.
     written: VecDeque<(u64, u32)>,
     latency: Histogram,
 }
 
 impl Confirms {
-    /// Messages below `end` have been written by now.
+    /// Records that all messages below `end` were written by `now_us`.
     pub fn record_write(&mut self, end: u64, now_us: u32) {
         self.written.push_back((end, now_us));
     }
 
-    /// The broker answered for `tag`, or for all up to it. `sent` is how many messages there are.
+    /// Records an ack or nack for `tag`, or for all tags up to it if `multiple` is set. `sent` is
+    /// the number of messages published.
     ///
     /// # Errors
-    /// If there is no such message.
+    /// Fails if `tag` is greater than `sent`.
     pub fn record_confirm(&mut self, tag: u64, multiple: bool, ack: bool, sent: u64) -> Result<()> {
-        ensure!(tag <= sent, "the broker confirmed message {tag} of {sent}");
-        // A tag of 0 with `multiple` answers for all that has been sent.
+        ensure!(
+            tag <= sent,
+            "the broker confirmed delivery tag {tag}, but only {sent} messages were sent"
+        );
+        // Tag 0 with `multiple` covers every message sent.
         let end = if tag == 0 { sent } else { tag };
         let start = if multiple {
             self.low
@@ -57,7 +62,8 @@ impl Confirms {
         Ok(())
     }
 
-    /// Times every block that is now answered for; called once a read.
+    /// Removes the blocks that are now fully settled and, if `record` is set, records their
+    /// latency. Called once per socket read.
     pub fn record_latencies(&mut self, now_us: u32, record: bool) {
         while let Some(&(end, written_us)) = self.written.front() {
             if end > self.low {
@@ -75,27 +81,27 @@ impl Confirms {
         self.acked.contains(seq) || self.nacked.contains(seq)
     }
 
-    /// How many messages have an answer.
+    /// Returns the number of acked or nacked messages.
     pub const fn settled(&self) -> u64 {
         self.acked.count() + self.nacked.count()
     }
 
-    /// How many were refused.
+    /// Returns the number of nacked messages.
     pub const fn nacked(&self) -> u64 {
         self.nacked.count()
     }
 
-    /// How many were confirmed.
+    /// Returns the number of acked messages.
     pub const fn acked(&self) -> u64 {
         self.acked.count()
     }
 
-    /// Whether a message is confirmed.
+    /// Returns whether message `seq` was acked.
     pub fn is_acked(&self, seq: u64) -> bool {
         self.acked.contains(seq)
     }
 
-    /// Times from a block's write to its last confirm.
+    /// Returns the latencies from a block's write to its last confirm.
     pub const fn latency(&self) -> &Histogram {
         &self.latency
     }

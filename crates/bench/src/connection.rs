@@ -1,4 +1,5 @@
-//! The benchmark's demands on a connection: its login, whole names, and no close or cancel.
+//! Connection helpers: login, conversion of names to short strings, and detection of a close or
+//! consumer cancel from the broker.
 
 use std::time::Duration;
 
@@ -8,15 +9,17 @@ use warren_protocol::{Method, ShortStr};
 
 use crate::target::Target;
 
-/// How long an answer may take.
+/// Timeout for a reply from the broker.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Connects, opens the virtual host and one channel. `name` is shown by the broker.
+/// Connects and opens the virtual host and one channel. `name` is the connection name that the
+/// broker displays.
 ///
 /// # Errors
-/// If the broker cannot be reached, refuses, or does not answer in time.
+/// Fails if the broker is unreachable, rejects the connection or times out.
 pub fn open(target: &Target, name: &str) -> Result<Connection> {
-    // No heartbeats: a producer without confirms does not read, and every wait has a deadline.
+    // Heartbeats stay disabled: a producer without confirms never reads, and every wait has a
+    // timeout.
     let login = Login {
         user: target.user.as_bytes(),
         password: target.password.as_bytes(),
@@ -25,10 +28,10 @@ pub fn open(target: &Target, name: &str) -> Result<Connection> {
         ..Login::guest()
     };
     Connection::open(target.address, login, REPLY_TIMEOUT)
-        .with_context(|| format!("connecting to {}", target.label))
+        .with_context(|| format!("failed to connect to {}", target.label))
 }
 
-/// An error if the broker closes the connection or the channel, or cancels a consumer.
+/// Fails if `method` closes the connection or the channel, or cancels a consumer.
 pub fn ensure_not_closed(method: &Method<'_>) -> Result<()> {
     Closed::check(method)?;
     if let Method::BasicCancel(cancel) = method {
@@ -40,10 +43,10 @@ pub fn ensure_not_closed(method: &Method<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A short string for the wire.
+/// Converts `text` to an AMQP short string.
 ///
 /// # Errors
-/// If it is longer than 255 bytes.
+/// Fails if `text` is longer than 255 bytes.
 pub fn short_str(text: &str) -> Result<ShortStr<'_>> {
     ShortStr::new(text.as_bytes())
         .with_context(|| format!("{text}: longer than {} bytes", ShortStr::MAX))

@@ -1,4 +1,5 @@
-//! One consuming connection: it reads, notes what came, and acknowledges once per read.
+//! A consuming connection of `warren-bench load`. It runs on its own thread, records each delivery
+//! in its checker, and sends acks once per socket read.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,16 +15,16 @@ use crate::histogram::Histogram;
 use crate::meter::Meter;
 use crate::plan::Plan;
 
-/// How a consumer acknowledges.
+/// Acknowledgement settings of a consumer.
 #[derive(Clone, Copy, Debug)]
 pub struct AckSettings {
-    /// Deliveries in advance; 0: no acknowledgements.
+    /// Prefetch count; 0 disables acknowledgements.
     pub prefetch: u16,
-    /// One ack for all that a read brought.
+    /// Whether to send one cumulative ack per socket read.
     pub multiple: bool,
 }
 
-/// The consumer.
+/// A consuming connection and its measurements.
 #[derive(Debug)]
 pub struct Consumer {
     index: usize,
@@ -37,19 +38,20 @@ pub struct Consumer {
 /// A consumer's results.
 #[derive(Debug)]
 pub struct ConsumerResult {
-    /// The messages.
+    /// The recorded deliveries.
     pub received: DeliveryChecker,
-    /// Times from a block's write to a delivery's read.
+    /// Latencies from a block's write to the read of each delivery.
     pub latency: Histogram,
-    /// Why it ended early.
+    /// The error that stopped the consumer early, if any.
     pub error: Option<anyhow::Error>,
 }
 
 impl Consumer {
-    /// Subscribes a connection to the queues of consumer `index` of `consumers`. The queues must be empty.
+    /// Subscribes `connection` to the queues assigned to consumer `index` out of `consumers`. The
+    /// queues must be empty.
     ///
     /// # Errors
-    /// If the broker refuses.
+    /// Fails if the broker rejects a request.
     pub fn open(
         mut connection: Connection,
         plan: &Arc<Plan>,
@@ -77,7 +79,7 @@ impl Consumer {
         })
     }
 
-    /// Consumes until it is told to stop.
+    /// Consumes until `meter` signals a stop or an error occurs.
     pub fn run(mut self, meter: &Meter) -> ConsumerResult {
         let error = self.consume(meter).err();
         ConsumerResult {
@@ -95,19 +97,19 @@ impl Consumer {
             if connection
                 .input
                 .fill(&mut connection.socket)
-                .context("waiting for deliveries")?
+                .context("failed to read deliveries")?
                 .is_none()
             {
                 continue;
             }
             acks.clear();
             self.process_deliveries(&mut parser, &mut acks, meter)?;
-            self.connection.send(&acks).context("acknowledging")?;
+            self.connection.send(&acks).context("failed to send acks")?;
         }
         Ok(())
     }
 
-    /// Notes the deliveries that have come in whole, and writes their acks.
+    /// Records the complete deliveries in the read buffer and appends their acks to `acks`.
     fn process_deliveries(
         &mut self,
         parser: &mut DeliveryParser,
@@ -155,7 +157,8 @@ fn write_ack(out: &mut Vec<u8>, delivery_tag: u64, multiple: bool) {
     .write(CHANNEL, out);
 }
 
-/// The queues of one consumer: every `consumers`th, or, where there are more consumers than queues, one queue for several.
+/// Returns the queues assigned to a consumer: every `consumers`-th queue. With more consumers than
+/// queues, several share one queue.
 fn assigned_queues(index: usize, consumers: usize, queues: usize) -> impl Iterator<Item = usize> {
     (index % queues..queues).step_by(consumers)
 }

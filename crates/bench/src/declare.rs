@@ -1,6 +1,8 @@
-//! How fast queues and bindings are declared: one at a time, each awaited, and pipelined.
+//! `warren-bench declare`: measures the rate of queue and binding declarations, sequential and
+//! pipelined.
 //!
-//! Each phase declares things that are not there yet. Bindings lead from one exchange to a few queues in turn, each with a pattern of its own.
+//! Each phase declares only new objects. The bindings go round-robin from one exchange to a few
+//! queues, each with a distinct pattern. Everything is deleted at the end, even after an error.
 
 use std::time::{Duration, Instant};
 
@@ -15,13 +17,13 @@ use crate::plan::binding;
 use crate::report::print_line;
 use crate::topology::{self, declare_exchange, pipeline, queue_arguments, write_bind, write_queue};
 
-/// The results, phase by phase.
+/// The results of all phases.
 #[derive(Debug)]
 pub struct DeclareReport {
     phases: Vec<PhaseResult>,
 }
 
-/// One phase.
+/// The result of one phase.
 #[derive(Clone, Copy, Debug)]
 struct PhaseResult {
     phase: Phase,
@@ -36,12 +38,12 @@ impl PhaseResult {
 }
 
 impl DeclareReport {
-    /// The rate of the first phase, for a workload of one phase.
+    /// Returns the rate of the first phase, for single-phase workloads.
     pub fn first_per_second(&self) -> f64 {
         self.phases.first().map_or(0.0, PhaseResult::per_second)
     }
 
-    /// Prints a line a phase and a line of JSON.
+    /// Prints one line per phase, then one line of JSON.
     pub fn print(&self) {
         for measured in &self.phases {
             let (name, took) = (measured.phase.name(), measured.took.as_secs_f64());
@@ -71,10 +73,10 @@ impl DeclareReport {
     }
 }
 
-/// Runs the phases.
+/// Runs the selected phases.
 ///
 /// # Errors
-/// If the broker cannot be reached, refuses, or does not answer.
+/// Fails if the broker is unreachable, rejects a command or times out.
 pub fn run(options: &DeclareOptions) -> Result<DeclareReport> {
     let (unique, _) = unique_run_id();
     let mut declared = DeclaredObjects {
@@ -85,7 +87,7 @@ pub fn run(options: &DeclareOptions) -> Result<DeclareReport> {
     let outcome = measure(options, &mut declared);
     let deleted = topology::delete(&options.urls.url, &declared.queues, &declared.exchange);
     let report = outcome?;
-    deleted.context("deleting what was declared")?;
+    deleted.context("failed to delete the declared queues and exchange")?;
     Ok(report)
 }
 
@@ -97,7 +99,8 @@ struct DeclaredObjects {
 }
 
 impl DeclaredObjects {
-    /// New names, noted before they are used.
+    /// Generates `count` queue names and returns their index range. They are recorded before being
+    /// declared, so that cleanup also covers a failed phase.
     fn add_queues(&mut self, count: u32) -> std::ops::Range<usize> {
         let from = self.queues.len();
         let to = from + count as usize;
@@ -159,7 +162,7 @@ fn measure_queues(
     )
 }
 
-/// The queues that bindings lead to, and how many bindings there are.
+/// The destination queues of the binding phases, and the number of bindings allocated so far.
 #[derive(Default)]
 struct BindingTargets {
     queues: std::ops::Range<usize>,

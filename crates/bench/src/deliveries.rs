@@ -1,7 +1,9 @@
-//! Takes deliveries apart as they come in, in place, wherever reads cut them.
+//! Incremental, zero-copy parser for deliveries, used by the consumers. A socket read may end at
+//! any byte.
 //!
-//! A consumer's tag is its queue's index in decimal, so the queue is known without a map. Methods other than `basic.deliver` are left to the
-//! protocol crate; a close or a cancel is an error.
+//! A consumer tag is the queue's index in decimal, so no map lookup is needed to find the queue.
+//! Methods other than `basic.deliver` are decoded by the protocol crate; a close or a cancel is an
+//! error.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use warren_protocol::{FrameKind, Method, parse_content_header, parse_frame};
@@ -9,18 +11,18 @@ use warren_protocol::{FrameKind, Method, parse_content_header, parse_frame};
 use crate::body::STAMP_LEN;
 use crate::connection::ensure_not_closed;
 
-/// One delivery.
+/// A parsed delivery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ParsedDelivery {
     /// The queue's index.
     pub queue: u32,
-    /// Its number on the channel.
+    /// The delivery tag.
     pub tag: u64,
-    /// It may have been delivered before.
+    /// The `redelivered` flag.
     pub redelivered: bool,
     /// Size of the body in bytes.
     pub size: u64,
-    /// The body's first bytes, zeros where it has none.
+    /// The first bytes of the body, zero-padded if it is shorter.
     pub head: [u8; STAMP_LEN],
 }
 
@@ -32,7 +34,7 @@ enum ExpectedFrame {
     Body { received: u64 },
 }
 
-/// The parser's state between reads.
+/// Parser state that is kept between reads.
 #[derive(Debug)]
 pub struct DeliveryParser {
     expecting: ExpectedFrame,
@@ -40,11 +42,11 @@ pub struct DeliveryParser {
     frame_max: u32,
 }
 
-/// Class and method id of `basic.deliver`, as they stand on the wire.
+/// Encoded class id and method id of `basic.deliver`.
 const DELIVER: [u8; 4] = [0, 60, 0, 60];
 
 impl DeliveryParser {
-    /// For a connection with that largest frame.
+    /// Creates a parser for a connection with the given maximum frame size.
     pub const fn new(frame_max: u32) -> Self {
         let current = ParsedDelivery {
             queue: 0,
@@ -60,10 +62,11 @@ impl DeliveryParser {
         }
     }
 
-    /// Takes all whole frames from the front of `bytes`, hands on each delivery that is complete, and returns the bytes used.
+    /// Parses all complete frames at the start of `bytes`, calls `each` for every complete
+    /// delivery, and returns the number of bytes consumed.
     ///
     /// # Errors
-    /// On anything malformed, and if the broker closes or cancels.
+    /// Fails on malformed input, or if the broker sends a close or a cancel.
     #[inline]
     pub fn parse(&mut self, bytes: &[u8], mut each: impl FnMut(&ParsedDelivery)) -> Result<usize> {
         let mut used = 0;
@@ -76,13 +79,13 @@ impl DeliveryParser {
                     self.parse_body(frame.payload, received)?
                 }
                 (FrameKind::Heartbeat, _) => false,
-                // A close of the whole connection may cut a content short.
+                // `connection.close` may interrupt a message's content frames.
                 (FrameKind::Method, ExpectedFrame::Header | ExpectedFrame::Body { .. }) => {
                     ensure_not_closed(&Method::decode(frame.payload)?)?;
-                    bail!("a method frame within a content");
+                    bail!("unexpected method frame inside message content");
                 }
                 (kind @ (FrameKind::Header | FrameKind::Body), expecting) => {
-                    bail!("a {kind:?} frame where the {expecting:?} of a content was due")
+                    bail!("unexpected {kind:?} frame; expected {expecting:?}")
                 }
             };
             if complete {
@@ -100,7 +103,7 @@ impl DeliveryParser {
             return Ok(false);
         };
         let (queue, tag, redelivered) = parse_deliver_arguments(rest)
-            .context("basic.deliver: cut short, or an unknown consumer tag")?;
+            .context("invalid basic.deliver: truncated, or unknown consumer tag")?;
         self.current = ParsedDelivery {
             queue,
             tag,
@@ -121,7 +124,8 @@ impl DeliveryParser {
 
     #[inline]
     fn parse_body(&mut self, payload: &[u8], received: u64) -> Result<bool> {
-        // Nearly always the stamp comes in one piece; a broker may cut where it likes.
+        // The stamp is almost always in the first body frame, but a broker may split a body
+        // anywhere.
         match (received, payload.first_chunk()) {
             (0, Some(head)) => self.current.head = *head,
             (0..STAMP_END, _) => {
@@ -141,7 +145,7 @@ impl DeliveryParser {
         self.expecting = ExpectedFrame::Body { received };
         ensure!(
             received <= self.current.size,
-            "a body of {received} bytes where {} were announced",
+            "received {received} body bytes, but the content header announced {}",
             self.current.size
         );
         Ok(received == self.current.size)
@@ -150,7 +154,7 @@ impl DeliveryParser {
 
 const STAMP_END: u64 = STAMP_LEN as u64;
 
-/// Queue, delivery tag and redelivered flag from the arguments of `basic.deliver`.
+/// Parses the queue index, delivery tag and redelivered flag from the arguments of `basic.deliver`.
 #[inline]
 fn parse_deliver_arguments(arguments: &[u8]) -> Option<(u32, u64, bool)> {
     let (&length, rest) = arguments.split_first()?;

@@ -1,6 +1,6 @@
-//! Times in microseconds, counted in buckets a sixteenth apart.
+//! Latency histogram in microseconds, with 16 buckets per power of two.
 
-/// The counts. Values are told to within 6 percent.
+/// A histogram of latencies. Reported values are accurate to about 6 percent.
 #[derive(Clone, Debug)]
 pub struct Histogram {
     buckets: Vec<u64>,
@@ -8,7 +8,7 @@ pub struct Histogram {
     max: u32,
 }
 
-/// Buckets per doubling, as a power of two.
+/// Base-2 logarithm of the number of buckets per power of two.
 const SUB_BITS: u32 = 4;
 const BUCKETS: usize = ((u32::BITS - SUB_BITS + 1) << SUB_BITS) as usize;
 
@@ -23,7 +23,7 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts one value.
+    /// Records one value.
     #[inline]
     pub fn record(&mut self, value_us: u32) {
         self.buckets[bucket(value_us)] += 1;
@@ -31,7 +31,7 @@ impl Histogram {
         self.max = self.max.max(value_us);
     }
 
-    /// Adds another's counts.
+    /// Adds the counts of `other`.
     pub fn merge(&mut self, other: &Self) {
         for (mine, theirs) in self.buckets.iter_mut().zip(&other.buckets) {
             *mine += theirs;
@@ -40,7 +40,7 @@ impl Histogram {
         self.max = self.max.max(other.max);
     }
 
-    /// The value that `share` (0 to 1) of all values do not exceed; `None` if there are none.
+    /// Returns the value at `quantile` (0 to 1), or `None` if the histogram is empty.
     pub fn percentile_us(&self, quantile: f64) -> Option<u32> {
         let rank = ((self.count as f64 * quantile).ceil() as u64).clamp(1, self.count.max(1));
         let mut below = 0;
@@ -53,13 +53,14 @@ impl Histogram {
         None
     }
 
-    /// The largest value.
+    /// Returns the largest recorded value.
     pub const fn max_us(&self) -> u32 {
         self.max
     }
 }
 
-/// Small values have a bucket each; then each doubling has the same number of buckets.
+/// Returns the bucket index of `value`. Small values have one bucket each; above them, each power
+/// of two has the same number of buckets.
 #[inline]
 const fn bucket(value: u32) -> usize {
     let Some(log) = value.checked_ilog2() else {
@@ -72,7 +73,7 @@ const fn bucket(value: u32) -> usize {
     (((shift + 1) << SUB_BITS) + (value >> shift) - (1 << SUB_BITS)) as usize
 }
 
-/// The largest value of a bucket.
+/// Returns the largest value in a bucket.
 fn ceiling(bucket: usize) -> u32 {
     let (group, rest) = (bucket >> SUB_BITS, bucket & ((1 << SUB_BITS) - 1));
     let value = match group.checked_sub(1) {

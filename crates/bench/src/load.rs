@@ -1,4 +1,8 @@
-//! A load from beginning to end: declare, connect, publish and consume, drain, judge, delete.
+//! `warren-bench load`: runs one load test from start to finish.
+//!
+//! The main thread declares the topology, starts one thread per producer and consumer, and samples
+//! their counters around the measured interval. It then waits for the remaining deliveries,
+//! verifies them and deletes the topology, even after an error.
 
 use std::process;
 use std::sync::Arc;
@@ -20,21 +24,21 @@ use crate::report::{LoadReport, RunTotals};
 use crate::ring::{MessageShape, PublishRing};
 use crate::topology;
 
-/// How often the main thread looks.
+/// Interval at which the main thread checks whether the producers have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// No delivery for so long means that none comes any more.
+/// Time without a delivery after which no more are expected.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The default limits of the backlog: deliveries, and bytes of their bodies.
+/// Default backlog limits, in deliveries and in body bytes.
 const BACKLOG: u64 = 200_000;
 const BACKLOG_BYTES: u64 = 64 << 20;
-/// The default amount to publish if nothing is consumed: messages, and bytes of their bodies.
+/// Default publish limits without consumers, in messages and in body bytes.
 const UNCONSUMED: u64 = 5_000_000;
 const UNCONSUMED_BYTES: u64 = 1 << 30;
 
-/// Runs the load.
+/// Runs the load test.
 ///
 /// # Errors
-/// If it cannot begin. Later errors are in the report.
+/// Fails if the test cannot start. Later errors are recorded in the report.
 pub fn run(options: &LoadOptions) -> Result<LoadReport> {
     let targets = &options.urls.url;
     let first = targets.first().context("no --url")?;
@@ -50,12 +54,13 @@ pub fn run(options: &LoadOptions) -> Result<LoadReport> {
         report
             .outcome
             .errors
-            .push(format!("deleting queues: {error:#}"));
+            .push(format!("failed to delete the queues: {error:#}"));
     }
     Ok(report)
 }
 
-/// A name, and a number for messages, that other runs do not use: from the clock and the process.
+/// Returns a name suffix and a run id that are unlikely to collide with another run's. Both are
+/// derived from the clock and the process id.
 pub fn unique_run_id() -> (String, u16) {
     let nanoseconds = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -68,14 +73,15 @@ pub fn unique_run_id() -> (String, u16) {
 }
 
 fn declare_and_drive(options: &LoadOptions, plan: &Arc<Plan>) -> Result<LoadReport> {
-    // Connections go to the brokers in turn: the first to declare, then the consumers', then the producers'.
+    // Connections are assigned to the brokers round-robin: first the one that declares, then the
+    // consumers, then the producers.
     let mut targets = options.urls.url.iter().cycle().zip(0..);
     let mut connect = || {
         let (target, index) = targets.next().context("no --url")?;
         connection::open(target, &format!("warren-bench {index}"))
     };
     let mut control = connect()?;
-    topology::declare(&mut control, plan, options).context("declaring")?;
+    topology::declare(&mut control, plan, options).context("failed to declare the topology")?;
     control.close()?;
     let consumers = (0..usize::from(options.consumers))
         .map(|index| {
@@ -111,7 +117,7 @@ fn declare_and_drive(options: &LoadOptions, plan: &Arc<Plan>) -> Result<LoadRepo
     drive(options, plan, producers, consumers)
 }
 
-/// One producer's share.
+/// Computes one producer's settings, including its share of the rate and the message count.
 fn producer_settings(options: &LoadOptions, plan: &Plan, stream: u16) -> ProducerSettings {
     let producers = u64::from(options.producers);
     let size = u64::from(options.size);
@@ -149,7 +155,7 @@ fn drive(
     producers: Vec<Producer>,
     consumers: Vec<Consumer>,
 ) -> Result<LoadReport> {
-    // A given number of messages is timed as a whole.
+    // With `--messages` the whole run is measured, so there is no warm-up.
     let warmup = Duration::from_secs(if options.messages.is_some() {
         0
     } else {
@@ -191,7 +197,7 @@ fn drive(
         produced.iter().map(|produced| produced.sent).sum::<u64>() * plan.deliveries_per_message();
     let drained = drain_consumers(&meter, expected, !consuming.is_empty());
     if drained_early {
-        // All was sent before time was up: what is measured ends with the last delivery.
+        // The producers finished early, so the measured interval ends at the last delivery.
         to = MeterSample {
             at: drained.last,
             ..meter.sample()
@@ -224,10 +230,10 @@ fn spawn<T: Send + 'static>(
 fn join<T>(thread: JoinHandle<T>) -> Result<T> {
     thread
         .join()
-        .map_err(|_| anyhow!("a thread of the benchmark panicked"))
+        .map_err(|_| anyhow!("a benchmark thread panicked"))
 }
 
-/// Waits; false if everything was sent before.
+/// Waits for `time`. Returns false if the producers finish first.
 fn wait(time: Duration, all_sent: &impl Fn() -> bool) -> bool {
     let end = Instant::now() + time;
     while let Some(left) = end.checked_duration_since(Instant::now()) {
@@ -239,11 +245,12 @@ fn wait(time: Duration, all_sent: &impl Fn() -> bool) -> bool {
     true
 }
 
-/// How the deliveries ended.
+/// Result of waiting for the remaining deliveries.
 struct DrainResult {
-    /// All came, or no more come: what is missing now is lost.
+    /// Whether all deliveries arrived or the consumers went idle. If so, any missing message is
+    /// lost.
     complete: bool,
-    /// When the last one was seen.
+    /// Time of the last delivery.
     last: Instant,
 }
 
@@ -322,11 +329,12 @@ fn build_outcome(
     let verdict = (options.consumers > 0).then(|| received.verify(&streams));
     if options.consumers > 0 && !drained && !consumers_failed {
         errors.push(format!(
-            "deliveries were still coming in after {} s; raise --drain",
+            "deliveries were still arriving after {} s; increase --drain",
             options.drain
         ));
     }
-    // A consumer that failed may have left messages in its queues: they are missing, but nobody knows whether they are lost.
+    // A failed consumer may have left messages in its queues, so missing messages are not
+    // necessarily lost.
     RunTotals {
         sent,
         confirmed,

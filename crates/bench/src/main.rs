@@ -1,26 +1,39 @@
-//! `warren-bench`: Warren's benchmark. It loads a broker that speaks AMQP 0-9-1, measures it, and checks what comes back.
+//! `warren-bench`: benchmarks an AMQP 0-9-1 broker and verifies its deliveries.
 //!
-//! Flow of a load: [`plan`] says which queues there are and where each message must arrive,
-//! [`topology_routes`] declares that, [`load`] opens a connection and a thread per [`producer`] and
-//! [`consumer`], samples their [`meter`] over the measured time, lets them drain, and hands what
-//! was received to the [`checker`]. [`declare`] measures declarations, [`rules`] and [`calls`]
-//! count without checking each message, [`compare`] runs the named [`workloads`] (each a command
-//! line of this program) against two brokers in turn, [`report`] prints a line for people and a
-//! line of JSON.
+//! In a load test, the `Plan` in [`plan`] defines the queues and the expected destination of each
+//! message, and [`topology_routes`] declares them. [`load`] starts a connection and a thread for
+//! each [`producer`] and [`consumer`], samples the shared [`meter`], waits for the remaining
+//! deliveries and passes them to the [`checker`]. [`report`] prints a summary line and a line of
+//! JSON.
 //!
-//! Invariants:
-//! - Only loopback addresses are loaded ([`target`]).
-//! - Every wait has a deadline: a run ends by itself, whatever the broker does, and deletes what it declared.
-//! - Every message of a load carries its run, stream and number ([`body`]), so that each loss,
-//!   duplicate and reordering is seen. A message counts as lost only if the consumers went idle
-//!   without it, never because time ran out.
-//! - The backlog is bounded, unless the broker is asked to store it: producers wait once
-//!   `--backlog` messages are under way.
+//! [`declare`] measures declarations. [`rules`] and [`calls`] measure throughput without verifying
+//! each message. [`compare`] runs the named [`workloads`], each a command line of this program,
+//! against two brokers alternately.
 //!
-//! Cost: a producer patches 16 bytes in frames built beforehand ([`ring`]) and writes 64 KiB at a time; a consumer reads up to
-//! 256 KiB at a time and takes deliveries apart in place ([`deliveries`]); the checker is a bit a message. No message allocates.
+//! The only workspace crates it depends on are `warren-client` and `warren-protocol`, so it works
+//! with any broker.
 //!
-//! Exit codes: 0 done, 1 something confirmed is lost, 2 it could not be run to its end (usage, connection, drain deadline).
+//! # Invariants
+//!
+//! - Only loopback addresses are accepted ([`target`]).
+//! - Every wait has a timeout. A run terminates whatever the broker does, and deletes the objects
+//!   it declared.
+//! - Every message of a load test carries its run id, stream and sequence number ([`body`]), so
+//!   that each loss, duplicate and reordering is detected. A message counts as lost only if the
+//!   consumers went idle without it, never because time ran out.
+//! - Producers wait once `--backlog` deliveries are pending. The backlog is unbounded only on
+//!   request or without consumers.
+//!
+//! # Cost
+//!
+//! A producer patches 16 bytes per message in prebuilt frames ([`ring`]) and writes 64 KiB at a
+//! time. A consumer reads up to 256 KiB at a time and parses deliveries in place ([`deliveries`]).
+//! The checker uses one bit per message. There is no allocation per message.
+//!
+//! # Exit codes
+//!
+//! 0 means success, 1 that confirmed messages were lost, and 2 that the run did not complete (usage
+//! error, connection failure or drain timeout).
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -53,9 +66,9 @@ use clap::Parser as _;
 
 use cli::{Cli, Command};
 
-/// Something confirmed is lost.
+/// Exit code for lost confirmed messages.
 const EXIT_LOST: u8 = 1;
-/// It could not be run to its end. clap uses the same code for wrong usage.
+/// Exit code for a run that did not complete. clap uses the same code for usage errors.
 const EXIT_FAILED: u8 = 2;
 
 fn main() -> ExitCode {
@@ -81,10 +94,10 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns the exit code.
+/// Prints a rate as text and as JSON. Returns exit code 0.
 fn print_rate(per_second: f64) -> u8 {
     println!(
-        "{per_second:.0} a second\n{}",
+        "{per_second:.0} per second\n{}",
         serde_json::json!({"per_second": per_second})
     );
     0

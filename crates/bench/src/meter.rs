@@ -1,43 +1,43 @@
-//! State shared by a load's threads: the clock, the phase, and counters that each thread writes
-//! once per read or write.
+//! State shared by the threads of a load test: the clock, the stop flags and per-thread counters.
+//! Each thread updates its counters once per socket read or write.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The shared state. The counters order nothing, so all accesses are relaxed.
+/// Shared state of a load test. The atomics synchronize no other data, so all accesses are relaxed.
 #[derive(Debug)]
 pub struct Meter {
     start: Instant,
-    /// When everybody gives up.
+    /// Time at which all threads stop waiting for the broker.
     pub deadline: Instant,
     stop_producers: AtomicBool,
     stop_consumers: AtomicBool,
     recording: AtomicBool,
-    /// Messages written, by producer.
+    /// Messages written, per producer.
     pub published: Vec<AtomicU64>,
-    /// Messages answered for, by producer.
+    /// Messages acked or nacked, per producer.
     pub settled: Vec<AtomicU64>,
-    /// Deliveries, by consumer.
+    /// Deliveries received, per consumer.
     pub received: Vec<AtomicU64>,
-    /// Deliveries that are certainly no repetition, by consumer.
+    /// Lower bound on the distinct deliveries, per consumer.
     pub distinct: Vec<AtomicU64>,
 }
 
-/// The sums at one moment.
+/// Counter totals at one point in time.
 #[derive(Clone, Copy, Debug)]
 pub struct MeterSample {
-    /// When.
+    /// Time of the sample.
     pub at: Instant,
     /// Messages written.
     pub published: u64,
-    /// Messages answered for.
+    /// Messages acked or nacked.
     pub settled: u64,
-    /// Deliveries.
+    /// Deliveries received.
     pub received: u64,
 }
 
 impl Meter {
-    /// Starts the clock; `longest` is when everybody gives up.
+    /// Starts the clock and sets the deadline to `time_limit` from now.
     pub fn start(producers: usize, consumers: usize, time_limit: Duration) -> Self {
         let zeros = |count| (0..count).map(|_| AtomicU64::new(0)).collect();
         let start = Instant::now();
@@ -54,52 +54,52 @@ impl Meter {
         }
     }
 
-    /// Since the start.
+    /// Returns the time since the start.
     pub fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
 
-    /// Microseconds since the start, modulo 2³².
+    /// Returns the microseconds since the start, modulo 2³².
     pub fn now_us(&self) -> u32 {
         self.elapsed().as_micros() as u32
     }
 
-    /// Whether everybody gives up.
+    /// Returns whether the deadline has passed.
     pub fn is_past_deadline(&self) -> bool {
         Instant::now() >= self.deadline
     }
 
-    /// Producers end.
+    /// Signals the producers to stop.
     pub fn stop_publishing(&self) {
         self.stop_producers.store(true, Ordering::Relaxed);
     }
 
-    /// Whether producers end.
+    /// Returns whether the producers should stop.
     pub fn publishing_stopped(&self) -> bool {
         self.stop_producers.load(Ordering::Relaxed)
     }
 
-    /// Consumers end.
+    /// Signals the consumers to stop.
     pub fn stop_consuming(&self) {
         self.stop_consumers.store(true, Ordering::Relaxed);
     }
 
-    /// Whether consumers end.
+    /// Returns whether the consumers should stop.
     pub fn consuming_stopped(&self) -> bool {
         self.stop_consumers.load(Ordering::Relaxed)
     }
 
-    /// Latencies count from now on, or no longer.
+    /// Enables or disables latency recording.
     pub fn set_recording(&self, on: bool) {
         self.recording.store(on, Ordering::Relaxed);
     }
 
-    /// Whether latencies count.
+    /// Returns whether latencies are being recorded.
     pub fn is_recording(&self) -> bool {
         self.recording.load(Ordering::Relaxed)
     }
 
-    /// The sums now.
+    /// Returns the current totals.
     pub fn sample(&self) -> MeterSample {
         MeterSample {
             at: Instant::now(),
@@ -110,7 +110,7 @@ impl Meter {
     }
 }
 
-/// The sum of some counters.
+/// Sums per-thread counters.
 pub fn sum(counters: &[AtomicU64]) -> u64 {
     counters
         .iter()

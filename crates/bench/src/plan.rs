@@ -1,46 +1,50 @@
-//! The topology that a load declares, and where each of its messages must arrive.
+//! The topology of a load test, and the expected destination of each message.
 //!
-//! A stream's message number n is published with route n modulo the number of routes, so the checker knows from a message's number which
-//! queue it belongs to, and at which place in that queue: [`Plan::position`]. Places are dense, so that a bitmap of them is small.
+//! Each producer publishes one stream of numbered messages. Message n uses route n modulo the
+//! number of routes. The checker can therefore derive a message's queue, and its position in that
+//! queue, from its number ([`Plan::position`]). Positions are dense, which keeps their bitmaps
+//! small.
 
 use crate::cli::{ExchangeType, LoadOptions};
 
-/// How one message in a cycle is published.
+/// The routing key and header of one message in the route cycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     /// The routing key.
     pub key: String,
-    /// The value of the header `n`, where headers decide.
+    /// Value of the header `n`, for a headers exchange.
     pub header: Option<i32>,
 }
 
-/// How a queue is bound.
+/// A binding from the plan's exchange to one of its queues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Binding {
     /// Index of the queue.
     pub queue: u32,
     /// The binding key.
     pub key: String,
-    /// The value of the header `n` that it asks for.
+    /// Value of the header `n` that the binding matches.
     pub header: Option<i32>,
 }
 
-/// Which queues a message belongs in.
+/// How messages are distributed over the queues.
 #[derive(Clone, Debug)]
 enum Distribution {
-    /// Route i leads to queue i modulo the number of queues: one queue a message.
+    /// Each message goes to one queue: route i leads to queue i modulo the number of queues.
     RoundRobin(RoundRobinTable),
-    /// All queues get all messages.
+    /// Every queue receives every message.
     All,
-    /// One queue a message, of the broker's choice.
+    /// Each message goes to one queue that the broker chooses.
     Any,
 }
 
-/// Per route, its queue and which of that queue's routes it is; per queue, how many routes it has. Looked up, as divisions are
-/// what would cost most in noting a delivery.
+/// Lookup tables for round-robin routing. They avoid divisions, which would dominate the cost of
+/// recording a delivery.
 #[derive(Clone, Debug)]
 struct RoundRobinTable {
+    /// For each route, its queue and its index among that queue's routes.
     by_route: Vec<(u32, u32)>,
+    /// For each queue, the number of routes that lead to it.
     per_round: Vec<u64>,
 }
 
@@ -59,7 +63,8 @@ impl RoundRobinTable {
         }
     }
 
-    /// How often the cycle has gone round before a message, with the message's queue and row in the cycle.
+    /// Returns the number of completed cycles before message `seq`, its queue, and its index among
+    /// that queue's routes.
     #[inline]
     fn locate(&self, seq: u64) -> (u64, u32, u32) {
         let routes = self.by_route.len() as u64;
@@ -68,28 +73,28 @@ impl RoundRobinTable {
     }
 }
 
-/// Queues, exchange, bindings, routes.
+/// The queues, exchange, bindings and routes of a load test.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The queues' names.
     pub queues: Vec<String>,
-    /// The exchange that is published to; empty for the default one.
+    /// The exchange to publish to; empty for the default exchange.
     pub exchange: String,
-    /// The exchange's type, unless it is the default one.
+    /// The exchange type, or `None` for the default exchange.
     pub kind: Option<ExchangeType>,
     /// The bindings.
     pub bindings: Vec<Binding>,
     /// The cycle of routes.
     pub routes: Vec<Route>,
-    /// Producers, each with its own stream of messages.
+    /// Number of producers, each with its own stream of messages.
     pub streams: u16,
-    /// The run's number, in every message.
+    /// The run id that is stamped into every message.
     pub run: u16,
     distribution: Distribution,
 }
 
 impl Plan {
-    /// The plan of a load. `unique` makes names that no other run uses.
+    /// Builds the plan. `unique` is included in the names to avoid collisions with other runs.
     pub fn new(options: &LoadOptions, unique: &str, run: u16) -> Self {
         let queues: Vec<String> = (0..options.queues)
             .map(|queue| format!("bench.{unique}.{queue}"))
@@ -140,7 +145,8 @@ impl Plan {
         }
     }
 
-    /// Where among a stream's messages in a queue the stream's message `seq` stands; `None` if it does not belong there.
+    /// Returns the position of message `seq` among its stream's messages in `queue`, or `None` if
+    /// it does not belong in that queue.
     #[inline]
     pub fn position(&self, queue: u32, seq: u64) -> Option<u64> {
         match &self.distribution {
@@ -153,7 +159,7 @@ impl Plan {
         }
     }
 
-    /// How many deliveries one message makes.
+    /// Returns the number of deliveries per message.
     pub fn deliveries_per_message(&self) -> u64 {
         match self.distribution {
             Distribution::RoundRobin(_) | Distribution::Any => 1,
@@ -161,12 +167,13 @@ impl Plan {
         }
     }
 
-    /// Whether the broker chooses the queue.
+    /// Returns whether the broker chooses the queue.
     pub const fn broker_chooses_queue(&self) -> bool {
         matches!(self.distribution, Distribution::Any)
     }
 
-    /// The queues that a message must be in, if the broker has no choice: one, or all of them.
+    /// Returns the queues that message `seq` must reach: one or all. If the broker chooses the
+    /// queue, returns all candidates.
     pub fn expected_queues(&self, seq: u64) -> std::ops::Range<u32> {
         match &self.distribution {
             Distribution::All | Distribution::Any => {
@@ -191,7 +198,8 @@ fn route(kind: ExchangeType, index: u32) -> Route {
     }
 }
 
-/// Binding `index`: route `index` matches it and no other. Topic patterns take turns between the forms that there are.
+/// Returns binding `index`, which only route `index` matches. Topic bindings cycle through exact,
+/// `*` and `#` patterns.
 pub fn binding(kind: ExchangeType, index: u32, queues: u32) -> Binding {
     let key = match kind {
         ExchangeType::Topic => match index % 4 {
@@ -201,7 +209,7 @@ pub fn binding(kind: ExchangeType, index: u32, queues: u32) -> Binding {
             _ => format!("bench.{index}.key"),
         },
         ExchangeType::Direct | ExchangeType::Fanout => format!("bench.{index}.key"),
-        // Keys that differ keep the bindings apart; the headers decide.
+        // The headers determine the routing; distinct keys only keep the bindings distinct.
         ExchangeType::Headers => format!("{index}"),
         // The key is the binding's weight.
         ExchangeType::ConsistentHash => "1".to_owned(),
@@ -224,7 +232,7 @@ pub mod tests {
             .into_iter()
             .chain(arguments.split_whitespace());
         let Command::Load(options) = Cli::try_parse_from(line).unwrap().command else {
-            panic!("not a load")
+            panic!("expected the load command")
         };
         options
     }
@@ -233,7 +241,8 @@ pub mod tests {
         Plan::new(&options(arguments), "t", 7)
     }
 
-    /// Each message has one place in its queue, and the places of a queue are 0, 1, 2 and so on.
+    /// Each message has one position in its queue, and a queue's positions count up from 0 without
+    /// gaps.
     #[test]
     fn queue_positions_are_dense() {
         for arguments in [

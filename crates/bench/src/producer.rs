@@ -1,10 +1,12 @@
-//! One publishing connection: it writes blocks of ready frames, and reads confirms when its window is full.
+//! A publishing connection of `warren-bench load`. It writes blocks of prebuilt frames and reads
+//! confirms when its window is nearly full.
 //!
-//! Flow: [`Producer::open`] on the main thread, then [`Producer::run`] on a thread of its own until time is up or its share of
-//! `--messages` is sent; then the outstanding confirms are awaited.
+//! The main thread calls [`Producer::open`]. [`Producer::run`] then publishes on its own thread
+//! until time is up or its share of `--messages` is sent, and waits for the outstanding confirms.
 //!
-//! Reading only when an eighth of the window is not free costs no poll and no second thread: the acks of a window fit the socket's buffers, and
-//! if they should not, a write that times out reads.
+//! Confirms are read only when less than an eighth of the window is free, which needs neither
+//! polling nor a second thread. One window's acks normally fit in the socket buffers. If they do
+//! not, the write times out and the producer reads them then.
 
 use std::io::Write as _;
 use std::sync::atomic::Ordering;
@@ -20,29 +22,29 @@ use crate::connection::ensure_not_closed;
 use crate::meter::{Meter, sum};
 use crate::ring::PublishRing;
 
-/// How long a producer rests while too much is under way.
+/// Sleep time while the backlog is full.
 const BACKLOG_SLEEP: Duration = Duration::from_micros(200);
-/// The shortest pause of a producer that keeps to a rate.
+/// Minimum sleep time of a rate-limited producer.
 const MIN_RATE_SLEEP: Duration = Duration::from_millis(1);
 
-/// How one producer goes about it.
+/// Identity and flow-control limits of one producer.
 #[derive(Clone, Copy, Debug)]
 pub struct ProducerSettings {
-    /// Its run and stream.
+    /// Stamp template with the run id and the stream.
     pub stamp: Stamp,
-    /// Most messages unconfirmed; 0: no confirms.
+    /// Maximum unconfirmed messages; 0 disables confirms.
     pub window: u64,
-    /// Messages a second.
+    /// Target rate in messages per second.
     pub rate: Option<f64>,
-    /// Messages in all.
+    /// Total number of messages to publish.
     pub limit: u64,
-    /// Deliveries that may be under way, over all producers.
+    /// Maximum pending deliveries across all producers; 0 means unlimited.
     pub backlog: u64,
     /// Deliveries per message.
     pub deliveries_per_message: u64,
 }
 
-/// The producer.
+/// A publishing connection and its progress.
 #[derive(Debug)]
 pub struct Producer {
     connection: Connection,
@@ -57,17 +59,17 @@ pub struct Producer {
 pub struct ProducerResult {
     /// Messages written.
     pub sent: u64,
-    /// The answers; none if it did not ask for any.
+    /// The acks and nacks, if confirms were enabled.
     pub confirms: Option<Confirms>,
-    /// Why it ended early.
+    /// The error that stopped the producer early, if any.
     pub error: Option<anyhow::Error>,
 }
 
 impl Producer {
-    /// Makes a connection ready to publish.
+    /// Prepares a connection for publishing.
     ///
     /// # Errors
-    /// If the broker refuses confirms.
+    /// Fails if the broker rejects `confirm.select`.
     pub fn open(
         mut connection: Connection,
         ring: PublishRing,
@@ -85,7 +87,7 @@ impl Producer {
         })
     }
 
-    /// Publishes until it is told to stop.
+    /// Publishes until the message limit is reached, `meter` signals a stop or an error occurs.
     pub fn run(mut self, meter: &Meter) -> ProducerResult {
         let outcome = self
             .publish(meter)
@@ -95,7 +97,8 @@ impl Producer {
             .map(|error| self.connection.close_reason().map_or(error, Into::into));
         let confirms = (self.settings.window > 0).then_some(self.confirms);
         if error.is_none() {
-            // Everything written is processed before close-ok; a broker that does not answer shows in what is missing.
+            // The broker processes all publishes before close-ok. A failed close is ignored,
+            // because it shows up as missing messages.
             let _ = self.connection.close();
         }
         ProducerResult {
@@ -116,7 +119,8 @@ impl Producer {
         Ok(())
     }
 
-    /// How many messages may be written now; if it is none, some time has been spent waiting.
+    /// Returns how many messages may be written now. Before returning 0 it sleeps or reads
+    /// confirms, so that the caller does not spin.
     fn allowance(&mut self, meter: &Meter) -> Result<u64> {
         let mut allowance = self.settings.limit - self.sent;
         if self.settings.window > 0 {
@@ -145,7 +149,8 @@ impl Producer {
         Ok(allowance)
     }
 
-    /// With a rate, confirms are read in the pauses, so that their times are true.
+    /// Waits until the next message is due. Confirms are read meanwhile, so that their latencies
+    /// stay accurate.
     fn wait_until_due(&mut self, rate: f64, meter: &Meter) -> Result<()> {
         let pause = Duration::from_secs_f64(1.0 / rate).clamp(MIN_RATE_SLEEP, TICK);
         if self.confirms.settled() < self.sent && self.settings.window > 0 {
@@ -167,7 +172,8 @@ impl Producer {
         };
         let mut done = 0;
         loop {
-            // Stamping again after a pause would change what has been written in part, so the same stamp is used.
+            // Reuse the stamp on every retry: a new timestamp would change bytes of a partly
+            // written block.
             let bytes = self.ring.stamp(stamp, count);
             let (mut socket, rest) = (&self.connection.socket, &bytes[done..]);
             match socket.write(rest) {
@@ -180,13 +186,13 @@ impl Producer {
                 Err(error) if is_timeout(&error) => {
                     ensure!(
                         !meter.is_past_deadline(),
-                        "the broker does not read: no write went through until the end"
+                        "timed out publishing: the broker stopped reading from the connection"
                     );
                     if self.settings.window > 0 {
                         self.read_confirms(meter)?;
                     }
                 }
-                Err(error) => return Err(error).context("publishing"),
+                Err(error) => return Err(error).context("failed to publish"),
             }
         }
         self.sent += count as u64;
@@ -202,21 +208,21 @@ impl Producer {
             let missing = self.sent - self.confirms.settled();
             ensure!(
                 !meter.is_past_deadline(),
-                "{missing} messages were not confirmed until the end"
+                "timed out with {missing} messages not confirmed"
             );
             self.read_confirms(meter)?;
         }
         Ok(())
     }
 
-    /// One read, of acks and nacks.
+    /// Reads from the socket once and records the acks and nacks.
     fn read_confirms(&mut self, meter: &Meter) -> Result<()> {
         let connection = &mut self.connection;
         connection
             .input
             .fill(&mut connection.socket)
-            .context("waiting for confirms")?;
-        // Part of a block may be on its way, and answered for, before it is counted.
+            .context("failed to read confirms")?;
+        // The broker can confirm part of a block before the whole block is counted as sent.
         let written = self.sent + self.ring.block_size(self.sent) as u64;
         while let Some(frame) = parse_frame(connection.input.unread(), connection.frame_max)? {
             if frame.kind == FrameKind::Method {
@@ -245,7 +251,7 @@ impl Producer {
     }
 }
 
-/// How many messages a rate asks for within a time.
+/// Returns how many messages should have been sent after `elapsed` at `rate`.
 fn due(elapsed: Duration, rate: f64) -> u64 {
     (elapsed.as_secs_f64() * rate) as u64
 }

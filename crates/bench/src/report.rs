@@ -1,4 +1,5 @@
-//! A load's results, as a line for people and a line of JSON.
+//! Formats the results of a load test as a summary line and a line of JSON, and derives the exit
+//! code.
 
 use std::io::{self, Write as _};
 
@@ -10,49 +11,50 @@ use crate::histogram::Histogram;
 use crate::meter::MeterSample;
 use crate::{EXIT_FAILED, EXIT_LOST};
 
-/// Prints a line. A reader who has gone, such as `head`, is no failure of the benchmark.
+/// Prints a line to standard output. Write errors are ignored, because a reader such as `head` may
+/// close the pipe early.
 pub fn print_line(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-/// The whole result.
+/// The complete result of a load test.
 #[derive(Debug)]
 pub struct LoadReport {
-    /// The load's options.
+    /// The options of the load test.
     pub options: LoadOptions,
-    /// Routes that messages took in turn.
+    /// Number of routes that the messages cycled through.
     pub routes: usize,
-    /// Where the measured time begins.
+    /// Sample at the start of the measured interval.
     pub from: MeterSample,
-    /// Where it ends.
+    /// Sample at the end of the measured interval.
     pub to: MeterSample,
-    /// The counts over the whole run.
+    /// Totals of the whole run.
     pub outcome: RunTotals,
 }
 
-/// The counts of a run.
+/// Totals of a whole run, including the warm-up and the drain.
 #[derive(Debug)]
 pub struct RunTotals {
     /// Messages written.
     pub sent: u64,
     /// Messages confirmed.
     pub confirmed: u64,
-    /// Messages refused by a nack.
+    /// Messages nacked.
     pub refused: u64,
-    /// The checker's verdict; none if nothing was consumed.
+    /// The checker's verdict, or `None` without consumers.
     pub verdict: Option<DeliveryVerdict>,
-    /// Whether what is missing is lost.
+    /// Whether missing messages are known to be lost.
     pub conclusive: bool,
-    /// From write to delivery.
+    /// Latency from write to delivery.
     pub latency: Histogram,
-    /// From write to confirm.
+    /// Latency from write to confirm.
     pub confirm_latency: Histogram,
     /// The errors that occurred.
     pub errors: Vec<String>,
 }
 
 impl LoadReport {
-    /// Prints both lines, and errors to standard error.
+    /// Prints errors to standard error, then the summary and the JSON line.
     pub fn print(&self) {
         for error in &self.outcome.errors {
             eprintln!("warren-bench: {error}");
@@ -61,7 +63,7 @@ impl LoadReport {
         print_line(&self.json().to_string());
     }
 
-    /// The process's exit code.
+    /// Returns the process exit code.
     pub fn exit_code(&self) -> u8 {
         if self.lost_confirmed() > 0 {
             EXIT_LOST
@@ -72,7 +74,7 @@ impl LoadReport {
         }
     }
 
-    /// Deliveries of confirmed messages that are lost.
+    /// Returns the number of lost deliveries of confirmed messages.
     pub fn lost_confirmed(&self) -> u64 {
         self.outcome
             .verdict
@@ -80,17 +82,17 @@ impl LoadReport {
             .map_or(0, |verdict| verdict.missing_confirmed)
     }
 
-    /// Messages published in a second of the measured time.
+    /// Returns the publish rate during the measured interval.
     pub fn published_per_second(&self) -> f64 {
         self.rate(self.to.published - self.from.published)
     }
 
-    /// Messages answered for in a second of the measured time.
+    /// Returns the rate of acks and nacks during the measured interval.
     pub fn confirmed_per_second(&self) -> f64 {
         self.rate(self.to.settled - self.from.settled)
     }
 
-    /// Deliveries in a second of the measured time.
+    /// Returns the delivery rate during the measured interval.
     pub fn received_per_second(&self) -> f64 {
         self.rate(self.to.received - self.from.received)
     }
@@ -99,7 +101,7 @@ impl LoadReport {
         count as f64 / (self.to.at - self.from.at).as_secs_f64().max(1e-9)
     }
 
-    /// The line for people.
+    /// Returns the human-readable summary.
     pub fn summary(&self) -> String {
         let mut line = format!("published {:.0}/s", self.published_per_second());
         if self.options.confirm > 0 {
@@ -148,7 +150,7 @@ impl LoadReport {
         line
     }
 
-    /// The line for programs.
+    /// Returns the machine-readable result.
     pub fn json(&self) -> Value {
         let (options, outcome) = (&self.options, &self.outcome);
         let mut value = json!({
@@ -196,7 +198,7 @@ fn rounded(value: f64) -> f64 {
     value.round()
 }
 
-/// Median, 99th percentile and maximum.
+/// Returns the median, 99th percentile and maximum as JSON.
 fn percentiles(latency: &Histogram) -> Value {
     match (latency.percentile_us(0.5), latency.percentile_us(0.99)) {
         (Some(p50), Some(p99)) => json!({ "p50": p50, "p99": p99, "max": latency.max_us() }),

@@ -1,8 +1,8 @@
-//! The frame builder: a ring of ready publishes, of which only the 16 bytes of the stamp change.
+//! A ring buffer of pre-encoded publishes, in which only each message's 16-byte stamp changes.
 //!
-//! Flow: a producer asks how many messages the next block may hold ([`PublishRing::block_size`]), has them stamped in place
-//! ([`PublishRing::stamp`]), and writes the bytes that it gets. The ring holds the plan's cycle of routes a whole number of times, so message
-//! number n stands at n modulo the ring's length, for good.
+//! A producer gets the size of the next block from [`PublishRing::block_size`], stamps the messages
+//! in place with [`PublishRing::stamp`], and writes the returned bytes. The ring holds a whole
+//! number of the plan's route cycles, so message n is always at index n modulo the ring's length.
 
 use anyhow::{Result, ensure};
 use warren_client::CHANNEL;
@@ -15,40 +15,40 @@ use crate::body::{FILLER, STAMP_LEN, Stamp};
 use crate::connection::short_str;
 use crate::plan::Plan;
 
-/// Bytes that one write aims at.
+/// Target size of one socket write, in bytes.
 pub const BLOCK_LEN: usize = 64 * 1024;
-/// Bytes below which the cycle of routes is repeated.
+/// Minimum ring size in bytes. The route cycle is repeated until the ring reaches it.
 const RING_MIN: usize = 4 * BLOCK_LEN;
-/// Bytes that a ring may take; a cycle beyond it is refused.
+/// Maximum ring size in bytes.
 const RING_MAX: usize = 256 * 1024 * 1024;
 
-/// The ready publishes.
+/// Pre-encoded publish frames.
 #[derive(Debug)]
 pub struct PublishRing {
     bytes: Vec<u8>,
-    /// Where each message's stamp begins.
+    /// Offset of each message's stamp.
     stamps: Vec<usize>,
-    /// Where each message ends.
+    /// End offset of each message.
     ends: Vec<usize>,
     per_block: usize,
 }
 
-/// The shape that all messages of a ring share.
+/// Encoding parameters shared by all messages in a ring.
 #[derive(Clone, Copy, Debug)]
 pub struct MessageShape {
-    /// Body size in bytes, at least that of a stamp.
+    /// Body size in bytes, at least the size of a stamp.
     pub size: u32,
-    /// Persistent or transient.
+    /// Whether the messages are persistent.
     pub persistent: bool,
-    /// The connection's largest frame.
+    /// The connection's maximum frame size.
     pub frame_max: u32,
 }
 
 impl PublishRing {
-    /// Builds the frames.
+    /// Encodes the frames.
     ///
     /// # Errors
-    /// If the cycle of routes with that body size takes too much memory.
+    /// Fails if the route cycle at this body size exceeds the maximum ring size.
     pub fn new(plan: &Plan, shape: MessageShape) -> Result<Self> {
         let mut ring = Self {
             bytes: Vec::new(),
@@ -110,18 +110,20 @@ impl PublishRing {
         Ok(())
     }
 
-    /// Messages in the ring.
+    /// Returns the number of messages in the ring.
     pub fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Messages that the block with message `seq` at its front may hold: about 64 KiB, and not beyond the ring's end.
+    /// Returns the maximum number of messages in the block that starts at `seq`. A block is about
+    /// 64 KiB and does not wrap around.
     #[inline]
     pub fn block_size(&self, seq: u64) -> usize {
         self.per_block.min(self.len() - self.index_of(seq))
     }
 
-    /// Stamps `count` messages from `first.seq` on, and returns their frames. `count` is at most what [`Self::block_size`] says.
+    /// Stamps `count` messages starting at `first.seq` and returns their frames. `count` must not
+    /// exceed [`Self::block_size`].
     #[inline]
     pub fn stamp(&mut self, first: Stamp, count: usize) -> &[u8] {
         let index = self.index_of(first.seq);
@@ -140,7 +142,7 @@ impl PublishRing {
     }
 }
 
-/// The property list: delivery mode, and the header that a headers exchange looks at.
+/// Encodes the message properties: the delivery mode and, for a headers exchange, the header `n`.
 fn properties(header: Option<i32>, persistent: bool) -> Result<Vec<u8>> {
     let mut table = OwnedTable::new();
     if let Some(value) = header {
@@ -164,7 +166,7 @@ mod tests {
     use crate::plan::tests::plan;
     use warren_protocol::{FrameKind, parse_content_header, parse_frame};
 
-    /// One publish taken apart: routing key, header `n`, delivery mode, body.
+    /// A decoded publish: routing key, header `n`, delivery mode and body.
     struct DecodedPublish {
         key: String,
         header: Option<i128>,
@@ -172,7 +174,7 @@ mod tests {
         body: Vec<u8>,
     }
 
-    /// Takes publishes apart with the protocol's own parser, as a broker would.
+    /// Decodes publishes with the protocol crate's parser, as a broker would.
     fn decode_publishes(mut bytes: &[u8], frame_max: u32) -> Vec<DecodedPublish> {
         let mut all = Vec::new();
         let mut next = |kind| {

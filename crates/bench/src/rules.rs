@@ -1,8 +1,8 @@
-//! Messages of 1 KiB through a queue that has rules, to their end in it or in its dead-letter
-//! queue.
+//! `warren-bench rules`: measures the throughput of 1 KiB messages through a queue with a TTL,
+//! length limit, priorities or dead-lettering.
 //!
-//! One connection publishes and consumes. A message counts against the window until it is both
-//! confirmed and at its end, so the rate is that of the whole way.
+//! One connection publishes and consumes. A message occupies the window until it is both confirmed
+//! and consumed, from the queue or from its dead-letter queue, so the rate is end to end.
 
 use std::time::{Duration, Instant};
 
@@ -19,26 +19,26 @@ use crate::connection::{self, short_str};
 use crate::topology;
 
 const WINDOW: u64 = 1000;
-/// Messages that are published, or acknowledged, in one write.
+/// Number of messages published or acknowledged per write.
 const BATCH: u64 = 100;
 const PRIORITIES: u8 = 5;
-/// The tag of the consumer that rejects.
+/// Tag of the consumer that rejects every message.
 const REJECTING: &str = "rejecting";
 
-/// The rule that each message meets.
+/// The queue feature that each message exercises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum QueueFeature {
-    /// It is consumed from a quorum queue without rules
+    /// Consume from a quorum queue with no extra settings
     None,
-    /// The same beside a time to live, a length limit and a dead-letter exchange that never act
+    /// Consume from a quorum queue whose TTL, length limit and dead-letter exchange never trigger
     Idle,
-    /// It is rejected, and dead-lettered at least once
+    /// Reject each message; dead-lettering is at-least-once
     Reject,
-    /// It expires after a millisecond, and is dead-lettered at least once
+    /// Expire each message after one millisecond; dead-lettering is at-least-once
     Ttl,
-    /// The next one pushes it out of its queue; RabbitMQ dead-letters it at most once
+    /// Drop each message when the next arrives; RabbitMQ dead-letters it at most once
     Length,
-    /// It has one of five priorities, in a classic queue, which RabbitMQ does not replicate
+    /// Use five priorities in a classic queue, which RabbitMQ does not replicate
     Priorities,
 }
 
@@ -77,9 +77,9 @@ impl QueueFeature {
     }
 }
 
-/// Returns the messages a second that came to their end.
+/// Runs the benchmark and returns the end-to-end rate in messages per second.
 pub fn run(options: &RulesOptions) -> Result<f64> {
-    // The same names each time, so that runs compare: a queue's leader follows from its name.
+    // Fixed names keep runs comparable, because a queue's name determines its leader.
     let queues = ["bench.rules", "bench.rules.dead"].map(String::from);
     let rate = measure(options, &queues);
     let deleted = topology::delete(&options.urls.url, &queues, "");
@@ -180,7 +180,7 @@ fn pump(connection: &mut Connection, batch: &[u8], duration: Duration) -> Result
             | Event::GetOk(_)
             | Event::Cancelled(_)
             | Event::Blocked(_)
-            | Event::Reply(_)) => bail!("the broker sent {other:?}"),
+            | Event::Reply(_)) => bail!("unexpected event from the broker: {other:?}"),
         }
     }
     Ok(completed as f64 / started.elapsed().as_secs_f64())

@@ -1,11 +1,14 @@
-//! A broker's address: `host:port`, or `amqp://user:password@host:port/vhost`. Loopback only: a load test is an attack elsewhere.
+//! Parses a broker address: `host:port` or `amqp://user:password@host:port/vhost`.
+//!
+//! Only loopback addresses are accepted, because a load test against another host amounts to a
+//! denial-of-service attack.
 
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::str::FromStr;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 
-/// Where, and as whom, to connect.
+/// A broker's address and the credentials to log in with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     /// A loopback address.
@@ -16,7 +19,7 @@ pub struct Target {
     pub password: String,
     /// Virtual host.
     pub vhost: String,
-    /// As it was written, without user and password.
+    /// The host and port as given, without credentials, for use in messages.
     pub label: String,
 }
 
@@ -26,7 +29,7 @@ impl FromStr for Target {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        // The command line's parser shows only an error's outermost message.
+        // clap prints only the outermost error, so flatten the chain.
         Self::parse(text).map_err(|error| anyhow!("{error:#}"))
     }
 }
@@ -49,9 +52,10 @@ impl Target {
             Some((host, vhost)) => (host, percent_decode(vhost)?),
             None => (rest, "/".to_owned()),
         };
-        ensure!(!host.is_empty(), "{text}: no host; write host:port");
+        ensure!(!host.is_empty(), "{text}: missing host; expected host:port");
         Ok(Self {
-            address: resolve_loopback(host).with_context(|| format!("{host} cannot be used"))?,
+            address: resolve_loopback(host)
+                .with_context(|| format!("invalid broker address {host}"))?,
             user: percent_decode(user)?,
             password: percent_decode(password)?,
             vhost,
@@ -60,7 +64,8 @@ impl Target {
     }
 }
 
-/// The one address that `host` means, if every address that it means is this machine's own.
+/// Resolves `host` and returns its first address. Fails unless all its addresses are loopback
+/// addresses.
 fn resolve_loopback(host: &str) -> Result<SocketAddr> {
     let has_port = host.rsplit_once(':').is_some_and(|(name, port)| {
         port.parse::<u16>().is_ok() && (!name.contains(':') || name.ends_with(']'))
@@ -71,18 +76,18 @@ fn resolve_loopback(host: &str) -> Result<SocketAddr> {
         format!("{host}:{DEFAULT_PORT}")
     };
     let mut addresses = host.to_socket_addrs()?.peekable();
-    let first = *addresses.peek().context("it has no address")?;
+    let first = *addresses.peek().context("the host name did not resolve")?;
     for address in addresses {
         ensure!(
             address.ip().is_loopback(),
-            "{} is no loopback address, and only those are loaded",
+            "{} is not a loopback address; only local brokers can be benchmarked",
             address.ip()
         );
     }
     Ok(first)
 }
 
-/// Undoes percent-encoding, which names in URLs need for `/`, `:` and `@`.
+/// Decodes percent-encoding, which URLs require for `/`, `:` and `@` in names.
 fn percent_decode(text: &str) -> Result<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -94,7 +99,7 @@ fn percent_decode(text: &str) -> Result<String> {
         }
         let (digits, tail) = rest
             .split_at_checked(2)
-            .with_context(|| format!("{text}: % without two digits"))?;
+            .with_context(|| format!("{text}: % must be followed by two hex digits"))?;
         let digits = std::str::from_utf8(digits)?;
         bytes.push(u8::from_str_radix(digits, 16).with_context(|| format!("{text}: %{digits}"))?);
         rest = tail;
@@ -142,7 +147,7 @@ mod tests {
             "[2001:db8::1]:5672",
         ] {
             let error = other.parse::<Target>().unwrap_err().to_string();
-            assert!(error.contains("no loopback address"), "{other}: {error}");
+            assert!(error.contains("not a loopback address"), "{other}: {error}");
         }
         assert!("amqps://127.0.0.1".parse::<Target>().is_err());
         assert!("".parse::<Target>().is_err());

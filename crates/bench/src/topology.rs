@@ -1,4 +1,5 @@
-//! Declares what a plan needs, and deletes it again: pipelined, as a plan may have many thousand bindings.
+//! Declares and deletes the queues, exchange and bindings of a benchmark. Commands are pipelined,
+//! because a plan may have many thousands of bindings.
 
 use std::time::{Duration, Instant};
 
@@ -14,15 +15,16 @@ use crate::connection::{self, short_str};
 use crate::plan::{Binding, Plan};
 use crate::target::Target;
 
-/// Commands ahead of their answers.
+/// Maximum number of in-flight commands.
 const WINDOW: u32 = 500;
-/// Longest time for each kind of command; a broker that takes longer cannot be loaded in good time.
+/// Time limit for all commands of one kind. A slower broker cannot be benchmarked in reasonable
+/// time.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Declares queues, exchange and bindings.
+/// Declares the plan's queues, exchange and bindings.
 ///
 /// # Errors
-/// If the broker refuses, or takes too long.
+/// Fails if the broker rejects a command or times out.
 pub fn declare(connection: &mut Connection, plan: &Plan, options: &LoadOptions) -> Result<()> {
     let durable = !options.transient;
     let arguments = queue_arguments(options.queue_type.as_deref());
@@ -57,10 +59,10 @@ pub fn declare(connection: &mut Connection, plan: &Plan, options: &LoadOptions) 
     )
 }
 
-/// Deletes queues, with their bindings, and the exchange. A missing one is no error.
+/// Deletes the queues, their bindings and the exchange. Missing objects are ignored.
 ///
 /// # Errors
-/// If no broker can be reached, or it refuses or takes too long.
+/// Fails if no broker is reachable, or if the broker rejects a command or times out.
 pub fn delete(targets: &[Target], queues: &[String], exchange: &str) -> Result<()> {
     let mut connection = open_any(targets, "warren-bench clean-up")?;
     if !exchange.is_empty() {
@@ -89,9 +91,9 @@ pub fn delete(targets: &[Target], queues: &[String], exchange: &str) -> Result<(
     Ok(connection.close()?)
 }
 
-/// A connection to the first broker that takes one.
+/// Connects to the first broker that accepts a connection.
 fn open_any(targets: &[Target], name: &str) -> Result<Connection> {
-    let mut outcome = Err(anyhow::anyhow!("no broker named"));
+    let mut outcome = Err(anyhow::anyhow!("no broker address given"));
     for target in targets {
         outcome = connection::open(target, name);
         if outcome.is_ok() {
@@ -101,10 +103,10 @@ fn open_any(targets: &[Target], name: &str) -> Result<Connection> {
     outcome
 }
 
-/// An error if there is an exchange of that name: it would be deleted at the end.
+/// Checks that `exchange` does not exist, because the benchmark deletes it at the end.
 ///
 /// # Errors
-/// That, and if the broker cannot be asked.
+/// Fails if the exchange exists or the broker cannot be queried.
 pub fn ensure_exchange_absent(target: &Target, exchange: &str) -> Result<()> {
     let mut connection = connection::open(target, "warren-bench check")?;
     let declare = ExchangeDeclare {
@@ -112,7 +114,9 @@ pub fn ensure_exchange_absent(target: &Target, exchange: &str) -> Result<()> {
         ..exchange_declare(exchange, ExchangeType::Direct, false)?
     };
     match connection.call(declare) {
-        Ok(()) => bail!("the exchange {exchange} exists already; name another one, or none"),
+        Ok(()) => {
+            bail!("exchange {exchange} already exists; choose another name or omit --exchange")
+        }
         Err(Error::Ended(Termination::Closed(closed))) if closed.code == NOT_FOUND => {
             Ok(connection.close()?)
         }
@@ -123,7 +127,7 @@ pub fn ensure_exchange_absent(target: &Target, exchange: &str) -> Result<()> {
 /// Declares an exchange.
 ///
 /// # Errors
-/// If the broker refuses.
+/// Fails if the broker rejects the declaration.
 pub fn declare_exchange(
     connection: &mut Connection,
     name: &str,
@@ -147,7 +151,7 @@ fn exchange_declare(name: &str, kind: ExchangeType, durable: bool) -> Result<Exc
     })
 }
 
-/// A queue's arguments, as table entries.
+/// Returns the queue arguments as encoded table entries.
 pub fn queue_arguments(queue_type: Option<&str>) -> Vec<u8> {
     let mut table = OwnedTable::new();
     if let Some(name) = queue_type {
@@ -159,10 +163,10 @@ pub fn queue_arguments(queue_type: Option<&str>) -> Vec<u8> {
     entries(&table)
 }
 
-/// Appends `queue.declare`.
+/// Appends a `queue.declare` frame to `out`.
 ///
 /// # Errors
-/// If the name is too long.
+/// Fails if the name is too long.
 pub fn write_queue(out: &mut Vec<u8>, name: &str, durable: bool, arguments: &[u8]) -> Result<()> {
     let declare = QueueDeclare {
         queue: short_str(name)?,
@@ -177,10 +181,10 @@ pub fn write_queue(out: &mut Vec<u8>, name: &str, durable: bool, arguments: &[u8
     Ok(())
 }
 
-/// Appends `queue.bind`.
+/// Appends a `queue.bind` frame to `out`.
 ///
 /// # Errors
-/// If a name or the key is too long.
+/// Fails if a name or the key is too long.
 pub fn write_bind(out: &mut Vec<u8>, queue: &str, exchange: &str, binding: &Binding) -> Result<()> {
     let mut table = OwnedTable::new();
     if let Some(value) = binding.header {
@@ -214,17 +218,18 @@ fn pipeline_all(
     let done = pipeline(connection, count, WINDOW, SETUP_TIMEOUT, reply, write)?;
     if done < count {
         bail!(
-            "only {done} of {count} {reply} within {} s",
+            "timed out: received only {done} of {count} {reply} within {} s",
             SETUP_TIMEOUT.as_secs()
         );
     }
     Ok(())
 }
 
-/// Sends `count` commands, at most `window` ahead of their answers, and returns how many were answered: all, unless time ended first.
+/// Sends up to `count` commands with at most `window` in flight, and returns how many completed.
+/// That is less than `count` only if `time_limit` expired.
 ///
 /// # Errors
-/// If the broker refuses one, or does not answer.
+/// Fails if the broker rejects a command or does not reply.
 pub fn pipeline(
     connection: &mut Connection,
     count: usize,
@@ -245,7 +250,7 @@ pub fn pipeline(
             sent += 1;
         }
         connection.send(&bytes)?;
-        // Half the window stays under way while the next half is written.
+        // Keep half the window in flight while the next half is written.
         while sent - replied > window / 2 {
             connection.wait_for_reply(reply)?;
             replied += 1;

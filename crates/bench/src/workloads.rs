@@ -1,4 +1,5 @@
-//! The named workloads. Each is a command line of this program, so that `compare` measures nothing that cannot be run by hand.
+//! The named workloads of `warren-bench compare`. Each is a command line of this program, so every
+//! measurement can be reproduced by hand.
 
 use anyhow::Result;
 use clap::{Parser as _, ValueEnum};
@@ -6,13 +7,13 @@ use clap::{Parser as _, ValueEnum};
 use crate::cli::{Cli, Command};
 use crate::{calls, declare, load, rules};
 
-/// A workload's name.
+/// A named workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
     /// 16-byte transient messages through one queue, without acks
     #[value(name = "transient-16")]
     Transient16,
-    /// The same through eight queues, two connections each way
+    /// 16-byte transient messages through eight queues, with two producers and two consumers
     #[value(name = "transient-16-8q")]
     Transient16Queues8,
     /// 1 KiB transient messages through one queue
@@ -42,19 +43,19 @@ pub enum Workload {
     /// Queues, one at a time
     #[value(name = "declare-queues")]
     DeclareQueues,
-    /// A quorum queue without rules, to compare the next ones with
+    /// A quorum queue with no extra settings, the baseline for the next workloads
     #[value(name = "rules-none")]
     RulesNone,
-    /// Rules that never act
+    /// A TTL, length limit and dead-letter exchange that never trigger
     #[value(name = "rules-idle")]
     RulesIdle,
-    /// Dead letters of rejected messages
+    /// Dead-lettering of rejected messages
     #[value(name = "dead-by-reject")]
     DeadByReject,
-    /// Dead letters of expired messages
+    /// Dead-lettering of expired messages
     #[value(name = "dead-by-ttl")]
     DeadByTtl,
-    /// Dead letters of a full queue
+    /// Dead-lettering on queue overflow
     #[value(name = "dead-by-length")]
     DeadByLength,
     /// Five priorities, mixed
@@ -70,7 +71,7 @@ pub enum Workload {
 
 /// Each workload's command line, for `--help`.
 pub const HELP: &str = "\
-Workloads are commands of this program; loads count deliveries a second, declarations their answers a second:
+Each workload is a command of this program. Loads report deliveries per second, declarations report replies per second:
   transient-16                load --transient --prefetch 0
   transient-16-8q             load --transient --prefetch 0 --queues 8 --producers 2 --consumers 2
   transient-1k                load --transient --prefetch 0 --size 1024
@@ -96,9 +97,9 @@ Example: warren-bench compare --base 127.0.0.1:5672 --other 127.0.0.1:5673 trans
 /// The results of one run of a workload.
 #[derive(Debug)]
 pub struct WorkloadResult {
-    /// Deliveries, or declarations, a second.
+    /// Deliveries or declarations per second.
     pub per_second: f64,
-    /// Deliveries of confirmed messages that are lost.
+    /// Number of lost deliveries of confirmed messages.
     pub lost_confirmed: u64,
     /// The errors that occurred.
     pub errors: Vec<String>,
@@ -115,13 +116,13 @@ impl WorkloadResult {
 }
 
 impl Workload {
-    /// The name.
+    /// Returns the name used on the command line.
     pub fn name(self) -> String {
         self.to_possible_value()
             .map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    /// The command, without brokers and times.
+    /// Returns the workload's command line, without broker and timing options.
     pub const fn command(self) -> &'static str {
         match self {
             Self::Transient16 => "load --transient --prefetch 0",
@@ -152,10 +153,10 @@ impl Workload {
         }
     }
 
-    /// Runs it once; `times` are further options, for the brokers and the time.
+    /// Runs the workload once against `brokers` with the given `settings`.
     ///
     /// # Errors
-    /// If it cannot begin.
+    /// Fails if the workload cannot start.
     pub fn run(
         self,
         brokers: &[crate::target::Target],
@@ -203,11 +204,11 @@ impl Workload {
 /// The options that a comparison sets for all its workloads.
 #[derive(Clone, Copy, Debug)]
 pub struct WorkloadSettings {
-    /// Measured seconds.
+    /// Duration of the measurement in seconds.
     pub seconds: u32,
-    /// Seconds before them.
+    /// Warm-up time in seconds.
     pub warmup: u32,
-    /// Durable queues for transient messages.
+    /// Whether to use durable queues for transient messages.
     pub durable_queues: bool,
 }
 

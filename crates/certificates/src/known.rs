@@ -1,4 +1,4 @@
-//! Checks of a certificate that is there already.
+//! Parses an existing certificate, to decide whether it can be kept.
 
 use std::fs;
 use std::net::IpAddr;
@@ -10,18 +10,19 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// A certificate that can be read.
+/// A parsed certificate file.
 pub(crate) struct ExistingCertificate {
     pub not_after: OffsetDateTime,
-    /// Names and addresses that it is valid for.
+    /// Subject alternative names: host names and IP addresses.
     pub names: Vec<String>,
-    /// Whether it is good for a client's end of a connection only.
+    /// Whether the certificate is valid only for client authentication.
     pub is_client_only: bool,
     der: Vec<u8>,
 }
 
 impl ExistingCertificate {
-    /// None if there is none, or none that can be read: whoever uses it will say so.
+    /// Reads a PEM certificate. Returns `None` if it is missing or invalid; the code that later
+    /// uses the file reports that error.
     pub fn read(path: &Path) -> Option<Self> {
         let text = fs::read(path).ok()?;
         let (_, pem) = parse_x509_pem(&text).ok()?;
@@ -39,13 +40,14 @@ impl ExistingCertificate {
         })
     }
 
-    /// Whether it is valid for a name or address, however that is written.
+    /// Returns whether the certificate is valid for a host name or IP address, in any equivalent
+    /// spelling.
     pub fn covers_host(&self, host: &str) -> bool {
         self.names.iter().any(|name| is_same_host(name, host))
     }
 
-    /// Whether a CA of this one's name has signed it that had another key: one that this one has
-    /// replaced.
+    /// Returns whether the issuer has the same name as `ca` but a different key, which means that
+    /// `ca` replaced it.
     pub fn is_signed_by_replaced_ca(&self, ca: &Self) -> bool {
         let leaf = X509Certificate::from_der(&self.der);
         let (Ok((_, leaf)), Ok((_, ca))) = (leaf, X509Certificate::from_der(&ca.der)) else {
@@ -57,7 +59,7 @@ impl ExistingCertificate {
     }
 }
 
-/// Whether two names or addresses are one.
+/// Compares two hosts: IP addresses by value, and names case-insensitively.
 pub(crate) fn is_same_host(one: &str, other: &str) -> bool {
     match (one.parse::<IpAddr>(), other.parse::<IpAddr>()) {
         (Ok(one), Ok(other)) => one == other,

@@ -1,14 +1,19 @@
-//! A CA of one's own and the certificates under it: nodes', for the links between them and, with
-//! the hosts' names in them, for whoever connects to them; and clients', which log in with them.
+//! Generates a private CA and the node and client certificates that it signs, as PEM files in one
+//! directory.
 //!
-//! Made once and kept while they do: a node that is down while a new CA is made could not join
-//! again. One that has ended, or will soon, lacks a name that is asked for, or is of a CA that has
-//! been replaced, is made anew, so that a cluster that is started today runs tomorrow. Keys are
-//! P-256 in PKCS#8, which OpenSSL, Java, Python and browsers read.
+//! [`ensure`] generates node certificates and [`ensure_clients`] client certificates. Both report
+//! the new files in [`Generated`]. The crate is used by `warrenctl` and the development tools, and
+//! depends on no other workspace crate.
 //!
-//! A node's certificate carries `warren-node`, which makes its holder a node, and the node's name,
-//! and serves at both ends of a link. A client's has the user's name as its subject, is good for a
-//! client's end only, and opens no link.
+//! Valid certificates are never replaced, because a node that was down while the CA changed could
+//! not rejoin. A certificate is regenerated only if it has expired or expires soon, lacks a
+//! requested name, or was signed by a CA that has been replaced. Keys are P-256 in PKCS#8, which
+//! OpenSSL, Java, Python and browsers can read.
+//!
+//! A node certificate contains the name `warren-node`, which identifies its holder as a node, as
+//! well as the node's own name and any host names that clients connect to. It is valid for both
+//! ends of a peer link. A client certificate has the user name as its subject. It is valid only for
+//! client authentication and cannot open a peer link.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -28,115 +33,118 @@ use crate::known::{ExistingCertificate, is_same_host};
 
 mod known;
 
-/// The name that every node's certificate carries beside its own.
+/// Subject alternative name that every node certificate contains in addition to the node's own
+/// name.
 const COMMON_NODE_NAME: &str = "warren-node";
 
-/// Before now, for machines whose clocks are behind.
+/// How far `not_before` is backdated, to tolerate clocks that are behind.
 const BACKDATE: Duration = Duration::days(1);
 const CA_VALIDITY: Duration = Duration::days(3650);
-/// Some browsers and phones take no server's certificate that lasts longer than 825 days.
+/// Validity of node and client certificates. Some browsers and phones reject server certificates
+/// that are valid for more than 825 days.
 const LEAF_VALIDITY: Duration = Duration::days(730);
-/// A certificate that ends within this time is made anew.
+/// A certificate that expires within this period is renewed.
 const RENEWAL_WINDOW: Duration = Duration::days(30);
 
-/// Certificates that could not be made.
+/// An error while generating certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A file or folder cannot be read or written.
-    #[error("cannot {operation} {path}: {source}")]
+    /// Reading or writing a file or directory failed.
+    #[error("failed to {operation} {path}: {source}")]
     File {
         /// The operation that failed.
         operation: &'static str,
-        /// With what.
+        /// The file or directory.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: std::io::Error,
     },
-    /// The CA that is there is no use.
+    /// The existing CA is invalid.
     #[error(
-        "the CA in {dir} is unusable ({source}); remove that folder, and all certificates are made anew"
+        "failed to load the CA in {dir}: {source}; remove that directory to regenerate all certificates"
     )]
     Authority {
-        /// Where it lies.
+        /// The CA's directory.
         dir: PathBuf,
         /// The cause.
         source: rcgen::Error,
     },
-    /// A certificate of that name is there that is of another kind.
+    /// A client certificate exists where a node certificate was requested, or the reverse.
     #[error(
-        "{path} is {holder} certificate, which would be lost: name another folder, or remove it and its key"
+        "{path} is {holder} certificate and would be overwritten; use another directory, or remove the certificate and its key"
     )]
     Kind {
-        /// Its file.
+        /// The existing certificate file.
         path: PathBuf,
-        /// The kind of holder that it was made for.
+        /// The holder of the existing certificate: "a client's" or "a node's".
         holder: &'static str,
     },
-    /// A name cannot stand in a certificate, or no key could be made.
-    #[error("cannot make the certificate of {name}: {source}")]
+    /// A name is not valid in a certificate, or key generation failed.
+    #[error("failed to generate the certificate for {name}: {source}")]
     Certificate {
         /// The holder's name.
         name: String,
-        /// Why not.
+        /// The cause.
         source: rcgen::Error,
     },
 }
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// The certificates that were made.
+/// The certificates that a call generated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Generated {
-    /// The names that got a certificate, of those that were asked for; all if there is a new CA.
+    /// The requested names that received a new certificate. With a new CA, this is all of them.
     pub names: Vec<String>,
-    /// The CA, if it is new.
+    /// Set if a new CA was generated.
     pub ca: Option<NewCa>,
 }
 
-/// Why there is a new CA.
+/// The reason for generating a new CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NewCa {
-    /// There was none, or not all of it.
+    /// The CA's certificate or key was missing.
     First,
-    /// The one that was there had ended: what it has signed is of no use any more.
+    /// The previous CA had expired, so the certificates that it signed are no longer valid.
     Renewed {
-        /// The day of its end.
+        /// Expiry date of the previous CA.
         expired_on: String,
     },
 }
 
-/// The holders that are to have certificates.
+/// The kind of certificate to generate.
 #[derive(Clone, Copy)]
 enum CertificateKind<'a> {
-    /// Nodes that clients reach under these names and addresses.
+    /// Node certificates, also valid for these host names and addresses.
     Nodes(&'a [String]),
-    /// Users of clients.
+    /// Client certificates for users.
     Clients,
 }
 
-/// Makes what is missing in `folder` for these nodes, or does not do any more: `ca.pem` and
-/// `ca.key`, and `NAME.pem` and `NAME.key` of each. Their certificates carry `hosts`, names or
-/// addresses, beside the node's own name. A certificate that is made anew also carries the hosts of
-/// the one before.
+/// Generates any missing or outdated files in `dir`: `ca.pem` and `ca.key`, and `NAME.pem` and
+/// `NAME.key` for each node.
+///
+/// Each certificate is valid for the node's name and for `hosts`, which are host names or IP
+/// addresses. A regenerated certificate also keeps the hosts of the previous one.
 ///
 /// # Errors
-/// When a file cannot be read or written, the CA that is there is no use, a name cannot stand in a
-/// certificate, or one is there that is a client's.
+/// Fails if a file cannot be read or written, the existing CA is invalid, a name is not valid in a
+/// certificate, or a client certificate with the same name exists.
 pub fn ensure(dir: &Path, nodes: &[String], hosts: &[String]) -> Result<Generated> {
     ensure_all(dir, nodes, CertificateKind::Nodes(hosts))
 }
 
-/// The same for clients that log in as these users, whose names are their certificates' common
-/// names.
+/// Like [`ensure`], but generates client certificates. Each user name becomes its certificate's
+/// common name.
 ///
 /// # Errors
-/// As [`ensure`], and when a certificate is there that is a node's.
+/// Fails like [`ensure`], and if a node certificate with the same name exists.
 pub fn ensure_clients(dir: &Path, users: &[String]) -> Result<Generated> {
     ensure_all(dir, users, CertificateKind::Clients)
 }
 
 fn ensure_all(dir: &Path, names: &[String], kind: CertificateKind<'_>) -> Result<Generated> {
-    fs::create_dir_all(dir).map_err(file_error("make", dir))?;
+    fs::create_dir_all(dir).map_err(file_error("create", dir))?;
     let ca = ExistingCertificate::read(&dir.join("ca.pem"));
     let expired = ca.as_ref().filter(|ca| ca.not_after < now());
     let new_ca = match expired {
@@ -168,12 +176,13 @@ fn ensure_all(dir: &Path, names: &[String], kind: CertificateKind<'_>) -> Result
     Ok(generated)
 }
 
-/// Whether there is a certificate of that name, with its key.
+/// Returns whether both the certificate and the key for `name` exist.
 fn key_pair_exists(dir: &Path, name: &str) -> bool {
     ["pem", "key"].map(|extension| dir.join(format!("{name}.{extension}")).is_file()) == [true; 2]
 }
 
-/// Whether what is there of that name does; an error if it is of another kind, and would be missed.
+/// Returns whether the existing certificate for `name` can be kept. Fails if it is of the other
+/// kind, so that it is not overwritten.
 fn is_reusable(
     dir: &Path,
     name: &str,
@@ -227,7 +236,7 @@ fn now() -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
-/// Sets from when to when a certificate is valid.
+/// Sets the validity period to end `validity` from now.
 fn set_validity(parameters: &mut CertificateParams, validity: Duration) {
     let now = now();
     (parameters.not_before, parameters.not_after) = (now - BACKDATE, now + validity);
@@ -323,7 +332,8 @@ fn client_params() -> CertificateParams {
     parameters
 }
 
-/// Writes a file as a whole: a run that is interrupted leaves no half of one.
+/// Writes a file through a temporary file and a rename, so that an interrupted run leaves no
+/// partial file.
 fn write_atomically(path: &Path, text: &str, mode: u32) -> Result<()> {
     let temp_path = path.with_extension("draft");
     let written = (|| {
@@ -349,7 +359,7 @@ mod tests {
         names.iter().map(ToString::to_string).collect()
     }
 
-    /// Makes nodes' certificates, and says whose.
+    /// Ensures node certificates and returns the names of those that were generated.
     fn ensure_nodes(dir: &Path, nodes: &[&str], hosts: &[&str]) -> Vec<String> {
         ensure(dir, &names(nodes), &names(hosts)).unwrap().names
     }
@@ -424,7 +434,7 @@ mod tests {
                 "{user}"
             );
         }
-        // Neither takes the other's place.
+        // Neither kind may overwrite the other.
         ensure_nodes(dir.path(), &["node1"], &[]);
         let as_node = ensure(dir.path(), &names(&["alice"]), &[]).unwrap_err();
         assert!(
@@ -449,11 +459,12 @@ mod tests {
         assert_eq!(
             ensure_nodes(dir.path(), &["node1", "node2"], &[]),
             ["node2"],
-            "the lost one has signed it"
+            "node2 was signed by the previous CA"
         );
     }
 
-    /// Puts a CA there that ends so soon, with a key as earlier releases made them.
+    /// Writes a CA that expires after `expires_in`, with an Ed25519 key as earlier releases
+    /// generated.
     fn write_ca(dir: &Path, expires_in: Duration) {
         let mut parameters = CertificateParams::new(Vec::new()).unwrap();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -465,7 +476,7 @@ mod tests {
         fs::write(dir.join("ca.pem"), certificate.pem()).unwrap();
     }
 
-    /// Puts a node's certificate of that CA there that ends so soon.
+    /// Writes a node certificate, signed by the CA in `dir`, that expires after `expires_in`.
     fn write_node_certificate(dir: &Path, name: &str, expires_in: Duration) {
         let hosts = ["warren-node", name, "old.example", "10.0.0.1"];
         let mut parameters = CertificateParams::new(names(&hosts)).unwrap();
@@ -513,7 +524,10 @@ mod tests {
         ensure_nodes(dir.path(), &["node1"], &[]);
         fs::write(dir.path().join("ca.pem"), "spoilt").unwrap();
         let error = ensure(dir.path(), &names(&["node2"]), &[]).unwrap_err();
-        assert!(error.to_string().contains("remove that folder"), "{error}");
+        assert!(
+            error.to_string().contains("remove that directory"),
+            "{error}"
+        );
     }
 
     #[test]

@@ -1,25 +1,27 @@
-//! Puts the broker's frames together to events.
+//! Assembles the broker's frames into events.
 //!
-//! A content is a method, one header, and exactly as much body as that announces, with nothing but
-//! heartbeats between them. As there is one channel, the frames' channel numbers are not looked at.
+//! A message consists of a method, one content header, and exactly the announced number of body
+//! bytes. Only heartbeats may come between those frames. The client has a single channel, so
+//! channel numbers are ignored.
 //!
-//! Cost: a message's names, properties and body are copied; outcomes and answers allocate nothing.
+//! Cost: a message's names, properties and body are copied. Confirms and replies do not allocate.
 
 use warren_protocol::{FrameKind, Method, RawFrame, ShortStr, parse_content_header, parse_frame};
 
 use crate::{Closed, Delivery, Event, ReceiveBuffer, ReplyMethod, Termination};
 
-/// The state kept between the frames of a connection.
+/// Turns a connection's frames into [`Event`]s, buffering a message until its body is complete.
 #[derive(Debug, Default)]
 pub struct Assembler {
     /// An event whose body is not complete yet.
     partial: Option<Event>,
-    /// That body's size, once its header has come.
+    /// The size of that body, once the content header has arrived.
     size: Option<u64>,
 }
 
 impl Assembler {
-    /// Consumes frames up to the next event; none if the input does not hold all of it yet.
+    /// Consumes frames from `input` until an event is complete. Returns `None` if more input is
+    /// needed.
     pub fn next(
         &mut self,
         input: &mut ReceiveBuffer,
@@ -27,7 +29,8 @@ impl Assembler {
     ) -> Result<Option<Event>, Termination> {
         while let Some(frame) = parse_frame(input.unread(), frame_max)? {
             let taken = self.handle_frame(frame);
-            // A close is consumed as well: after a channel's, the connection goes on.
+            // Consume the frame even if it is a close: the connection continues after a channel
+            // close.
             input.consume(frame.wire_len());
             if let Some(event) = taken? {
                 return Ok(Some(event));
@@ -36,7 +39,7 @@ impl Assembler {
         Ok(None)
     }
 
-    /// Takes one frame, and returns the event that it completes.
+    /// Processes one frame and returns the event that it completes, if any.
     pub fn handle_frame(&mut self, frame: RawFrame<'_>) -> Result<Option<Event>, Termination> {
         let violation = |message: &str| Err(Termination::ProtocolViolation(message.to_owned()));
         match frame.kind {
@@ -44,7 +47,10 @@ impl Assembler {
             FrameKind::Method => {
                 let method = Method::decode(frame.payload)?;
                 if self.partial.is_some() {
-                    return violation(&format!("{} inside a content", method.name()));
+                    return violation(&format!(
+                        "unexpected {} before the end of the content",
+                        method.name()
+                    ));
                 }
                 Closed::check(&method)?;
                 self.partial = Some(event(method));
@@ -52,7 +58,7 @@ impl Assembler {
             FrameKind::Header => {
                 let header = parse_content_header(frame.payload)?;
                 if self.partial.is_none() || self.size.is_some() {
-                    return violation("a content header out of place");
+                    return violation("unexpected content header");
                 }
                 self.size = Some(header.body_size);
                 if let Some(Event::Delivered(message) | Event::GetOk(message)) = &mut self.partial {
@@ -60,16 +66,16 @@ impl Assembler {
                 }
             }
             FrameKind::Body => match (self.size, self.body()) {
-                (_, None) => return violation("a body out of place"),
-                (None, Some(_)) => return violation("a body before its header"),
+                (_, None) => return violation("unexpected content body"),
+                (None, Some(_)) => return violation("content body before its header"),
                 (Some(_), Some(body)) => body.extend_from_slice(frame.payload),
             },
         }
         match (self.body().map(|body| body.len() as u64), self.size) {
             (Some(got), Some(size)) if got > size => violation(&format!(
-                "a body of {got} bytes where {size} were announced"
+                "content body has {got} bytes, but its header announced {size}"
             )),
-            // Both are none for a method without content.
+            // Both are `None` for a method without content.
             (got, size) if got == size => Ok(std::mem::take(self).partial),
             _ => Ok(None),
         }
@@ -86,8 +92,11 @@ impl Assembler {
     }
 }
 
-/// A method's event, with an empty body where one follows.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the rest are answers")]
+/// Converts a method to an event. If content follows, the event's body is still empty.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "all other methods are replies"
+)]
 fn event(method: Method<'_>) -> Event {
     let text = |text: ShortStr<'_>| text.to_string_lossy().into_owned();
     let outcome = |tag, multiple, refused| Event::Confirm {

@@ -1,7 +1,8 @@
-//! A blocking connection: requests and their answers.
+//! A blocking AMQP connection with synchronous requests.
 //!
-//! Nothing here waits for ever: reads and writes time out every [`TICK`], and whoever waits looks
-//! at a deadline then. Socket and input are public for fast paths that take frames apart in place.
+//! No operation blocks indefinitely: socket reads and writes time out every [`TICK`], and the
+//! connection then checks its overall timeout. The socket and the receive buffer are public for
+//! fast paths that parse frames in place.
 
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
@@ -14,7 +15,8 @@ use crate::{
 };
 use crate::{is_timeout, request};
 
-/// How often a blocked read or write looks up.
+/// The socket's read and write timeout, and thus the interval at which a blocked operation checks
+/// its overall timeout.
 pub const TICK: Duration = Duration::from_millis(100);
 
 /// A connection with its channel open. It sends no heartbeats.
@@ -31,7 +33,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects and opens the channel. Connecting, each write and each wait may take `patience`.
+    /// Connects and opens the channel. `timeout` applies separately to connecting, to each write
+    /// and to each wait.
     pub fn open(address: SocketAddr, login: Login<'_>, timeout: Duration) -> Result<Self, Error> {
         let socket = TcpStream::connect_timeout(&address, timeout)?;
         socket.set_nodelay(true)?;
@@ -54,12 +57,13 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Closes in order: the broker has then seen all that was sent, and freed what was held.
+    /// Closes the connection gracefully. On success, the broker has processed everything that was
+    /// sent and has requeued the unacked messages.
     pub fn close(mut self) -> Result<(), Error> {
         self.call(request::close())
     }
 
-    /// Sends a request and waits for its [answer](Self::wait_for_reply).
+    /// Sends a request and waits for its [reply](Self::wait_for_reply).
     pub fn call<'a>(&mut self, method: impl Into<Method<'a>>) -> Result<(), Error> {
         let method = method.into();
         self.send(&request::frame(method))?;
@@ -73,17 +77,15 @@ impl Connection {
         while !bytes.is_empty() {
             match self.socket.write(bytes) {
                 Ok(count) => bytes = &bytes[count..],
-                Err(error) if is_timeout(&error) => {
-                    self.check_timeout("read by the broker", since)?
-                }
+                Err(error) if is_timeout(&error) => self.check_timeout("write progress", since)?,
                 Err(error) => return Err(error.into()),
             }
         }
         Ok(())
     }
 
-    /// Waits for the answer of that name. Another answer or a cancel is an error; messages and
-    /// outcomes that come before it are passed over.
+    /// Waits for the reply method called `name`. Any other reply, or a consumer cancellation, is an
+    /// error. Deliveries, returns and confirms that arrive first are skipped.
     pub fn wait_for_reply(&mut self, name: &'static str) -> Result<ReplyMethod, Error> {
         let since = Instant::now();
         loop {
@@ -100,12 +102,13 @@ impl Connection {
         }
     }
 
-    /// Waits for the next event, whatever it is; `awaited` is for the error if none comes.
+    /// Waits for the next event of any kind. `awaited` describes it in the timeout error.
     pub fn event(&mut self, awaited: &'static str) -> Result<Event, Error> {
         self.event_since(awaited, Instant::now())
     }
 
-    /// After a failure: reads on while something comes, for the reason that the broker gave.
+    /// After a failure, reads the remaining input to find the reason that the broker gave for
+    /// closing.
     pub fn close_reason(&mut self) -> Option<Termination> {
         loop {
             match self.assembler.next(&mut self.input, self.frame_max) {

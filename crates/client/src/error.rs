@@ -1,4 +1,4 @@
-//! Why a client cannot go on.
+//! Client errors: I/O failures, timeouts, closes by the broker and protocol violations.
 
 use std::time::Duration;
 use std::{fmt, io};
@@ -8,27 +8,27 @@ use warren_protocol::{DecodeError, FrameError, Method};
 /// Why an operation of a [`Connection`](crate::Connection) failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The socket failed, or is at its end.
+    /// The socket failed or reached the end of the stream.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The awaited answer did not come within this time.
-    #[error("no {0} within {1:?}")]
+    /// The named event did not occur within the timeout.
+    #[error("timed out after {1:?} waiting for {0}")]
     TimedOut(&'static str, Duration),
-    /// The broker closed, or broke the protocol.
+    /// The broker closed the channel or the connection, or violated the protocol.
     #[error(transparent)]
     Ended(#[from] Termination),
-    /// The first came where the second was waited for.
+    /// This event arrived instead of the named reply.
     #[error("the broker sent {0:?} instead of {1}")]
     Unexpected(Box<crate::Event>, &'static str),
 }
 
-/// The broker's input ends the channel, or the connection.
+/// Input from the broker that ends the channel or the connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Termination {
-    /// It closed, as the protocol provides.
+    /// The broker sent channel.close or connection.close.
     #[error(transparent)]
     Closed(#[from] Closed),
-    /// It sent what the protocol does not allow.
+    /// The broker violated the protocol.
     #[error("{0}")]
     ProtocolViolation(String),
 }
@@ -45,7 +45,8 @@ impl From<FrameError> for Termination {
     }
 }
 
-/// The broker's close. To answer it is left to whoever gets it.
+/// A channel.close or connection.close from the broker. The caller is responsible for sending
+/// close-ok.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the broker closed the {scope}: {code} {text}")]
 pub struct Closed {
@@ -53,12 +54,12 @@ pub struct Closed {
     pub scope: CloseScope,
     /// The reply code.
     pub code: u16,
-    /// The broker's words.
+    /// The reply text.
     pub text: String,
 }
 
 impl Closed {
-    /// Fails if the method is a close; allocates only then.
+    /// Returns an error if `method` is a close. Allocates only in that case.
     #[inline]
     pub fn check(method: &Method<'_>) -> Result<(), Self> {
         let (scope, code, text) = if let Method::ConnectionClose(close) = method {
@@ -73,12 +74,12 @@ impl Closed {
     }
 }
 
-/// The reach of a close.
+/// Whether a close applies to the connection or to the channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseScope {
     /// The connection.
     Connection,
-    /// The channel; the connection goes on.
+    /// The channel; the connection stays open.
     Channel,
 }
 

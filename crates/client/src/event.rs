@@ -1,15 +1,15 @@
-//! A broker's methods and messages, as values that outlive the receive buffer.
+//! Owned representations of the broker's methods and messages, which outlive the receive buffer.
 
 /// A method from the broker, with its content if it has one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// `basic.ack` or `basic.nack` of a publish.
+    /// A publisher confirm: `basic.ack` or `basic.nack`.
     Confirm {
         /// The publish's number on the channel.
         tag: u64,
-        /// And all before it.
+        /// Whether the confirm also covers all earlier publishes.
         multiple: bool,
-        /// It is a nack.
+        /// Whether the confirm is a nack.
         refused: bool,
     },
     /// `basic.return`, with the message's body.
@@ -31,26 +31,26 @@ pub enum Event {
 pub struct Delivery {
     /// The consumer's tag; empty for a get.
     pub consumer: String,
-    /// Its number on the channel.
+    /// The delivery tag.
     pub tag: u64,
-    /// It may have been delivered before.
+    /// Whether the message may have been delivered before.
     pub redelivered: bool,
-    /// Its exchange.
+    /// The exchange that the message was published to.
     pub exchange: String,
-    /// Its routing key.
+    /// The routing key.
     pub key: String,
-    /// Messages left in the queue, which only a get is told.
+    /// The number of messages left in the queue. Set only for `basic.get-ok`.
     pub remaining: u32,
-    /// Its property list, from the flags on.
+    /// The encoded property list, starting at the flags word.
     pub properties: Vec<u8>,
-    /// Its body.
+    /// The message body.
     pub body: Vec<u8>,
 }
 
-/// A method that answers one of the client's.
+/// A method that the broker sends in reply to one of the client's methods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyMethod {
-    /// `connection.tune`, with the broker's largest frame in bytes (0: any).
+    /// `connection.tune`, with the broker's `frame_max` in bytes (0 means unlimited).
     Tune(u32),
     /// `queue.declare-ok`.
     Declared {
@@ -61,7 +61,7 @@ pub enum ReplyMethod {
     },
     /// `queue.purge-ok`, with the number of messages removed.
     Purged(u32),
-    /// One whose arguments nobody needs, by its name.
+    /// Any other method, identified by its name. Its arguments are discarded.
     Other(&'static str),
 }
 

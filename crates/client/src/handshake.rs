@@ -1,4 +1,4 @@
-//! From a new socket to an open channel.
+//! The client's side of the handshake, from the protocol header to channel.open-ok, without I/O.
 
 use warren_protocol::{
     ConnectionOpen, ConnectionStartOk, ConnectionTuneOk, Method, OwnedTable, PROTOCOL_HEADER,
@@ -8,7 +8,7 @@ use warren_protocol::{
 use crate::request::frame;
 use crate::{FRAME_MAX, ReplyMethod};
 
-/// As whom a client connects, and what it asks for.
+/// The credentials and the connection parameters for a handshake.
 #[derive(Clone, Copy)]
 pub struct Login<'a> {
     /// The user's name.
@@ -23,12 +23,12 @@ pub struct Login<'a> {
     pub capabilities: &'a [&'a str],
     /// The highest channel number.
     pub channel_max: u16,
-    /// Seconds between heartbeats, which the caller has to send; 0: none.
+    /// The heartbeat interval in seconds; 0 disables heartbeats. The caller must send them.
     pub heartbeat_s: u16,
 }
 
 impl Login<'_> {
-    /// As guest to the virtual host `/`, without heartbeats.
+    /// Returns a login as `guest` to the virtual host `/`, without heartbeats.
     pub fn guest() -> Self {
         Self {
             user: b"guest",
@@ -62,9 +62,10 @@ impl Login<'_> {
     }
 }
 
-/// How far a handshake has come.
+/// The progress of a handshake.
 ///
-/// The simulator writes each step by itself: other steps or bytes change what its seeds do.
+/// The simulator sends each step as a separate write, so changing the steps or their bytes changes
+/// the run that a seed produces.
 pub struct Handshake<'a> {
     login: Login<'a>,
     steps: u8,
@@ -72,7 +73,7 @@ pub struct Handshake<'a> {
 }
 
 impl<'a> Handshake<'a> {
-    /// Before the first byte.
+    /// Creates a handshake that starts with the protocol header.
     pub const fn new(login: Login<'a>) -> Self {
         Self {
             login,
@@ -81,8 +82,8 @@ impl<'a> Handshake<'a> {
         }
     }
 
-    /// The bytes to write next, and the answer to wait for then, if any; none once the channel is
-    /// open.
+    /// Returns the next bytes to send and the name of the reply to wait for, if any. Returns `None`
+    /// once the channel is open.
     pub fn step(&mut self) -> Option<(Vec<u8>, Option<&'static str>)> {
         let virtual_host = self.login.vhost;
         let open = ConnectionOpen { virtual_host };
@@ -103,8 +104,8 @@ impl<'a> Handshake<'a> {
         Some(step)
     }
 
-    /// Takes a step's answer, and returns the largest frame from now on: [`FRAME_MAX`], unless the
-    /// broker has offered less.
+    /// Processes a step's reply and returns the `frame_max` to use from now on: [`FRAME_MAX`],
+    /// unless the broker has offered less.
     pub fn negotiate(&mut self, reply: ReplyMethod) -> u32 {
         if let ReplyMethod::Tune(offered @ 1..) = reply {
             self.frame_max = offered.min(FRAME_MAX);

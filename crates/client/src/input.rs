@@ -1,12 +1,13 @@
-//! A receive buffer: filled by large reads, consumed from the front, moved together before a read.
+//! A receive buffer that is filled by large reads, consumed from the front, and compacted before
+//! each read.
 
 use std::io::{self, ErrorKind, Read};
 
-/// Bytes by which the buffer grows when it is full: only once, if whole frames are consumed after
-/// each read.
+/// Number of bytes by which the buffer grows when it is full. It grows only once if the caller
+/// consumes all complete frames after each read.
 const INPUT_LEN: usize = 256 * 1024;
 
-/// The buffer.
+/// A buffer for the bytes received from the broker.
 #[derive(Debug, Default)]
 pub struct ReceiveBuffer {
     bytes: Vec<u8>,
@@ -21,16 +22,16 @@ impl ReceiveBuffer {
         &self.bytes[self.start..self.end]
     }
 
-    /// Gives up bytes at the front.
+    /// Discards `count` bytes from the front.
     #[inline]
     pub fn consume(&mut self, count: usize) {
         self.start = (self.start + count).min(self.end);
     }
 
-    /// One read. `None` if it brought nothing within the source's timeout.
+    /// Reads once from `source` and returns the number of bytes, or `None` if the read timed out.
     ///
     /// # Errors
-    /// The source's, and `UnexpectedEof` at its end.
+    /// Returns the source's error, or `UnexpectedEof` at the end of the stream.
     pub fn fill(&mut self, source: &mut impl Read) -> io::Result<Option<usize>> {
         match self.read_from(source) {
             Ok(0) => Err(io::Error::new(
@@ -43,7 +44,7 @@ impl ReceiveBuffer {
         }
     }
 
-    /// One read, with the source's result as it is.
+    /// Reads once from `source` and returns its result unchanged.
     pub fn read_from(&mut self, source: &mut impl Read) -> io::Result<usize> {
         self.bytes.copy_within(self.start..self.end, 0);
         self.end -= self.start;
@@ -57,7 +58,8 @@ impl ReceiveBuffer {
     }
 }
 
-/// Whether a blocking socket's operation only ran into its timeout, or a signal.
+/// Returns whether an operation on a blocking socket merely timed out or was interrupted by a
+/// signal.
 pub fn is_timeout(error: &io::Error) -> bool {
     matches!(
         error.kind(),

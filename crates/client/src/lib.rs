@@ -1,11 +1,12 @@
-//! The AMQP 0-9-1 client of Warren's own tools: one connection with one channel.
+//! A minimal AMQP 0-9-1 client for Warren's own tools: one connection with one channel.
 //!
-//! Flow: a [`Handshake`] says what to write and to wait for until the channel is open, [`request`]
-//! makes what is sent on it, and an [`Assembler`] turns the frames that come into [`Event`]s. These
-//! do no I/O, read no clock and draw no random number, so the simulator and the crash test drive
-//! them over sockets of their own. [`Connection`] drives them over a blocking one.
+//! [`Handshake`] yields the bytes to send and the replies to expect until the channel is open. The
+//! [`request`] module builds methods, and [`Assembler`] turns incoming frames into [`Event`]s.
+//! These parts use no I/O, clock or randomness, so the simulator and the crash test can drive them
+//! over their own sockets. [`Connection`] drives them over a blocking TCP socket.
 //!
-//! It shares its encoding with the server, so a mistake in that is for the black-box tests to find.
+//! This crate may depend only on `warren-protocol`. It shares that codec with the server, so only
+//! the black-box tests can detect encoding bugs.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -26,7 +27,7 @@ pub use event::{Delivery, Event, ReplyMethod};
 pub use handshake::{Handshake, Login};
 pub use input::{ReceiveBuffer, is_timeout};
 
-/// The one channel that is used.
+/// The number of the client's only channel.
 pub const CHANNEL: u16 = 1;
-/// The largest frame that is asked for, in bytes.
+/// The largest `frame_max` that the client negotiates, in bytes.
 pub const FRAME_MAX: u32 = 131_072;

@@ -1,5 +1,5 @@
-//! Requests that clients commonly send. Flags that are not named are off; names are cut at 255
-//! bytes.
+//! Builders for the methods that clients commonly send. Flags without a parameter are false, and
+//! names are truncated to 255 bytes.
 
 use warren_protocol::{
     BasicAck, BasicConsume, BasicPublish, BasicQos, CLASS_BASIC, CLASS_CONNECTION, ConfirmSelect,
@@ -9,7 +9,7 @@ use warren_protocol::{
 
 use crate::CHANNEL;
 
-/// A method's frame: on channel 0 if it concerns the connection, else on [`CHANNEL`].
+/// Encodes a method frame, on channel 0 for the `connection` class and on [`CHANNEL`] otherwise.
 pub fn frame<'a>(method: impl Into<Method<'a>>) -> Vec<u8> {
     let (method, mut bytes) = (method.into(), Vec::new());
     match method.class_method() {
@@ -19,18 +19,18 @@ pub fn frame<'a>(method: impl Into<Method<'a>>) -> Vec<u8> {
     bytes
 }
 
-/// The name of the method that answers a request; of one that is never answered, a name that no
-/// method has.
+/// Returns the name of the reply method for `request`. If the request has no reply, returns a name
+/// that matches no method.
 pub fn reply_name_for(request: &Method<'_>) -> &'static str {
-    // The only one whose answer does not have the next number.
+    // This is the only method whose reply does not have the next method id.
     if let Method::ExchangeUnbind(_) = request {
         return "exchange.unbind-ok";
     }
     let (class, method) = request.class_method();
-    method_name(class, method + 1).unwrap_or("answer")
+    method_name(class, method + 1).unwrap_or("reply")
 }
 
-/// The frames of a persistent message, its body cut to `frame_max`. Empty headers are left out.
+/// Encodes a persistent message, splitting its body at `frame_max`. Empty headers are omitted.
 pub fn publish(
     exchange: &str,
     key: &str,
@@ -101,12 +101,12 @@ pub fn bind<'a>(queue: &'a str, exchange: &'a str, key: &'a str) -> QueueBind<'a
     }
 }
 
-/// Makes the channel confirm what is published on it.
+/// Enables publisher confirms on the channel.
 pub fn confirm() -> ConfirmSelect {
     ConfirmSelect::default()
 }
 
-/// Bounds the unacknowledged deliveries of each consumer that is started after it; 0: no bound.
+/// Limits the unacked deliveries of each consumer that is started afterwards; 0 means unlimited.
 pub fn prefetch(prefetch_count: u16) -> BasicQos {
     BasicQos {
         prefetch_count,
@@ -114,7 +114,7 @@ pub fn prefetch(prefetch_count: u16) -> BasicQos {
     }
 }
 
-/// Starts a consumer; the broker makes up a tag if it is empty.
+/// Starts a consumer. If `tag` is empty, the broker generates one.
 pub fn consume<'a>(queue: &'a str, tag: &'a str, no_ack: bool) -> BasicConsume<'a> {
     BasicConsume {
         queue: ShortStr::truncated(queue),
@@ -132,7 +132,7 @@ pub fn ack(delivery_tag: u64, multiple: bool) -> BasicAck {
     }
 }
 
-/// Closes the connection in order.
+/// Closes the connection gracefully.
 pub fn close() -> ConnectionClose<'static> {
     ConnectionClose {
         reply_code: REPLY_SUCCESS,

@@ -1,4 +1,4 @@
-//! The client against frames that are written beforehand.
+//! Tests of the client against scripted broker frames.
 
 use std::io::Write as _;
 use std::net::TcpListener;
@@ -12,7 +12,7 @@ use warren_protocol::{
 use crate::request::frame;
 use crate::*;
 
-/// The first event of frames that come byte by byte.
+/// Feeds `bytes` to an assembler one byte at a time and returns the first event.
 fn first_event(bytes: &[u8]) -> Result<Option<Event>, Termination> {
     let (mut input, mut assembler) = (ReceiveBuffer::default(), Assembler::default());
     let mut events = bytes.chunks(1).filter_map(|mut byte| {
@@ -43,14 +43,21 @@ fn delivery_is_assembled_from_single_bytes() {
 
 #[test]
 fn out_of_order_content_is_protocol_violation() {
-    // A letter a frame: return, header (for one byte), body (of two), heartbeat, close.
+    // One letter per frame: return, header (announcing one byte), body (two bytes), heartbeat
+    // (`.`), close.
     for (frames, message) in [
-        ("h", "a content header out of place"),
-        ("rhh", "a content header out of place"),
-        ("b", "a body out of place"),
-        ("rb", "a body before its header"),
-        ("r.h.b", "a body of 2 bytes where 1 were announced"),
-        ("rhc", "connection.close inside a content"),
+        ("h", "unexpected content header"),
+        ("rhh", "unexpected content header"),
+        ("b", "unexpected content body"),
+        ("rb", "content body before its header"),
+        (
+            "r.h.b",
+            "content body has 2 bytes, but its header announced 1",
+        ),
+        (
+            "rhc",
+            "unexpected connection.close before the end of the content",
+        ),
     ] {
         let mut out = Vec::new();
         for letter in frames.chars() {
@@ -108,7 +115,7 @@ fn call_fails_on_wrong_reply_close_or_timeout() {
     for expected in [
         "instead of basic.qos-ok",
         "the broker closed the channel: 404 gone",
-        "no basic.qos-ok within 2s",
+        "timed out after 2s waiting for basic.qos-ok",
     ] {
         let error = client.call(request::prefetch(1)).unwrap_err().to_string();
         assert!(error.ends_with(expected), "{error}");

@@ -1,6 +1,7 @@
-//! Measures proposals through three nodes in one process: real transport on loopback, RocksDB with synced writes.
+//! Benchmarks metadata proposals on three nodes in one process, with the real transport on loopback
+//! and RocksDB with synced writes.
 //!
-//! `cargo run --release --example declares [seconds a measurement]`
+//! `cargo run --release --example declares [seconds per measurement]`
 #![allow(clippy::unwrap_used, missing_docs)]
 
 use std::net::UdpSocket;
@@ -166,7 +167,7 @@ async fn one_at_a_time(node: &Metadata, name: &str, time: Duration) {
     );
 }
 
-/// Keeps `open` proposals open at once.
+/// Measures throughput with `open` proposals in flight.
 async fn pipelined(node: &Metadata, name: &str, open: usize, time: Duration) {
     let entries = node.table().version();
     let began = Instant::now();

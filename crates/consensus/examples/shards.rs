@@ -1,6 +1,7 @@
-//! Measures the group of one shard on three nodes in one process: real transport on loopback, RocksDB with synced writes.
+//! Benchmarks one shard group on three nodes in one process, with the real transport on loopback
+//! and RocksDB with synced writes.
 //!
-//! `cargo run --release --example shards [seconds a measurement]`
+//! `cargo run --release --example shards [seconds per measurement]`
 #![allow(clippy::unwrap_used, missing_docs)]
 
 use std::net::UdpSocket;
@@ -28,7 +29,7 @@ use warren_transport::{
 
 const SHARD: ShardId = ShardId(0);
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Entries that are kept in the log.
+/// Number of entries kept in the log.
 const KEPT: u64 = 64;
 
 struct Forward(Shards);
@@ -55,13 +56,13 @@ impl Handler for Forward {
     }
 }
 
-/// A call to a replica.
+/// A call that the group made to a replica.
 enum ReplicaEvent {
     Applied(Vec<Committed>),
     Leadership(Leadership),
 }
 
-/// A state that is only the last index: what is measured is the group.
+/// A stateless replica that forwards its calls to a channel, so that only the group is measured.
 struct ForwardingReplica(mpsc::UnboundedSender<ReplicaEvent>);
 
 impl Replica for ForwardingReplica {
@@ -126,7 +127,8 @@ struct Node {
 }
 
 impl Node {
-    /// Waits for entries with payloads to be applied; releases what is behind. 0: leadership changed. None: the group has ended.
+    /// Waits for the next event and releases old entries. Returns the number of applied entries
+    /// with a payload, 0 for a leadership change, or `None` if the group has stopped.
     async fn applied(&mut self) -> Option<usize> {
         match self.events.recv().await? {
             ReplicaEvent::Leadership(Leadership::Leading { term }) => self.leading = Some(term),
@@ -209,7 +211,7 @@ async fn cluster(dir: &Path) -> Vec<Node> {
     nodes
 }
 
-/// Waits until one of the nodes leads, and takes it out.
+/// Waits until one of the nodes leads, and removes it from `nodes`.
 async fn leader(nodes: &mut Vec<Node>) -> (Node, u64) {
     let until = Instant::now() + TIMEOUT;
     loop {
@@ -219,12 +221,13 @@ async fn leader(nodes: &mut Vec<Node>) -> (Node, u64) {
                 return (nodes.remove(at), term);
             }
         }
-        assert!(Instant::now() < until, "nobody leads");
+        assert!(Instant::now() < until, "no leader was elected");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
-/// Entries of so many bytes, so many in flight; entries and what each took.
+/// Proposes entries of `bytes` bytes for `period`, with `in_flight` outstanding. Returns the number
+/// of entries and their latencies.
 async fn measure(
     node: &mut Node,
     term: u64,
@@ -288,7 +291,7 @@ async fn main() {
         let (count, mut latencies) = measure(&mut leading, term, bytes, in_flight, period).await;
         let syncs = leading.storage.stats().log_syncs - syncs;
         println!(
-            "{bytes:>7} bytes, {in_flight:>2} in flight: {:>8.0} entries/s, {:>6.1} MiB/s; p50 {:?}, p99 {:?}; {:.2} syncs an entry",
+            "{bytes:>7} bytes, {in_flight:>2} in flight: {:>8.0} entries/s, {:>6.1} MiB/s; p50 {:?}, p99 {:?}; {:.2} syncs per entry",
             count as f64 / period.as_secs_f64(),
             (count * bytes) as f64 / f64::from(1 << 20) / period.as_secs_f64(),
             percentile(&mut latencies, 50),
@@ -296,7 +299,7 @@ async fn main() {
             syncs as f64 / count as f64,
         );
     }
-    // Killed: it answers nobody any more.
+    // Simulate a crash: the leader stops responding.
     let killed = Instant::now();
     leading.shards.shutdown().await;
     let next = loop {

@@ -1,17 +1,23 @@
-//! How a node comes into a cluster: it founds one, waits for one to be founded, or joins the one that is there.
+//! The task that brings a node into a cluster: it bootstraps one, waits for a peer to do so, or
+//! joins an existing one. The leader's side of a join is here too.
 //!
-//! A node is fresh when its storage has never held anything of a cluster. Only a fresh node may found or promise; one that
-//! has lost its data is fresh under another identity, and cannot tell that it ever belonged to a cluster, but its peers can:
-//! - The node with the least configured name founds, alone, and only when every configured node is linked, answers that it
-//!   is fresh, and promises, which it does only to that name and for exactly its own set of configured nodes. So no node that
-//!   belongs to a cluster can be overlooked, and nodes that are configured differently found nothing.
-//! - A node that knows that its data was lost founds and promises nothing, fresh as it is.
-//! - A fresh node that hears of a cluster asks its leader to become a member, under its new identity. The leader agrees
-//!   once no node of that name is up; the former identity is removed when the new one has caught up (see `duties`).
-//! - A node that is no member any more is sent nothing: it was removed, or the entry that made it one was overwritten. It
-//!   learns that from the leader that it knows, or else asks around for another one, and joins again.
+//! A node is *fresh* if its storage has never held cluster data. Only a fresh node may bootstrap a
+//! cluster or promise to be a bootstrap member. A node that has lost its data is fresh and has a
+//! new id. It may be unaware that it once belonged to a cluster, but its peers know:
+//! - Only the node whose configured name sorts first bootstraps, and only when every configured
+//!   node is connected, reports that it is fresh, and promises. A node promises only to that first
+//!   name, and only for exactly its own set of configured nodes. An existing member therefore
+//!   cannot be overlooked, and nodes with different configurations never form a cluster.
+//! - A node that knows it has lost its data neither bootstraps nor promises, although it is fresh.
+//! - A fresh node that discovers a cluster requests membership from the leader under its new id.
+//!   The leader accepts once no other node with that name is up. The leader's background task
+//!   removes the old id when the new node has caught up.
+//! - A node that is no longer a member receives no Raft traffic: it was removed, or the entry that
+//!   added it was overwritten. It learns this from the last leader it knew, or probes its peers for
+//!   another leader, and joins again.
 //!
-//! After this only the stored membership counts; configured nodes are merely places to look for it.
+//! Once a node has joined, only the stored membership counts. The configured nodes are then merely
+//! addresses at which to look for the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,9 +35,10 @@ use crate::raft::Member;
 use crate::wire::{LeaderHint, Reply, Request};
 
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Becoming a member takes a commit.
+/// Longer than a probe, because a join must commit a membership entry.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer without a lease than an election explains, in leases.
+/// Number of lease periods without a lease after which a node probes its peers for another leader.
+/// An ordinary election takes less.
 const PROBE_AFTER_LEASES: u32 = 2;
 
 impl MetadataCore {
@@ -45,12 +52,13 @@ impl MetadataCore {
         latest.membership_config.nodes().next().is_none() && latest.last_log_index.is_none()
     }
 
-    /// Whether this node may found a cluster, or be one of its founders.
+    /// Whether this node may bootstrap a cluster or be a bootstrap member.
     pub(crate) fn may_bootstrap(&self) -> bool {
         self.is_fresh() && !self.config.rejoins
     }
 
-    /// Looks for a cluster, or founds one, whenever this node belongs to none. Never ends.
+    /// Joins or bootstraps a cluster whenever this node belongs to none. Runs until the node shuts
+    /// down.
     pub(crate) async fn bootstrap(self: Arc<Self>) {
         let mut leaseless_since = Instant::now();
         while !self.leaving.load(Ordering::Acquire) {
@@ -58,7 +66,8 @@ impl MetadataCore {
                 leaseless_since = Instant::now();
             }
             if self.generations.rollback_status() != RollbackStatus::Participating {
-                // It may be a copy of what a node had before it belonged to a cluster.
+                // Wait for the rollback check: the data may be a backup taken before the node
+                // joined a cluster.
             } else if self.is_fresh() {
                 self.join_or_bootstrap().await;
             } else if self.not_a_member.swap(false, Ordering::AcqRel) && self.may_rejoin() {
@@ -74,8 +83,11 @@ impl MetadataCore {
         }
     }
 
-    /// A node that was removed while it was away may come back, unless another has its name: one of that name that is down was itself replaced. One that has only just
-    /// joined may have been cut off before it heard of the end of the node that it replaces; who leads knows.
+    /// Whether this node may join again after being removed in its absence.
+    ///
+    /// It may not if another node with its name is up. (A namesake that is down has itself been
+    /// replaced.) A node that started fresh may always try: it may have been partitioned before it
+    /// learned that its predecessor is down, and the leader decides.
     fn may_rejoin(&self) -> bool {
         let is_new = self.opened_fresh.load(Ordering::Acquire);
         is_new
@@ -84,9 +96,11 @@ impl MetadataCore {
             })
     }
 
-    /// Joins a leader of this cluster that a peer knows and this node does not.
+    /// Probes the peers for a leader of this cluster other than the one this node knows, and joins
+    /// through it.
     async fn probe_for_leader(&self) {
-        // To ask is a sign of life, which a node must not give whose storage has ended its group.
+        // A join request counts as a sign of life, so a node whose Raft group has stopped on a
+        // storage error must not send one.
         if self.raft.metrics().borrow_watched().running_state.is_err() {
             return;
         }
@@ -98,7 +112,7 @@ impl MetadataCore {
                 cluster,
                 ..
             }) = self.send_request(peer, &Request::Probe, PROBE_TIMEOUT).await
-                // A link that is older than this node's membership may lead into another cluster.
+                // A link opened before this node became a member may lead to a different cluster.
                 && (own_cluster.is_none() || cluster == own_cluster)
                 && Some(leader.node) != *self.leader.borrow()
                 && self.may_rejoin()
@@ -108,6 +122,8 @@ impl MetadataCore {
         }
     }
 
+    /// Makes one attempt to join a cluster that a peer belongs to or, if all configured nodes are
+    /// fresh, to bootstrap one.
     async fn join_or_bootstrap(&self) {
         let peers: Vec<Hello> = self.links.lock().values().cloned().collect();
         let mut fresh: BTreeMap<String, Hello> = BTreeMap::new();
@@ -135,7 +151,7 @@ impl MetadataCore {
             .filter_map(|name| fresh.get(name))
             .collect();
         if others.len() + 1 < names.len() {
-            tracing::debug!(node = %self.config.name, fresh = others.len() + 1, of = names.len(), "waiting for all configured nodes to found a cluster");
+            tracing::debug!(node = %self.config.name, fresh = others.len() + 1, of = names.len(), "waiting for all configured nodes before bootstrapping the cluster");
             return;
         }
         for peer in &others {
@@ -151,7 +167,7 @@ impl MetadataCore {
             {
                 Some(Reply::Done) => {}
                 Some(Reply::Refused(why)) => {
-                    return tracing::error!(peer = %peer.name, %why, "a node refuses to be part of a new cluster");
+                    return tracing::error!(peer = %peer.name, %why, "failed to bootstrap the cluster: a peer refused to be a bootstrap member");
                 }
                 Some(_) | None => return,
             }
@@ -181,17 +197,18 @@ impl MetadataCore {
         );
         if members.len() != others.len() + 1 {
             return tracing::error!(
-                "two configured nodes have the same identity: one's data folder is a copy of the other's; wipe one"
+                "failed to bootstrap the cluster: two configured nodes have the same identity because one data directory is a copy of the other; wipe one of them"
             );
         }
-        tracing::info!(node = %self.config.name, nodes = members.len(), "founding a cluster");
+        tracing::info!(node = %self.config.name, nodes = members.len(), "bootstrapping a new cluster");
         match self.raft.initialize(members).await {
             Ok(()) => self.opened_fresh.store(false, Ordering::Release),
-            Err(error) => tracing::warn!(%error, "no cluster was founded"),
+            Err(error) => tracing::warn!(%error, "failed to bootstrap the cluster"),
         }
     }
 
-    /// Joins by way of a node that is in a cluster.
+    /// Joins the cluster of `peer` through the leader it named. If there is no link to that leader
+    /// yet, has one opened first.
     async fn join_through(&self, peer: NodeId, leader: Option<LeaderHint>) {
         let Some(leader) = leader else { return };
         if leader.node == self.me() {
@@ -210,19 +227,20 @@ impl MetadataCore {
         }
     }
 
-    /// Asks a node to make this one a member. If that does not lead: who does, as it says.
+    /// Sends a join request to `leader`. If that node is not the leader, returns the node it
+    /// redirects to.
     async fn request_join(&self, leader: NodeId) -> Option<NodeId> {
         let request = Request::Join {
             name: self.config.name.clone(),
             address: self.config.address.clone(),
         };
         match self.send_request(leader, &request, JOIN_TIMEOUT).await {
-            Some(Reply::Joined) => tracing::debug!(node = %self.config.name, "is a member"),
-            // It asks on, ten times a second: whoever reads the log is told once.
+            Some(Reply::Joined) => tracing::debug!(node = %self.config.name, "joined the cluster"),
+            // The request is retried ten times per second, so log each reason only once.
             Some(Reply::Refused(why)) => {
                 let mut last_refusal = self.last_join_refusal.lock();
                 if *last_refusal != why {
-                    tracing::warn!(node = %self.config.name, %why, "may not join the cluster yet");
+                    tracing::warn!(node = %self.config.name, %why, "request to join the cluster was refused; retrying");
                     *last_refusal = why;
                 }
             }
@@ -237,7 +255,8 @@ impl MetadataCore {
         None
     }
 
-    /// Makes a node a member, if this node leads and nothing speaks against it.
+    /// Handles a join request: adds the node as a learner, provided that this node is the leader
+    /// and no other node with that name is up.
     pub(crate) async fn admit_member(&self, node: NodeId, name: String, address: String) -> Reply {
         if self.lease_table.with(|ledger| ledger.leading()).is_none() {
             return Reply::NotLeader {
@@ -253,11 +272,11 @@ impl MetadataCore {
             .map(|record| record.id);
         if let Some(namesake) = namesake {
             return Reply::Refused(format!(
-                "node {namesake} of the name '{name}' is still up; once it is marked down, node {node} may take its name"
+                "node {namesake} with the name '{name}' is still up; node {node} can take the name once that node is marked down"
             ));
         }
-        // A node that was about to be removed may stay, and a new one is not taken for one that has
-        // been silent for long.
+        // Cancel any pending removal of the node, and reset its last-seen time so that a new node
+        // is not mistaken for an unresponsive one.
         self.lease_table
             .with(|ledger| ledger.admit(node, Instant::now()));
         let is_member = {
@@ -268,7 +287,7 @@ impl MetadataCore {
         if is_member {
             return Reply::Joined;
         }
-        tracing::info!(%node, %name, "a node joins the cluster");
+        tracing::info!(%node, %name, "adding a node to the cluster");
         match self
             .raft
             .add_learner(node, Member { name, address }, false)

@@ -1,4 +1,4 @@
-//! How the metadata group is set up, and what can go wrong with it.
+//! Configuration and error types of the metadata group.
 
 use std::time::Duration;
 
@@ -8,53 +8,57 @@ use warren_transport::PeerAddress;
 
 use crate::entry::Malformed;
 
-/// Everything that a node's part in the metadata group needs to know.
+/// Configuration of this node's member of the metadata group.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node's identity.
+    /// This node's id.
     pub node: NodeId,
-    /// This start of its process: greater than any before, renewed ones included.
+    /// The incarnation of this process. Must be greater than all earlier ones, including those set
+    /// by `renew_incarnation`.
     pub incarnation: Incarnation,
-    /// Its name, unique in the cluster.
+    /// This node's name, unique in the cluster.
     pub name: String,
-    /// `host:port` of its transport, as others reach it.
+    /// `host:port` at which peers reach this node's transport.
     pub address: String,
-    /// `host:port` of AMQP, to show to people.
+    /// `host:port` of the AMQP listener, for display.
     pub amqp: String,
-    /// `host:port` of HTTP, to show to people.
+    /// `host:port` of the HTTP listener, for display.
     pub http: String,
-    /// The configured nodes, this one among them or not. Used to find the cluster, and to found it where there is none.
+    /// The configured nodes, which may include this one. Used to discover the cluster, or to
+    /// bootstrap it if none exists.
     pub seeds: Vec<PeerAddress>,
-    /// This node has belonged to a cluster and lost its data: it joins one again, under a new identity, and founds none.
+    /// Whether this node belonged to a cluster and lost its data. It then rejoins with a new id and
+    /// never bootstraps.
     pub rejoins: bool,
-    /// Its data may be a copy of an earlier moment: it takes part only once all other nodes have
-    /// said how far they have come.
+    /// Whether the data may be a restored backup. The node then participates in Raft only after all
+    /// other nodes have reported their Raft positions.
     pub may_be_copy: bool,
-    /// Shards of a cluster that this node founds.
+    /// Number of shards, if this node bootstraps the cluster.
     pub shards: u16,
-    /// The newest level that this node knows. Less than [`Level::NEWEST`] only where an older release is to be played.
+    /// The highest feature level that this node supports. Lower than [`Level::NEWEST`] only to
+    /// emulate an older release.
     pub max_level: FeatureLevel,
-    /// Period of the leader's heartbeats.
+    /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// Least and greatest time without a leader after which a node stands for election.
+    /// Minimum and maximum time without a leader before a node starts an election.
     pub election_timeout: (Duration, Duration),
-    /// How long a node may route after the leader last renewed its lease. Declares wait so long for
-    /// a node that is silent.
+    /// How long a node may route after the leader last renewed its lease. An unresponsive node
+    /// delays declares by up to this long.
     pub lease: Duration,
-    /// How long a node's lease must have been gone before the node is marked down.
+    /// Time after a node's lease expires until the node is marked down.
     pub node_down_after: Duration,
-    /// Entries after which a snapshot is taken and the log before it is purged.
+    /// Number of entries after which a snapshot is taken and the log before it is purged.
     pub snapshot_every: u64,
-    /// Entries before a snapshot that are kept, for nodes that are a little behind.
+    /// Number of entries kept before a snapshot, for nodes that lag slightly.
     pub log_kept: u64,
-    /// Where all randomness comes from. In production: drawn at random at each start.
+    /// Seed of all randomness. In production it is chosen at random at each start.
     pub seed: u64,
-    /// Proposed together with the founding of the cluster, by its founder.
+    /// Commands that the bootstrapping node proposes together with the cluster's identity.
     pub first_commands: Vec<Command>,
 }
 
 impl Config {
-    /// A configuration with the usual periods, for a node that knows only itself.
+    /// Returns a configuration with default timings and this node as the only seed.
     #[must_use]
     pub fn new(
         node: NodeId,
@@ -80,8 +84,9 @@ impl Config {
             shards: 12,
             max_level: FeatureLevel::NEWEST,
             heartbeat: Duration::from_millis(100),
-            // Counted from when followers may vote again, which is the greater one after they last heard of the leader: another one leads 0.75 to 0.9 s after its
-            // death, before the leases that it granted run out.
+            // The timeout starts once followers may vote again, which is the maximum timeout after
+            // they last heard from the leader. A successor is therefore elected 0.75 to 0.9 s after
+            // a leader dies, before the leases it granted expire.
             election_timeout: (Duration::from_millis(300), Duration::from_millis(450)),
             lease: Duration::from_millis(1500),
             node_down_after: Duration::from_millis(1500),
@@ -96,17 +101,17 @@ impl Config {
         let invalid = |why: String| Err(OpenError::Config(why));
         let (min_timeout, max_timeout) = self.election_timeout;
         if self.name.is_empty() {
-            return invalid("a node must have a name".into());
+            return invalid("the node name must not be empty".into());
         }
         if self.shards == 0 {
-            return invalid("a cluster has at least one shard".into());
+            return invalid("the number of shards must be at least 1".into());
         }
         if self.heartbeat < Duration::from_millis(10)
             || min_timeout < self.heartbeat * 3
             || max_timeout <= min_timeout
         {
             return invalid(format!(
-                "heartbeat {:?} and election timeout {min_timeout:?} to {max_timeout:?}: three heartbeats must fit in the least timeout, and the greatest must be longer",
+                "heartbeat {:?} and election timeout {min_timeout:?} to {max_timeout:?}: the heartbeat must be at least 10 ms, the minimum timeout at least three heartbeats, and the maximum longer than the minimum",
                 self.heartbeat
             ));
         }
@@ -119,7 +124,7 @@ impl Config {
         Ok(())
     }
 
-    /// The configured names, this node's among them, sorted.
+    /// Returns the sorted names of the configured nodes, including this one.
     pub(crate) fn names(&self) -> Vec<String> {
         let mut names: Vec<String> = self
             .seeds
@@ -133,27 +138,27 @@ impl Config {
     }
 }
 
-/// Why the metadata group could not be opened.
+/// Error returned when the metadata group cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The configuration contradicts itself.
-    #[error("the metadata group's configuration is unusable: {0}")]
+    /// The configuration is invalid.
+    #[error("invalid metadata group configuration: {0}")]
     Config(String),
     /// The storage failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// Stored bytes are not what they should be.
+    /// Stored data could not be decoded.
     #[error(
-        "stored metadata cannot be read: {0}; restore this node from its peers: wipe its data folder and let it join again"
+        "failed to read stored metadata: {0}; restore this node from its peers: wipe its data directory and let it join again"
     )]
     Malformed(String),
     /// The stored routing table is inconsistent.
     #[error(
-        "the stored routing table cannot be read: {0}; restore this node from its peers: wipe its data folder and let it join again"
+        "failed to read the stored routing table: {0}; restore this node from its peers: wipe its data directory and let it join again"
     )]
     Table(String),
-    /// openraft refused to start.
-    #[error("the metadata group did not start: {0}")]
+    /// openraft failed to start.
+    #[error("failed to start the metadata group: {0}")]
     Raft(String),
 }
 
@@ -163,44 +168,47 @@ impl From<Malformed> for OpenError {
     }
 }
 
-/// Why a proposal was not answered.
+/// Error returned when a proposal is not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// No leader could be reached in time: no majority of the cluster is there, or this node is cut off from it.
+    /// No leader was reachable in time: the cluster has no quorum, or this node is partitioned from
+    /// it. The change was not applied.
     #[error("no majority of the cluster could be reached within {waited:?}; nothing was changed")]
     NoQuorum {
-        /// How long was waited.
+        /// The timeout that elapsed.
         waited: Duration,
     },
-    /// A leader may have got it, and none gave an answer in time. The change may be made or not.
-    #[error("the cluster did not answer within {waited:?}; the change may or may not be made")]
+    /// A leader may have received the proposal but did not respond in time. The change may or may
+    /// not be applied.
+    #[error("the cluster did not respond within {waited:?}; the change may or may not be applied")]
     TimedOut {
-        /// How long was waited.
+        /// The timeout that elapsed.
         waited: Duration,
     },
-    /// The change can never be made: it does not fit in an entry, or another process runs under this node's identity.
+    /// The change will never be applied: it does not fit in an entry, or another process is running
+    /// with this node's id.
     #[error("the change was refused: {why}")]
     Refused {
-        /// Why, for people.
+        /// Human-readable reason.
         why: String,
     },
-    /// Not all nodes of the cluster can read the change: nothing was proposed.
+    /// The command needs a higher feature level than the cluster has reached. Nothing was proposed.
     #[error(
-        "the cluster has come to level {level}, and this takes level {needed}: some of its nodes run an older release; upgrade them all"
+        "this operation requires feature level {needed}, but the cluster is at level {level}: some nodes run an older release; upgrade them all"
     )]
     Level {
-        /// The command's.
+        /// The feature level that the command requires.
         needed: FeatureLevel,
-        /// The cluster's, as this node's table has it.
+        /// The cluster's feature level, according to this node's table.
         level: FeatureLevel,
     },
-    /// This node's part in the group has stopped.
+    /// The metadata group has stopped on this node.
     #[error("this node is shutting down")]
     Stopped,
 }
 
 impl ProposeError {
-    /// Whether it is certain that nothing has changed, and nothing will.
+    /// Whether it is certain that the change was not applied and never will be.
     #[must_use]
     pub fn changed_nothing(&self) -> bool {
         match self {

@@ -1,8 +1,11 @@
-//! The start of a node whose data may be a copy, and the other nodes' part in it.
+//! Startup of a node whose data may be a restored backup (`Config::may_be_restored`), and the
+//! peers' side of that exchange.
 //!
-//! Such a node waits for every other one, however long that takes, and asks each how far it has
-//! come. It keeps to the floors that follow from that ([`crate::generations::lower_bounds`]), and asks again
-//! now and then, until it has come as far itself. From there on its data is like any other.
+//! Such a node may have forgotten votes and acknowledged entries. It waits, without a timeout, for
+//! every other node to report its Raft position in each group. The reports give it a lower bound
+//! per group ([`VoteLowerBounds`]), below which it refuses candidates and leaders. It polls the
+//! peers until its own vote and log have reached every bound, and then drops the bounds and runs
+//! like any other node.
 
 use std::io;
 use std::sync::Arc;
@@ -19,21 +22,23 @@ use crate::log::{self, METADATA, RaftLog};
 use crate::metadata::MetadataCore;
 use crate::wire::{Members, Reply, Request};
 
-/// Between two rounds of questions while the node waits for answers, and while it catches up.
+/// Polling intervals: the first applies while reports are missing, the second while the node
+/// catches up.
 const WAITING_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl MetadataCore {
-    /// Ends when this node has all that it may have promised, or its data has turned out older.
+    /// Polls the peers for their Raft positions until this node has reached all lower bounds or a
+    /// rollback is detected.
     pub(crate) async fn catch_up_to_lower_bounds(&self) {
         let nodes = self.generations.awaited_peers();
         tracing::warn!(
             ?nodes,
-            "this node's data may be a copy: it takes part once all other nodes have been heard"
+            "this node's data may be a copy (restored backup?); waiting for all other nodes before participating in Raft"
         );
         loop {
-            // The log may know more than what was applied before a loss of power.
+            // After a power loss, the log may hold a newer membership than the applied state.
             let own = self.members();
             self.generations
                 .update_lower_bounds(|bounds| self.record_members(own, bounds));
@@ -46,7 +51,7 @@ impl MetadataCore {
                     Ok(true) => return self.generations.clear_lower_bounds(),
                     Ok(false) => tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await,
                     Err(error) => {
-                        tracing::debug!(%error, "how far this node has come is not known");
+                        tracing::debug!(%error, "failed to read this node's Raft positions");
                         tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
                     }
                 },
@@ -56,7 +61,8 @@ impl MetadataCore {
 
     async fn request_positions(&self, peer: &Hello) {
         if peer.level < FeatureLevel::RAFT_POSITIONS {
-            // It cannot say, and this node must be able to upgrade before it.
+            // An older release cannot report positions. Do not wait for it, or this node could not
+            // be upgraded first.
             let record_empty =
                 |bounds: &mut VoteLowerBounds| bounds.record_positions(&peer.name, Vec::new());
             return self.generations.update_lower_bounds(record_empty);
@@ -92,9 +98,10 @@ impl MetadataCore {
         }
     }
 
-    /// Whether it is so on the disk, in each group that this node has entries of or is to be in.
+    /// Whether this node has durably reached the lower bound of every group for which it has
+    /// entries or is assigned a replica.
     async fn has_reached_lower_bounds(&self) -> io::Result<bool> {
-        // Else the table may be too old to say which those are.
+        // Without a lease, the table may be too stale to list those groups.
         if !self.lease.is_valid() {
             return Ok(false);
         }
@@ -120,7 +127,7 @@ impl MetadataCore {
         Ok(true)
     }
 
-    /// How far this node has come in the groups that it may be elected in.
+    /// Returns this node's Raft position in each group in which it could be elected.
     pub(crate) async fn raft_positions(&self) -> io::Result<Vec<(u64, RaftPosition)>> {
         let mut positions = Vec::new();
         if let RollbackStatus::RolledBack { .. } = self.generations.rollback_status() {
@@ -136,13 +143,13 @@ impl MetadataCore {
                 Err(error) if !self.is_damaged() => return Err(error),
                 Ok(_) | Err(_) => {}
             }
-            // Heartbeats share the thread.
+            // Yield so that heartbeats on this thread are not delayed.
             tokio::task::yield_now().await;
         }
         Ok(positions)
     }
 
-    /// True as well of a group that does not run yet.
+    /// Whether this node could be elected in `group`. Also true if the group is not running yet.
     fn may_lead(&self, group: u64) -> bool {
         self.generations.metrics(group).is_none_or(|metrics| {
             let latest = metrics.borrow_watched();
@@ -154,13 +161,14 @@ impl MetadataCore {
         })
     }
 
-    /// What is damaged is lost, and this node is restored only when the others go on without it.
+    /// Whether the storage is corrupt. Corrupt data counts as lost, and this node is resynced only
+    /// once the others can proceed without it.
     fn is_damaged(&self) -> bool {
         self.generations.storage().corruption().is_some()
     }
 
-    /// The numbers of all groups that there may be. A node that has started may not have applied
-    /// the cluster's founding again yet, and have shards all the same.
+    /// Returns the log numbers of all groups that may exist. Just after a start, a node can have
+    /// shard logs before it has reapplied the entry that sets the shard count.
     fn groups(&self) -> impl Iterator<Item = u64> + use<> {
         let cluster = self.machine.table().read().cluster();
         let shards = (0..cluster.map_or(u16::MAX, |(_, shards)| shards)).map(ShardId);

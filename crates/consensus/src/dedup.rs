@@ -1,17 +1,22 @@
-//! Which proposals were applied: the part of the replicated state that makes a retried proposal harmless.
+//! Deduplication of metadata proposals: the part of the replicated state that makes retries
+//! idempotent. The state machine consults it for every proposal.
 //!
-//! A proposer (one start of one node's process) numbers its proposals from 1 and keeps proposing the same one, under its
-//! number, until it is answered. The group applies each proposer's numbers strictly in order: a number below the next one
-//! is a repetition and gets the answer of the first time, a number above it is refused until the missing ones have come.
-//! Number 0 stands for a proposal that nobody sends again: it is applied wherever it stands, and its answer is not kept.
-//! Answers are kept until the proposer says that it no longer needs them; it has at most [`WINDOW`] numbers open.
+//! A proposer (one incarnation of one node) numbers its proposals from 1 and resends each with its
+//! original sequence number until it gets a result. The group applies a proposer's proposals
+//! strictly in sequence. A number below the next expected one is a duplicate and gets the original
+//! result; a higher one is rejected until the gap is filled. Sequence number 0 marks a proposal
+//! that is never retried: it is always applied, and its result is not kept. Results are kept until
+//! the proposer reports that it no longer needs them. A proposer has at most [`WINDOW`] proposals
+//! outstanding.
 //!
-//! Stored beside the table, in one atomic write with an entry's changes:
+//! The state is stored next to the routing table, in one atomic write with the entry's changes:
 //! ```text
-//! proposer   'p' node (8)                          -> version (1) archived [`ProposerRecord`]
-//! answers    'a' node (8) first sequence (8)       -> version (1) archived [`RunRecord`]: consecutive answers of one entry
+//! proposer   'p' node (8)                      -> version (1) archived [`ProposerRecord`]
+//! results    'a' node (8) first sequence (8)   -> version (1) archived [`RunRecord`]
 //! ```
-//! Cost: one put for each entry and proposer, one delete for each run that is no longer needed.
+//! A *run* holds the results of consecutive proposals in one entry.
+//!
+//! Cost: one put per entry and proposer, and one delete per run that is no longer needed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,7 +26,7 @@ use warren_model::{CommandOutcome, Incarnation, NodeId};
 
 use crate::entry::{Decision, Malformed, VERSION, strip_version};
 
-/// How many numbers a proposer may have open: sent, and not yet answered.
+/// Maximum number of proposals that a proposer may have sent without receiving a result.
 pub(crate) const WINDOW: u64 = 4096;
 const PROPOSER: u8 = b'p';
 const RESULTS: u8 = b'a';
@@ -42,31 +47,31 @@ struct RunRecord {
 #[derive(Debug)]
 struct ProposerState {
     record: ProposerRecord,
-    /// Runs of answers by their first number, oldest first.
+    /// Runs of results with their first sequence number, oldest first.
     runs: VecDeque<(u64, RunRecord)>,
 }
 
-/// The way to treat a proposal.
+/// Result of checking a proposal for duplicates and ordering.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum DedupVerdict {
-    /// Apply it.
+    /// The proposal is the next in sequence and must be applied.
     Fresh,
-    /// Answer this; nothing is to be applied.
+    /// The proposal must not be applied; return this decision instead.
     Decided(Decision),
 }
 
-/// A change of what is stored: a key, and its value or none.
+/// A change to the stored state: a key and its new value, or `None` to delete it.
 pub(crate) type KeyChange = (Vec<u8>, Option<Vec<u8>>);
 
-/// All proposers that the group has heard of.
+/// Deduplication state of all proposers known to the group.
 #[derive(Debug, Default)]
 pub(crate) struct Dedup {
     proposers: BTreeMap<NodeId, ProposerState>,
 }
 
 impl Dedup {
-    /// Judges a proposal. After [`DedupVerdict::Fresh`] its number counts as used, and [`Self::record`] must follow with the
-    /// entry's outcomes before the next entry is judged.
+    /// Decides whether to apply a proposal. [`DedupVerdict::Fresh`] consumes the sequence number,
+    /// and the caller must pass the outcomes to [`Self::record`] before checking the next entry.
     pub(crate) fn check(
         &mut self,
         node: NodeId,
@@ -115,7 +120,8 @@ impl Dedup {
         DedupVerdict::Fresh
     }
 
-    /// Keeps the answers of an entry's fresh proposals of one node, in the order in which they were judged.
+    /// Stores the outcomes of one node's fresh proposals in an entry. `results` must be in the
+    /// order in which they were checked.
     pub(crate) fn record(
         &mut self,
         node: NodeId,
@@ -152,16 +158,17 @@ impl Dedup {
         Ok(())
     }
 
-    /// Takes in what was stored: keys of this module only, in key order.
+    /// Loads one stored record. The caller passes only this module's keys, in key order.
     pub(crate) fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), Malformed> {
-        let bad = |why: &str| Malformed::new("record of proposals", why);
-        let archive = strip_version(value, "record of proposals")?;
+        let bad = |why: &str| Malformed::new("deduplication record", why);
+        let archive = strip_version(value, "deduplication record")?;
         let (kind, rest) = key.split_first().ok_or_else(|| bad("empty key"))?;
         let (node, rest) = rest
             .split_first_chunk::<8>()
-            .ok_or_else(|| bad("key cut short"))?;
+            .ok_or_else(|| bad("truncated key"))?;
         let node = NodeId(u64::from_be_bytes(*node));
-        // Answers sort before proposers, so a proposer may be only half known until its own record comes.
+        // Result keys sort before proposer keys, so use a placeholder until the proposer's own
+        // record is loaded.
         let proposer = self.proposers.entry(node).or_insert_with(|| ProposerState {
             record: ProposerRecord {
                 incarnation: Incarnation(0),
@@ -179,9 +186,9 @@ impl Dedup {
                 let first = rest
                     .try_into()
                     .map(u64::from_be_bytes)
-                    .map_err(|_| bad("key cut short"))?;
+                    .map_err(|_| bad("truncated key"))?;
                 let run = rkyv::from_bytes::<RunRecord, rancor::Error>(archive)
-                    .map_err(|e| Malformed::new("answers", e))?;
+                    .map_err(|e| Malformed::new("proposal results", e))?;
                 proposer.runs.push_back((first, run));
             }
             _ => return Err(bad("unknown kind")),
@@ -189,7 +196,7 @@ impl Dedup {
         Ok(())
     }
 
-    /// The first bytes of this module's keys.
+    /// Whether `key` belongs to this module, judging by its first byte.
     pub(crate) fn is_key(key: &[u8]) -> bool {
         matches!(key.first(), Some(&PROPOSER | &RESULTS))
     }
@@ -208,7 +215,7 @@ impl ProposerState {
                     outcome: run.outcomes.get(position)?.clone(),
                 })
             });
-        // A number that was skipped because its proposer had given it up has no answer.
+        // A sequence number that was skipped because the proposer abandoned it has no result.
         found.unwrap_or(Decision::Late)
     }
 
@@ -232,7 +239,7 @@ fn archive(
     >,
 ) -> Result<Vec<u8>, Malformed> {
     rkyv::api::high::to_bytes_in::<_, rancor::Error>(record, vec![VERSION])
-        .map_err(|e| Malformed::new("record of proposals", e))
+        .map_err(|e| Malformed::new("deduplication record", e))
 }
 
 fn proposer_key(node: NodeId) -> Vec<u8> {
@@ -314,7 +321,8 @@ mod tests {
             check(&mut dedup, 1, 1, 1),
             DedupVerdict::Decided(Decision::Late)
         );
-        // One entry may hold numbers with a gap between them, where the proposer gave up meanwhile.
+        // One entry can contain a gap in the sequence if the proposer abandoned proposals in the
+        // meantime.
         assert_eq!(check(&mut dedup, 1, 3, 2), DedupVerdict::Fresh);
         assert_eq!(
             check(&mut dedup, 1, 6, 3),

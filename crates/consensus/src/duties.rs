@@ -1,5 +1,8 @@
-//! The leader's background duties: founding, marking silent nodes down, keeping the membership in
-//! line with the table, and raising the cluster's level.
+//! The metadata leader's background task. It runs on every node but acts only while the node leads.
+//!
+//! Each pass gives a new cluster its identity, marks unresponsive nodes down, reconciles the Raft
+//! membership with the routing table's nodes, and raises the cluster's feature level once all nodes
+//! support a higher one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,14 +19,14 @@ use warren_model::{Command, FeatureLevel, Incarnation, NodeId, planted};
 use crate::entry::Proposal;
 use crate::metadata::{DUTIES, MetadataCore};
 
-/// Voters at most: more would make every commit slower and survive little more.
+/// Maximum number of voters. More would slow every commit and add little fault tolerance.
 const VOTERS_MAX: usize = 5;
-/// A learner that lacks at most so many entries has caught up.
+/// A learner has caught up when it lags by at most this many entries.
 const CAUGHT_UP_LAG_MAX: u64 = 200;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl MetadataCore {
-    /// Does the leader's duties whenever this node leads. Ends when the node leaves.
+    /// Performs the leader's duties whenever this node leads. Runs until the node shuts down.
     pub(crate) async fn run_leader_duties(self: Arc<Self>) {
         while !self.leaving.load(Ordering::Acquire) {
             if self.lease_table.with(|ledger| ledger.leading()).is_some() {
@@ -36,9 +39,11 @@ impl MetadataCore {
         }
     }
 
-    /// Gives the cluster its identity and its first contents, in one entry, if it has none.
+    /// If the cluster has no id yet, proposes one together with the initial commands, in a single
+    /// entry.
     async fn propose_cluster_identity(&self) {
-        // Complete, because a leader has applied everything before its first own entry.
+        // The table is up to date: a leader has applied everything before the first entry of its
+        // term.
         if self.machine.table().read().cluster().is_some() {
             return;
         }
@@ -58,7 +63,7 @@ impl MetadataCore {
             match result.await {
                 Ok(Ok(proposed)) => self.wait_applied(proposed.index).await,
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "the new cluster's contents are not committed")
+                    tracing::warn!(%error, "failed to commit the new cluster's initial commands")
                 }
                 Err(_) => return,
             }
@@ -66,7 +71,8 @@ impl MetadataCore {
         self.wake_all_tasks();
     }
 
-    /// Marks nodes down that are up in the table and whose lease has been gone for long.
+    /// Marks down the nodes that are up in the table but whose lease expired more than
+    /// `node_down_after` ago, and those known to have restarted.
     async fn mark_down(&self) {
         let now = Instant::now();
         let down_timeout = self.config.lease + self.config.node_down_after;
@@ -86,15 +92,15 @@ impl MetadataCore {
         };
         let restarted = self.restarted_nodes();
         for (node, incarnation) in unresponsive.into_iter().chain(restarted) {
-            tracing::warn!(%node, "a node is silent, or has begun anew, and is marked down");
-            // Never proposed again, and only under this leadership: a leader that is cut off misses everyone, and must not
-            // mark them down once it is back.
+            tracing::warn!(%node, "marking node down: unresponsive or restarted");
+            // Propose once and only in this term. To a partitioned leader all peers look
+            // unresponsive, and it must not mark them down after it reconnects.
             self.propose_while_leading(Command::NodeDown { node, incarnation })
                 .await;
         }
     }
 
-    /// Raises the cluster's level once all its nodes know more.
+    /// Raises the cluster's feature level once all nodes support a higher one.
     async fn raise_level(&self) {
         let level = self.machine.table().read().level();
         if level >= self.config.max_level {
@@ -102,13 +108,14 @@ impl MetadataCore {
         }
         let known = self.common_level();
         if known > level {
-            tracing::info!(%known, "all nodes know more: the cluster's level rises");
+            tracing::info!(%known, "all nodes upgraded; raising the cluster feature level");
             self.propose_while_leading(Command::RaiseLevel { level: known.0 })
                 .await;
         }
     }
 
-    /// The newest level that all members and all nodes of the table know. Of one that is not linked now nothing is known but the first.
+    /// Returns the highest feature level supported by all Raft members and all nodes in the table.
+    /// A disconnected node is assumed to support only the first level.
     fn common_level(&self) -> FeatureLevel {
         if planted!(LevelRaisedEarly) {
             return self.config.max_level;
@@ -154,17 +161,22 @@ impl MetadataCore {
             .await
             .is_err()
         {
-            tracing::warn!("the leader's own change is not committed yet");
+            tracing::warn!("timed out waiting for the leader's own proposal to commit");
         }
     }
 
-    /// Makes caught up learners voters while there are few, and removes members that the table has replaced or forgotten.
+    /// Promotes caught-up learners while there are fewer than `VOTERS_MAX` voters, and removes
+    /// members that were replaced or forgotten in the table.
     async fn reconcile_membership(&self) {
         let Some(MembershipChange { voters, remove }) = self.next_membership_change() else {
             return;
         };
         let removed: BTreeSet<NodeId> = remove.iter().copied().collect();
-        tracing::info!(?voters, ?removed, "the membership changes");
+        tracing::info!(
+            ?voters,
+            ?removed,
+            "changing the metadata group's membership"
+        );
         let result = match voters {
             Some(voters) => {
                 tokio::time::timeout(
@@ -185,8 +197,10 @@ impl MetadataCore {
         };
         match result {
             Ok(Ok(_)) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "the membership did not change"),
-            Err(_) => tracing::warn!("the membership change is not committed yet"),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "failed to change the metadata group's membership")
+            }
+            Err(_) => tracing::warn!("timed out waiting for the membership change to commit"),
         }
     }
 
@@ -198,7 +212,8 @@ impl MetadataCore {
         }
         let membership = metrics.membership_config.membership();
         if membership.get_joint_config().len() > 1 {
-            // An earlier leader's change that it did not complete: the same voters as the second set complete it.
+            // An earlier leader left a joint configuration. Proposing its second voter set
+            // completes the change.
             return Some(MembershipChange {
                 voters: membership.get_joint_config().last().cloned(),
                 remove: Vec::new(),
@@ -221,7 +236,8 @@ impl MetadataCore {
             .nodes()
             .filter(|(node, member)| **node != self.me() && is_gone(**node, &member.name))
             .map(|(node, _)| *node);
-        // A node that is to be removed gets no more leases, and is removed once it can hold none.
+        // Stop granting leases to a departing node, and remove it only after its last lease has
+        // expired.
         let remove: Vec<NodeId> = gone
             .filter(|node| self.lease_table.with(|ledger| ledger.revoke(*node, now)))
             .collect();
@@ -262,7 +278,7 @@ impl MetadataCore {
     }
 }
 
-/// A change of the membership: other voters, or members that are no voters removed.
+/// A membership change: either a new set of voters, or the removal of non-voting members.
 struct MembershipChange {
     voters: Option<BTreeSet<NodeId>>,
     remove: Vec<NodeId>,

@@ -1,13 +1,16 @@
-//! Stored formats: what a log entry is on disk and between nodes, and the batch of proposals that it carries.
+//! Encoding of log entries, on disk and between nodes, and of the proposal batches that the
+//! metadata group's entries carry.
 //!
 //! ```text
-//! stored entry   version (1) kind (1) term (8) leader (8) payload       integers little endian; the index is the key's
-//!   kind 0       blank: no payload
-//!   kind 1       proposals: payload is a batch in the metadata group, the replica's own bytes in a shard's
-//!   kind 2       membership: payload is an archived [`MembershipRecord`]
-//! batch          level (1) archived [`Batch`]                           the [`Level`] of the newest command in it
+//! entry      version (1) kind (1) term (8) leader (8) payload
+//!   kind 0   blank: no payload
+//!   kind 1   normal: a batch in the metadata group, opaque bytes in a shard group
+//!   kind 2   membership: an archived [`MembershipRecord`]
+//! batch      level (1) archived [`ProposalBatch`]
 //! ```
-//! Archives are rkyv's (little endian, unaligned, 32 bit pointers) and are validated whenever they are read.
+//! Integers are little-endian. The entry's index is the storage key and is not encoded. A batch's
+//! level is the highest [`Level`] that any of its commands requires. Archives use rkyv
+//! (little-endian, unaligned, 32-bit pointers) and are validated on every read.
 
 use bytes::Bytes;
 use openraft::entry::RaftEntry;
@@ -19,14 +22,14 @@ use crate::raft::{
     Entry, EntryPayload, LeaderId, LogId, Member, Membership, Payload, StoredMembership, Vote,
 };
 
-/// The version of stored entries and records.
+/// Format version of stored entries and records.
 pub(crate) const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 18;
 const BLANK: u8 = 0;
 const PROPOSALS: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// Bytes that are not what they should be.
+/// Error for stored or received bytes that cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {what}: {why}")]
 pub(crate) struct Malformed {
@@ -42,50 +45,54 @@ impl Malformed {
         }
     }
 
-    /// As openraft wants storage errors.
+    /// Converts to the error type that openraft's storage traits use.
     pub(crate) fn io(self) -> std::io::Error {
         std::io::Error::new(std::io::ErrorKind::InvalidData, self)
     }
 }
 
-/// The contents of one entry of proposals.
+/// The payload of a normal entry in the metadata group.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ProposalBatch {
     pub(crate) proposals: Vec<Proposal>,
 }
 
-/// A command with what identifies its proposer, so that one that is proposed twice is applied once.
+/// A command with its proposer and sequence number, so that retries can be deduplicated.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Proposal {
     /// The proposing node.
     pub(crate) node: NodeId,
-    /// The start of its process.
+    /// The incarnation of the proposing process.
     pub(crate) incarnation: Incarnation,
-    /// Counted from 1 within the incarnation, in the order of proposing; 0 for one that is never proposed again.
+    /// Sequence number within the incarnation, starting at 1. It is 0 for a proposal that is never
+    /// retried.
     pub(crate) sequence: u64,
-    /// All below this are answered or given up: none of them will be asked about again.
+    /// All proposals below this sequence number are acknowledged or abandoned, and will not be sent
+    /// again.
     pub(crate) completed_below: u64,
     pub(crate) command: Command,
 }
 
-/// The results of applying an entry: one for each of its proposals, none for other entries.
+/// The result of applying an entry: one decision per proposal, and none for blank and membership
+/// entries.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct EntryResults {
     pub(crate) results: Vec<Decision>,
 }
 
-/// The outcome of a proposal.
+/// The state machine's decision on a proposal.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Decision {
-    /// It was applied, now or earlier.
+    /// The proposal was applied, by this entry or an earlier one.
     Done {
         /// The log index at which it was applied.
         index: u64,
         outcome: CommandOutcome,
     },
-    /// An earlier one of the same proposer is missing: propose all anew, in order.
+    /// An earlier proposal of this proposer is missing. The proposer must resend all outstanding
+    /// proposals in order.
     Early,
-    /// Its proposer had given it up, or has started anew.
+    /// The proposer has abandoned the proposal or has restarted.
     Late,
 }
 
@@ -97,20 +104,20 @@ impl ProposalBatch {
         Ok(Payload::new(bytes.into()))
     }
 
-    /// Reads one of any level up to `known`.
+    /// Decodes a batch of any feature level up to `max_level`.
     pub(crate) fn decode(payload: &Payload, max_level: FeatureLevel) -> Result<Self, Malformed> {
         let archive = strip_level(payload.bytes(), max_level, "batch")?;
         rkyv::from_bytes::<Self, rancor::Error>(archive).map_err(|e| Malformed::new("batch", e))
     }
 }
 
-/// The level that it takes to read these.
+/// Returns the feature level needed to decode these proposals.
 pub(crate) fn required_level(proposals: &[Proposal]) -> FeatureLevel {
     let levels = proposals.iter().map(|proposal| proposal.command.level());
     levels.max().unwrap_or(FeatureLevel::FIRST)
 }
 
-/// Takes a level byte off, refusing what is beyond `known`.
+/// Strips the leading feature level byte. Fails if the level is above `max_level`.
 pub(crate) fn strip_level<'a>(
     bytes: &'a [u8],
     max_level: FeatureLevel,
@@ -124,13 +131,15 @@ pub(crate) fn strip_level<'a>(
         }
         Some((level, _)) => Err(Malformed::new(
             what,
-            format!("level {level}, this release knows {max_level}; run the newer release"),
+            format!(
+                "feature level {level}, but this release supports up to {max_level}; run the newer release"
+            ),
         )),
         None => Err(Malformed::new(what, "empty")),
     }
 }
 
-/// Takes a version byte off, refusing any but ours.
+/// Strips the leading version byte. Fails unless it equals `VERSION`.
 pub(crate) fn strip_version<'a>(
     bytes: &'a [u8],
     what: &'static str,
@@ -139,13 +148,15 @@ pub(crate) fn strip_version<'a>(
         Some((&VERSION, rest)) => Ok(rest),
         Some((version, _)) => Err(Malformed::new(
             what,
-            format!("version {version}, this release knows {VERSION}; run the newer release"),
+            format!(
+                "format version {version}, but this release supports {VERSION}; run the newer release"
+            ),
         )),
         None => Err(Malformed::new(what, "empty")),
     }
 }
 
-/// A log id, archived.
+/// Serializable form of a log id.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LogIdRecord {
     pub(crate) term: u64,
@@ -176,7 +187,7 @@ impl From<LogIdRecord> for LogId {
     }
 }
 
-/// A vote, archived.
+/// Serializable form of a vote.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct VoteRecord {
     pub(crate) term: u64,
@@ -204,10 +215,10 @@ impl From<VoteRecord> for Vote {
     }
 }
 
-/// A membership with the log id of its entry, archived.
+/// Serializable form of a membership and the log id of its entry.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct MembershipRecord {
-    /// None for the empty membership that a new node starts with.
+    /// `None` for the empty membership that a new node starts with.
     pub(crate) at: Option<LogIdRecord>,
     /// The sets of voters: one, or two in a joint membership.
     pub(crate) voters: Vec<Vec<NodeId>>,
@@ -215,7 +226,7 @@ pub(crate) struct MembershipRecord {
     pub(crate) members: Vec<MemberRecord>,
 }
 
-/// A member, archived.
+/// Serializable form of a member.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct MemberRecord {
     pub(crate) node: NodeId,
@@ -280,7 +291,8 @@ impl MembershipRecord {
     }
 }
 
-/// An entry as it is stored and sent, without its index. Shares the memory of one that was read.
+/// Encodes an entry, without its index, for storage or sending. An entry that was decoded earlier
+/// shares its original buffer.
 pub(crate) fn encode_entry(entry: &Entry) -> Result<Bytes, Malformed> {
     let (kind, membership);
     let payload: &[u8] = match &entry.payload {
@@ -314,7 +326,7 @@ pub(crate) fn encode_entry(entry: &Entry) -> Result<Bytes, Malformed> {
     Ok(bytes.into())
 }
 
-/// The entry at `index`, from its stored bytes, which it shares.
+/// Decodes the entry at `index`. Its payload shares memory with `bytes`.
 pub(crate) fn decode_entry(index: u64, bytes: &Bytes) -> Result<Entry, Malformed> {
     let log_id = decode_log_id(index, bytes)?;
     let payload = match bytes[1] {
@@ -336,19 +348,19 @@ pub(crate) fn decode_entry(index: u64, bytes: &Bytes) -> Result<Entry, Malformed
     Ok(Entry::new(log_id, payload))
 }
 
-/// The log id of a stored entry, without looking at its payload.
+/// Decodes only the log id of a stored entry.
 pub(crate) fn decode_log_id(index: u64, bytes: &[u8]) -> Result<LogId, Malformed> {
     let rest = strip_version(bytes, "log entry")?;
     let Some((_, rest)) = rest.split_first() else {
         return Err(Malformed::new(
             "log entry",
-            format!("cut short at index {index}"),
+            format!("truncated at index {index}"),
         ));
     };
     let Some((numbers, _)) = rest.split_first_chunk::<16>() else {
         return Err(Malformed::new(
             "log entry",
-            format!("cut short at index {index}"),
+            format!("truncated at index {index}"),
         ));
     };
     let number = |at: usize| {
@@ -437,11 +449,15 @@ mod tests {
         assert_eq!(
             encode_entry(&back).unwrap().as_ptr(),
             bytes.as_ptr(),
-            "an entry that was read is not copied"
+            "a decoded entry is re-encoded without a copy"
         );
         let mut moved = back.clone();
         moved.log_id = id(4, 5, 8);
-        assert_eq!(encode_entry(&moved).unwrap()[2], 4, "its log id is its own");
+        assert_eq!(
+            encode_entry(&moved).unwrap()[2],
+            4,
+            "a changed log id is encoded"
+        );
         assert_eq!((back.log_id, back.payload), (entry.log_id, entry.payload));
     }
 
@@ -488,7 +504,8 @@ mod tests {
             bad[at] = value;
             assert!(decode_entry(3, &bad.into()).is_err(), "byte {at}");
         }
-        // A batch's length and checksum are the log store's; whatever it holds, reading it must not panic.
+        // The log store verifies a batch's length and checksum. Decoding must still not panic on
+        // any input.
         let good = batch().encode().unwrap().into_bytes();
         assert!(
             ProposalBatch::decode(&Payload::new(good.slice(..8)), FeatureLevel::NEWEST).is_err()

@@ -1,17 +1,19 @@
-//! A replica's answers to the leader that it follows, beside openraft's.
+//! Acknowledges the leader's heartbeats on a follower without waiting for the disk. This is a
+//! deviation from openraft, used by every group.
 //!
-//! A leader counts on each node that has answered its heartbeat for a lease. openraft answers one
-//! only when all that came before it is on disk: where that takes longer than the lease, a leader
-//! loses followers that live. So a heartbeat that asks for nothing new is answered here, as soon as
-//! the vote for its leader is on disk. openraft gets it all the same, and votes for nobody else
-//! then.
+//! A leader relies on each follower that acknowledged its heartbeat not to vote for another node
+//! during one lease period. openraft acknowledges a heartbeat only after all earlier entries are on
+//! disk, so a disk slower than the lease would cost the leader its healthy followers. A heartbeat
+//! that requires nothing new is therefore acknowledged here, as soon as the vote for its leader is
+//! on disk. openraft still receives the heartbeat, and refuses other candidates from then on.
 //!
 //! # Invariants
-//! - A leader that was answered here is not voted against for a lease: a change of the vote waits
-//!   for that before it is written down ([`HeartbeatAcker::before_vote`]), and openraft tells nobody of it
-//!   before. It has to wait only where openraft had not come to the heartbeat yet.
-//! - An append without entries may also ask what this replica has, when its leader does not know.
-//!   That is answered here only if this replica has said so before, to the same leader.
+//! - After an acknowledgement here, the follower does not vote against that leader for one lease
+//!   period. [`HeartbeatAcker::before_vote`] delays persisting a changed vote until then, and
+//!   openraft reveals a vote only after persisting it. The delay occurs only if openraft had not
+//!   yet processed the heartbeat.
+//! - A leader also sends empty appends to probe a follower's log. Such a probe is acknowledged here
+//!   only if openraft has already acknowledged that log position to this leader.
 
 use std::time::Duration;
 
@@ -20,13 +22,13 @@ use tokio::time::Instant;
 
 use crate::raft::{LeaderId, LogId, Vote};
 
-/// A node that has voted sends nobody else to the polls for so many times as long as it took to
-/// write that down: others write as much before the leader that comes of it is heard of.
+/// After voting, refuse pre-votes for this multiple of the time taken to persist the vote. Other
+/// nodes need about as many writes before the new leader's first heartbeat arrives.
 const COOLDOWN_FACTOR: u32 = 4;
-/// But no longer than this: it may have been this process alone that stood still.
+/// Upper limit of the cooldown, because a slow write may only mean that this process was paused.
 const COOLDOWN_MAX: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// Tracks the leader that a replica follows, in order to acknowledge heartbeats ahead of openraft.
 #[derive(Debug)]
 pub(crate) struct HeartbeatAcker {
     lease: Duration,
@@ -35,31 +37,31 @@ pub(crate) struct HeartbeatAcker {
 
 #[derive(Debug, Default)]
 struct FollowerState {
-    /// The leader that is followed: the vote for it is on disk.
+    /// The current leader. The vote for it is on disk.
     leader: Option<LeaderId>,
-    /// This replica has told it that it has its log up to here.
+    /// The last log id that this replica has acknowledged to the leader as durable.
     stored: Option<LogId>,
-    /// When it was last answered here.
+    /// When a heartbeat was last acknowledged here.
     acked_at: Option<Instant>,
-    /// The candidate that this process has last voted for, or is about to.
+    /// The candidate that this process last voted for, or is about to vote for.
     vote: Option<LeaderId>,
     is_voting: bool,
     cooldown_until: Option<Instant>,
 }
 
 impl HeartbeatAcker {
-    /// Follows nobody yet. Leaders count on an answer for `lease`.
+    /// Creates a tracker with no leader. A leader relies on each acknowledgement for `lease`.
     pub(crate) fn new(lease: Duration) -> Self {
         let state = watch::Sender::new(FollowerState::default());
         Self { lease, state }
     }
 
-    /// Waits until a leader can be told that it is followed and that its log is here up to
-    /// `previous`, and takes note that it is told.
+    /// Waits until a heartbeat from `leader` at log position `previous` may be acknowledged, and
+    /// records the acknowledgement.
     pub(crate) async fn ack_heartbeat(&self, leader: LeaderId, previous: Option<LogId>) {
         let mut changes = self.state.subscribe();
         while !self.try_ack_heartbeat(leader, previous) {
-            // It does not fail as long as this lives.
+            // Cannot fail: the sender lives as long as `self`.
             let _ = changes.changed().await;
         }
     }
@@ -76,11 +78,11 @@ impl HeartbeatAcker {
         can_ack
     }
 
-    /// openraft has acknowledged to a leader that its log is on disk here up to `last`.
+    /// Records that openraft has acknowledged the log as durable up to `last` to `leader`.
     pub(crate) fn record_append_ack(&self, leader: LeaderId, last: Option<LogId>) {
         self.state.send_if_modified(|state| {
-            // It may have voted for another meanwhile. If it has not voted, it has followed this
-            // one since before this process.
+            // The replica may have voted for another node in the meantime. If this process has not
+            // voted, it was already following this leader before the restart.
             if state.vote.is_some_and(|vote| vote != leader) {
                 return false;
             }
@@ -90,8 +92,8 @@ impl HeartbeatAcker {
         });
     }
 
-    /// A leader has handed over that led in this term or an earlier one: it counts on nobody any
-    /// more.
+    /// Records that the leader of `term` or an earlier term has transferred leadership and no
+    /// longer relies on its lease.
     pub(crate) fn release(&self, term: u64) {
         self.state.send_if_modified(|state| {
             if state.leader.is_some_and(|leader| leader.term <= term) {
@@ -101,7 +103,8 @@ impl HeartbeatAcker {
         });
     }
 
-    /// openraft has changed its vote: waits until that may be written down.
+    /// Waits until a vote for `to` may be persisted, that is, until the previous leader's lease has
+    /// expired.
     pub(crate) async fn before_vote(&self, to: LeaderId) {
         let mut acked_at = None;
         self.state.send_modify(|state| {
@@ -118,7 +121,7 @@ impl HeartbeatAcker {
         }
     }
 
-    /// The vote is on disk, after so long.
+    /// Records that `vote` is on disk and that writing it took `took`.
     pub(crate) fn after_vote(&self, vote: &Vote, took: Duration) {
         let cooldown = (took * COOLDOWN_FACTOR).min(COOLDOWN_MAX);
         self.state.send_modify(|state| {
@@ -129,7 +132,7 @@ impl HeartbeatAcker {
         });
     }
 
-    /// Whether a leader may be about to come of this replica's last vote.
+    /// Whether this replica voted so recently that the election may still produce a leader.
     pub(crate) fn is_in_vote_cooldown(&self) -> bool {
         let state = self.state.borrow();
         let is_active = |until| until > Instant::now();
@@ -164,7 +167,7 @@ mod tests {
             .is_some()
     }
 
-    /// Votes for a leader, and returns how long that had to wait.
+    /// Votes for a leader and returns how long the vote was delayed.
     async fn follow(acker: &HeartbeatAcker, term: u64) -> Duration {
         let began = Instant::now();
         acker.before_vote(leader(term)).await;
@@ -176,7 +179,7 @@ mod tests {
         began.elapsed()
     }
 
-    /// Timers are right to a millisecond.
+    /// Timers have a resolution of one millisecond.
     fn is_about(took: Duration, expected: Duration) -> bool {
         took.abs_diff(expected) < Duration::from_millis(2)
     }
@@ -184,14 +187,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn heartbeat_is_acked_only_up_to_acknowledged_position() {
         let acker = HeartbeatAcker::new(LEASE);
-        assert!(
-            !acks_immediately(&acker, 1, None),
-            "who knows whom it follows"
-        );
+        assert!(!acks_immediately(&acker, 1, None), "no leader is known yet");
         follow(&acker, 1).await;
         assert!(acks_immediately(&acker, 1, None));
-        assert!(!acks_immediately(&acker, 2, None), "another one");
-        assert!(!acks_immediately(&acker, 1, at(3)), "not known to be here");
+        assert!(!acks_immediately(&acker, 2, None), "a different leader");
+        assert!(
+            !acks_immediately(&acker, 1, at(3)),
+            "position not acknowledged yet"
+        );
         acker.record_append_ack(leader(1), at(3));
         assert!(acks_immediately(&acker, 1, at(3)));
         assert!(!acks_immediately(&acker, 1, at(4)));
@@ -199,10 +202,13 @@ mod tests {
         assert!(!acks_immediately(&acker, 1, None));
         assert!(
             !acks_immediately(&acker, 2, at(3)),
-            "its log may be another"
+            "the new leader's log may differ"
         );
         acker.record_append_ack(leader(1), at(9));
-        assert!(!acks_immediately(&acker, 1, None), "that came late");
+        assert!(
+            !acks_immediately(&acker, 1, None),
+            "a stale acknowledgement is ignored"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -219,12 +225,16 @@ mod tests {
         assert!(acks_immediately(&acker, 1, None));
         tokio::time::sleep(LEASE / 4).await;
         assert!(is_about(follow(&acker, 2).await, LEASE * 3 / 4));
-        assert_eq!(follow(&acker, 3).await, Duration::ZERO, "not told");
+        assert_eq!(
+            follow(&acker, 3).await,
+            Duration::ZERO,
+            "no heartbeat was acknowledged"
+        );
         assert!(acks_immediately(&acker, 3, None));
         acker.release(2);
         assert!(
             acks_immediately(&acker, 3, None),
-            "an earlier one handed over"
+            "the transfer was by an earlier leader"
         );
         acker.release(3);
         assert!(!acks_immediately(&acker, 3, None));
@@ -257,7 +267,10 @@ mod tests {
             committed: false,
         };
         acker.after_vote(&vote, LEASE);
-        assert!(!acks_immediately(&acker, 1, None), "it does not lead yet");
+        assert!(
+            !acks_immediately(&acker, 1, None),
+            "the candidate is not the leader yet"
+        );
         tokio::time::sleep(LEASE * 3).await;
         assert!(acker.is_in_vote_cooldown());
         tokio::time::sleep(LEASE).await;

@@ -1,10 +1,15 @@
-//! Whether the cluster has gone on without a break. Exchanges and lazy queues that are not durable live as long as it does.
+//! Detects a full cluster restart. Non-durable exchanges and non-durable lazy queues must survive
+//! while at least one node stays up, and no longer.
 //!
-//! The table deletes them with the first `NodeUp` that finds no other node up. Nodes that were all killed at once are still up in the table,
-//! though, under incarnations that have ended, and the first one back would find them there. So while there is something to lose, a node
-//! that starts comes up only once the leader knows which it is: it has heard of a node that is up under the incarnation that the table
-//! has (the cluster went on), or no other is up in the table any more. In doubt the leader marks down those whose process has
-//! begun anew at once, and silent ones when their time is up, as ever.
+//! The table deletes them at the first `NodeUp` command that finds no other node up. If all nodes
+//! were killed at once, however, the table still lists them as up under their old incarnations, and
+//! the first node to return would keep those objects. So while any exist, a starting node proposes
+//! `NodeUp` only after the leader has established one of two things:
+//! - Some node is still running under the incarnation in the table, so the cluster never stopped.
+//! - No other node is up in the table any more.
+//!
+//! While neither holds, the leader immediately marks down the nodes that have restarted. It marks
+//! down unresponsive nodes after the usual timeout.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,17 +20,18 @@ use warren_model::{FeatureLevel, Incarnation, NodeId};
 use crate::metadata::{DUTIES, MetadataCore};
 use crate::wire::{Reply, Request};
 
-/// How long a node that may not come up yet waits before it asks again.
+/// Delay before a node repeats a refused `NodeUpCheck` request.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 impl MetadataCore {
-    /// Whether this node, which the table does not show as up, may come up now. Asks the leader if need be, and takes its time if not.
+    /// Whether this node may propose `NodeUp` now. Checks with the leader if necessary, and sleeps
+    /// for `RETRY_INTERVAL` before returning false.
     pub(crate) async fn may_propose_node_up(&self) -> bool {
         if self.machine.table().read().level() < FeatureLevel::CONTINUITY {
-            // The leader may be of a release that does not know the question.
+            // The leader may run a release that does not support the request.
             return true;
         }
-        // Only the leader is sure to have all of the table.
+        // Only the leader's table is guaranteed to be up to date.
         let leader = *self.leader.borrow();
         let allowed = match leader {
             None => false,
@@ -36,13 +42,14 @@ impl MetadataCore {
             }
         };
         if !allowed {
-            tracing::debug!(node = %self.config.name, "waits until it is known whether any node has been up all the time");
+            tracing::debug!(node = %self.config.name, "waiting for the leader to determine whether the whole cluster restarted");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         allowed
     }
 
-    /// Whether this node leads and knows if any other node than this one, which is about to come up, has been up all the time.
+    /// Whether this node is the leader and knows if any node other than the starting `node` has
+    /// stayed up throughout.
     pub(crate) fn is_continuity_known(&self, node: NodeId) -> bool {
         if self.lease_table.with(|ledger| ledger.leading()).is_none() {
             return false;
@@ -69,7 +76,8 @@ impl MetadataCore {
         known
     }
 
-    /// If somebody waits for it: nodes that are up in the table under an incarnation that has ended, since their process has begun anew.
+    /// Returns the nodes that have restarted but are still up in the table under an old
+    /// incarnation. Empty unless a starting node is waiting for the leader's decision.
     pub(crate) fn restarted_nodes(&self) -> Vec<(NodeId, Incarnation)> {
         if !self.continuity_in_doubt.swap(false, Ordering::AcqRel) {
             return Vec::new();
@@ -84,7 +92,8 @@ impl MetadataCore {
         .collect()
     }
 
-    /// The start of its process that the leader has heard of from a node, and when. An incarnation that was renewed since is a later one.
+    /// Returns the process incarnation that `node` last reported to this leader, and when. The
+    /// table's incarnation is higher if it was renewed since the process started.
     fn last_seen_incarnation(&self, node: NodeId) -> Option<(Incarnation, Instant)> {
         if node == self.me() {
             return Some((self.config.incarnation, Instant::now()));

@@ -1,10 +1,11 @@
-//! Async calls from code that does not wait, done in the order in which they are made.
+//! Starts async calls from synchronous code while preserving call order. Used to pass proposals and
+//! appends to openraft.
 //!
-//! The first poll of such a call puts something into a channel, if there is room. tokio has a task
-//! give way after 128 operations or so, and until then its channels answer "not yet", with room or
-//! not. A caller that took that for a full channel would leave the call to another task, and the
-//! next one, made a moment later, would overtake it. So first polls do not count as operations
-//! here.
+//! The first poll of such a call sends a message on a channel, if the channel has capacity. tokio's
+//! cooperative scheduling makes a task yield after about 128 operations: its channels then return
+//! `Pending` even when they have capacity. A caller that mistook this for a full channel would move
+//! the call to another task, and the next call could overtake it. First polls are therefore exempt
+//! from the task's budget.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -16,8 +17,8 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::coop::unconstrained;
 
-/// Polls a future for the first time, whatever the task has done before. If it is pending, there is
-/// something to wait for, and somebody must.
+/// Polls a future once, ignoring the task's cooperative budget. If the result is `Pending`, the
+/// future really has to wait, and the caller must have it polled to completion.
 pub(crate) fn poll_first<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
     let context = &mut Context::from_waker(Waker::noop());
     if warren_model::planted!(BudgetCounted) {
@@ -26,17 +27,19 @@ pub(crate) fn poll_first<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
     pin!(unconstrained(future)).poll(context)
 }
 
-/// A line of calls, each of which begins when the one before it is done: within [`Self::call`], as
-/// long as none has to wait.
+/// Runs calls strictly one after another. A call completes within [`Self::call`] unless it or an
+/// earlier call has to wait.
 #[derive(Default)]
 pub(crate) struct CallQueue {
-    /// Calls behind the one that a task waits for; none if no task does.
+    /// Calls queued behind the one that a spawned task is awaiting. `None` if there is no such
+    /// task.
     waiting: Mutex<Option<VecDeque<BoxFuture<'static, ()>>>>,
 }
 
 impl CallQueue {
-    /// Does a call at once, and says what came of it; or leaves it to what is given to `spawn`, now
-    /// or earlier. The call must not make another on this line.
+    /// Runs `call` immediately and returns its result, if possible. Otherwise returns `Pending`,
+    /// and the future passed to `spawn`, now or earlier, completes the call. `call` must not make
+    /// another call on this queue.
     pub(crate) fn call<T: 'static>(
         self: &Arc<Self>,
         call: impl Future<Output = T> + Send + 'static,
@@ -63,7 +66,7 @@ impl CallQueue {
         done
     }
 
-    /// The next call that waits. If there is none, later ones are done at once again.
+    /// Pops the next queued call. If there is none, later calls run immediately again.
     fn next(&self) -> Option<BoxFuture<'static, ()>> {
         let mut waiting = self.waiting.lock();
         let next = waiting.as_mut()?.pop_front();
@@ -74,7 +77,7 @@ impl CallQueue {
     }
 }
 
-/// Does as many operations as a task may before it gives way.
+/// Exhausts the current task's cooperative budget.
 #[cfg(test)]
 pub(crate) async fn use_up_budget() {
     while tokio::task::coop::has_budget_remaining() {
@@ -96,7 +99,7 @@ mod tests {
         assert_eq!(received.try_recv(), Ok(1));
     }
 
-    /// A call that comes when there is room again stays behind those that have waited for it.
+    /// A call made after the channel has capacity again must not overtake the queued ones.
     #[tokio::test]
     async fn queued_calls_keep_order() {
         let (sender, mut received) = mpsc::channel(2);

@@ -1,10 +1,13 @@
-//! The leader's handling of proposals: one entry for all that wait, and answers when every lease
-//! holder has applied it.
+//! Batches proposals on the metadata leader, and withholds their results until every lease holder
+//! has applied them.
 //!
-//! Flow: [`ProposalBatcher::submit`] takes batches of proposals in the order of their arrival. A few entries are under way at once; what
-//! arrives meanwhile becomes one entry when one of them is done, so that a burst costs one sync. When an entry is applied
-//! here, its answers go into the ledger, which holds them until nobody can route by a table that lacks the entry.
-//! All of this happens within the calls that cause it: no task stands between a proposal and openraft.
+//! [`ProposalBatcher::submit`] receives proposals from this node and its peers, in arrival order.
+//! At most `ENTRIES_MAX` entries are in flight. Proposals that arrive in the meantime are combined
+//! into one entry when an earlier entry completes, so a burst costs one sync. Once an entry is
+//! applied locally, its results go to the lease table, which holds them until no node can route
+//! with a table that lacks the entry.
+//!
+//! All of this runs within the triggering call: no task sits between a proposal and openraft.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, Weak};
@@ -17,32 +20,34 @@ use crate::entry::{Decision, Proposal, ProposalBatch};
 use crate::ledger::LeaseTable;
 use crate::raft::{CallbackResponder, LeaderId, Payload, WriteResult};
 
-/// Entries under way at once. More would make smaller ones: what waits meanwhile goes into the next.
+/// Maximum number of entries in flight. A higher limit would only produce smaller entries, since
+/// pending proposals are combined into the next one.
 const ENTRIES_MAX: usize = 3;
-/// Proposals in one entry at most: their positions are numbered with 16 bits.
+/// Maximum number of proposals per entry. Their positions within the entry are 16-bit numbers.
 const PROPOSALS_MAX: usize = 8192;
 
-/// Gives the answer to a batch, or says that this node does not lead.
+/// Callback that receives the decisions for a submission, or `None` if this node is not the leader.
 pub(crate) type DecisionCallback = Box<dyn FnOnce(Option<Vec<Decision>>) + Send>;
 
-/// A batch of one proposing node.
+/// Proposals submitted together by one node.
 struct Submission {
     proposals: Vec<Proposal>,
     respond: DecisionCallback,
 }
 
-/// An entry's answers, on hold.
+/// The withheld results of one entry.
 pub(crate) struct DeferredResults(Vec<(DecisionCallback, Vec<Decision>)>);
 
 impl DeferredResults {
-    /// The entry is applied wherever it must be.
+    /// Delivers the results. Called once every lease holder has applied the entry.
     pub(crate) fn release(self) {
         for (respond, results) in self.0 {
             respond(Some(results));
         }
     }
 
-    /// This node leads no more: the proposers must ask its successor.
+    /// Reports that this node is no longer the leader, so that the proposers retry with its
+    /// successor.
     pub(crate) fn abort(self) {
         for (respond, _) in self.0 {
             respond(None);
@@ -52,15 +57,15 @@ impl DeferredResults {
 
 impl std::fmt::Debug for DeferredResults {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} answers", self.0.len())
+        write!(f, "{} results", self.0.len())
     }
 }
 
-/// The ledger with what waits for its leases to run out.
+/// The lease table behind a lock, with a task that releases results as leases expire.
 #[derive(Debug)]
 pub(crate) struct SharedLeaseTable {
     lease_table: Mutex<LeaseTable<DeferredResults>>,
-    /// Woken when the next expiry may have moved.
+    /// Notified when the next expiry may have changed.
     wake: Notify,
 }
 
@@ -72,7 +77,7 @@ impl SharedLeaseTable {
         }
     }
 
-    /// Uses the ledger, and releases the answers that `act` returns after unlocking it.
+    /// Runs `act` on the lease table, unlocks it, and delivers the results that `act` returned.
     pub(crate) fn release_with(
         &self,
         act: impl FnOnce(&mut LeaseTable<DeferredResults>) -> Vec<DeferredResults>,
@@ -83,7 +88,7 @@ impl SharedLeaseTable {
         }
     }
 
-    /// Uses the ledger, and disowns the answers that `act` returns after unlocking it.
+    /// Runs `act` on the lease table, unlocks it, and aborts the results that `act` returned.
     pub(crate) fn abort_with(
         &self,
         act: impl FnOnce(&mut LeaseTable<DeferredResults>) -> Vec<DeferredResults>,
@@ -94,12 +99,12 @@ impl SharedLeaseTable {
         }
     }
 
-    /// Uses the ledger.
+    /// Runs `act` on the locked lease table.
     pub(crate) fn with<R>(&self, act: impl FnOnce(&mut LeaseTable<DeferredResults>) -> R) -> R {
         act(&mut self.lease_table.lock())
     }
 
-    /// Holds an entry's answers.
+    /// Withholds an entry's results until every lease holder has applied `index`.
     fn defer(&self, leader: LeaderId, index: u64, deferred: DeferredResults) {
         let result = self
             .lease_table
@@ -107,7 +112,7 @@ impl SharedLeaseTable {
             .wait(leader, index, deferred, Instant::now());
         match result {
             Ok(due) => {
-                // Something may be left waiting for a silent node.
+                // The results may now be waiting for an unresponsive node's lease to expire.
                 self.wake.notify_one();
                 for deferred in due {
                     deferred.release();
@@ -117,7 +122,7 @@ impl SharedLeaseTable {
         }
     }
 
-    /// Releases answers as leases run out. Never ends.
+    /// Releases results as leases expire. Never returns.
     pub(crate) async fn run(&self) {
         loop {
             self.release_with(|lease_table| lease_table.expire(Instant::now()));
@@ -133,25 +138,25 @@ impl SharedLeaseTable {
     }
 }
 
-/// Where proposals arrive at the leader.
+/// The leader's entry point for proposals, which combines them into log entries.
 pub(crate) struct ProposalBatcher {
     lease_table: Arc<SharedLeaseTable>,
-    /// The same desk, for the entries under way.
+    /// Self-reference for the guards of in-flight entries.
     this: Weak<ProposalBatcher>,
     queue: Mutex<SubmissionQueue>,
-    /// Held by whoever gives entries to openraft.
+    /// Held while entries are passed to openraft.
     writing: Mutex<()>,
     /// Set once openraft is built.
     writer: OnceLock<EntryWriter>,
 }
 
-/// How an entry is given to openraft.
+/// Passes an entry to openraft.
 type EntryWriter = Box<dyn Fn(Payload, LeaderId, CallbackResponder<WriteResult>) + Send + Sync>;
 
 #[derive(Default)]
 struct SubmissionQueue {
     submissions: VecDeque<Submission>,
-    /// Entries that are not applied yet.
+    /// Number of entries passed to openraft and not applied yet.
     in_flight: usize,
 }
 
@@ -166,13 +171,15 @@ impl ProposalBatcher {
         })
     }
 
-    /// Says how entries are given to openraft: within the call, so that they keep their order.
+    /// Sets the function that passes entries to openraft. It must do so within the call, to keep
+    /// them in order.
     pub(crate) fn set_writer(&self, writer: EntryWriter) {
-        // Called once, when the part is built.
+        // Called only once, while the group is opened.
         drop(self.writer.set(writer));
     }
 
-    /// Takes a batch in. It becomes an entry at once, or part of the next one if enough are under way.
+    /// Queues proposals. They become an entry immediately, or part of the next entry if
+    /// `ENTRIES_MAX` are in flight.
     pub(crate) fn submit(&self, proposals: Vec<Proposal>, respond: DecisionCallback) {
         if self
             .lease_table
@@ -181,7 +188,7 @@ impl ProposalBatcher {
         {
             return respond(None);
         }
-        // Not bounded here: every proposer bounds what it has open.
+        // The queue needs no limit, because each proposer limits its outstanding proposals.
         self.queue
             .lock()
             .submissions
@@ -189,15 +196,18 @@ impl ProposalBatcher {
         self.write_waiting();
     }
 
-    /// Turns what waits into entries as far as they may be under way. One caller at a time writes, so that entries are given
-    /// to openraft in the order of the line; what others bring meanwhile, and entries that fail at once, that one sees to.
+    /// Turns queued submissions into entries, up to the in-flight limit.
+    ///
+    /// Only one caller writes at a time, so that entries reach openraft in queue order. That caller
+    /// also handles submissions that arrive in the meantime and entries that fail immediately.
     fn write_waiting(&self) {
         loop {
             let Some(writing) = self.writing.try_lock() else {
                 return;
             };
             loop {
-                // The line must not be locked while writing: an entry that fails at once counts itself out.
+                // Unlock the queue before writing: an entry that fails immediately locks it to
+                // decrement `in_flight`.
                 let next = self.queue.lock().next_entry();
                 let Some((batch, callbacks)) = next else {
                     break;
@@ -205,8 +215,8 @@ impl ProposalBatcher {
                 self.write(batch, callbacks);
             }
             drop(writing);
-            // A caller that came in vain before this lock was given back has left its work in the
-            // line.
+            // Another caller may have queued work and failed to take the lock just before it was
+            // released.
             if !self.queue.lock().has_work() {
                 return;
             }
@@ -237,7 +247,7 @@ impl SubmissionQueue {
         self.in_flight < ENTRIES_MAX && !self.submissions.is_empty()
     }
 
-    /// Takes everything that waits, as far as it fits in an entry, and counts the entry as under way.
+    /// Takes as many queued submissions as fit in one entry, and counts that entry as in flight.
     fn next_entry(&mut self) -> Option<(ProposalBatch, Vec<(DecisionCallback, usize)>)> {
         if !self.has_work() {
             return None;
@@ -257,7 +267,7 @@ impl SubmissionQueue {
     }
 }
 
-/// An entry under way; dropped when it is applied or has failed.
+/// Guard for an in-flight entry, dropped when the entry is applied or fails.
 struct InFlightEntry(Weak<ProposalBatcher>);
 
 impl Drop for InFlightEntry {
@@ -269,7 +279,7 @@ impl Drop for InFlightEntry {
     }
 }
 
-/// An entry was applied, or was not appended at all.
+/// Handles openraft's result for an entry, which was either applied or never appended.
 fn handle_write_result(
     lease_table: &SharedLeaseTable,
     leader: LeaderId,
@@ -279,7 +289,7 @@ fn handle_write_result(
     let response = match result {
         Ok(response) => response,
         Err(error) => {
-            tracing::debug!(%error, "proposals were not appended; their proposers will ask again");
+            tracing::debug!(%error, "failed to append proposals; their proposers will retry");
             return callbacks.into_iter().for_each(|(respond, _)| respond(None));
         }
     };

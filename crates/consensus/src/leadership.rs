@@ -1,5 +1,8 @@
-//! Leadership, and this node's lease: the task that tells the ledger of this node's elections, and
-//! the one that keeps the lease.
+//! Leader tracking and lease renewal in the metadata group.
+//!
+//! One task watches openraft, publishes the current leader, and informs the lease table when this
+//! node gains or loses leadership. Another renews this node's routing lease. The module also sends
+//! this node's control requests and proposals to the leader.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,11 +23,12 @@ use crate::proposer::{BatchError, BatchResult};
 use crate::raft::LeaderId;
 use crate::wire::{LeaderHint, Reply, Request};
 
-/// The shortest time between two looks at openraft's metrics, which change with every entry.
+/// Minimum interval between reads of openraft's metrics, which change with every entry.
 const METRICS_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl MetadataCore {
-    /// Tells the ledger of elections of this node and the others of who leads. Never ends.
+    /// Informs the lease table when this node gains or loses leadership, and publishes the current
+    /// leader to the other tasks. Runs until openraft stops.
     pub(crate) async fn watch_leadership(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         loop {
@@ -44,7 +48,7 @@ impl MetadataCore {
                         .abort_with(|lease_table| lease_table.resign()),
                 }
             }
-            // As long as this node is not ready to lead, nobody should ask it to.
+            // Do not publish this node as leader until it is ready to lead.
             let leader = leader.filter(|leader| *leader != self.me() || elected.is_some());
             let changed = self.leader.send_if_modified(|current| {
                 let changed = *current != leader;
@@ -81,13 +85,15 @@ impl MetadataCore {
                 .filter(|node| *node != self.me())
                 .collect()
         };
-        // The applied id is read under the ledger's lock: what is applied later, the ledger will be told.
+        // Read the applied id under the lease table's lock, so that the table is notified of every
+        // entry applied later.
         self.lease_table.abort_with(|lease_table| {
             lease_table.lead(leader, members, self.machine.applied(), Instant::now())
         });
     }
 
-    /// When this leader sent what a majority has answered last, if it leads.
+    /// Returns when this node sent the last heartbeat that a quorum acknowledged, or `None` if it
+    /// is not the leader.
     pub(crate) fn quorum_ack(&self) -> Option<Instant> {
         let metrics = self.raft.metrics();
         let latest = metrics.borrow_watched();
@@ -98,7 +104,7 @@ impl MetadataCore {
             .membership_config
             .voter_ids()
             .all(|voter| voter == self.me());
-        // The clock is read before the age is taken, so that the result is no later than the truth.
+        // Read the clock before computing the age, so that the result errs on the early side.
         let read = Instant::now();
         if alone {
             return Some(read);
@@ -107,14 +113,15 @@ impl MetadataCore {
         read.checked_sub(age)
     }
 
-    /// Whether this leader has been cut off from its majority: what it takes into its log may be committed much later, when whoever asked has been refused.
+    /// Whether this leader has lost contact with its quorum. An entry appended now could commit
+    /// long after its proposer was refused.
     fn has_lost_quorum(&self) -> bool {
-        // One that was just elected has not asked anybody yet.
+        // A newly elected leader has no acknowledgement yet, which does not count as a loss.
         let ack = self.quorum_ack();
         ack.is_some_and(|ack| ack + self.config.lease < Instant::now())
     }
 
-    /// Renews this node's lease. Never ends.
+    /// Renews this node's lease periodically. Never returns.
     pub(crate) async fn renew_lease(self: Arc<Self>) {
         let mut leaders = self.leader.subscribe();
         let period = self.config.lease / 5;
@@ -129,7 +136,8 @@ impl MetadataCore {
                 Some(leader) => {
                     let renewed = tokio::select! {
                         renewed = self.renew_with(leader) => renewed,
-                        // A dead leader never answers, and its successor would at once.
+                        // Do not wait for a dead leader to time out when its successor can respond
+                        // immediately.
                         _ = leaders.changed() => continue,
                     };
                     if renewed {
@@ -147,7 +155,8 @@ impl MetadataCore {
         }
     }
 
-    /// The leader's own lease: as long as the quorum's word, once everything answered before is applied here.
+    /// Renews the leader's own lease. It lasts one lease period from the last quorum
+    /// acknowledgement, and is valid once all acknowledged entries are applied locally.
     pub(crate) fn renew_own_lease(&self) {
         let acked_index = self.lease_table.with(|lease_table| {
             lease_table
@@ -165,7 +174,7 @@ impl MetadataCore {
             incarnation: self.config.incarnation,
             applied,
         };
-        // The lease counts from here: whatever happens on the way makes it shorter.
+        // Count the lease from before the request, so that any delay only shortens it.
         let requested_at = Instant::now();
         let reply = self
             .send_request(leader, &request, self.config.lease / 2)
@@ -184,7 +193,8 @@ impl MetadataCore {
                 self.note_not_a_member();
                 false
             }
-            // A leader that does not know this node as a member sends nothing that would tell it who leads.
+            // A leader sends nothing to a non-member, so this node would never learn of the new
+            // leader through Raft. Check its membership with the hinted node.
             Some(Reply::NotLeader { leader: Some(hint) })
                 if hint.node != leader && hint.node != self.me() =>
             {
@@ -198,16 +208,17 @@ impl MetadataCore {
         }
     }
 
-    /// The leader does not know this node as a member.
+    /// Records that the leader does not list this node as a member, and wakes the bootstrap task.
     fn note_not_a_member(&self) {
         self.not_a_member.store(true, Ordering::Release);
         self.wakeups[BOOTSTRAP].notify_one();
     }
 
-    /// The index that the leader says must be applied to see everything that is answered.
+    /// Requests from the leader the index that must be applied to see all acknowledged changes. On
+    /// the leader itself, renews the lease and returns `None`.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "a reply that does not fit the request is one error, whichever it is"
+        reason = "every unexpected reply is handled as one error"
     )]
     pub(crate) async fn read_index(&self, timeout: Duration) -> Option<u64> {
         let leader = (*self.leader.borrow())?;
@@ -224,7 +235,8 @@ impl MetadataCore {
         }
     }
 
-    /// Sends a request on the Control class; none if no reply that can be read comes.
+    /// Sends a request on the `Control` traffic class. Returns `None` if no valid reply arrives in
+    /// time.
     pub(crate) async fn send_request(
         &self,
         node: NodeId,
@@ -233,7 +245,7 @@ impl MetadataCore {
     ) -> Option<Reply> {
         let head = request
             .encode()
-            .inspect_err(|error| tracing::error!(%error, "a request cannot be encoded"))
+            .inspect_err(|error| tracing::error!(%error, "failed to encode a request"))
             .ok()?;
         let reply = self
             .wire
@@ -249,11 +261,11 @@ impl MetadataCore {
             .await
             .ok()?;
         Reply::decode(&reply.head)
-            .inspect_err(|error| tracing::warn!(%node, %error, "a reply cannot be read"))
+            .inspect_err(|error| tracing::warn!(%node, %error, "failed to decode a reply"))
             .ok()
     }
 
-    /// Sends a batch of this node's proposals to the leader, within the call, and calls back once.
+    /// Sends a batch of this node's proposals to `leader` within the call. Calls `on_result` once.
     pub(crate) fn send_proposals(
         &self,
         leader: NodeId,
@@ -273,19 +285,20 @@ impl MetadataCore {
                 Box::new(move |decisions| on_result(decisions.ok_or(BatchError::Unknown))),
             );
         }
-        // A leader that has died is linked until the transport notices, which may be after this node's lease has run out: what were sent to
-        // it would be neither made nor refused.
+        // A dead leader stays connected until the transport notices, possibly after this node's
+        // lease has expired. Proposals sent to it would have an unknown outcome, so fail them as
+        // not sent.
         if *self.unresponsive_leader.lock() == Some(leader) {
             return on_result(Err(BatchError::NotSent));
         }
         let head = match (Request::Propose { proposals }).encode() {
             Ok(head) => head,
             Err(error) => {
-                tracing::error!(%error, "proposals cannot be encoded");
+                tracing::error!(%error, "failed to encode proposals");
                 return on_result(Err(BatchError::NotSent));
             }
         };
-        // The leader holds answers back for as long as a silent node may hold a lease.
+        // The leader withholds results for as long as an unresponsive node may hold a lease.
         let timeout = self.config.lease * 2 + Duration::from_secs(1);
         let reply = self.wire.request(
             leader,
@@ -299,7 +312,7 @@ impl MetadataCore {
         let complete = async move {
             on_result(match reply.await.map(|reply| Reply::decode(&reply.head)) {
                 Ok(Ok(Reply::Proposed { results })) => Ok(results),
-                // It does not lead, or does not any more; or its reply cannot be read.
+                // The peer is not, or no longer, the leader, or its reply is malformed.
                 Ok(Ok(_) | Err(_)) => Err(BatchError::Unknown),
                 Err(RequestError::Unreachable) => Err(BatchError::NotSent),
                 Err(_) => Err(BatchError::Unknown),
@@ -312,7 +325,7 @@ impl MetadataCore {
         }
     }
 
-    /// The node to ask instead of this one.
+    /// Returns the current leader's id and address, for redirecting a request.
     pub(crate) fn leader_hint(&self) -> Option<LeaderHint> {
         let leader = (*self.leader.borrow())?;
         if let Some(record) = self.machine.table().read().node(leader) {

@@ -1,6 +1,10 @@
-//! This node's own lease: whether it may route now.
+//! This node's routing lease.
 //!
-//! Cost of [`Lease::is_held`], asked for every publish: one atomic load and one reading of the clock.
+//! The node may route while the leader's latest grant has not expired, the table has applied the
+//! index named in that grant, and the table lists the node as up. The renewal task records grants,
+//! and the state machine reports the applied index.
+//!
+//! [`Lease::is_valid`] is checked for every publish. It costs one atomic load and one clock read.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,10 +18,10 @@ use warren_model::planted;
 pub(crate) struct Lease {
     /// The instant that [`Self::until`] counts from.
     base: Instant,
-    /// Nanoseconds after `base` up to which this node may route; 0 if it may not.
+    /// Expiry in nanoseconds after `base`, or 0 if this node may not route.
     until: AtomicU64,
     state: Mutex<LeaseState>,
-    /// Moves whenever something changes.
+    /// Incremented on every change.
     changes: watch::Sender<u64>,
 }
 
@@ -60,8 +64,9 @@ impl Lease {
         until != 0 && nanos(self.base, Instant::now()) < until
     }
 
-    /// A lease was granted: asked for at `asked`, it lasts until `until` for a table that has applied `must_apply`.
-    /// A grant older than the newest one known is ignored: its `must_apply` may be outdated.
+    /// Records a grant that was requested at `requested_at`. It is valid until `until`, once the
+    /// table has applied `must_apply`. A grant older than the latest one is ignored, because its
+    /// `must_apply` may be stale.
     pub(crate) fn grant(&self, requested_at: Instant, until: Instant, must_apply: u64) {
         let mut state = self.state.lock();
         if state
@@ -75,21 +80,21 @@ impl Lease {
         self.publish(&state);
     }
 
-    /// The table has applied `index`, and counts this node as in service or not.
+    /// Records the table's applied index and whether the table lists this node as in service.
     pub(crate) fn applied(&self, index: u64, in_service: bool) {
         let mut state = self.state.lock();
         (state.applied, state.in_service) = (index, in_service);
         self.publish(&state);
     }
 
-    /// Gives the lease up for good.
+    /// Gives up the lease permanently.
     pub(crate) fn release(&self) {
         let mut state = self.state.lock();
         state.released = true;
         self.publish(&state);
     }
 
-    /// Wakes at every change of the lease or the applied index.
+    /// Returns a receiver that is notified whenever the lease or the applied index changes.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -148,7 +153,7 @@ mod tests {
         lease.release();
         assert!(!lease.is_valid());
         lease.grant(now, now + Duration::from_secs(1), 7);
-        assert!(!lease.is_valid(), "released for good");
+        assert!(!lease.is_valid(), "release is permanent");
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,21 +1,30 @@
-//! The leader's ledger of leases: who may be routing, how far each has applied, and which answers wait for them.
+//! The metadata leader's table of leases: which nodes may be routing, how far each has applied the
+//! log, and which proposal results are waiting for them.
 //!
-//! Every node that routes holds a lease that the leader granted. An answer to a proposal is held back until each possible
-//! holder has applied the proposal's entry or its lease has run out, so that nobody routes by a table that lacks something
-//! that was answered. Why this is safe, with clocks that are not synchronised but run at nearly the same rate:
-//! - A grant lasts until `quorum ack + lease` at most, where `quorum ack` is when the leader sent what a majority last
-//!   answered. Any later leader is elected after that, and takes every member for a holder until `lease` after it noticed
-//!   its election. So no lease of an earlier leader outlives that wait.
-//! - A node counts its lease from before it asked, the leader from after, and longer by a margin for drift.
-//! - A grant names the last index that was answered before it: the node routes only once it has applied that. Answers and
-//!   grants are decided under one lock, so an answer after the grant waits for the node, and one before it is named.
-//! - A deposed leader may go on granting and answering for what is left of its quorum ack: what it answers lies before its
-//!   successor's first entry, which is the least that the successor's grants name.
-//! - A node's applied index counts for one start of its process: after a restart it may have
+//! Every node that routes holds a lease granted by the leader. A proposal is acknowledged only when
+//! each possible holder has applied its entry or that holder's lease has expired. No node therefore
+//! routes with a table that lacks an acknowledged change.
+//!
+//! # Safety argument
+//! Clocks need not be synchronised, but must run at nearly equal rates.
+//! - A grant lasts at most until `quorum ack + lease`, where `quorum ack` is when the leader sent
+//!   the last heartbeat that a quorum acknowledged. Any later leader is elected after that, and
+//!   treats every member as a holder for `lease` after noticing its election. No lease from an
+//!   earlier leader outlives that wait.
+//! - A node counts its lease from before it sent the request. The leader counts from after it
+//!   received the request, and adds a margin for clock drift.
+//! - A grant names the last acknowledged index, and the node routes only after applying it.
+//!   Acknowledgements and grants are decided under one lock, so each acknowledgement either
+//!   precedes the grant and is covered by that index, or follows it and waits for the node.
+//! - A deposed leader may continue to grant and acknowledge until its quorum ack is one lease old.
+//!   Every entry it acknowledges precedes its successor's first entry, which is the lowest index
+//!   that the successor's grants name.
+//! - A reported applied index is valid for one incarnation only, because a restarted node may have
 //!   applied less.
-//! - Nodes get leases only while they are members, and leave the membership only after their lease has run out.
+//! - Only members get leases, and a node is removed from the membership only after its lease has
+//!   expired.
 //!
-//! Pure: time comes in with each call.
+//! The module does no I/O and reads no clock: callers pass in the time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +35,8 @@ use warren_model::{Incarnation, NodeId, planted};
 use crate::raft::{LeaderId, LogId};
 use crate::wire::LeaseGrant;
 
-/// The ledger. `W` is what waits for an index to be applied everywhere.
+/// The leader's table of leases. `W` is a waiter, which is held until all lease holders have
+/// applied its index.
 #[derive(Debug)]
 pub(crate) struct LeaseTable<W> {
     lease: Duration,
@@ -37,7 +47,7 @@ pub(crate) struct LeaseTable<W> {
 struct LeaderTerm<W> {
     leader: LeaderId,
     since: Instant,
-    /// The last index that was answered; none before an entry of this leadership was applied here.
+    /// The last acknowledged index. `None` until an entry of this term has been applied locally.
     acked_index: Option<u64>,
     holders: BTreeMap<NodeId, LeaseHolder>,
     waiting: BTreeMap<u64, Vec<W>>,
@@ -45,23 +55,23 @@ struct LeaderTerm<W> {
 
 #[derive(Debug, Clone, Copy)]
 struct LeaseHolder {
-    /// From then on the node certainly holds no lease.
+    /// The time from which the node certainly holds no lease.
     until: Instant,
-    /// The start of the node's process that `applied` is about.
+    /// The incarnation that `applied` refers to.
     incarnation: Incarnation,
     applied: u64,
-    /// When it was last heard of, or when this leadership began.
+    /// When the node last contacted this leader, or when this term began.
     last_seen: Instant,
-    /// It gets no more leases.
+    /// Whether further leases are refused.
     revoked: bool,
 }
 
-/// A node's report on itself.
+/// A node's report of its progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AppliedReport {
-    /// The start of its process.
+    /// The incarnation of the reporting process.
     pub(crate) incarnation: Incarnation,
-    /// How far it has applied since.
+    /// The last index that this incarnation has applied.
     pub(crate) applied: u64,
 }
 
@@ -76,14 +86,14 @@ impl LeaseHolder {
     }
 }
 
-/// Why no lease was granted.
+/// The reason a lease was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeaseRefusal {
-    /// This node does not lead, or not yet.
+    /// This node is not the leader, or has not yet applied an entry of its term.
     NotLeading,
-    /// No majority has backed this leader of late.
+    /// No quorum has acknowledged this leader within the last lease period.
     NoQuorum,
-    /// The node is not a member, or about to be removed.
+    /// The node is not a member, or is about to be removed.
     NotMember,
 }
 
@@ -95,7 +105,7 @@ impl<W> LeaseTable<W> {
         }
     }
 
-    /// By how much the leader's clock may run ahead of a holder's while a lease lasts.
+    /// How far the leader's clock may run ahead of a holder's during one lease.
     fn margin(&self) -> Duration {
         if planted!(LeaseMarginMissing) {
             return Duration::ZERO;
@@ -103,8 +113,9 @@ impl<W> LeaseTable<W> {
         self.lease / 16 + Duration::from_millis(2)
     }
 
-    /// This node was elected. `members` are all that may hold a lease of an earlier leader,
-    /// `applied` is the entry applied last here. The waiters of an earlier leadership are returned.
+    /// Starts a term after this node was elected. `members` are all nodes that may hold a lease
+    /// from an earlier leader, and `applied` is the last entry applied locally. Returns the waiters
+    /// of the previous term.
     pub(crate) fn lead(
         &mut self,
         leader: LeaderId,
@@ -135,7 +146,7 @@ impl<W> LeaseTable<W> {
         dropped
     }
 
-    /// This node leads no more. The waiters are returned.
+    /// Ends this node's term and returns its waiters.
     pub(crate) fn resign(&mut self) -> Vec<W> {
         self.leading
             .take()
@@ -143,7 +154,7 @@ impl<W> LeaseTable<W> {
             .unwrap_or_default()
     }
 
-    /// An entry was applied on this node.
+    /// Records that an entry was applied on this node.
     pub(crate) fn applied_here(&mut self, id: LogId) {
         if let Some(leading) = &mut self.leading
             && leading.acked_index.is_none()
@@ -153,7 +164,8 @@ impl<W> LeaseTable<W> {
         }
     }
 
-    /// As whom this node leads, once it has applied an entry of that leadership: everything answered before lies before it.
+    /// Returns this node's leader id once it has applied an entry of its own term. All previously
+    /// acknowledged entries precede that one.
     pub(crate) fn leading(&self) -> Option<LeaderId> {
         self.leading
             .as_ref()
@@ -161,18 +173,19 @@ impl<W> LeaseTable<W> {
             .map(|leading| leading.leader)
     }
 
-    /// As whom this node was elected, ready or not.
+    /// Returns this node's leader id as soon as it is elected, even if it is not ready to lead.
     pub(crate) fn elected(&self) -> Option<LeaderId> {
         self.leading.as_ref().map(|leading| leading.leader)
     }
 
-    /// The last index that was answered.
+    /// Returns the last acknowledged index.
     pub(crate) fn acked_index(&self) -> Option<u64> {
         self.leading.as_ref()?.acked_index
     }
 
-    /// A node asks for its lease. `quorum_ack` is when this leader sent what a majority last answered. [`Self::expire`]
-    /// should follow, as the node's applied index may have been awaited.
+    /// Handles a node's request for a lease. `quorum_ack` is when this leader sent the last
+    /// heartbeat that a quorum acknowledged. Call [`Self::expire`] afterwards, since the reported
+    /// index may release waiters.
     pub(crate) fn renew(
         &mut self,
         node: NodeId,
@@ -219,7 +232,7 @@ impl<W> LeaseTable<W> {
         })
     }
 
-    /// A node says how far it has applied. Returns what need not wait any more.
+    /// Records a node's applied index and returns the waiters that this releases.
     pub(crate) fn report(&mut self, node: NodeId, state: AppliedReport, now: Instant) -> Vec<W> {
         let Some(leading) = &mut self.leading else {
             return Vec::new();
@@ -231,7 +244,8 @@ impl<W> LeaseTable<W> {
         leading.take_due(now)
     }
 
-    /// A start of a node's process has given its lease up, for good.
+    /// Records that an incarnation of `node` has permanently given up its lease. Returns the
+    /// waiters that this releases.
     pub(crate) fn release(
         &mut self,
         node: NodeId,
@@ -249,8 +263,8 @@ impl<W> LeaseTable<W> {
         leading.take_due(now)
     }
 
-    /// Holds an answer back until `index` is applied wherever it must be. Returns what need not wait any more, or `what`
-    /// itself as an error if this node no longer leads as `leader`.
+    /// Holds `waiter` until all lease holders have applied `index`. Returns the waiters that are
+    /// released now, or `waiter` as an error if this node no longer leads as `leader`.
     pub(crate) fn wait(
         &mut self,
         leader: LeaderId,
@@ -267,7 +281,7 @@ impl<W> LeaseTable<W> {
         }
     }
 
-    /// Returns what need not wait any more, because leases have run out.
+    /// Returns the waiters that are released because leases have expired.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<W> {
         self.leading
             .as_mut()
@@ -275,7 +289,8 @@ impl<W> LeaseTable<W> {
             .unwrap_or_default()
     }
 
-    /// When to call [`Self::expire`] next; none if nothing waits for a lease to run out.
+    /// Returns when to call [`Self::expire`] next, or `None` if no waiter depends on a lease
+    /// expiring.
     pub(crate) fn next_expiry(&self, now: Instant) -> Option<Instant> {
         let leading = self.leading.as_ref()?;
         let first = *leading.waiting.keys().next()?;
@@ -287,7 +302,8 @@ impl<W> LeaseTable<W> {
             .min()
     }
 
-    /// Refuses leases to a node from now on, so that it can be removed; false while it may still hold one.
+    /// Refuses further leases to `node` so that it can be removed. Returns false while it may still
+    /// hold one.
     pub(crate) fn revoke(&mut self, node: NodeId, now: Instant) -> bool {
         let Some(leading) = &mut self.leading else {
             return false;
@@ -301,7 +317,7 @@ impl<W> LeaseTable<W> {
         }
     }
 
-    /// A node becomes a member: takes [`Self::revoke`] back, and counts as heard of just now, whenever this leadership began.
+    /// Registers a joining node: undoes [`Self::revoke`] and sets its last-seen time to `now`.
     pub(crate) fn admit(&mut self, node: NodeId, now: Instant) {
         let Some(leading) = &mut self.leading else {
             return;
@@ -316,13 +332,13 @@ impl<W> LeaseTable<W> {
         (holder.last_seen, holder.revoked) = (now, false);
     }
 
-    /// The start of a node's process that was heard of under this leadership, and when last.
+    /// Returns the incarnation that `node` reported in this term, and the time of its last contact.
     pub(crate) fn last_report(&self, node: NodeId) -> Option<(Incarnation, Instant)> {
         let holder = self.leading.as_ref()?.holders.get(&node)?;
         (holder.incarnation != Incarnation(0)).then_some((holder.incarnation, holder.last_seen))
     }
 
-    /// When a node was last heard of under this leadership, or else when that began.
+    /// Returns when `node` last contacted this leader, or the start of the term if it has not.
     pub(crate) fn last_seen(&self, node: NodeId) -> Option<Instant> {
         let leading = self.leading.as_ref()?;
         Some(
@@ -385,7 +401,8 @@ mod tests {
         Duration::from_millis(n)
     }
 
-    /// A ledger whose leader was elected at the returned time and has applied its first entry, 10.
+    /// Returns a table whose leader has applied its first entry, at index 10, and the time of the
+    /// election.
     fn leading(members: &[NodeId]) -> (LeaseTable<u64>, Instant) {
         let (mut table, now) = (LeaseTable::new(LEASE), Instant::now());
         table.lead(LEADER, members.iter().copied(), None, now);
@@ -399,7 +416,7 @@ mod tests {
         assert_eq!(
             table.leading(),
             None,
-            "an entry of an earlier leader does not make it ready"
+            "an entry of an earlier term does not make the leader ready"
         );
         table.applied_here(id(10));
         (table, now)
@@ -425,7 +442,7 @@ mod tests {
         let until = table.next_expiry(now).unwrap();
         assert!(
             until > now + LEASE,
-            "a lease of an earlier leader may last so long"
+            "a lease from an earlier leader may last this long"
         );
         assert_eq!(table.expire(until - ms(1)), NONE);
         assert_eq!(table.expire(until), vec![11]);
@@ -440,7 +457,7 @@ mod tests {
         assert_eq!(table.wait(LEADER, 11, 11, late), Ok(NONE));
         assert!(
             table.next_expiry(late).unwrap() > late + LEASE,
-            "A's lease, which has run out, is nothing to wait for"
+            "A's expired lease is not awaited"
         );
     }
 
@@ -469,7 +486,10 @@ mod tests {
             Err(LeaseRefusal::NotMember)
         );
         assert!(table.renew(B, at(5), Some(now), true, now).is_ok());
-        assert!(!table.revoke(B, now + LEASE), "who got a lease is a holder");
+        assert!(
+            !table.revoke(B, now + LEASE),
+            "a node that was granted a lease is a holder"
+        );
     }
 
     #[test]
@@ -479,7 +499,7 @@ mod tests {
         assert_eq!(
             table.wait(LEADER, 11, 11, late),
             Ok(vec![11]),
-            "its lease has run out"
+            "A's lease has expired"
         );
         let grant = table.renew(A, at(7), Some(late), true, late).unwrap();
         assert_eq!(grant.must_apply, 11);
@@ -499,7 +519,7 @@ mod tests {
         assert_eq!(
             table.report(A, at(13), now),
             NONE,
-            "a late word of the start before"
+            "a late report from the previous incarnation is ignored"
         );
         assert_eq!(table.report(B, at(12), now), NONE);
         assert_eq!(table.wait(LEADER, 12, 12, now), Ok(NONE));
@@ -554,13 +574,17 @@ mod tests {
     fn joining_node_counts_as_just_seen() {
         let (mut table, now) = leading(&[]);
         let later = now + LEASE * 5;
-        assert_eq!(table.last_seen(A), Some(now), "as old as the leadership");
+        assert_eq!(
+            table.last_seen(A),
+            Some(now),
+            "defaults to the start of the term"
+        );
         table.admit(A, later);
         assert_eq!(table.last_seen(A), Some(later));
         assert_eq!(
             table.wait(LEADER, 11, 11, later),
             Ok(vec![11]),
-            "it holds no lease"
+            "the new node holds no lease"
         );
     }
 
@@ -584,7 +608,7 @@ mod tests {
         assert_eq!(
             table.leading(),
             None,
-            "it has applied nothing of its own yet"
+            "no entry of the new term is applied yet"
         );
     }
 }

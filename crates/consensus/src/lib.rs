@@ -1,23 +1,40 @@
-//! The metadata group: one Raft log for everything that routing depends on, and leases that keep stale tables from routing.
+//! Raft groups of a Warren node, built on openraft.
 //!
-//! # Flow
-//! A command goes from [`Metadata::propose`] (`proposer`) to the leader's desk (`leader`), which turns all that wait into one
-//! entry. openraft replicates it over the transport (`network`, `serve`) into the node's log (`log`); every node applies it to its
-//! table (`machine`) and reports so. The leader answers when every node that may route has applied it (`ledger`), so whoever
-//! sees the answer may count on every node.
+//! There are two kinds of group:
+//! - The **metadata group** ([`Metadata`]) has every node as a member and replicates the routing
+//!   table ([`SharedTable`]). A node may route messages only while it holds a lease from the
+//!   group's leader, so a stale table is never used.
+//! - Each **shard group** ([`Shards`]) replicates the contents of many durable queues to a few
+//!   nodes. The node supplies its state through the [`Replica`] trait.
+//!
+//! [`DataGenerations`] wraps the storage that both kinds use, and detects at startup whether the
+//! node's data was rolled back, for example by restoring a backup.
+//!
+//! The crate may depend on `model`, `routing`, `placement`, `storage` and `transport`.
+//!
+//! # Flow of a metadata change
+//! [`Metadata::propose`] queues a command in this node's `Proposer`, which sends it to the leader.
+//! The leader's `ProposalBatcher` combines all pending proposals into one log entry, and openraft
+//! replicates it. Each node applies the entry to its table and reports its applied index to the
+//! leader. The leader's `LeaseTable` withholds the acknowledgement until every node that may route
+//! has applied the entry, so an acknowledged change is visible on all of them.
 //!
 //! # Invariants
-//! - At equal applied index the tables of all nodes are equal, [`warren_routing::Table::digest`] included.
-//! - When a proposal is answered, every node whose [`Metadata::may_route`] is true has applied it. The argument stands in `ledger`.
-//! - A proposal is applied at most once, and proposals of one node in the order of the calls (`dedup`).
-//! - A cluster is founded once: by the node with the least name, and only when all configured nodes are there and have never
-//!   belonged to one (`bootstrap`). A node whose data is lost comes back under another identity and joins as a new member.
-//! - A node that has started promises nothing, in no group, before the others have said that they
-//!   know of no newer data of it (`editions`).
+//! - Nodes with equal applied indexes have equal tables, including
+//!   [`warren_routing::Table::digest`].
+//! - When a proposal is acknowledged, every node for which [`Metadata::may_route`] is true has
+//!   applied it. The module of `LeaseTable` gives the safety argument.
+//! - A proposal is applied at most once, and one node's proposals are applied in call order.
+//! - A cluster is bootstrapped once, by the node whose name sorts first, and only when all
+//!   configured nodes are connected and none has ever belonged to a cluster. A node that loses its
+//!   data joins as a new member with a new id.
+//! - After a start, a node neither votes nor accepts entries in any group until its peers have
+//!   confirmed that they know of no newer generation of its data.
 //!
 //! # Time and randomness
-//! Time is tokio's, randomness comes from [`Config::seed`], nothing blocks but the sync of a snapshot: in simulation the code runs as it is.
-// rkyv's derive makes archived twins that cannot be given docs.
+//! Time comes from tokio and randomness from [`Config::seed`]. Only the sync of a snapshot blocks.
+//! The code therefore runs unchanged in the simulator.
+// rkyv's derive generates `Archived*` types that cannot be documented.
 #![allow(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -64,14 +81,15 @@ pub use shards::{
 pub use shared::SharedTable;
 pub use status::{MemberStatus, Status};
 
-/// The metadata group's calls to its node. Calls come in the order of the log, from the task that
-/// applies it: they must not block.
+/// Callbacks from the metadata group to its node. They are called in log order from the task that
+/// applies the log, and must not block.
 pub trait MetadataHooks: Send + Sync + 'static {
-    /// An entry was applied: the table shows it, and nobody has been told yet.
+    /// Called after an entry has been applied to the table and before it is acknowledged or
+    /// reported to the leader.
     fn applied(&self, index: u64, events: &[warren_routing::TableEvent]);
 
-    /// The whole table was replaced by a newer one, whose entries this node has not seen one by one: all that was derived
-    /// from the table must be derived anew.
+    /// Called after a snapshot has replaced the whole table. This node has not seen the individual
+    /// entries, so all state derived from the table must be rebuilt.
     fn replaced(&self, index: u64) {
         self.applied(index, &[]);
     }

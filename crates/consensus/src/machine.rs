@@ -1,20 +1,22 @@
-//! The state machine: the routing table in memory, mirrored in the node's state store.
+//! The metadata group's state machine, driven by openraft: the routing table in memory, mirrored to
+//! the node's state store.
 //!
-//! An applied entry's changes, which proposals it decided, and its log id become visible in the
-//! store by one atomic write, and those of several entries by a common one: the mirror may lag a
-//! little and need not be synced, because the synced log replays what it lacks. A snapshot writes
-//! what is outstanding and syncs, and only what is behind a snapshot is purged from the log. So a
-//! restart is: sync, read the state back, and let the group replay the rest.
+//! An entry's table changes, deduplication records and log id reach the store in one atomic write,
+//! which may cover several entries. The mirror may lag and need not be synced, because the synced
+//! log replays anything missing. A snapshot writes the pending changes and syncs, and only entries
+//! covered by a snapshot are purged from the log. A restart therefore syncs, loads the state, and
+//! lets the group replay the rest.
 //!
 //! Keys in [`Space::Table`]:
 //! ```text
-//! 'a' ..     answers to proposals          (see dedup)
-//! 'i'        version (1) archived [`LogIdRecord`]: the entry applied last
-//! 'm'        version (1) archived [`MembershipRecord`]: the membership applied last
-//! 'p' ..     proposers                     (see dedup)
-//! 't' key    a record of the routing table, as `routing` encodes it
+//! 'a' ..     proposal results (see `Dedup`)
+//! 'i'        version (1) archived [`LogIdRecord`]: the last applied entry
+//! 'm'        version (1) archived [`MembershipRecord`]: the last applied membership
+//! 'p' ..     proposers (see `Dedup`)
+//! 't' key    a routing table record, as encoded by the `routing` crate
 //! ```
-//! Order for one entry: table and version, mirror, hooks, whoever waits for the entry, observers of the applied index.
+//! Applying an entry updates the table and its version, then the mirror, and then calls the hooks,
+//! the entry's responder and the observer of the applied index, in that order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -42,22 +44,23 @@ use crate::entry::{
 use crate::raft::{EntryPayload, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::shared::SharedTable;
 
-/// Outstanding changes that are worth a write.
+/// Number of pending changes that triggers a write to the state store.
 const CHANGES_MAX: usize = 512;
 const LOG_ID: u8 = b'i';
 const MEMBERSHIP: u8 = b'm';
 const TABLE: u8 = b't';
 
-/// Told what was applied last, and whether this node is in service then, after the hooks; once for entries that are applied together.
+/// Callback that receives the last applied log id and whether this node is then in service. Called
+/// after the hooks, once per batch of entries.
 pub(crate) type AppliedObserver = Arc<dyn Fn(LogId, bool) + Send + Sync>;
 
-/// The state machine. Clones share one state.
+/// The metadata group's state machine. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct MetadataMachine {
     me: NodeId,
-    /// The start of this node's process.
+    /// The incarnation with which this process started.
     incarnation: Incarnation,
-    /// The newest level that it can read.
+    /// The highest feature level that this node can decode.
     max_level: FeatureLevel,
     table: Arc<SharedTable>,
     state: Arc<dyn StateStore>,
@@ -66,35 +69,35 @@ pub(crate) struct MetadataMachine {
     position: Arc<Mutex<AppliedState>>,
 }
 
-/// The applied state, beside the table.
+/// The applied state other than the table.
 #[derive(Default)]
 struct AppliedState {
     applied: Option<LogId>,
     membership: StoredMembership,
     dedup: Dedup,
-    /// Changes that the state store lacks, but for the log id.
+    /// Changes not yet written to the state store, excluding the log id.
     outstanding: Vec<Write>,
-    /// The last applied entry, according to the state store.
+    /// The last applied entry that the state store reflects.
     written: Option<LogId>,
 }
 
-/// Everything that the state store holds of this group.
+/// The group's state as loaded from the state store or a snapshot.
 struct RestoredState {
     table: Table,
     position: AppliedState,
 }
 
-/// A snapshot's contents.
+/// The contents of a snapshot, for both kinds of group.
 pub(crate) enum SnapshotData {
-    /// A snapshot that was made durable in place: the state store is it.
+    /// The state store itself, synced in place.
     Durable,
-    /// A view of the state store, to be sent.
+    /// A consistent scan of the state store, to be sent to a peer.
     Scan(Scan),
-    /// A view that is being taken, of a shard's state.
+    /// A scan of a shard's state that the replica is still preparing.
     PendingScan(BoxFuture<'static, Result<Scan, StorageError>>),
-    /// Records that were received.
+    /// Records received from the leader.
     Received(Vec<(Bytes, Bytes)>),
-    /// Records that were received and given to a shard's replica.
+    /// Records received from the leader and already staged in a shard's replica.
     Staged,
 }
 
@@ -102,8 +105,8 @@ impl std::fmt::Debug for SnapshotData {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             SnapshotData::Durable => "Durable",
-            SnapshotData::Scan(_) => "View",
-            SnapshotData::PendingScan(_) => "Coming",
+            SnapshotData::Scan(_) => "Scan",
+            SnapshotData::PendingScan(_) => "PendingScan",
             SnapshotData::Staged => "Staged",
             SnapshotData::Received(_) => "Received",
         })
@@ -111,7 +114,7 @@ impl std::fmt::Debug for SnapshotData {
 }
 
 impl MetadataMachine {
-    /// Reads the state back and returns the machine with its table.
+    /// Loads the state machine and its table from the state store.
     pub(crate) fn open(
         me: NodeId,
         incarnation: Incarnation,
@@ -120,8 +123,7 @@ impl MetadataMachine {
         hooks: Arc<dyn MetadataHooks>,
         observer: AppliedObserver,
     ) -> Result<Self, OpenError> {
-        // State that was written but not synced before a crash of the process alone may be visible
-        // and yet not durable.
+        // After a process crash, unsynced writes may be visible without being durable.
         state.sync()?;
         let restored = restore(
             state
@@ -144,33 +146,38 @@ impl MetadataMachine {
         &self.table
     }
 
-    /// Writes what is outstanding, so that less is to be replayed after the next start.
+    /// Writes pending changes, so that the next start has less to replay.
     pub(crate) fn flush(&self) -> io::Result<()> {
         self.position.lock().write(&*self.state)
     }
 
-    /// The names of the group's members, and whether they vote. None before it is founded. This
-    /// node stands under its name of now, or it would wait for the word of its former self.
+    /// Returns the members' names and whether each votes. Empty before bootstrap.
+    ///
+    /// This node is listed under its current name, `own`. Otherwise a renamed node would wait for a
+    /// report from its former name.
     pub(crate) fn members(&self, own: &str) -> BTreeMap<String, bool> {
         let position = self.position.lock();
         let membership = position.membership.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let mut members = BTreeMap::new();
         for (node, member) in membership.nodes() {
-            // One that replaces another has its name.
+            // A replacement node shares the name of the node it replaces.
             let name = if *node == self.me { own } else { &member.name };
             *members.entry(name.to_owned()).or_default() |= voters.contains(node);
         }
         members
     }
 
-    /// The id of the entry applied last.
+    /// Returns the id of the last applied entry.
     pub(crate) fn applied(&self) -> Option<LogId> {
         self.position.lock().applied
     }
 
-    /// Whether the cluster is founded and counts this start of the node as up: before, there are no users to log in, and its queues have no
-    /// place. That an earlier start of it may still count as up is nothing to this one. An incarnation that was renewed is a later one.
+    /// Whether the cluster is bootstrapped and lists this process as up. Until then there are no
+    /// users to log in, and this node's queues have no location.
+    ///
+    /// An earlier incarnation that is still listed as up does not count. A renewed incarnation
+    /// does, since it is higher.
     pub(crate) fn in_service(&self) -> bool {
         let table = self.table.read();
         let is_up = |record: &NodeRecord| record.up && record.incarnation >= self.incarnation;
@@ -181,7 +188,7 @@ impl MetadataMachine {
         (self.observer)(id, self.in_service());
     }
 
-    /// Applies one entry and answers its proposals.
+    /// Applies one entry and returns the decisions on its proposals.
     fn apply_entry(&self, id: LogId, payload: EntryPayload) -> Result<EntryResults, Malformed> {
         let mut changes = Vec::new();
         let mut results = EntryResults::default();
@@ -235,7 +242,7 @@ impl MetadataMachine {
                 DedupVerdict::Fresh => {
                     fresh.push((proposal.node, proposal.sequence, results.len()));
                     commands.push(proposal.command);
-                    // Replaced by its outcome below.
+                    // Placeholder, replaced by the outcome below.
                     results.push(Decision::Late);
                 }
                 DedupVerdict::Decided(decided) => results.push(decided),
@@ -286,7 +293,7 @@ impl MetadataMachine {
 }
 
 impl AppliedState {
-    /// Brings the state store up to date.
+    /// Writes pending changes and the applied log id to the state store.
     fn write(&mut self, state: &dyn StateStore) -> io::Result<()> {
         let Some(id) = self.applied.filter(|_| self.applied != self.written) else {
             return Ok(());
@@ -319,7 +326,7 @@ fn archive_membership(record: &MembershipRecord) -> Result<Vec<u8>, Malformed> {
         .map_err(|e| Malformed::new("membership", e))
 }
 
-/// Builds table and position from stored records.
+/// Rebuilds the table and the applied state from stored records.
 fn restore(
     records: impl Iterator<Item = Result<(Bytes, Bytes), OpenError>>,
 ) -> Result<RestoredState, OpenError> {
@@ -407,7 +414,7 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
         let restored = restore(records.iter().cloned().map(Ok)).map_err(io::Error::other)?;
         if restored.position.applied != meta.last_log_id {
             let why = format!(
-                "it holds {:?}, not {:?}",
+                "contents end at {:?}, expected {:?}",
                 restored.position.applied, meta.last_log_id
             );
             return Err(Malformed::new("snapshot", why).io());
@@ -420,7 +427,7 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
         self.state
             .write(Space::Table, writes.collect())
             .map_err(io::Error::other)?;
-        // The log up to here is purged next.
+        // Sync first, because openraft purges the log up to this snapshot next.
         self.state.sync().map_err(io::Error::other)?;
         *self.position.lock() = restored.position;
         self.table.replace(restored.table);
@@ -461,10 +468,10 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
     }
 }
 
-/// Makes what was applied when it was created durable.
+/// Builds a snapshot by syncing the state that was applied when the builder was created.
 pub(crate) struct SnapshotBuilder {
     state: Arc<dyn StateStore>,
-    /// Whether the state store has everything up to `meta`.
+    /// The result of writing the state up to `meta` to the state store.
     written: Option<io::Result<()>>,
     meta: SnapshotMeta,
 }

@@ -1,4 +1,10 @@
-//! The handle of a node's part in the metadata group, and what its tasks share.
+//! [`Metadata`], the node's handle to the metadata group, and `MetadataCore`, the state shared by
+//! the group's tasks.
+//!
+//! The node opens the group, starts it on a transport, and forwards link events and requests to it.
+//! Starting spawns the tasks for lease renewal, data generations, leader tracking, proposals,
+//! bootstrap, presence and the leader's duties. Each task is implemented on `MetadataCore` in its
+//! own module.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -35,7 +41,7 @@ use crate::snapshots::IncomingSnapshot;
 use crate::status::Status;
 use crate::wire::{LeaderHint, Notification, Reply, ReplySender, Request, Wire, WireSlot};
 
-/// A node's part in the metadata group. Clones are handles of one part.
+/// Handle to this node's member of the metadata group. Clones refer to one member.
 #[derive(Clone)]
 pub struct Metadata {
     core: Arc<MetadataCore>,
@@ -52,7 +58,7 @@ impl fmt::Debug for Metadata {
     }
 }
 
-/// The state that all tasks share.
+/// State shared by all tasks of the metadata group.
 pub(crate) struct MetadataCore {
     pub(crate) config: Config,
     pub(crate) generations: DataGenerations,
@@ -64,29 +70,32 @@ pub(crate) struct MetadataCore {
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) batcher: Arc<ProposalBatcher>,
     pub(crate) wire: Arc<WireSlot>,
-    /// The leader, as this node knows it.
+    /// The current leader, as far as this node knows.
     pub(crate) leader: watch::Sender<Option<NodeId>>,
-    /// The leader, if it does not answer although it may still be linked.
+    /// The leader, if it has stopped responding. Its link may still be up.
     pub(crate) unresponsive_leader: Mutex<Option<NodeId>>,
-    /// Nodes that are linked now.
+    /// The peers that are currently connected.
     pub(crate) links: Mutex<BTreeMap<NodeId, Hello>>,
-    /// Woken when something changed that bootstrap, presence or duties may act on.
+    /// Wake the bootstrap, presence and duties tasks when they may have work.
     pub(crate) wakeups: [Notify; 3],
-    /// Incarnation that this node is to be up under: the process's, or a renewed one.
+    /// The incarnation under which this node should be up: the one it started with, or a renewed
+    /// one.
     pub(crate) incarnation: AtomicU64,
-    /// Nothing had been stored here when this part was opened, and it has founded nothing since.
+    /// Whether the storage was empty when the group was opened, and this node has not bootstrapped
+    /// a cluster since.
     pub(crate) opened_fresh: AtomicBool,
-    /// The leader does not know this node as a member.
+    /// Whether the leader has reported that this node is not a member.
     pub(crate) not_a_member: AtomicBool,
-    /// A node that wants to come up waits for the leader, this node, to know whether any has been up all the time.
+    /// Whether a starting node is waiting for this leader to determine if the whole cluster
+    /// restarted.
     pub(crate) continuity_in_doubt: AtomicBool,
-    /// A leader that this node was told of but has no link to.
+    /// A leader that a peer named and to which this node has no link.
     pub(crate) hinted_leader: Mutex<Option<LeaderHint>>,
-    /// Why this node was not let in when it asked last.
+    /// The reason this node's last join request was refused.
     pub(crate) last_join_refusal: Mutex<String>,
     started: AtomicBool,
     pub(crate) leaving: AtomicBool,
-    /// Requests of others are not answered any more.
+    /// Whether requests from peers are no longer served.
     pub(crate) stopped: AtomicBool,
     pub(crate) snapshots: Mutex<BTreeMap<NodeId, IncomingSnapshot>>,
     pub(crate) spawner: Spawner,
@@ -94,19 +103,21 @@ pub(crate) struct MetadataCore {
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// Index of bootstrap's wake-up in [`MetadataCore::wakeups`].
+/// Index of the bootstrap task in [`MetadataCore::wakeups`].
 pub(crate) const BOOTSTRAP: usize = 0;
-/// Index of presence's wake-up.
+/// Index of the presence task in `wakeups`.
 pub(crate) const PRESENCE: usize = 1;
-/// Index of the leader's duties' wake-up.
+/// Index of the leader's duties task in `wakeups`.
 pub(crate) const DUTIES: usize = 2;
-/// How often bootstrap, presence and duties look around without being woken.
+/// Interval at which the bootstrap, presence and duties tasks run when not woken.
 pub(crate) const TASK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Metadata {
-    /// Restores the table from storage and prepares the node's part in the group. Nothing is sent or voted on before [`Self::start`].
-    /// Must be called on the tokio runtime that its tasks are to run on.
-    // Boxed, so that crates that await it do not compile openraft once more.
+    /// Restores the table from storage and prepares this node's member of the group. The node
+    /// neither sends nor votes before [`Self::start`].
+    ///
+    /// Must be called on the tokio runtime that will run the group's tasks.
+    // Boxed so that crates that await the future do not compile openraft again.
     pub fn open(
         config: Config,
         generations: DataGenerations,
@@ -145,7 +156,7 @@ impl Metadata {
             }
             generations.open(&config, members, machine.applied())?;
         }
-        // openraft's lease is as long.
+        // This equals the length of openraft's leader lease.
         let heartbeat_acker = Arc::new(HeartbeatAcker::new(config.election_timeout.1));
         let log = RaftLog::new(storage.log(), Arc::clone(&heartbeat_acker));
         let fresh = log.is_pristine()? && machine.applied().is_none();
@@ -201,7 +212,7 @@ impl Metadata {
         Ok(Metadata { core })
     }
 
-    /// Takes part from now on: elections, bootstrap, leases. Call it once.
+    /// Starts elections, bootstrap and lease renewal on `transport`. Call it once.
     pub fn start(&self, transport: Transport) {
         self.start_on(Arc::new(transport));
     }
@@ -215,7 +226,7 @@ impl Metadata {
             wire.set_cluster(cluster);
         }
         core.wire.set(Some(wire));
-        // Of links that were up before that.
+        // Report generations on links that came up before the transport was set.
         core.broadcast_generations();
         core.start_task(|core| async move {
             core.raft.runtime_config().elect(false);
@@ -241,15 +252,15 @@ impl Metadata {
             let run = proposer.run(
                 leaders,
                 Box::new(move |leader, proposals, on_result| {
-                    // Dropping `landed` uncalled is a failure, too.
+                    // Dropping `on_result` without calling it also counts as a failure.
                     if let Some(core) = weak.upgrade() {
                         core.send_proposals(leader, proposals, on_result);
                     }
                 }),
             );
             async move {
-                // Under an incarnation that was there before, proposals would be taken for those
-                // that were made then.
+                // After a rollback this incarnation may have been used before, and new proposals
+                // would be mistaken for duplicates of the old ones.
                 if core.generations.wait_participating().await {
                     run.await;
                 }
@@ -260,18 +271,20 @@ impl Metadata {
         core.start_task(|core| async move { core.run_leader_duties().await });
     }
 
-    /// The routing table of this node.
+    /// Returns this node's routing table.
     #[must_use]
     pub fn table(&self) -> &Arc<SharedTable> {
         self.core.machine.table()
     }
 
-    /// Proposes a change of the table. Its place among this node's proposals is fixed by this call, not when the future is
-    /// polled; dropping the future changes nothing. The answer comes when the change is committed and applied on this node
-    /// and on every node that may route.
+    /// Proposes a change to the table. The future resolves when the change is committed and applied
+    /// on this node and on every node that may route.
+    ///
+    /// The call itself fixes the proposal's order among this node's proposals. Polling or dropping
+    /// the future has no effect on the proposal.
     ///
     /// # Errors
-    /// After an error the change may still be made, unless the error says otherwise.
+    /// After an error the change may still be applied, unless the error says otherwise.
     pub fn propose(
         &self,
         command: Command,
@@ -284,10 +297,10 @@ impl Metadata {
         }
     }
 
-    /// Proposes changes next to each other, as with [`Self::propose`], and answers when all of them are made.
+    /// Proposes consecutive changes, like [`Self::propose`], and resolves when all are applied.
     ///
     /// # Errors
-    /// With the first that fails: what became of the others is not told.
+    /// Returns the first error. The outcomes of the other commands are not reported.
     pub fn propose_all(
         &self,
         commands: Vec<Command>,
@@ -313,16 +326,17 @@ impl Metadata {
         }
     }
 
-    /// Whether this node may route by its table now: it is up in its cluster, holds a lease, and its table shows
-    /// everything that was answered.
-    /// Costs an atomic load and a reading of the clock.
+    /// Whether this node may route with its table now: it is up, holds a lease, and has applied
+    /// every acknowledged change.
+    ///
+    /// Costs one atomic load and one clock read.
     #[inline]
     #[must_use]
     pub fn may_route(&self) -> bool {
         self.core.lease.is_valid()
     }
 
-    /// Waits until [`Self::may_route`]; false if it does not come within the deadline.
+    /// Waits until [`Self::may_route`] is true. Returns false on timeout.
     pub async fn wait_routable(&self, timeout: Duration) -> bool {
         let mut changes = self.core.lease.subscribe();
         let routable = changes.wait_for(|_| self.core.lease.is_valid());
@@ -331,11 +345,11 @@ impl Metadata {
             .is_ok_and(|result| result.is_ok())
     }
 
-    /// Waits until this node's table shows at least everything that had been answered when this was called, and returns the
-    /// index that it had applied. At once while the node holds its lease.
+    /// Waits until this node's table includes every change acknowledged before the call, and
+    /// returns the applied index. Returns immediately while the node holds its lease.
     ///
     /// # Errors
-    /// When no leader that is backed by a majority can be asked within the deadline.
+    /// Fails if no leader with a quorum responds within `timeout`.
     pub async fn barrier(&self, timeout: Duration) -> Result<u64, ProposeError> {
         let core = &self.core;
         let until = Instant::now() + timeout;
@@ -359,7 +373,7 @@ impl Metadata {
         }
     }
 
-    /// Waits until the table has applied `index`; false if it has not within the deadline.
+    /// Waits until the table has applied `index`. Returns false on timeout.
     pub async fn wait_applied(&self, index: u64, timeout: Duration) -> bool {
         tokio::time::timeout(timeout, self.core.wait_applied(index))
             .await
@@ -372,21 +386,25 @@ impl Metadata {
         *self.core.leader.borrow()
     }
 
-    /// The group's status now.
+    /// Returns the group's current status.
     #[must_use]
     pub fn status(&self) -> Status {
         self.core.status()
     }
 
-    /// Whether the table says that this node is down although it runs: it was cut off for long. Its non-durable queues are
-    /// gone. Its owner ends its sessions and calls [`Self::renew_incarnation`].
+    /// Whether the table lists this running node as down, which happens after a long partition. Its
+    /// non-durable queues have been deleted. The caller must close the node's sessions and then
+    /// call [`Self::renew_incarnation`].
     #[must_use]
     pub fn is_marked_down(&self) -> bool {
         self.core.is_marked_down()
     }
 
-    /// Comes up again under a new incarnation, after [`Self::is_marked_down`] and when the node has ended all that belonged
-    /// to the one before. It must be greater than the one before and be stored first: a later start must be greater still.
+    /// Brings the node up again under a new incarnation. Call it after [`Self::is_marked_down`],
+    /// once everything that belonged to the old incarnation has ended.
+    ///
+    /// `incarnation` must be higher than the previous one and must already be persisted, so that
+    /// the next start uses a higher one still.
     pub fn renew_incarnation(&self, incarnation: Incarnation) {
         self.core.generations.renew(incarnation);
         self.core
@@ -395,19 +413,20 @@ impl Metadata {
         self.core.wakeups[PRESENCE].notify_one();
     }
 
-    /// The use that this node may make of its data.
+    /// Returns the result of the rollback check.
     #[must_use]
     pub fn rollback_status(&self) -> RollbackStatus {
         self.core.generations.rollback_status()
     }
 
-    /// [`Self::rollback_status`], to be waited on. The receiver keeps nothing of this alive.
+    /// Returns a receiver of [`Self::rollback_status`]. The receiver does not keep the group alive.
     #[must_use]
     pub fn watch_rollback_status(&self) -> watch::Receiver<RollbackStatus> {
         self.core.generations.watch_rollback_status()
     }
 
-    /// The names of the nodes that this one waits for, since its data may be a copy.
+    /// Returns the names of the nodes whose reports this node is waiting for because its data may
+    /// be a restored backup.
     #[must_use]
     pub fn awaited_peers(&self) -> Vec<String> {
         match self.rollback_status() {
@@ -416,49 +435,50 @@ impl Metadata {
         }
     }
 
-    /// Waits until the data has all that this node may have promised. That is at once, but for
-    /// [`Config::may_be_restored`].
+    /// Waits until the data includes every vote and entry that this node may have acknowledged.
+    /// Returns immediately unless [`Config::may_be_restored`] is set.
     pub async fn wait_data_complete(&self) {
         self.core.generations.wait_data_complete().await;
     }
 
-    /// See [`Editions::accept_loss`].
+    /// See [`DataGenerations::accept_loss`].
     ///
     /// # Errors
-    /// When that cannot be stored.
+    /// Fails if the generation cannot be persisted.
     pub async fn accept_loss(&self) -> Result<Option<Incarnation>, StorageError> {
         self.core.generations.accept_loss().await
     }
 
-    /// See [`Editions::revert`].
+    /// See [`DataGenerations::revert`].
     ///
     /// # Errors
-    /// When that cannot be stored.
+    /// Fails if the generation cannot be persisted.
     pub async fn revert_generations(&self) -> Result<(), StorageError> {
         self.core.generations.revert().await
     }
 
-    /// Whether to be linked with a peer: one of another cluster is refused.
+    /// Decides whether to accept a link. Refuses a peer that belongs to another cluster or does not
+    /// support the cluster's feature level.
     pub fn admit(&self, peer: &Hello) -> Result<(), String> {
         self.core.admit(peer)
     }
 
-    /// A link to a peer is up.
+    /// Handles a new link to a peer.
     pub fn on_link_up(&self, peer: &Hello) {
         self.core.link_up(peer);
     }
 
-    /// A link to a peer is down.
+    /// Handles the loss of a link to a peer.
     pub fn on_link_down(&self, peer: &Hello) {
         self.core.link_down(peer);
     }
 
-    /// A one-way message on the Raft or Control class.
+    /// Handles a one-way message on the `Raft` or `Control` traffic class.
     pub fn on_message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
         self.core.handle_message(from, class, &frame);
     }
 
-    /// A request on the Raft or Control class.
+    /// Handles a request on the `Raft` or `Control` traffic class.
     pub fn on_request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
         self.serve(from, class, frame, ReplySender::Transport(reply));
     }
@@ -475,14 +495,14 @@ impl Metadata {
                 .core
                 .handle_request(from, request, frame.bulk, reply_to),
             Err(error) => {
-                tracing::warn!(%from, ?class, %error, "a request cannot be read");
+                tracing::warn!(%from, ?class, %error, "failed to decode a request");
                 reply_to.send(&Reply::Failed(error.to_string()));
             }
         }
     }
 
-    /// Leaves in good order: routes no more, marks this node down, hands leadership over, gives the lease up. Afterwards
-    /// nothing is sent, answered or stored any more.
+    /// Shuts down gracefully: stops routing, marks this node down, transfers leadership and
+    /// releases the lease. Afterwards the group sends, serves and stores nothing.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         self.unboxed_shutdown().boxed()
     }
@@ -496,7 +516,7 @@ impl Metadata {
         self.stop().await;
     }
 
-    /// Stops at once, as if the process were killed, but for what is being stored.
+    /// Stops immediately, as if the process were killed, except that writes in progress complete.
     pub(crate) async fn stop(&self) {
         let core = &self.core;
         core.leaving.store(true, Ordering::Release);
@@ -506,7 +526,7 @@ impl Metadata {
         let tasks = std::mem::take(&mut *core.tasks.lock());
         for task in tasks {
             task.abort();
-            // Aborted, or ended before.
+            // The task was aborted or had already finished.
             drop(task.await);
         }
         core.lease_table
@@ -518,17 +538,17 @@ impl Metadata {
             .await
             .is_err()
         {
-            tracing::warn!("the metadata group's task had failed before it was stopped");
+            tracing::warn!("metadata group task had failed before shutdown");
         }
         core.wire.set(None);
         if let Err(error) = core.machine.flush() {
-            tracing::debug!(%error, "the applied state could not be written; the log replays it");
+            tracing::debug!(%error, "failed to write the applied state; the log will be replayed at the next start");
         }
     }
 }
 
 impl MetadataCore {
-    /// Starts a task of the part's life.
+    /// Spawns a task that runs until the group stops.
     fn start_task<F>(self: &Arc<Self>, task: impl FnOnce(Arc<MetadataCore>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -537,7 +557,7 @@ impl MetadataCore {
         self.tasks.lock().push(task);
     }
 
-    /// Starts a task on the part's runtime, in which openraft may be called.
+    /// Spawns a task that may call openraft on the group's runtime.
     pub(crate) fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
@@ -546,14 +566,14 @@ impl MetadataCore {
         self.runtime.spawn(self.spawner.scope(task))
     }
 
-    /// Gives entries to openraft within the call: a few are under way at once, so there is room in
-    /// its queue.
+    /// Returns a function that passes entries to openraft within the call. Only a few entries are
+    /// in flight at once, so openraft's queue has room.
     fn entry_writer(
         self: &Arc<Self>,
     ) -> Box<dyn Fn(Payload, LeaderId, CallbackResponder<WriteResult>) + Send + Sync> {
         let core = Arc::downgrade(self);
         Box::new(move |payload, leader, callback| {
-            // Dropping `then` unanswered tells the proposers to ask again.
+            // Dropping `callback` without calling it makes the proposers retry.
             let Some(core) = core.upgrade() else { return };
             let raft = core.raft.clone();
             let mut write = Box::pin(async move {
@@ -563,7 +583,7 @@ impl MetadataCore {
                     .responder(callback)
                     .await
                 {
-                    tracing::warn!(%error, "the metadata group takes no more entries");
+                    tracing::warn!(%error, "failed to submit an entry: the metadata group has stopped");
                 }
             });
             if in_order::poll_first(&mut write).is_pending() {
@@ -572,7 +592,8 @@ impl MetadataCore {
         })
     }
 
-    /// Why a command may not be proposed yet: the cluster has not come to its level. Most are of the first one, for which the table is not looked at.
+    /// Returns an error if `command` needs a higher feature level than the cluster has. Most
+    /// commands need only the first level and skip the table lock.
     fn check_feature_level(&self, command: &Command) -> Option<ProposeError> {
         let needed = command.level();
         if needed == FeatureLevel::FIRST {
@@ -599,7 +620,7 @@ impl MetadataCore {
         );
     }
 
-    /// Waits until kicked, or for a while.
+    /// Waits until the given task is woken, or for `TASK_POLL_INTERVAL`.
     pub(crate) async fn wait_for_wakeup(&self, wakeup: usize) {
         tokio::select! {
             () = self.wakeups[wakeup].notified() => {}
@@ -614,7 +635,8 @@ impl MetadataCore {
     }
 }
 
-/// The observer that tells lease, ledger and leader of every applied index.
+/// Builds the observer that reports each applied index to the lease, the lease table and the
+/// leader.
 fn observer(
     config: &Config,
     wire: &Arc<WireSlot>,
@@ -632,7 +654,8 @@ fn observer(
     Arc::new(move |id: LogId, in_service: bool| {
         lease_table.with(|lease_table| lease_table.applied_here(id));
         lease.applied(id.index, in_service);
-        // Sent from here, without waking a task in between: somebody waits for it.
+        // Send directly instead of waking a task, because the leader is withholding results until
+        // it gets this report.
         let to = (*leader.borrow()).filter(|leader| *leader != me);
         if let Some(leader) = to {
             match (Notification::Applied {
@@ -642,7 +665,7 @@ fn observer(
             .encode()
             {
                 Ok(head) => wire.send(leader, TrafficClass::Control, Frame::from_head(head)),
-                Err(error) => tracing::error!(%error, "a report cannot be encoded"),
+                Err(error) => tracing::error!(%error, "failed to encode the applied index report"),
             }
         }
     })
@@ -658,15 +681,15 @@ fn raft_config(config: &Config) -> Result<openraft::Config, OpenError> {
         enable_pre_vote: Some(true),
         max_payload_entries: 1024,
         broadcast_submitted_on_append: Some(true),
-        // A leader that restarts may have applied less than it answered for: it must be elected anew, and apply its first
-        // entry, before the ledger may count on what it has applied.
+        // A restarted leader may have applied less than it acknowledged. It must be re-elected and
+        // apply its first entry before the lease table can rely on its applied index.
         enable_leader_restore: Some(false),
-        // A node may have accepted that its data is older than it was (see `editions`): it is sent
-        // again what it had.
+        // A node may have accepted a data rollback (see `DataGenerations::accept_loss`). The leader
+        // then resends the lost entries.
         allow_log_reversion: Some(true),
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(config.snapshot_every),
         max_in_snapshot_log_to_keep: config.log_kept,
-        // Behind what is kept, a node gets a snapshot; before that, entries.
+        // A node that lags beyond the retained log gets a snapshot instead of entries.
         replication_lag_threshold: config.snapshot_every + config.log_kept,
         purge_batch_size: 256,
         backoff: "50ms 100ms 200ms ...500ms".into(),

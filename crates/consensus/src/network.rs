@@ -1,12 +1,13 @@
-//! openraft's network over the transport: replication with many appends under way, votes, hand-over, snapshots in parts.
+//! openraft's network traits, implemented on the transport for both kinds of group: pipelined
+//! appends, votes, leadership transfer and chunked snapshots.
 //!
-//! The group's [`NetworkConfig`] says which classes they take. Appends of one leader to one node are sent
-//! in order and answered in order; a failed one ends the stream, and openraft starts the next from
-//! what the node is known to have.
+//! The group's [`NetworkConfig`] selects the traffic class of each request. A leader's appends to
+//! one node are sent and acknowledged in order. A failed append ends the stream, and openraft
+//! starts a new one from the node's last known log position.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a reply that does not fit the request is one error, whichever it is"
+    reason = "every unexpected reply is handled as one error"
 )]
 
 use std::future::Future;
@@ -38,45 +39,48 @@ use crate::wire::{
     pack_record, single_entry,
 };
 
-/// Bytes of a snapshot's part: small enough not to hold up what shares the class.
+/// Size of a snapshot part. Small enough not to delay other traffic on its class.
 const PART_BYTES: usize = 256 << 10;
-/// How long a vote may take: it is written down before it is given.
+/// Timeout for a vote request. The voter persists its vote before it replies.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a node may take to install a snapshot that it has received.
+/// Timeout for a node to install a snapshot after receiving its last part.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How a group's requests travel.
+/// Traffic classes, limits and timeouts for one group's requests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NetworkConfig {
     pub(crate) group: GroupId,
-    /// Heartbeats, votes, hand-over.
+    /// Class of heartbeats, votes and leadership transfers.
     pub(crate) heartbeats: TrafficClass,
-    /// Appends.
+    /// Class of appends.
     pub(crate) appends: TrafficClass,
-    /// Snapshots.
+    /// Class of snapshots.
     pub(crate) snapshots: TrafficClass,
-    /// Whether a commit gets a request of its own. Else followers hear of it with the next append
-    /// or heartbeat, which halves the requests of a group that gets one entry at a time.
+    /// Whether a new commit index is sent in a request of its own. Otherwise followers learn it
+    /// from the next append or heartbeat, which halves the number of requests when entries arrive
+    /// one at a time.
     pub(crate) announces_commits: bool,
-    /// Appends under way to one node.
+    /// Maximum number of appends in flight to one node.
     pub(crate) appends_max: usize,
-    /// Bytes of them, beside the last one.
+    /// Maximum bytes in flight to one node, not counting the last append.
     pub(crate) append_bytes_max: usize,
-    /// How long a heartbeat and the like may take.
+    /// Timeout for heartbeats and other small requests.
     pub(crate) timeout: Duration,
-    /// How long an append with entries may take: a large one, or one behind others, takes a while. A lost link ends it at once.
+    /// Timeout for an append with entries, which may be large or queued behind others. A lost link
+    /// fails it immediately.
     pub(crate) append_timeout: Duration,
 }
 
 impl NetworkConfig {
-    /// The metadata group's.
+    /// Returns the settings of the metadata group.
     pub(crate) fn metadata(timeout: Duration) -> Self {
         Self {
             group: GroupId::Metadata,
             heartbeats: TrafficClass::Raft,
             appends: TrafficClass::Raft,
             snapshots: TrafficClass::Control,
-            // A change is answered when all have applied it.
+            // A change is acknowledged only after all nodes have applied it, so they must learn of
+            // commits promptly.
             announces_commits: true,
             appends_max: 64,
             append_bytes_max: usize::MAX,
@@ -86,7 +90,7 @@ impl NetworkConfig {
     }
 }
 
-/// Makes openraft's connections.
+/// Creates openraft's per-peer connections.
 #[derive(Clone)]
 pub(crate) struct GroupNetwork {
     pub(crate) wire: Arc<WireSlot>,
@@ -96,7 +100,7 @@ pub(crate) struct GroupNetwork {
 
 const NO_BULK: (BulkFormat, Bytes) = (BulkFormat::Packed, Bytes::new());
 
-/// The connection to one node.
+/// One group's connection to one peer.
 #[derive(Clone)]
 pub(crate) struct GroupConnection {
     network: GroupNetwork,
@@ -114,23 +118,23 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
     }
 }
 
-/// Why a request got no usable reply.
+/// The reason a request got no usable reply.
 #[derive(Debug, thiserror::Error)]
 enum RaftRpcError {
     #[error(transparent)]
     Request(#[from] RequestError),
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    #[error("the node answered: {0}")]
+    #[error("peer reported an error: {0}")]
     Failed(String),
-    #[error("the node's answer does not fit the question")]
+    #[error("unexpected reply type")]
     UnexpectedReply,
 }
 
 impl From<RaftRpcError> for RPCError<TypeConfig> {
     fn from(failure: RaftRpcError) -> Self {
         match failure {
-            // openraft waits before it tries again.
+            // `Unreachable` makes openraft back off before it retries.
             RaftRpcError::Request(RequestError::Unreachable)
             | RaftRpcError::Failed(_)
             | RaftRpcError::UnexpectedReply
@@ -177,7 +181,7 @@ impl GroupConnection {
             generations,
             ..
         } = &self.network;
-        // A candidate counts its own vote, which a floor may forbid.
+        // A candidate counts its own vote, so its own lower bound applies to its candidacy too.
         let reply = match generations.refusal(config.group.number(), &candidacy) {
             Some(refusal) => refusal,
             None => {
@@ -199,8 +203,8 @@ impl GroupConnection {
         }
     }
 
-    /// Sends an append; polling what is returned sends it and waits for its answer. `first`: no other append is under way that
-    /// it must not overtake.
+    /// Returns a future that sends an append when polled and resolves to the response. `first`
+    /// means that no earlier append is in flight, so this one cannot overtake any.
     fn append(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
@@ -211,7 +215,8 @@ impl GroupConnection {
         let config = self.network.config;
         let (class, timeout) = match (rpc.entries.is_empty(), first) {
             (true, true) => (config.heartbeats, config.timeout),
-            // Behind others on a class of bulk it takes as long as they do.
+            // On a separate bulk class, an empty append queues behind the others and needs their
+            // longer timeout.
             (true, false) if config.heartbeats == config.appends => {
                 (config.appends, config.timeout)
             }
@@ -245,17 +250,17 @@ impl GroupConnection {
 
 type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// A stream of appends: what comes in, and what is under way.
+/// A pipelined stream of appends: openraft's requests and those in flight.
 struct AppendStream<S> {
     connection: GroupConnection,
     input: Option<S>,
     first: bool,
     in_flight: FuturesOrdered<BoxFuture<'static, (AppendResult, usize)>>,
-    /// Bytes of entries in `flights`.
+    /// Payload bytes in `in_flight`.
     in_flight_bytes: usize,
 }
 
-/// Bytes of the entries of an append.
+/// Returns the total payload size of `entries`.
 fn payload_bytes(entries: &[Entry]) -> usize {
     let bytes = |entry: &Entry| match &entry.payload {
         EntryPayload::Normal(payload) => payload.bytes().len(),
@@ -354,14 +359,14 @@ impl RaftNetworkV2<TypeConfig> for GroupConnection {
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let (to, last) = (self.to, snapshot.meta.last_log_id.map(|id| id.index));
-        tracing::debug!(%to, last, "a view of the state is sent");
+        tracing::debug!(%to, last, "sending a snapshot");
         let sent = tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = self.send_snapshot(vote, snapshot) => sent.map_err(Into::into),
         };
         match &sent {
-            Ok(_) => tracing::debug!(%to, last, "the view was installed"),
-            Err(error) => tracing::debug!(%to, last, %error, "the view was not sent"),
+            Ok(_) => tracing::debug!(%to, last, "peer installed the snapshot"),
+            Err(error) => tracing::debug!(%to, last, %error, "failed to send a snapshot"),
         }
         sent
     }
@@ -412,7 +417,7 @@ fn candidacy(rpc: &VoteRequest<TypeConfig>) -> Candidacy {
 }
 
 impl GroupConnection {
-    /// Sends a view of the state in parts, each after the one before was taken.
+    /// Sends a snapshot in parts, waiting for each to be acknowledged before sending the next.
     async fn send_snapshot(
         &self,
         vote: Vote,
@@ -425,7 +430,7 @@ impl GroupConnection {
             SnapshotData::Scan(scan) => scan,
             SnapshotData::PendingScan(scan) => scan.await.map_err(|e| malformed(&e))?,
             SnapshotData::Durable | SnapshotData::Received(_) | SnapshotData::Staged => {
-                return Err(malformed(&"it is no view that can be sent"));
+                return Err(malformed(&"no data to send"));
             }
         };
         let config = self.network.config;

@@ -1,4 +1,8 @@
-//! This node's presence in the cluster: it is up in the table, linked with its peers, and leaves in good order.
+//! Maintains this node's presence in the cluster.
+//!
+//! The presence task proposes `NodeUp` whenever the routing table's record of this node is missing
+//! or outdated, and keeps the transport's peer list and cluster id current. The module also
+//! implements graceful shutdown.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,15 +20,17 @@ use crate::metadata::{MetadataCore, PRESENCE};
 use crate::wire::Request;
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a node that leaves waits for the cluster to take note.
+/// How long a node that is shutting down waits for the cluster to mark it down.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A node that comes up again and again waits longer each time: from the first pause, doubled, up to the last.
+/// Backoff before a flapping node is marked up again. It doubles from the minimum to the maximum
+/// with each `NodeUp` within `FLAP_WINDOW`.
 const FLAP_PAUSE_MIN: Duration = Duration::from_millis(250);
 const FLAP_PAUSE_MAX: Duration = Duration::from_secs(8);
 const FLAP_WINDOW: Duration = Duration::from_secs(60);
 
 impl MetadataCore {
-    /// Keeps this node up in the table and the transport informed. Ends when the node leaves.
+    /// Keeps this node up in the table and the transport's peer list current. Runs until the node
+    /// shuts down.
     pub(crate) async fn maintain_presence(self: Arc<Self>) {
         let mut known_peers = Vec::new();
         let mut known_cluster = None;
@@ -70,7 +76,8 @@ impl MetadataCore {
         }
     }
 
-    /// Waits for the others' word on this node's data, and tells them of its editions from then on.
+    /// Waits for the peers' reports on this node's data, and then keeps them informed of its
+    /// generations.
     pub(crate) async fn exchange_generations(&self) {
         let should_retain = |node| {
             let table = self.machine.table().read();
@@ -89,9 +96,11 @@ impl MetadataCore {
         }
     }
 
-    /// Everyone to be linked with: members, nodes of the table, whose addresses are the newest, and
-    /// those that are configured. A node that has moved tells the others where it is; when all have
-    /// moved, only their configuration knows, so that its addresses come second.
+    /// Returns the peers to connect to: Raft members, the table's nodes (whose addresses are the
+    /// most recent), and the configured seeds.
+    ///
+    /// A node whose address changes announces it to the others. If all addresses change at once,
+    /// only the configuration has the new ones, so its addresses are listed second as a fallback.
     fn peers(&self) -> Vec<PeerAddress> {
         let mut peers: BTreeMap<String, String> = BTreeMap::new();
         {
@@ -138,7 +147,8 @@ impl MetadataCore {
         record.is_some_and(|record| record.has_ended(target))
     }
 
-    /// The command that brings this node up as it is now, if the table shows it otherwise and it may come up.
+    /// Returns the `NodeUp` command to propose, if the table's record of this node is missing or
+    /// outdated and the node is ready to be marked up.
     fn pending_node_up(&self) -> Option<NodeUp> {
         let up = NodeUp {
             node: self.me(),
@@ -157,7 +167,7 @@ impl MetadataCore {
         let due = match table.node(self.me()) {
             None => true,
             Some(record) if record.incarnation < up.incarnation => true,
-            // Marked down: its owner renews the incarnation first.
+            // The node was marked down and must call `renew_incarnation` first.
             Some(record) if record.incarnation > up.incarnation || !record.up => false,
             Some(record) => {
                 (&record.name, &record.address, &record.amqp, &record.http)
@@ -171,30 +181,32 @@ impl MetadataCore {
         let incarnation = up.incarnation;
         match self.propose(Command::NodeUp(up), PROPOSE_TIMEOUT).await {
             Some(CommandOutcome::Refused(refusal)) => {
-                tracing::warn!(node = %self.config.name, why = %refusal.text, "may not come up yet");
+                tracing::warn!(node = %self.config.name, why = %refusal.text, "failed to mark this node up; retrying");
                 false
             }
             Some(CommandOutcome::Done | CommandOutcome::Retry | CommandOutcome::Queue { .. }) => {
-                tracing::info!(node = %self.config.name, incarnation = incarnation.0, "is up");
+                tracing::info!(node = %self.config.name, incarnation = incarnation.0, "node is up");
                 true
             }
             None => false,
         }
     }
 
-    /// Proposes a command of the node itself; none if it was not answered in time.
+    /// Proposes a command on this node's own behalf. Returns `None` if it is not acknowledged in
+    /// time.
     pub(crate) async fn propose(
         &self,
         command: Command,
         timeout: Duration,
     ) -> Option<CommandOutcome> {
         let receiver = self.proposer.propose([command], timeout).pop()?;
-        let proposed = receiver.await.ok()?.inspect_err(|error| tracing::debug!(node = %self.config.name, %error, "a proposal was not answered")).ok()?;
+        let proposed = receiver.await.ok()?.inspect_err(|error| tracing::debug!(node = %self.config.name, %error, "proposal was not acknowledged")).ok()?;
         self.wait_applied(proposed.index).await;
         Some(proposed.outcome)
     }
 
-    /// Marks this node down, hands leadership over, gives the lease up: in this order, so that nobody waits for this node.
+    /// Marks this node down, transfers leadership and releases the lease. In this order, no peer
+    /// has to wait for this node.
     pub(crate) async fn leave(&self) {
         if self.leaving.swap(true, Ordering::AcqRel) {
             return;
@@ -231,7 +243,8 @@ impl MetadataCore {
         }
     }
 
-    /// Hands leadership over to a voter that has everything, and waits until another leads. Without one, the others elect.
+    /// Transfers leadership to a voter with a complete log and waits for a new leader. If there is
+    /// no such voter, the others hold an ordinary election.
     async fn hand_over(&self) {
         let Some(to) = self.successor() else { return };
         if self.raft.trigger().transfer_leader(to).await.is_err() {
@@ -244,11 +257,11 @@ impl MetadataCore {
             .await
             .is_err()
         {
-            tracing::warn!(node = %self.config.name, %to, "leadership was not taken over in time");
+            tracing::warn!(node = %self.config.name, %to, "timed out waiting for the metadata leadership transfer");
         }
     }
 
-    /// The voter that has most of the log, of those heard of lately.
+    /// Returns a recently seen voter whose log is complete.
     fn successor(&self) -> Option<NodeId> {
         let metrics = self.raft.metrics();
         let latest = metrics.borrow_watched().clone();
@@ -265,7 +278,7 @@ impl MetadataCore {
         let with_log = candidates
             .filter_map(|voter| Some((replicated.get(&voter).copied().flatten()?.index, voter)));
         let (index, to) = with_log.max()?;
-        // A hand-over to one that lags would leave the group without a leader for a while.
+        // A transfer to a lagging voter would leave the group without a leader for a while.
         (Some(index) == latest.last_log_index).then_some(to)
     }
 }

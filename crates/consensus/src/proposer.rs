@@ -1,12 +1,18 @@
-//! This node's proposals on their way to the leader: in order, retried until answered, applied once.
+//! Sends this node's metadata proposals to the leader, in order, and retries them until they are
+//! acknowledged or time out.
 //!
-//! Flow: [`Proposer::propose`] numbers a command, puts it at the end of the line, and sends what the line holds to the leader
-//! if not too much is under way; what is not sent then goes in one batch when an answer comes. When something goes wrong (no
-//! link, another leader, an answer that says an earlier one is missing) the line is sent again from its first unanswered
-//! proposal. Numbers let the group apply each once and in order (see `dedup`), so sending again is always harmless.
-//! One task looks after deadlines, pauses and changes of the leader; it is no part of the way of a proposal.
-//! Invariants: what is proposed later is never applied earlier; a proposal leaves the line when answered or at its deadline; one
-//! that leaves it with [`ProposeError::NoQuorum`] has never been with a leader, so that it is never applied.
+//! [`Proposer::propose`] assigns sequence numbers, appends the commands to a queue, and sends them
+//! unless too many batches are in flight. The rest is sent as one batch when a response arrives.
+//! After any failure (no link, a new leader, or a gap reported by the leader), the queue is resent
+//! from its first unacknowledged proposal. Resending is safe because the state machine deduplicates
+//! by sequence number. A background task handles timeouts, backoff and leader changes, and is not
+//! on a proposal's normal path.
+//!
+//! # Invariants
+//! - Proposals are never applied out of order.
+//! - A proposal leaves the queue when it is acknowledged or at its deadline.
+//! - A proposal that fails with [`ProposeError::NoQuorum`] never reached a leader and is never
+//!   applied.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,17 +27,18 @@ use crate::config::ProposeError;
 use crate::dedup::WINDOW;
 use crate::entry::{Decision, Proposal};
 
-/// Proposals in one batch at most: a batch becomes part of one entry, whose commands are numbered with 16 bits.
+/// Maximum number of proposals per batch. A batch becomes part of one entry, whose commands have
+/// 16-bit positions.
 const BATCH_MAX: usize = 512;
-/// Batches under way at once.
+/// Maximum number of batches in flight.
 const IN_FLIGHT_MAX: usize = 16;
-/// Pauses before the line is sent again: first and longest.
+/// Initial and maximum backoff before the queue is resent.
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
-/// How often deadlines are looked at.
+/// Interval at which deadlines are checked.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A command that was committed.
+/// The result of a committed proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposed {
     /// The log index at which it was applied.
@@ -40,50 +47,51 @@ pub struct Proposed {
     pub outcome: CommandOutcome,
 }
 
-/// The answer that a proposal's caller waits for.
+/// Receives the result of one proposal.
 pub(crate) type ProposalReceiver = oneshot::Receiver<Result<Proposed, ProposeError>>;
 
-/// The outcome of each proposal of a batch, or why there is no answer.
+/// The decision on each proposal of a batch, or the reason there is none.
 pub(crate) type BatchResult = Result<Vec<Decision>, BatchError>;
 
-/// Why there is no answer to a batch.
+/// The reason a batch got no decisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BatchError {
-    /// No leader has got it, nor ever will.
+    /// The batch has not reached a leader and never will.
     NotSent,
-    /// A leader may have it in its log.
+    /// A leader may have appended the batch to its log.
     Unknown,
 }
 
-/// Sends a batch to a leader within the call, so that batches arrive in order as far as they arrive, and calls back once.
+/// Sends a batch to a leader and calls back once with the result. It must send within the call, so
+/// that batches that arrive do so in order.
 pub(crate) type SendBatch = Box<
     dyn Fn(NodeId, Vec<Proposal>, Box<dyn FnOnce(BatchResult) + std::marker::Send>)
         + std::marker::Send
         + Sync,
 >;
 
-/// The line of proposals.
+/// Queues, sends and retries this node's proposals.
 pub(crate) struct Proposer {
     node: NodeId,
     incarnation: Incarnation,
     queue: Mutex<ProposalQueue>,
-    /// Held while batches are taken from the line and sent, so that they are sent in order.
+    /// Held while batches are taken from the queue and sent, to keep them in order.
     sending: Mutex<()>,
-    /// Wakes the task.
+    /// Wakes the background task.
     wake: Notify,
 }
 
 struct ProposalQueue {
     next: u64,
     pending: VecDeque<PendingProposal>,
-    /// All below this have been sent in this round.
+    /// All sequence numbers below this have been sent in the current round.
     sent: u64,
-    /// Counts how often the line was sent from its beginning.
+    /// Number of times the queue has been resent from the start.
     round: u64,
-    /// The node to send to; none before the start, after the end, and while no leader is known.
+    /// The node to send to. `None` before the start, after the stop, and while no leader is known.
     leader: Option<NodeId>,
     send: Option<Arc<SendBatch>>,
-    /// Nothing is sent before this.
+    /// End of the current backoff. Nothing is sent before it.
     resume: Option<Instant>,
     backoff: Duration,
     in_flight: usize,
@@ -96,9 +104,9 @@ struct PendingProposal {
     command: Command,
     proposed: Instant,
     deadline: Instant,
-    /// In how many batches it went that a leader may have got.
+    /// Number of batches containing this proposal that a leader may have received.
     possible_deliveries: u32,
-    /// None once answered.
+    /// `None` once the result has been delivered.
     result_tx: Option<oneshot::Sender<Result<Proposed, ProposeError>>>,
 }
 
@@ -125,7 +133,7 @@ impl Proposer {
         })
     }
 
-    /// Puts commands at the end of the line, next to each other.
+    /// Appends `commands` to the queue with consecutive sequence numbers.
     pub(crate) fn propose(
         self: &Arc<Self>,
         commands: impl IntoIterator<Item = Command>,
@@ -138,7 +146,7 @@ impl Proposer {
             let (result_tx, receiver) = oneshot::channel();
             receivers.push(receiver);
             if queue.stopped {
-                // Nobody can have given up waiting yet.
+                // Cannot fail: the receiver has not been handed out yet.
                 drop(result_tx.send(Err(ProposeError::Stopped)));
                 continue;
             }
@@ -157,13 +165,13 @@ impl Proposer {
         drop(queue);
         self.send_waiting();
         if is_first {
-            // The task sleeps while the line is empty.
+            // The background task sleeps while the queue is empty.
             self.wake.notify_one();
         }
         receivers
     }
 
-    /// Answers everything in line, and everything that comes, with [`ProposeError::Stopped`].
+    /// Fails all queued and future proposals with [`ProposeError::Stopped`].
     pub(crate) fn stop(&self) {
         let mut queue = self.queue.lock();
         queue.stopped = true;
@@ -176,7 +184,7 @@ impl Proposer {
         self.wake.notify_one();
     }
 
-    /// Looks after the line until [`Self::stop`].
+    /// Runs the background task until [`Self::stop`].
     pub(crate) async fn run(
         self: Arc<Self>,
         mut leaders: watch::Receiver<Option<NodeId>>,
@@ -213,7 +221,7 @@ impl Proposer {
         }
     }
 
-    /// Sends what waits, as far as it may be under way.
+    /// Sends queued proposals, up to the in-flight limit.
     fn send_waiting(self: &Arc<Self>) {
         let _in_order = self.sending.lock();
         loop {
@@ -247,7 +255,7 @@ impl Proposer {
         }
     }
 
-    /// Answers those whose time is over.
+    /// Fails the proposals whose deadline has passed.
     fn expire(&self, now: Instant) {
         let mut queue = self.queue.lock();
         queue.pending.retain_mut(|pending| {
@@ -270,14 +278,14 @@ impl Proposer {
 }
 
 impl ProposalQueue {
-    /// Everything is to be sent again, after a pause or at once.
+    /// Schedules the whole queue to be resent, at `resume` or immediately.
     fn start_over(&mut self, resume: Option<Instant>) {
         self.round += 1;
         self.sent = 0;
         self.resume = resume;
     }
 
-    /// The next proposals to send, if any may be.
+    /// Returns the next batch to send, if there is one within the window.
     fn next_batch(&mut self, node: NodeId, incarnation: Incarnation) -> Option<Vec<Proposal>> {
         self.trim();
         let completed_below = self.pending.front()?.sequence;
@@ -306,7 +314,8 @@ impl ProposalQueue {
         Some(batch)
     }
 
-    /// Gives the answers of a batch out; false if the line must be sent again from its first unanswered proposal.
+    /// Delivers a batch's results to the callers. Returns false if the queue must be resent from
+    /// its first unacknowledged proposal.
     fn take_decisions(&mut self, sequences: &[u64], result: BatchResult) -> bool {
         let results = match result {
             Ok(results) if results.len() == sequences.len() => results,
@@ -332,11 +341,11 @@ impl ProposalQueue {
                     continue;
                 }
                 Decision::Late => Err(ProposeError::Refused {
-                    why: "a later start of this node proposes under its identity".into(),
+                    why: "a newer incarnation of this node is proposing with this node's id".into(),
                 }),
             };
             if let Some(waiting) = pending.result_tx.take() {
-                // The caller may have gone; what it proposed is done all the same.
+                // The caller may have dropped its future; the proposal is applied regardless.
                 drop(waiting.send(response));
             }
         }
@@ -353,7 +362,7 @@ impl ProposalQueue {
             .filter(|pending| pending.sequence == sequence)
     }
 
-    /// Forgets answered proposals at the front.
+    /// Removes completed proposals from the front of the queue.
     fn trim(&mut self) {
         while self
             .pending
@@ -365,7 +374,7 @@ impl ProposalQueue {
     }
 }
 
-/// A batch under way. One that is dropped has failed.
+/// Guard for an in-flight batch. Dropping it without a result counts as a failure.
 struct InFlightBatch {
     proposer: Arc<Proposer>,
     round: u64,
@@ -398,7 +407,8 @@ impl InFlightBatch {
             queue.start_over(Some(Instant::now() + backoff));
         }
         drop(queue);
-        // Sending from here could turn one failure into the next within one call: that is left to the task.
+        // Leave sending to the background task. Sending from here could fail immediately and
+        // recurse.
         if has_unsent || must_resend {
             proposer.wake.notify_one();
         }

@@ -1,7 +1,8 @@
-//! The types that openraft is built with here, and how our tasks enter its seeded randomness.
+//! openraft's type configuration, shared by all groups, and seeded randomness for the tasks that
+//! call openraft.
 //!
-//! openraft draws randomness (election timeouts) from a task-local generator, so every task that calls into it is
-//! wrapped by a [`Spawner`], which gives it a seed of its own.
+//! openraft draws election timeouts from a task-local generator. Every task that calls into it must
+//! therefore be wrapped by a [`Spawner`], which gives the task its own seed.
 
 use std::fmt;
 use std::future::Future;
@@ -15,9 +16,9 @@ use crate::entry::EntryResults;
 use crate::machine::MetadataMachine;
 use crate::runtime::MinTimeoutRuntime;
 
-/// The runtime: tokio with seeded randomness.
+/// The tokio runtime with seeded randomness.
 pub(crate) type Runtime = DeterministicRng<MinTimeoutRuntime>;
-/// The Raft group.
+/// The metadata group's openraft instance.
 pub(crate) type Raft = openraft::Raft<TypeConfig, MetadataMachine>;
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, NodeId>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
@@ -31,7 +32,7 @@ pub(crate) type MetricsReceiver =
     openraft::type_config::alias::WatchReceiverOf<TypeConfig, openraft::RaftMetrics<TypeConfig>>;
 pub(crate) type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;
 
-/// openraft's parameters for the metadata group.
+/// openraft's type parameters, for both kinds of group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig;
 
@@ -57,19 +58,20 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// An entry's payload: in the metadata group an encoded batch of proposals (see [`crate::entry`]),
-/// in a shard's whatever was proposed.
+/// An entry's payload: an encoded batch of proposals in the metadata group (see [`crate::entry`]),
+/// or opaque bytes in a shard group.
 #[derive(Clone)]
 pub(crate) struct Payload {
     bytes: Bytes,
-    /// The stored entry that `bytes` is the end of, if it was read from one: so that storing or sending it copies nothing.
+    /// The encoded entry of which `bytes` is the tail, if the payload was decoded from one. It lets
+    /// the entry be stored or sent without a copy.
     stored: Option<Bytes>,
-    /// It was never in a log: neither in this node's nor in another's.
+    /// Whether the payload has never been in any node's log.
     is_new: bool,
 }
 
 impl Payload {
-    /// A payload that this node proposes.
+    /// Creates a payload that this node is proposing.
     pub(crate) fn new(bytes: Bytes) -> Self {
         Self {
             bytes,
@@ -78,7 +80,7 @@ impl Payload {
         }
     }
 
-    /// The payload that follows a stored entry's header.
+    /// Creates a payload from an encoded entry whose header is `header` bytes long.
     pub(crate) fn from_stored(stored: Bytes, header: usize) -> Self {
         Self {
             bytes: stored.slice(header..),
@@ -87,7 +89,7 @@ impl Payload {
         }
     }
 
-    /// Whether this node proposes it, as leader: no log has had it before.
+    /// Whether this node is proposing the payload as leader, so that no log has held it yet.
     pub(crate) fn is_new(&self) -> bool {
         self.is_new
     }
@@ -104,7 +106,8 @@ impl Payload {
         self.stored.as_ref()
     }
 
-    /// Forgets the entry that it was read from.
+    /// Drops the reference to the encoded entry, so that the entry is copied when it is next
+    /// encoded.
     pub(crate) fn detach(&mut self) {
         self.stored = None;
     }
@@ -130,16 +133,17 @@ impl fmt::Display for Payload {
     }
 }
 
-/// A member of the group, as its membership entries name it.
+/// A group member, as recorded in membership entries.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Member {
-    /// Name from the node's configuration.
+    /// The name from the node's configuration.
     pub(crate) name: String,
-    /// Address of its transport when it joined; the routing table knows newer ones.
+    /// The node's transport address when it joined. The routing table has the current one.
     pub(crate) address: String,
 }
 
-/// Answers a write right where it is applied, without waking a task in between.
+/// An openraft responder that runs a callback where the entry is applied, without waking another
+/// task.
 pub(crate) struct CallbackResponder<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> CallbackResponder<T> {
@@ -156,7 +160,7 @@ impl<T: Send + 'static> openraft::raft::responder::Responder<TypeConfig, T>
     }
 }
 
-/// Starts tasks, each with a seed of its own.
+/// Gives each task that calls openraft its own random seed.
 #[derive(Debug)]
 pub(crate) struct Spawner {
     seed: u64,

@@ -1,8 +1,9 @@
-//! The runtime that openraft runs on: tokio, with more patience.
+//! Tokio runtime for openraft that raises every timeout to at least 10 s. This is a deviation from
+//! openraft.
 //!
-//! openraft gives up a vote after the least election timeout. A voter writes its vote down first,
-//! and a disk that is slow takes longer: nobody would ever be elected. The network has deadlines of
-//! its own for all that openraft asks of other nodes.
+//! openraft abandons a vote request after the minimum election timeout. A voter must persist its
+//! vote first, so with a slow disk no leader would ever be elected. The network layer applies its
+//! own timeout to every request that openraft sends.
 
 use std::fmt;
 use std::future::Future;
@@ -11,10 +12,10 @@ use std::time::Duration;
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioInstant, TokioRuntime};
 
-/// openraft waits for everything at least so long.
+/// Lower limit of openraft's timeouts.
 const MIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Tokio's runtime.
+/// openraft's tokio runtime, with `MIN_TIMEOUT` applied.
 pub(crate) struct MinTimeoutRuntime(TokioRuntime);
 
 impl fmt::Debug for MinTimeoutRuntime {

@@ -1,7 +1,8 @@
-//! This node's handling of other nodes' requests and messages.
+//! Handles link events, requests and messages from peers for the metadata group.
 //!
-//! Calls come from the transport's tasks and return at once. Appends reach openraft in the order of their arrival: each is
-//! handed over within the call, and only its answer is awaited elsewhere.
+//! The transport's tasks call these functions, which return without waiting. Appends reach openraft
+//! in arrival order: each is submitted within the call, and only its response is awaited in another
+//! task. Raft requests first pass the rollback check of `DataGenerations`.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -28,11 +29,11 @@ impl MetadataCore {
         };
         match (ours, peer.cluster) {
             (Some(ours), Some(theirs)) if ours != theirs => Err(format!(
-                "node '{}' belongs to cluster {theirs:032x}, node '{}' to cluster {ours:032x}: wipe the data folder of the one that is to join the other's cluster",
+                "node '{}' belongs to cluster {theirs:032x}, but node '{}' belongs to cluster {ours:032x}; wipe the data directory of the node that should join the other cluster",
                 peer.name, self.config.name
             )),
             (Some(_) | None, Some(_) | None) if peer.level < level => Err(format!(
-                "node '{}' runs a release that knows level {}, and the cluster has come to level {level}: run the cluster's release on it",
+                "node '{}' runs a release that supports only feature level {}, but the cluster is at level {level}; upgrade it to the cluster's release",
                 peer.name, peer.level
             )),
             (Some(_) | None, Some(_) | None) => Ok(()),
@@ -45,7 +46,8 @@ impl MetadataCore {
             self.send_notification(peer.node, &notification);
         }
         self.wake_all_tasks();
-        // openraft pauses between attempts at a node that cannot be reached; now it can.
+        // openraft backs off from an unreachable node. Reset the backoff now that the node is
+        // connected.
         let (core, node) = (Arc::clone(self), peer.node);
         drop(self.spawn(async move { core.raft.trigger().reset_backoff([node]).await }));
     }
@@ -78,17 +80,17 @@ impl MetadataCore {
                     self.send_notification(from, &notification);
                 }
             }
-            Err(error) => tracing::warn!(%from, ?class, %error, "a message cannot be read"),
+            Err(error) => tracing::warn!(%from, ?class, %error, "failed to decode a message"),
         }
     }
 
-    /// Sends a message that may be lost.
+    /// Sends a one-way message, which may be lost.
     pub(crate) fn send_notification(&self, node: NodeId, notification: &Notification) {
         match notification.encode() {
             Ok(head) => self
                 .wire
                 .send(node, TrafficClass::Control, Frame::from_head(head)),
-            Err(error) => tracing::error!(%error, "a message cannot be encoded"),
+            Err(error) => tracing::error!(%error, "failed to encode a message"),
         }
     }
 
@@ -100,7 +102,7 @@ impl MetadataCore {
         reply_to: ReplySender,
     ) {
         if request.is_raft_request() {
-            // Weakly: this holds what the request may wait in.
+            // Use a weak reference: `self` owns the gate in which the request may wait.
             let core = Arc::downgrade(self);
             self.generations.enter(from, move || {
                 if let Some(core) = core.upgrade() {
@@ -120,7 +122,7 @@ impl MetadataCore {
         reply_to: ReplySender,
     ) {
         if self.stopped.load(Ordering::Acquire) {
-            // Dropping the answer tells the requester that none will come.
+            // Dropping `reply_to` signals to the requester that no reply will come.
             return;
         }
         if let Some(refusal) = self.generations.refusal(METADATA, &request) {
@@ -192,7 +194,7 @@ impl MetadataCore {
         }
     }
 
-    /// Hands a request to openraft within this call, and awaits its answer elsewhere.
+    /// Submits a request to openraft within this call, and awaits the response in another task.
     fn reply_in_order(
         &self,
         reply: impl Future<Output = Reply> + Send + 'static,
@@ -208,10 +210,7 @@ impl MetadataCore {
         reply_to: ReplySender,
     ) {
         if proposals.iter().any(|proposal| proposal.node != from) {
-            let error = Malformed::new(
-                "proposals",
-                "they are of another node than the one that sends them",
-            );
+            let error = Malformed::new("proposals", "the proposer is not the sending node");
             return reply_to.send(&Reply::Failed(error.to_string()));
         }
         let core = Arc::clone(self);
@@ -242,9 +241,7 @@ impl MetadataCore {
             Err(LeaseRefusal::NotLeading) => Reply::NotLeader {
                 leader: self.leader_hint(),
             },
-            Err(LeaseRefusal::NoQuorum) => {
-                Reply::Refused("no majority has backed this leader of late".into())
-            }
+            Err(LeaseRefusal::NoQuorum) => Reply::Refused("leader has lost its quorum".into()),
             Err(LeaseRefusal::NotMember) => Reply::NotMember,
         }
     }
@@ -254,7 +251,8 @@ impl MetadataCore {
             .release_with(|lease_table| lease_table.release(node, incarnation, Instant::now()));
     }
 
-    /// While this node holds its lease as leader, nothing beyond what it has answered can have been answered by another.
+    /// Returns the last acknowledged index. While this leader holds its own lease, no other leader
+    /// can have acknowledged a later one.
     fn handle_read_index(&self) -> Reply {
         self.renew_own_lease();
         let acked_index = self.lease_table.with(|lease_table| {
@@ -274,11 +272,11 @@ impl MetadataCore {
         if self.is_continuity_known(from) {
             Reply::Done
         } else {
-            Reply::Refused("whether any node has been up all the time is not known yet".into())
+            Reply::Refused("not yet known whether the whole cluster restarted".into())
         }
     }
 
-    /// This node's answer to one that belongs to no cluster.
+    /// Describes this node's cluster and leader to a node that is looking for one.
     fn handle_probe(&self) -> Reply {
         let cluster = self
             .machine
@@ -297,22 +295,22 @@ impl MetadataCore {
         let requester = self.links.lock().get(&from).map(|hello| hello.name.clone());
         if !self.may_bootstrap() {
             return Reply::Refused(format!(
-                "node '{}' has belonged to a cluster",
+                "node '{}' already belongs or has belonged to a cluster",
                 self.config.name
             ));
         }
         if names != self.config.names() {
             let why = format!(
-                "node '{}' is configured with the nodes {:?}, not with {names:?}: they must be the same on all nodes",
+                "node '{}' is configured with the nodes {:?}, not {names:?}; the list must be the same on all nodes",
                 self.config.name,
                 self.config.names()
             );
-            tracing::error!(%why, "no cluster can be founded");
+            tracing::error!(%why, "failed to bootstrap the cluster: node lists differ");
             return Reply::Refused(why);
         }
         if requester.as_deref() != names.first().map(String::as_str) {
             return Reply::Refused(format!(
-                "the node with the least name, '{}', founds the cluster",
+                "only the node whose name sorts first, '{}', may bootstrap the cluster",
                 names.first().map_or("", String::as_str)
             ));
         }

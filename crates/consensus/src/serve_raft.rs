@@ -1,9 +1,8 @@
-//! A group's answers to its leader and to candidates, for any state machine.
+//! Passes appends, votes and leadership transfers from peers to openraft, for both kinds of group.
 //!
-//! Each function's future hands the request to openraft when it is first polled, so requests that
-//! are polled in the order of their arrival reach openraft in this order. Its queue has room for
-//! them: it takes tens of thousands, and a leader has no more than some dozens under way to one
-//! node.
+//! Each function's future submits its request on the first poll, so requests that are first polled
+//! in arrival order reach openraft in that order. openraft's queue always has room: it holds tens
+//! of thousands of requests, and a leader has only a few dozen in flight to one node.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -25,7 +24,8 @@ use crate::wire::{Candidacy, Reply, ReplySender};
 
 type Raft<M> = openraft::Raft<TypeConfig, M>;
 
-/// Polls once within this call, which hands the request to openraft; what is left to wait for goes to `spawn`.
+/// Polls `reply` once within this call, which submits the request to openraft. If the reply is not
+/// ready, passes the remaining wait to `spawn`.
 pub(crate) fn reply_in_order(
     reply: impl Future<Output = Reply> + Send + 'static,
     reply_to: ReplySender,
@@ -61,7 +61,8 @@ pub(crate) async fn append<M: RaftStateMachine<TypeConfig>>(
     let is_heartbeat = request.entries.is_empty();
     let last = request.entries.last().map(|entry| entry.log_id);
     tokio::select! {
-        // openraft gets it first, and may answer behind its disk. It need not be heard then.
+        // Poll openraft first so that it always receives the request. Its response may wait for the
+        // disk, and is not needed if the heartbeat is acknowledged below.
         biased;
         appended = raft.append_entries(request) => match appended {
             Ok(AppendEntriesResponse::Success) => {
@@ -90,7 +91,7 @@ pub(crate) async fn vote<M: RaftStateMachine<TypeConfig>>(
         acker.release(candidacy.vote.term.saturating_sub(1));
     }
     if is_pre_vote && acker.is_in_vote_cooldown() {
-        return Reply::Failed("it has voted just now".into());
+        return Reply::Failed("pre-vote refused: this node voted a moment ago".into());
     }
     let request = VoteRequest {
         vote: candidacy.vote.into(),

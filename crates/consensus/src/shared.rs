@@ -1,4 +1,6 @@
-//! The routing table as the rest of the node reads it, and which of its records other nodes may still lack.
+//! The routing table as shared with the rest of the node. It also tracks which recently changed
+//! records other nodes may not have applied yet, so that a redeclare can be served locally when
+//! that is safe.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -8,13 +10,14 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use warren_model::{Command, CommandOutcome, FeatureLevel};
 use warren_routing::{ApplyOutput, Table};
 
-/// Changed records that are told apart; with more of them, all count as changed.
+/// Maximum number of changed records tracked individually. Beyond it, every record counts as
+/// changed.
 const RECENT_MAX: usize = 4096;
 
-/// The routing table: written by the metadata group alone, read by everyone.
+/// The routing table, written only by the metadata group and read by the whole node.
 ///
-/// The version moves while the table is locked for writing, so whoever holds the read lock sees the version that belongs to
-/// what it reads. Cost of [`Self::version`]: one atomic load.
+/// The version changes under the write lock, so a holder of the read lock sees the version that
+/// matches the contents. [`Self::version`] costs one atomic load.
 #[derive(Debug)]
 pub struct SharedTable {
     table: RwLock<Table>,
@@ -23,16 +26,17 @@ pub struct SharedTable {
     recent: Mutex<RecentChanges>,
 }
 
-/// Changes applied here that may not be applied yet on every node that routes.
+/// Changes applied on this node that some routing node may not have applied yet.
 ///
-/// Only the answer to a proposal says that it has: the leader holds that back until all have applied its entry, and so all before it.
+/// The only evidence that all have applied an entry is the acknowledgement of a proposal in it or
+/// in a later entry, since the leader withholds it until then.
 #[derive(Debug, Default)]
 struct RecentChanges {
-    /// All nodes that route have applied everything up to this entry.
+    /// All routing nodes have applied the log up to this index.
     everywhere: u64,
-    /// Any record may have changed up to this entry.
+    /// Up to this index, any record may have changed.
     untracked_through: u64,
-    /// Entries since, with the hash of the key of each record that they changed.
+    /// The index and key hash of each record changed since then.
     changes: VecDeque<(u64, u64)>,
 }
 
@@ -85,24 +89,25 @@ impl SharedTable {
         }
     }
 
-    /// The log index up to which the table is applied. It grows at entries that leave the routing as it was, too.
+    /// Returns the index of the last applied entry. It also advances for entries that do not affect
+    /// routing.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// The cluster's level, without a lock.
+    /// Returns the cluster's feature level without locking.
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         FeatureLevel(self.level.load(Ordering::Acquire))
     }
 
-    /// The table, locked against changes: hold it for as short as can be.
+    /// Locks the table for reading. Hold the guard as briefly as possible.
     pub fn read(&self) -> RwLockReadGuard<'_, Table> {
         self.table.read()
     }
 
-    /// Changes the table through `change`, which leaves its index at the new version.
+    /// Modifies the table through `change`, which must set the table's index to the new version.
     pub(crate) fn write<R>(&self, change: impl FnOnce(&mut RwLockWriteGuard<'_, Table>) -> R) -> R {
         let mut table = self.table.write();
         let result = change(&mut table);
@@ -120,13 +125,14 @@ impl SharedTable {
     ) -> Vec<CommandOutcome> {
         self.write(|table| {
             let outcomes = table.apply(index, commands, applied);
-            // While nobody reads: whoever sees the change finds it here.
+            // Record under the write lock, so that a reader who sees the change also sees it listed
+            // as recent.
             self.recent.lock().record_changes(index, applied);
             outcomes
         })
     }
 
-    /// Puts another table in the place of this one.
+    /// Replaces the whole table.
     pub(crate) fn replace(&self, with: Table) {
         self.write(|table| {
             self.recent.lock().mark_all_changed(with.index());
@@ -134,13 +140,15 @@ impl SharedTable {
         });
     }
 
-    /// Every node that routes has applied this entry: a proposal in it was answered.
+    /// Records that every routing node has applied `index`, because a proposal in that entry was
+    /// acknowledged.
     pub(crate) fn applied_everywhere(&self, index: u64) {
         self.recent.lock().applied_everywhere(index);
     }
 
-    /// Whether every node that routes has what this table says of a record, by its key. If not, a client that was told of it could publish at another node that
-    /// does not know it yet. To be asked while the table is read.
+    /// Whether every routing node has this table's version of the record with the given key. If
+    /// not, a client that was shown the record could publish through a node that lacks it. Call
+    /// this while holding the read lock.
     #[must_use]
     pub fn is_known_everywhere(&self, record: &[u8]) -> bool {
         !self.recent.lock().contains(record)
@@ -210,12 +218,12 @@ mod tests {
         shared.replace(table);
         assert!(
             shared.is_known_everywhere(&record),
-            "no newer than what is known everywhere"
+            "the replacement is not newer than the acknowledged index"
         );
         let restarted = SharedTable::new(shared.read().clone());
         assert!(
             !restarted.is_known_everywhere(&record),
-            "a node that has just started knows nothing"
+            "a restarted node has seen no acknowledgement yet"
         );
         restarted.applied_everywhere(last);
         assert!(restarted.is_known_everywhere(&record));

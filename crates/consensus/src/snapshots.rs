@@ -1,7 +1,8 @@
-//! Receiving a snapshot: parts are collected in order, checked as a whole, and given to openraft.
+//! Receives a snapshot of the metadata group: collects the parts in order, verifies their digest,
+//! and passes the result to openraft.
 //!
-//! A part that does not continue what is there ends the transfer; its sender starts over. Memory: the whole snapshot, which
-//! becomes the table's own memory in a moment.
+//! An out-of-sequence part aborts the transfer, and the sender starts again. The whole snapshot is
+//! held in memory, as the table built from it will be.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::metadata::MetadataCore;
 use crate::raft::{LogId, SnapshotMeta};
 use crate::wire::{Reply, ReplySender, SnapshotEnd, unpack_records};
 
-/// A snapshot of which parts have come.
+/// A partially received snapshot.
 #[derive(Debug)]
 pub(crate) struct IncomingSnapshot {
     transfer: u64,
@@ -49,10 +50,7 @@ impl IncomingSnapshot {
 
     fn finish(self, end: SnapshotEnd) -> Result<(SnapshotMeta, Vec<(Bytes, Bytes)>), Malformed> {
         if self.digest.finalize().as_bytes() != &end.digest {
-            return Err(Malformed::new(
-                "snapshot",
-                "its parts are not what was sent",
-            ));
+            return Err(Malformed::new("snapshot", "digest mismatch"));
         }
         let meta = SnapshotMeta {
             last_log_id: end.last.map(LogId::from),

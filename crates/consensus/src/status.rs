@@ -1,4 +1,4 @@
-//! The status of the metadata group, for people and for tests.
+//! The status of the metadata group, for operators and tests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use warren_model::{FeatureLevel, NodeId};
 
 use crate::metadata::MetadataCore;
 
-/// The metadata group, as one node sees it.
+/// The metadata group's status, as seen by one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
-    /// Its name.
+    /// This node's name.
     pub name: String,
-    /// The cluster, once founded or joined.
+    /// The cluster id, once this node has bootstrapped or joined a cluster.
     pub cluster: Option<u128>,
     /// The leader, if one is known.
     pub leader: Option<NodeId>,
@@ -26,32 +26,32 @@ pub struct Status {
     pub applied_index: u64,
     /// The last index that this node knows to be committed.
     pub committed_index: Option<u64>,
-    /// The first index that is still in this node's log, if anything was purged.
+    /// The last index purged from this node's log, if any.
     pub purged_index: Option<u64>,
-    /// The cluster's level, which all nodes know.
+    /// The cluster's feature level, which all nodes support.
     pub level: FeatureLevel,
     /// Whether this node may route.
     pub has_lease: bool,
-    /// The members, by id.
+    /// The members, ordered by id.
     pub members: Vec<MemberStatus>,
 }
 
-/// A member of the group, as one node sees it.
+/// A member's status, as seen by one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// The member.
+    /// The member's id.
     pub node: NodeId,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Whether it votes.
+    /// Whether the member is a voter.
     pub voter: bool,
-    /// Whether the table says that it is up.
+    /// Whether the table lists the member as up.
     pub up: bool,
-    /// Whether this node has a link to it; a node has one to itself.
+    /// Whether this node has a link to the member. Always true for the node itself.
     pub linked: bool,
-    /// The newest level that it knows, if it is linked.
+    /// The highest feature level that the member supports, if it is connected.
     pub max_level: Option<FeatureLevel>,
-    /// How long ago the leader heard of it last; known to the leader only.
+    /// Time since the member last contacted the leader. Only the leader reports it.
     pub last_seen: Option<Duration>,
 }
 

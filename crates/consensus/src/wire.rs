@@ -1,8 +1,14 @@
-//! The messages between the nodes of a group, and the little that this crate needs of a transport.
+//! The messages exchanged between the members of a group, and the transport interface that this
+//! crate needs.
 //!
-//! A request's head is a byte with its [`Level`] and a [`Request`] archive, a message's a version byte and a [`Notification`], a reply's a [`Reply`]; bulk
-//! carries log entries ([`pack_entries`]) or records of a snapshot ([`pack_record`]). Everything is validated on arrival.
-//! Before the head of a request to a shard's group stand the shard (`u16`, little endian) and a byte that says what its bulk is.
+//! A transport frame has a head and a bulk part. The head is one of:
+//! - a [`Level`] byte and an archived [`Request`]
+//! - a version byte and an archived [`Reply`]
+//! - a version byte and an archived [`Notification`], for a one-way message
+//!
+//! A request to a shard group has a prefix before its head: the shard (`u16`, little-endian) and a
+//! byte for the format of the bulk. The bulk carries log entries ([`pack_entries`]) or snapshot
+//! records ([`pack_record`]). Everything is validated on arrival.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +28,7 @@ use crate::entry::{
 };
 use crate::raft::{Entry, EntryPayload};
 
-/// A transport, as far as this crate needs one.
+/// The transport operations that this crate uses. Tests substitute a simulated network.
 pub(crate) trait Wire: Send + Sync + 'static {
     /// Queues a one-way message; it may be lost.
     fn send(&self, to: NodeId, class: TrafficClass, frame: Frame);
@@ -34,14 +40,14 @@ pub(crate) trait Wire: Send + Sync + 'static {
         frame: Frame,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>>;
-    /// The nodes to be linked with.
+    /// Sets the nodes to keep links to.
     fn set_peers(&self, peers: Vec<PeerAddress>);
-    /// The cluster that this node now belongs to.
+    /// Sets the id of the cluster that this node belongs to.
     fn set_cluster(&self, cluster: u128);
 }
 
-/// The wire of a part that is running: none before its start and after its end, so that a transport whose handler holds
-/// the part is not held by it for ever.
+/// Holds the transport while a group runs. It is empty before the start and after the stop, which
+/// breaks the reference cycle between a group and the transport whose handler holds it.
 #[derive(Default)]
 pub(crate) struct WireSlot(RwLock<Option<Arc<dyn Wire>>>);
 
@@ -54,14 +60,14 @@ impl WireSlot {
         self.0.read().clone()
     }
 
-    /// Queues a one-way message, if the part is running.
+    /// Queues a one-way message, if the group is running.
     pub(crate) fn send(&self, to: NodeId, class: TrafficClass, frame: Frame) {
         if let Some(wire) = self.get() {
             wire.send(to, class, frame);
         }
     }
 
-    /// Sends a request, if the part is running.
+    /// Sends a request, if the group is running.
     pub(crate) fn request(
         &self,
         to: NodeId,
@@ -79,7 +85,7 @@ impl WireSlot {
 impl Wire for Transport {
     fn send(&self, to: NodeId, class: TrafficClass, frame: Frame) {
         if let Err(error) = Transport::send(self, to, class, frame) {
-            tracing::trace!(%to, %error, "message not sent");
+            tracing::trace!(%to, %error, "failed to send a message");
         }
     }
 
@@ -103,11 +109,11 @@ impl Wire for Transport {
     }
 }
 
-/// Where a reply goes.
+/// Sends the reply to one request.
 pub(crate) enum ReplySender {
-    /// Over a transport.
+    /// Replies over the transport.
     Transport(ReplyTo),
-    /// To whoever stands in for one.
+    /// Replies to a callback of the test network.
     #[cfg(test)]
     Call(Box<dyn FnOnce(Frame) + Send>),
 }
@@ -116,8 +122,8 @@ impl ReplySender {
     pub(crate) fn send(self, reply: &Reply) {
         let frame = match reply.encode() {
             Ok(head) => Frame::from_head(head),
-            // Dropping the answer tells the requester that none will come.
-            Err(error) => return tracing::error!(%error, "a reply cannot be encoded"),
+            // Dropping the sender signals to the requester that no reply will come.
+            Err(error) => return tracing::error!(%error, "failed to encode a reply"),
         };
         match self {
             ReplySender::Transport(reply_to) => reply_to.send(frame),
@@ -127,26 +133,27 @@ impl ReplySender {
     }
 }
 
-/// A request.
+/// A request from one group member to another.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub(crate) enum Request {
-    /// Entries or a heartbeat of a leader. Bulk: the entries.
+    /// Raft's AppendEntries, also used as a heartbeat. The bulk holds the entries.
     Append {
         vote: VoteRecord,
         previous: Option<LogIdRecord>,
         committed: Option<LogIdRecord>,
     },
-    /// A candidate asks for a vote.
+    /// Raft's RequestVote.
     Vote(Candidacy),
-    /// A candidate asks whether it would get a vote.
+    /// Checks whether the candidate would get the vote, without changing the term.
     PreVote(Candidacy),
-    /// A leader hands over.
+    /// Transfers leadership.
     Transfer {
         from: VoteRecord,
         to: NodeId,
         last: Option<LogIdRecord>,
     },
-    /// Part of a snapshot. Bulk: records. The parts of one transfer come in order, and the last one says so.
+    /// One part of a snapshot, with records in the bulk. The parts of a transfer arrive in order,
+    /// and `end` is set on the last.
     Snapshot {
         transfer: u64,
         number: u64,
@@ -154,47 +161,50 @@ pub(crate) enum Request {
     },
     /// Proposals of the sending node, in order.
     Propose { proposals: Vec<Proposal> },
-    /// The sending node asks for its lease to be renewed, and says how far it has applied.
+    /// Requests a lease renewal and reports the sender's applied index.
     Renew {
         incarnation: Incarnation,
         applied: u64,
     },
-    /// The sending node routes no more, now and for the rest of its process: its lease need not be waited for.
+    /// Gives up the lease for the rest of the sender's incarnation, so that the leader need not
+    /// wait for it to expire.
     Release { incarnation: Incarnation },
-    /// Up to where must be applied to see everything that is acknowledged?
+    /// Requests the index that must be applied to see all acknowledged changes.
     ReadIndex,
-    /// Asks for the receiver's standing. Sent by a node that belongs to no cluster.
+    /// Requests the receiver's cluster id and leader. Sent by a node that is looking for a cluster.
     Probe,
-    /// May the sending node found a cluster of exactly these nodes?
+    /// Requests the receiver's consent to bootstrap a cluster of exactly these nodes.
     BootstrapPromise { names: Vec<String> },
-    /// The sending node wants to be a member.
+    /// Requests membership for the sender.
     Join { name: String, address: String },
-    /// May the sending node, which has started, come up in the table?
+    /// Requests the leader's permission for the sender, which has just started, to propose
+    /// `NodeUp`.
     NodeUpCheck,
-    /// How far has the receiver come in each group? Only to nodes that know [`Level::RAFT_POSITIONS`].
+    /// Requests the receiver's Raft position in each group. Sent only to nodes that support
+    /// [`Level::RAFT_POSITIONS`].
     Positions,
 }
 
-/// The group that a request is for.
+/// Identifies the group that a request is addressed to.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum GroupId {
     /// The metadata group.
     Metadata,
-    /// A shard's.
+    /// The group of a shard.
     Shard(ShardId),
 }
 
-/// The form of the bulk of an append to a shard's group.
+/// The format of the bulk in an append to a shard group.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum BulkFormat {
-    /// Made by [`pack_entries`].
+    /// Any number of entries, encoded by [`pack_entries`].
     Packed,
-    /// Made by [`single_entry`].
+    /// One large entry, encoded by [`single_entry`].
     Single,
 }
 
 impl GroupId {
-    /// The number of its log.
+    /// Returns the number of the group's log in the log store.
     pub(crate) fn number(self) -> u64 {
         match self {
             GroupId::Metadata => crate::log::METADATA,
@@ -202,7 +212,7 @@ impl GroupId {
         }
     }
 
-    /// A request's head as it goes to this group.
+    /// Encodes the head of a request to this group.
     pub(crate) fn encode_head(
         self,
         request: &Request,
@@ -217,12 +227,12 @@ impl GroupId {
         }
     }
 
-    /// Reads a head that went to a shard's group.
+    /// Decodes the head of a request to a shard group.
     pub(crate) fn decode_shard_head(
         head: &[u8],
     ) -> Result<(ShardId, BulkFormat, Request), Malformed> {
         let Some((&[low, high, format], request)) = head.split_first_chunk::<3>() else {
-            return Err(Malformed::new("request", "cut short"));
+            return Err(Malformed::new("request", "truncated"));
         };
         let format = match format {
             0 => BulkFormat::Packed,
@@ -230,7 +240,7 @@ impl GroupId {
             other => {
                 return Err(Malformed::new(
                     "request",
-                    format!("unknown form {other} of its bulk"),
+                    format!("unknown bulk format {other}"),
                 ));
             }
         };
@@ -251,95 +261,95 @@ pub(crate) struct Candidacy {
     pub(crate) transfer: bool,
 }
 
-/// The message that completes a snapshot.
+/// Metadata sent with the last part of a snapshot.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub(crate) struct SnapshotEnd {
     pub(crate) vote: VoteRecord,
     pub(crate) last: Option<LogIdRecord>,
     pub(crate) membership: MembershipRecord,
-    /// BLAKE3 of the bulk of all parts.
+    /// BLAKE3 hash of the bulk of all parts.
     pub(crate) digest: [u8; 32],
 }
 
-/// A reply.
+/// The reply to a `Request`.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub(crate) enum Reply {
-    /// The request could not be served; for people.
+    /// The request failed, for the given human-readable reason.
     Failed(String),
     /// All entries are stored.
     Appended,
-    /// Entries up to here are stored.
+    /// Entries up to this one are stored.
     AppendedUpTo(Option<LogIdRecord>),
-    /// The entry before the first one does not match.
+    /// The receiver's log does not match the entry before the first appended one.
     Conflict,
-    /// A newer vote is known.
+    /// The receiver has a higher vote.
     HigherVote(VoteRecord),
-    /// Answer to both kinds of candidacy.
+    /// The response to a vote or pre-vote request.
     Vote {
         vote: VoteRecord,
         granted: bool,
         last: Option<LogIdRecord>,
     },
-    /// The hand-over goes on.
+    /// The leadership transfer is proceeding.
     Transferring,
-    /// The hand-over was refused, because a newer vote is known.
+    /// The leadership transfer was refused because the receiver has a newer vote.
     TransferVoteChanged {
         expected: VoteRecord,
         actual: VoteRecord,
     },
-    /// The hand-over was refused, because entries are missing.
+    /// The leadership transfer was refused because the receiver lacks entries.
     TransferNotFlushed {
         expected: Option<LogIdRecord>,
         actual: Option<LogIdRecord>,
     },
-    /// The part was taken.
+    /// The snapshot part was accepted.
     SnapshotPart,
-    /// The snapshot was judged; the vote tells whether it was installed.
+    /// The whole snapshot was processed. The vote shows whether it was installed.
     Snapshot { vote: VoteRecord },
     /// The outcome of each proposal.
     Proposed { results: Vec<Decision> },
-    /// The answering node does not lead.
+    /// The receiver is not the leader.
     NotLeader { leader: Option<LeaderHint> },
     /// The lease is renewed.
     Granted(LeaseGrant),
-    /// The sending node is not a member.
+    /// The requester is not a member.
     NotMember,
-    /// Done.
+    /// The request succeeded.
     Done,
-    /// Up to here.
+    /// The index that `ReadIndex` requested.
     Index(u64),
-    /// Answer to a probe.
+    /// The response to a probe.
     ClusterInfo {
         cluster: Option<u128>,
         fresh: bool,
         leader: Option<LeaderHint>,
     },
-    /// The sending node is a member now.
+    /// The requester is now a member.
     Joined,
-    /// No, and why; for people.
+    /// The request was refused, for the given human-readable reason.
     Refused(String),
-    /// So far, by the number of the group's log.
+    /// The receiver's Raft positions by log number, and the metadata group's members.
     Positions(Vec<(u64, RaftPosition)>, Members),
 }
 
-/// The members of the metadata group, as a node's log has them.
+/// The metadata group's members according to one node's log.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub(crate) struct Members {
-    /// The entry that names them.
+    /// The membership entry that lists them.
     pub(crate) as_of: Option<LogIdRecord>,
     pub(crate) names: Vec<(NodeId, String)>,
 }
 
-/// A renewed lease.
+/// A granted or renewed lease.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LeaseGrant {
-    /// Counted from when the request was sent.
+    /// The lease's duration, counted from when the request was sent.
     pub(crate) nanos: u64,
-    /// The lease holds only for a table that has applied this.
+    /// The lease is valid only once the table has applied this index.
     pub(crate) must_apply: u64,
 }
 
-/// The node to ask instead.
+/// The leader to which a request is redirected.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LeaderHint {
     pub(crate) node: NodeId,
@@ -350,13 +360,13 @@ pub(crate) struct LeaderHint {
 /// A one-way message.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Notification {
-    /// A start of the sending node's process has applied up to here.
+    /// Reports the last index that an incarnation of the sender has applied.
     Applied {
         incarnation: Incarnation,
         applied: u64,
     },
-    /// Which edition of its own data the sending node has written, and which one of the receiver's
-    /// it knows (see [`crate::generations`]). Only to nodes that know [`Level::DATA_GENERATIONS`].
+    /// Reports the sender's own data generation and the latest generation of the receiver that it
+    /// knows (see `DataGenerations`). Sent only to nodes that support [`Level::DATA_GENERATIONS`].
     Generations { own: u64, yours: u64 },
 }
 
@@ -382,7 +392,7 @@ impl Request {
         self.encode_after(Vec::new())
     }
 
-    /// Encodes it behind what is in `bytes`.
+    /// Appends the encoded request to `bytes`.
     fn encode_after(&self, mut bytes: Vec<u8>) -> Result<Bytes, Malformed> {
         bytes.push(self.level().0);
         let bytes = rkyv::api::high::to_bytes_in::<_, rancor::Error>(self, bytes)
@@ -390,13 +400,13 @@ impl Request {
         Ok(bytes.into())
     }
 
-    /// Reads one of any level up to `known`.
+    /// Decodes a request of any feature level up to `max_level`.
     pub(crate) fn decode(bytes: &[u8], max_level: FeatureLevel) -> Result<Self, Malformed> {
         rkyv::from_bytes::<Self, rancor::Error>(strip_level(bytes, max_level, "request")?)
             .map_err(|e| Malformed::new("request", e))
     }
 
-    /// Whether the answer binds this node: it says that it has voted, or stored something.
+    /// Whether the reply commits this node to something in Raft: a vote, or having stored data.
     pub(crate) fn is_raft_request(&self) -> bool {
         match self {
             Request::Append { .. }
@@ -416,7 +426,7 @@ impl Request {
         }
     }
 
-    /// The least level at which the receiver can read it.
+    /// Returns the lowest feature level at which the receiver can decode this request.
     fn level(&self) -> FeatureLevel {
         match self {
             Request::Append { .. }
@@ -440,10 +450,11 @@ impl Request {
 versioned_archive!(Reply, "reply");
 versioned_archive!(Notification, "message");
 
-/// An entry of at least this, stored, stays in the memory that it came in; what else that pins is little.
+/// Minimum encoded size at which a received entry keeps sharing the receive buffer. For an entry
+/// this large, the rest of the pinned buffer is negligible.
 const SHARED_BYTES_MIN: usize = 64 << 10;
 
-/// Entries as bulk: `index u64, length u32, stored entry` each, little endian.
+/// Encodes entries as bulk. Each is `index u64, length u32, encoded entry`, little-endian.
 pub(crate) fn pack_entries(entries: &[Entry]) -> Result<Bytes, Malformed> {
     let stored: Vec<Bytes> = entries
         .iter()
@@ -458,11 +469,11 @@ pub(crate) fn pack_entries(entries: &[Entry]) -> Result<Bytes, Malformed> {
     Ok(bulk.into())
 }
 
-/// The entries in a bulk. Their payloads share its memory.
+/// Decodes the entries in `bulk`. Their payloads share its memory.
 pub(crate) fn unpack_entries(mut bulk: Bytes) -> Result<Vec<Entry>, Malformed> {
     let mut entries = Vec::new();
     while !bulk.is_empty() {
-        let truncated = || Malformed::new("entries", "cut short");
+        let truncated = || Malformed::new("entries", "truncated");
         let index = bulk.try_get_u64_le().map_err(|_| truncated())?;
         let len = bulk.try_get_u32_le().map_err(|_| truncated())? as usize;
         if bulk.len() < len {
@@ -473,31 +484,34 @@ pub(crate) fn unpack_entries(mut bulk: Bytes) -> Result<Vec<Entry>, Malformed> {
     Ok(entries)
 }
 
-/// An entry out of what arrived.
+/// Decodes one received entry.
 fn decode_received(index: u64, stored: &Bytes) -> Result<Entry, Malformed> {
     let mut entry = decode_entry(index, stored)?;
     if stored.len() < SHARED_BYTES_MIN
         && let EntryPayload::Normal(payload) = &mut entry.payload
     {
-        // The log keeps entries for long: a small one must not keep all that it came with.
+        // The log caches entries for a long time, so a small one must not pin the whole receive
+        // buffer.
         payload.detach();
     }
     Ok(entry)
 }
 
-/// The one entry, as bulk that copies nothing: the receiver knows its index from the entry before it.
+/// Encodes a single large entry as bulk without copying, or returns `None` if `entries` is anything
+/// else. The receiver derives the index from the previous log id.
 pub(crate) fn single_entry(entries: &[Entry]) -> Option<Bytes> {
     let [entry] = entries else { return None };
     let stored = encode_entry(entry).ok()?;
     (stored.len() >= SHARED_BYTES_MIN).then_some(stored)
 }
 
-/// The entry of a bulk that [`single_entry`] made.
+/// Decodes bulk produced by [`single_entry`].
 pub(crate) fn unpack_single_entry(index: u64, bulk: &Bytes) -> Result<Entry, Malformed> {
     decode_received(index, bulk)
 }
 
-/// Appends a record of a snapshot: `length u32, length u32, key, value`, little endian.
+/// Appends a snapshot record to `bulk`: `key length u32, value length u32, key, value`,
+/// little-endian.
 pub(crate) fn pack_record(key: &[u8], value: &[u8], bulk: &mut Vec<u8>) -> Result<(), Malformed> {
     bulk.put_u32_le(length(key)?);
     bulk.put_u32_le(length(value)?);
@@ -506,13 +520,13 @@ pub(crate) fn pack_record(key: &[u8], value: &[u8], bulk: &mut Vec<u8>) -> Resul
     Ok(())
 }
 
-/// The records in a bulk, which they share.
+/// Decodes the snapshot records in `bulk` into `records`. They share its memory.
 pub(crate) fn unpack_records(
     mut bulk: Bytes,
     records: &mut Vec<(Bytes, Bytes)>,
 ) -> Result<(), Malformed> {
     while !bulk.is_empty() {
-        let truncated = || Malformed::new("records", "cut short");
+        let truncated = || Malformed::new("records", "truncated");
         let key = bulk.try_get_u32_le().map_err(|_| truncated())? as usize;
         let value = bulk.try_get_u32_le().map_err(|_| truncated())? as usize;
         if bulk.len() < key.saturating_add(value) {
@@ -524,8 +538,12 @@ pub(crate) fn unpack_records(
 }
 
 fn length(bytes: &[u8]) -> Result<u32, Malformed> {
-    u32::try_from(bytes.len())
-        .map_err(|_| Malformed::new("bulk", format!("{} bytes in one piece", bytes.len())))
+    u32::try_from(bytes.len()).map_err(|_| {
+        Malformed::new(
+            "bulk",
+            format!("item of {} bytes is too large", bytes.len()),
+        )
+    })
 }
 
 #[cfg(test)]
@@ -568,7 +586,7 @@ mod tests {
         assert!(Request::decode(&newer, FeatureLevel::FIRST).is_err());
     }
 
-    /// Nodes of an older release read the first of them.
+    /// Nodes running an older release decode the first variant.
     #[test]
     fn notification_encoding_matches_golden_bytes() {
         let applied = Notification::Applied {
@@ -638,7 +656,7 @@ mod tests {
         assert_eq!(
             payload.stored(),
             None,
-            "it does not hold on to what it came with"
+            "a small entry does not pin the receive buffer"
         );
     }
 

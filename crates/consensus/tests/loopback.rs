@@ -1,4 +1,5 @@
-//! Three nodes over the real transport on loopback, with simulated disks, in real time.
+//! Tests three metadata group members over the real transport on loopback, with simulated disks, in
+//! real time.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 use std::net::UdpSocket;
@@ -165,7 +166,8 @@ async fn declared_everywhere(nodes: &[Node], at: usize, name: &str) {
         "{proposed:?}"
     );
     for node in nodes {
-        // On a busy machine a node may have lost its lease for a moment; then it does not route, and need not know.
+        // On a busy machine a node may briefly lose its lease. It then does not route, so it need
+        // not have the queue yet.
         if node.metadata.may_route() {
             assert!(
                 node.metadata.table().read().queue("/", name).is_some(),
@@ -188,14 +190,14 @@ async fn declares_are_visible_everywhere_and_survive_leader_failure() {
         .position(|node| node.metadata.status().node == leader)
         .unwrap();
     let old = nodes.remove(at);
-    // As if killed: nobody is told but by silence.
+    // Simulate a crash: the leader does not announce its shutdown to the group.
     old.transport.shutdown().await;
     for n in 60..90 {
         declared_everywhere(&nodes, n % 2, &format!("q{n}")).await;
     }
     assert!(
         !old.metadata.may_route(),
-        "cut off for longer than its lease"
+        "the old leader was disconnected for longer than its lease"
     );
     for node in &nodes {
         assert_ne!(node.metadata.status().leader, Some(leader));

@@ -1,44 +1,47 @@
-//! Message bodies: who sent the message, which one it is, filler of any length, and a checksum over all of it.
+//! The format of message bodies: a stamp that identifies the message, filler of any length, and a
+//! checksum over both.
 //!
 //! ```text
-//! run:u64 round:u16 publisher:u16 queue:u16 0:u16 seq:u64 filler… checksum:u64      (big-endian; the checksum is BLAKE3's first 8 bytes)
+//! run:u64 round:u16 publisher:u16 queue:u16 0:u16 seq:u64 filler… checksum:u64
 //! ```
+//!
+//! Integers are big-endian. The checksum is the first 8 bytes of the BLAKE3 hash.
 
 use thiserror::Error;
 
 const HEADER_LEN: usize = 24;
 const CHECKSUM_LEN: usize = 8;
-/// The smallest body.
+/// The minimum length of a body.
 pub const MIN_BODY_LEN: usize = HEADER_LEN + CHECKSUM_LEN;
 
-/// A message's sender and number.
+/// Identifies a message by its publisher and sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
-    /// The run of the test: a number that two runs do not share.
+    /// Identifies the test run, so that messages from other runs are detected.
     pub run: u64,
     /// The round within the run.
     pub round: u16,
-    /// The publisher.
+    /// The publisher's number.
     pub publisher: u16,
-    /// The queue that it was published to.
+    /// The index of the queue that it was published to.
     pub queue: u16,
     /// The publisher's sequence number, from 0.
     pub seq: u64,
 }
 
-/// A body that no publisher of this test has sent.
+/// The reason why a body cannot have come from a publisher of this test.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum BodyError {
-    /// Too short.
-    #[error("a body of {0} bytes, shorter than the shortest")]
+    /// The body is shorter than the minimum.
+    #[error("body of {0} bytes is too short")]
     Short(usize),
-    /// Some byte is not what was sent.
-    #[error("a body of {0} bytes whose checksum does not match")]
+    /// The checksum does not match.
+    #[error("body of {0} bytes has an invalid checksum")]
     Checksum(usize),
 }
 
 impl Stamp {
-    /// A body of `len` bytes, or of the smallest length.
+    /// Builds a body of `len` bytes, or of the minimum length if that is greater.
     pub fn body(&self, len: usize) -> Vec<u8> {
         let mut body = Vec::with_capacity(len.max(MIN_BODY_LEN));
         body.extend_from_slice(&self.run.to_be_bytes());
@@ -46,7 +49,8 @@ impl Stamp {
             body.extend_from_slice(&field.to_be_bytes());
         }
         body.extend_from_slice(&self.seq.to_be_bytes());
-        // Filler that differs from message to message, so that a block of another message in its place is seen.
+        // The filler differs between messages, so that a block swapped in from another message is
+        // detected.
         let mut filler = self.seq ^ u64::from(self.publisher) << 48 | 1;
         while body.len() + CHECKSUM_LEN < len {
             filler ^= filler << 13;
@@ -61,10 +65,10 @@ impl Stamp {
         body
     }
 
-    /// The stamp of a body.
+    /// Parses and verifies a body.
     ///
     /// # Errors
-    /// If it is none of ours, or has been changed.
+    /// If the body is too short or its checksum does not match.
     pub fn parse(body: &[u8]) -> Result<Self, BodyError> {
         let Some((content, found)) = body.split_last_chunk::<CHECKSUM_LEN>() else {
             return Err(BodyError::Short(body.len()));

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line options of the crash test.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,37 +13,40 @@ use crate::history::FaultKind;
 #[derive(Debug, Clone, Parser)]
 #[command(name = "warren-crash", version, after_help = HELP)]
 pub struct Cli {
-    /// The warren binary.
+    /// Path of the warren binary.
     #[arg(long, value_name = "PATH")]
     pub warren: PathBuf,
-    /// The folder with ca.pem, and nodeN.pem and nodeN.key for the three nodes.
+    /// Directory with ca.pem, and nodeN.pem and nodeN.key for the three nodes.
     #[arg(long, value_name = "DIR")]
     pub certificates: PathBuf,
-    /// Where the nodes keep data and logs. Emptied at the start, kept if something is wrong.
+    /// Directory for the nodes' data and logs. It is emptied at the start and kept if there are
+    /// violations.
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// How long faults and load go on; fractions are fine.
+    /// Duration of load and faults in minutes; fractions are allowed.
     #[arg(long, default_value = "2", value_parser = minutes)]
     pub minutes: Duration,
-    /// Seed of faults, routes and sizes; a random one by default, and printed. It does not fix when processes run.
+    /// Seed for faults, routes and message sizes [default: random, and printed]. It does not
+    /// control process scheduling.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Kinds of faults; none: `--kinds none`.
+    /// Fault kinds to inject, or none.
     #[arg(long, value_name = "KIND,…", default_value = "kill,stop,partition,restart", value_parser = kinds)]
     pub kinds: Kinds,
-    /// Seconds from one fault's recovery to the next fault, about.
+    /// Approximate seconds between recovery from one fault and the next fault.
     #[arg(long, value_name = "SECONDS", default_value = "3", value_parser = seconds)]
     pub interval: Duration,
-    /// Messages a second, over all publishers.
+    /// Total messages per second across all publishers.
     #[arg(long, default_value_t = 3000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub rate: u32,
-    /// A wait of more than this many seconds is a hang.
+    /// Report any wait longer than SECONDS as a hang.
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
     pub hang_limit: Duration,
-    /// Write the report as JSON, too.
+    /// Also write the report to FILE as JSON.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Succeed if and only if there are violations, or violations of this class: for a broker with a planted bug.
+    /// Succeed only if violations are found, optionally of one class. Use this to test a server
+    /// with a mutant.
     #[arg(
         long,
         value_name = "CLASS",
@@ -53,30 +56,24 @@ pub struct Cli {
         value_parser = expected
     )]
     pub expect_failure: Option<ExpectedFailure>,
-    /// Nodes on loopback instead of in network namespaces, and no partitions.
+    /// Run the nodes on loopback instead of in network namespaces. This disables partitions.
     #[arg(long)]
     pub loopback: bool,
-    /// Set by the program itself once it is inside its namespaces.
+    /// Set internally when the program re-executes itself inside its namespaces.
     #[arg(long, hide = true)]
     pub inside: bool,
 }
 
-const HELP: &str = "\
-Example: warren-crash --warren target/release/warren --certificates cluster-config/certificates --data-dir target/crash --minutes 0.5
-`cargo xtask test crash` does that.
+const HELP: &str = "Example: warren-crash --warren target/release/warren --certificates cluster-config/certificates --data-dir target/crash --minutes 0.5\n`cargo xtask test crash` builds the binaries and runs this for you.\n\nThe nodes run in their own network and process namespaces, so nothing is left behind however the program exits.\nWithout permission to create namespaces, the nodes run on loopback without partitions, and the report says so.\n\nExit codes: 0 no violations, 1 violations (reversed by --expect-failure), 2 the test could not run.";
 
-The nodes run in network namespaces of a process tree of its own: nothing is left behind, however the program ends. Without the right
-to make them, the nodes run on loopback and there are no partitions; the report says so.
-Exit codes: 0 nothing is wrong, 1 there are violations (with --expect-failure the other way round), 2 the test could not be run.";
-
-/// The kinds of fault that `--kinds` lists.
+/// The fault kinds selected by `--kinds`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kinds(pub Vec<FaultKind>);
 
-/// The failure that `--expect-failure` asks for.
+/// The violation that `--expect-failure` requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpectedFailure {
-    /// A violation.
+    /// Any violation.
     Any,
     /// A violation of this class.
     Class(FindingClass),
@@ -94,7 +91,7 @@ fn parse_duration(text: &str, unit: f64, max_seconds: f64) -> Result<Duration> {
     let seconds = text.parse::<f64>()? * unit;
     ensure!(
         seconds > 0.0 && seconds <= max_seconds,
-        "not between 0 and {}",
+        "must be greater than 0 and at most {}",
         max_seconds / unit
     );
     Ok(Duration::from_secs_f64(seconds))
@@ -105,8 +102,9 @@ fn kinds(text: &str) -> Result<Kinds> {
         return Ok(Kinds(Vec::new()));
     }
     let kind = |word: &str| {
-        FaultKind::from_str(word, false)
-            .map_err(|_| anyhow!("{word}: not one of kill, stop, partition, restart"))
+        FaultKind::from_str(word, false).map_err(|_| {
+            anyhow!("unknown fault kind '{word}'; expected kill, stop, partition or restart")
+        })
     };
     Ok(Kinds(text.split(',').map(kind).collect::<Result<_>>()?))
 }
@@ -119,7 +117,7 @@ fn expected(text: &str) -> Result<ExpectedFailure> {
         .map(ExpectedFailure::Class)
         .map_err(|_| {
             let names = FindingClass::ALL.map(FindingClass::name).join(", ");
-            anyhow!("{text}: not one of any, {names}")
+            anyhow!("unknown class '{text}'; expected one of: any, {names}")
         })
 }
 

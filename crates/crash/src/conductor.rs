@@ -1,6 +1,9 @@
-//! The conductor: brings faults about and takes them away again, waits for recoveries, and watches the nodes meanwhile.
+//! The fault scheduler: injects and heals faults, waits for recovery, and drains the queues at the
+//! end of a round.
 //!
-//! All its waits look for Ctrl-C and for nodes that ended by themselves: such a node is an incident, and is started again.
+//! It runs on the main thread while the clients run on theirs. Every wait also checks for Ctrl-C
+//! and for nodes that have exited unexpectedly. Such an exit is recorded as an incident, and the
+//! node is restarted.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -18,22 +21,22 @@ use crate::wire::AmqpConnection;
 
 const TICK: Duration = Duration::from_millis(10);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// How long load goes on after the last recovery.
+/// Minimum time for which the load continues after the last recovery.
 const FINAL_LOAD: Duration = Duration::from_secs(2);
-/// After so long without a delivery the queues count as empty.
+/// The queues are presumed empty after this long without a delivery.
 const IDLE_AFTER: Micros = 4_000_000;
-/// After so long without a delivery messages that are ready are stuck.
+/// Ready messages count as stuck after this long without a delivery.
 const STUCK_AFTER: Micros = 15_000_000;
-/// How long deliveries may go on after the load, beyond the hang limit.
+/// Time allowed for draining the queues, in addition to the hang limit.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The conductor.
+/// Controls the nodes and executes the fault plan.
 pub struct FaultScheduler {
-    /// The nodes.
+    /// The node processes.
     pub nodes: Nodes,
-    /// The present round's faults.
+    /// The faults of the current round.
     pub faults: Vec<FaultLog>,
-    /// The present round's incidents.
+    /// The incidents of the current round.
     pub incidents: Vec<Incident>,
     plan: FaultPlan,
     interrupt: Interrupt,
@@ -43,7 +46,7 @@ pub struct FaultScheduler {
 }
 
 impl FaultScheduler {
-    /// A conductor; `epoch` is when the run began.
+    /// Creates a scheduler. `epoch` is the start of the run.
     pub fn new(
         nodes: Nodes,
         plan: FaultPlan,
@@ -63,7 +66,7 @@ impl FaultScheduler {
         }
     }
 
-    /// Starts all nodes and waits until they route; the first start makes the cluster.
+    /// Starts all nodes and waits until they are ready. This bootstraps the cluster.
     pub fn start(&mut self, timeout: Duration) -> Result<()> {
         for node in 0..NODES {
             self.nodes.start(node)?;
@@ -83,7 +86,7 @@ impl FaultScheduler {
             }
             anyhow::ensure!(
                 Instant::now() < deadline,
-                "not all nodes route within {} s; node1 says:\n      {}",
+                "not all nodes were ready within {} s; last lines of node1's log:\n      {}",
                 timeout.as_secs(),
                 self.nodes.log_tail(0)
             );
@@ -92,7 +95,8 @@ impl FaultScheduler {
         Ok(())
     }
 
-    /// Declares the queues, each of its type; a cluster that has just been made may need a moment.
+    /// Declares the queues, given as (name, type). Retries because a new cluster may not be ready
+    /// yet.
     pub fn declare(&mut self, queues: &[(String, &'static str)]) -> Result<()> {
         let deadline = Instant::now() + self.hang_limit;
         loop {
@@ -100,7 +104,7 @@ impl FaultScheduler {
             match attempt {
                 Ok(()) => return Ok(()),
                 Err(error) if Instant::now() > deadline => {
-                    return Err(error).context("cannot declare the queues");
+                    return Err(error).context("failed to declare the queues");
                 }
                 Err(_) => self.wait(Duration::from_millis(200), None, None)?,
             }
@@ -116,7 +120,8 @@ impl FaultScheduler {
         Ok(wire.close()?)
     }
 
-    /// One round: load and faults until `until`, then everything healed and drained.
+    /// Runs one round: injects faults under load until `until`, then waits for recovery and drains
+    /// the queues.
     pub fn round(&mut self, shared: &RoundState, until: Instant) -> Result<()> {
         self.load(shared, until)?;
         self.drain(shared)
@@ -124,7 +129,7 @@ impl FaultScheduler {
 
     fn load(&mut self, shared: &RoundState, until: Instant) -> Result<()> {
         let mut next = self.plan.draw();
-        // The first of a round has none before it.
+        // The first fault of a round has no predecessor to overlap.
         let mut overlaps_previous = false;
         while let Some(fault) = next {
             if !overlaps_previous {
@@ -150,7 +155,7 @@ impl FaultScheduler {
         self.wait(left.max(FINAL_LOAD), None, Some(shared))
     }
 
-    /// A fault from its begin to its healing.
+    /// Injects a fault, waits for its duration and heals it.
     fn inject(
         &mut self,
         fault: &PlannedFault,
@@ -166,12 +171,12 @@ impl FaultScheduler {
             name(node),
             fault.duration.as_secs_f64(),
             if fault.isolates_clients {
-                ", from its clients too"
+                ", including its clients"
             } else {
                 ""
             },
             if overlaps_previous {
-                ", before the one before is recovered from"
+                ", before recovery from the previous fault"
             } else {
                 ""
             }
@@ -211,7 +216,7 @@ impl FaultScheduler {
         Ok(())
     }
 
-    /// Stops a node in order; one that does not end in time is an incident, and is killed.
+    /// Stops a node gracefully. If it does not exit in time, records an incident and kills it.
     fn stop(&mut self, node: usize, shared: Option<&RoundState>) -> Result<()> {
         self.nodes.signal(node, Signal::SIGTERM)?;
         let deadline = Instant::now() + self.hang_limit;
@@ -228,7 +233,7 @@ impl FaultScheduler {
             if Instant::now() > deadline {
                 self.record_incident(
                     IncidentKind::Hung,
-                    format!("{} did not end after SIGTERM", name(node)),
+                    format!("{} did not exit after SIGTERM", name(node)),
                 );
                 return self.nodes.kill(node);
             }
@@ -236,7 +241,7 @@ impl FaultScheduler {
         }
     }
 
-    /// Waits until all nodes route again; says whether they do.
+    /// Waits until all nodes are ready again. Returns false if the hang limit expires first.
     fn wait_for_recovery(&mut self, shared: &RoundState) -> Result<bool> {
         let begin = Instant::now();
         while !self.all_ready() {
@@ -247,7 +252,7 @@ impl FaultScheduler {
                 for node in late {
                     let tail = self.nodes.log_tail(node);
                     let text = format!(
-                        "{} does not route again; the end of its log:\n      {tail}",
+                        "{} did not become ready again; last lines of its log:\n      {tail}",
                         name(node)
                     );
                     self.record_incident(IncidentKind::Hung, text);
@@ -267,7 +272,7 @@ impl FaultScheduler {
         (0..NODES).all(|node| self.nodes.is_ready(node))
     }
 
-    /// Lets publishers get their answers and consumers everything that is there.
+    /// Waits until publishers have received their confirms and consumers have emptied the queues.
     fn drain(&mut self, shared: &RoundState) -> Result<()> {
         shared.enter(Phase::Drain);
         let (begin, began) = (Instant::now(), self.now());
@@ -285,7 +290,9 @@ impl FaultScheduler {
                 }
                 if idle > STUCK_AFTER {
                     for (queue, count) in ready.iter().filter(|(_, count)| *count > 0) {
-                        let text = format!("{queue} has {count} messages that nobody gets");
+                        let text = format!(
+                            "{queue} has {count} ready messages that are not being delivered"
+                        );
                         self.record_incident(IncidentKind::Hung, text);
                     }
                     return Ok(());
@@ -293,7 +300,7 @@ impl FaultScheduler {
             }
             if begin.elapsed() > self.hang_limit + DRAIN_TIMEOUT {
                 let text = format!(
-                    "queues are not empty after {} s: {} deliveries held, the last came {:.1} s ago",
+                    "queues are not empty after {} s: {} deliveries unacked, last delivery {:.1} s ago",
                     begin.elapsed().as_secs(),
                     counter(&shared.unacked),
                     idle as f64 / 1e6
@@ -304,7 +311,8 @@ impl FaultScheduler {
         }
     }
 
-    /// How many messages are ready, by queue; a queue that cannot be asked for has one, so that it is asked for again.
+    /// Returns the number of ready messages in each queue. A queue that cannot be queried counts as
+    /// having one, so that the caller retries.
     fn ready_counts(&self, shared: &RoundState) -> Vec<(String, u32)> {
         let opened =
             AmqpConnection::open(self.nodes.network().addresses(0).amqp, "crash conductor");
@@ -320,7 +328,7 @@ impl FaultScheduler {
         ready
     }
 
-    /// Stops all nodes in order.
+    /// Stops all nodes gracefully.
     pub fn finish(&mut self) -> Result<()> {
         for node in 0..NODES {
             self.stop(node, None)?;
@@ -328,7 +336,7 @@ impl FaultScheduler {
         Ok(())
     }
 
-    /// Kills all nodes, stopped ones too.
+    /// Kills all nodes, including paused ones.
     pub fn kill_all(&mut self) {
         for node in 0..NODES {
             let _ = self.nodes.kill(node);
@@ -345,7 +353,8 @@ impl FaultScheduler {
         micros(self.epoch.elapsed())
     }
 
-    /// Waits, and watches the nodes meanwhile but for one that shall end.
+    /// Sleeps for `duration` while monitoring the nodes. The node `leaving` is expected to exit and
+    /// is ignored.
     fn wait(
         &mut self,
         duration: Duration,
@@ -374,11 +383,11 @@ impl FaultScheduler {
     fn handle_unexpected_exit(&mut self, node: usize, how: &str) -> Result<()> {
         let tail = self.nodes.log_tail(node);
         let text = format!(
-            "{} {how} by itself; the end of its log:\n      {tail}",
+            "{} {how} unexpectedly; last lines of its log:\n      {tail}",
             name(node)
         );
         self.record_incident(IncidentKind::Died, text);
-        // Its clients are no worse off than after a kill.
+        // Record the exit as a kill, because it affects the node's clients in the same way.
         let begin = self.now();
         self.faults.push(FaultLog {
             kind: FaultKind::Kill,

@@ -1,7 +1,8 @@
-//! A consumer: all queues on one channel, with a prefetch; most deliveries are acknowledged at once, some are held for a while, a few are
-//! returned to their queue.
+//! The crash test's consumer. It consumes from all queues on one channel with a prefetch limit, and
+//! logs every delivery.
 //!
-//! A failover must neither lose the held deliveries nor hand them out again.
+//! Most deliveries are acked immediately, some after a delay, and a few are requeued. The delayed
+//! acks test that a failover neither loses nor redelivers unacked messages.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,34 +22,34 @@ use crate::history::{
 use crate::shared::{Phase, RoundState, add, subtract};
 use crate::wire::{AmqpConnection, ConnectionError};
 
-/// Unacknowledged deliveries of each queue.
+/// Prefetch count per queue.
 const PREFETCH: u16 = 64;
-/// How long to wait for something to come.
+/// Maximum time to wait for input in each loop iteration.
 const POLL_TIMEOUT: Duration = Duration::from_millis(5);
-/// How long to wait between attempts to connect.
+/// Delay between connection attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The consumer.
+/// A consumer that stays with one node and reconnects after failures.
 pub struct Consumer<'a> {
     shared: &'a RoundState,
     number: usize,
     address: SocketAddr,
     random: StdRng,
     log: ConsumerLog,
-    /// Deliveries of the present connection that wait, by when they are due and their tag.
+    /// Unacked deliveries on the current connection, keyed by settlement time and delivery tag.
     unacked: BTreeMap<(Micros, u64), PendingDelivery>,
 }
 
-/// A delivery that waits for its acknowledgement or return.
+/// A delivery that is waiting to be acked or requeued.
 #[derive(Clone, Copy)]
 struct PendingDelivery {
-    /// Its place in the log; none for a stranger.
+    /// Its index in the delivery log, or `None` for an unexpected delivery.
     log_index: Option<usize>,
     requeue: bool,
 }
 
 impl<'a> Consumer<'a> {
-    /// A consumer with this number at a node.
+    /// Creates consumer `number` for a node.
     pub fn new(
         shared: &'a RoundState,
         number: usize,
@@ -69,7 +70,7 @@ impl<'a> Consumer<'a> {
         }
     }
 
-    /// Consumes until clients shall close, and hands over its log.
+    /// Consumes until the close phase and returns the log.
     pub fn run(mut self) -> ConsumerLog {
         while self.shared.phase() != Phase::Close {
             let opened = self.connect();
@@ -102,7 +103,8 @@ impl<'a> Consumer<'a> {
         let mut wire =
             AmqpConnection::open(self.address, &format!("crash consumer {}", self.number))?;
         wire.call(request::prefetch(PREFETCH))?;
-        // The answers come among the events, as deliveries may before them.
+        // Do not wait for consume-ok, because deliveries from earlier queues may arrive first. The
+        // responses are handled as events.
         for (number, queue) in self.shared.queues.iter().enumerate() {
             wire.send(request::consume(queue, &number.to_string(), false));
         }
@@ -139,7 +141,7 @@ impl<'a> Consumer<'a> {
             | Event::Returned(_)
             | Event::GetOk(_)
             | Event::Reply(ReplyMethod::Declared { .. }) => Err(ConnectionError::Protocol(
-                format!("a consumer got {event:?}"),
+                format!("unexpected event on a consumer connection: {event:?}"),
             )),
             Event::Reply(_) | Event::Blocked(_) => Ok(()),
         }
@@ -151,9 +153,7 @@ impl<'a> Consumer<'a> {
             .ok()
             .filter(|queue| usize::from(*queue) < self.shared.queues.len())
             .ok_or_else(|| {
-                ConnectionError::Protocol(format!(
-                    "a delivery to consumer {consumer:?}, which is none of ours"
-                ))
+                ConnectionError::Protocol(format!("delivery for unknown consumer tag {consumer:?}"))
             })
     }
 
@@ -200,7 +200,7 @@ impl<'a> Consumer<'a> {
             .map_err(|error: BodyError| UnexpectedReason::InvalidBody(error.to_string()))?;
         if stamp.run != self.shared.run {
             return Err(UnexpectedReason::InvalidBody(
-                "a message of another run".to_owned(),
+                "message from another run".to_owned(),
             ));
         }
         if stamp.round != self.shared.round {
@@ -212,7 +212,7 @@ impl<'a> Consumer<'a> {
         Ok(stamp)
     }
 
-    /// How long to hold a delivery, and whether to return it then.
+    /// Draws how long to keep a delivery unacked, and whether to requeue it afterwards.
     fn plan_settlement(&mut self) -> (Micros, bool) {
         let wait = match self.random.random_range(0..1000) {
             0..10 => self.random.random_range(0..5_000_000),
@@ -222,7 +222,8 @@ impl<'a> Consumer<'a> {
         (wait, self.random.random_ratio(1, 100))
     }
 
-    /// Acknowledges and returns what is due. At the end of a round everything is due, and nothing is returned.
+    /// Acks or requeues the deliveries that are due. After the load phase, all deliveries are acked
+    /// immediately.
     fn settle(&mut self, wire: &mut AmqpConnection, phase: Phase) {
         let now = self.shared.now();
         while let Some(entry) = self.unacked.first_entry() {

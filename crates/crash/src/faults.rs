@@ -1,8 +1,8 @@
-//! Which faults come, when, and to whom: a function of the seed alone.
+//! Generates the sequence of faults from the seed alone.
 //!
-//! Kinds are drawn from a bag that holds each of them once, so that a short run has seen all of them. One node at a time is at fault,
-//! but for hasty faults, which begin while the cluster still recovers from the one before: then a majority is there again only once the
-//! node before is.
+//! Kinds are drawn without replacement, so that even a short run sees every kind. Normally one node
+//! is faulted at a time. An *overlapping* fault starts while the cluster is still recovering from
+//! the previous one, so there may be no majority until the previous node is back.
 
 use std::time::Duration;
 
@@ -12,29 +12,29 @@ use rand::{Rng as _, SeedableRng as _};
 
 use crate::history::FaultKind;
 
-/// How many faults in a hundred do not wait for the recovery from the one before.
+/// Percentage of faults that start without waiting for recovery from the previous one.
 const OVERLAP_PERCENT: u32 = 10;
-/// How many partitions in a hundred cut the node off from its clients too.
+/// Percentage of partitions that also separate the node from its clients.
 const ISOLATE_CLIENTS_PERCENT: u32 = 30;
 
-/// A fault to come.
+/// A fault that has not started yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlannedFault {
     /// The kind of fault.
     pub kind: FaultKind,
-    /// To which node, from 0.
+    /// The index of the affected node.
     pub node: usize,
-    /// How long after the recovery from the one before; a hasty one does not wait for either.
+    /// Delay after recovery from the previous fault. An overlapping fault ignores it.
     pub pause: Duration,
-    /// How long it lasts.
+    /// Duration of the fault.
     pub duration: Duration,
-    /// Whether it begins as soon as the one before is healed.
+    /// Whether it starts as soon as the previous fault is healed, without waiting for recovery.
     pub overlaps_previous: bool,
-    /// Whether a partition cuts the node off from its clients too.
+    /// Whether a partition also separates the node from its clients.
     pub isolates_clients: bool,
 }
 
-/// The faults of a run, in order.
+/// A generator for the faults of a run.
 #[derive(Debug)]
 pub struct FaultPlan {
     random: StdRng,
@@ -46,7 +46,7 @@ pub struct FaultPlan {
 }
 
 impl FaultPlan {
-    /// Faults of these kinds to `nodes` nodes, about `interval` apart.
+    /// Creates a plan with these fault kinds for `nodes` nodes, about `interval` apart.
     pub fn new(seed: u64, kinds: &[FaultKind], nodes: usize, interval: Duration) -> Self {
         Self {
             random: StdRng::seed_from_u64(seed),
@@ -58,7 +58,7 @@ impl FaultPlan {
         }
     }
 
-    /// The next fault; `None` if there is no kind to choose from.
+    /// Returns the next fault, or `None` if no kind is enabled.
     pub fn draw(&mut self) -> Option<PlannedFault> {
         if self.bag.is_empty() {
             self.bag.clone_from(&self.kinds);
@@ -85,7 +85,7 @@ impl FaultPlan {
         })
     }
 
-    /// Short ones are as likely as long ones, to hit every stage of a failover.
+    /// Draws a log-uniform duration, so that faults end at every stage of a failover.
     fn draw_duration(&mut self, kind: FaultKind) -> Duration {
         let (shortest, longest): (f64, f64) = match kind {
             FaultKind::Kill => (0.1, 6.0),

@@ -1,200 +1,202 @@
-//! The history of a round, as its clients and the fault injector saw it: the checker's whole input.
+//! The history of one round, as recorded by the clients and the fault scheduler. It is the
+//! checker's only input.
 //!
-//! Every client writes its own log and no one reads it before the client has ended, so recording takes no lock. Times are microseconds
-//! on one clock, since the run began.
+//! Each client writes its own log, which is read only after the client has finished, so recording
+//! needs no lock. All times are microseconds since the start of the run, on a single clock.
 
 /// Microseconds since the run began.
 pub type Micros = u64;
 
-/// A round.
+/// Everything recorded during one round.
 #[derive(Debug, Default)]
 pub struct History {
-    /// The queues' names; everywhere else a queue is its index here.
+    /// The queue names. Everywhere else, a queue is identified by its index in this list.
     pub queues: Vec<String>,
-    /// The publishers, by their number.
+    /// The publishers' logs, by publisher number.
     pub publishers: Vec<PublisherLog>,
-    /// The consumers.
+    /// The consumers' logs.
     pub consumers: Vec<ConsumerLog>,
-    /// The faults, by when they began.
+    /// The faults, ordered by start time.
     pub faults: Vec<FaultLog>,
-    /// Incidents that the test saw beside its clients: a node that ended by itself, one that did
-    /// not come back.
+    /// Problems that the fault scheduler observed, such as a node that exited unexpectedly or did
+    /// not recover.
     pub incidents: Vec<Incident>,
-    /// When the round began.
+    /// Start of the round.
     pub begin: Micros,
-    /// When the round was over.
+    /// End of the round.
     pub end: Micros,
 }
 
-/// A publisher: one connection at a time, to one node.
+/// The log of one publisher, which has one connection at a time, always to the same node.
 #[derive(Debug, Default)]
 pub struct PublisherLog {
-    /// The node that it connects to, from 0.
+    /// The index of its node.
     pub node: usize,
-    /// Its connections in turn.
+    /// Its connections, in order.
     pub connections: Vec<ConnectionLog>,
     /// Its messages, by sequence number.
     pub messages: Vec<Published>,
 }
 
-/// A consumer: one connection at a time, to one node, that consumes from all queues.
+/// The log of one consumer, which consumes from all queues over one connection at a time, always to
+/// the same node.
 #[derive(Debug, Default)]
 pub struct ConsumerLog {
-    /// The node that it connects to, from 0.
+    /// The index of its node.
     pub node: usize,
-    /// Its connections in turn.
+    /// Its connections, in order.
     pub connections: Vec<ConnectionLog>,
-    /// Its deliveries, in the order in which they came.
+    /// Its deliveries, in order of arrival.
     pub deliveries: Vec<Delivery>,
-    /// Deliveries that carry nothing that this round has published.
+    /// Deliveries that do not contain a message from this round.
     pub unexpected: Vec<UnexpectedDelivery>,
 }
 
-/// A client's connection.
+/// The lifetime of one client connection.
 #[derive(Debug, Clone)]
 pub struct ConnectionLog {
-    /// When it was open.
+    /// When the connection was opened.
     pub opened: Micros,
     /// When and how it ended.
     pub closed: Option<ConnectionEnd>,
 }
 
-/// A connection's end.
+/// The end of a connection.
 #[derive(Debug, Clone)]
 pub struct ConnectionEnd {
     /// When the client noticed.
     pub at: Micros,
-    /// How.
+    /// Why the connection ended.
     pub reason: CloseReason,
 }
 
-/// How a connection ended.
+/// The reason why a connection ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CloseReason {
-    /// The client closed it, at the end of the round.
+    /// The client closed it at the end of the round.
     ByClient,
-    /// The broker closed it or the socket broke.
+    /// The broker closed it, or the socket failed.
     Lost(String),
-    /// The broker sent something that the protocol does not allow.
+    /// The broker violated the protocol.
     ProtocolError(String),
 }
 
-/// A message that was published.
+/// A published message.
 #[derive(Debug, Clone, Copy)]
 pub struct Published {
-    /// The queue.
+    /// The index of the target queue.
     pub queue: u16,
-    /// The connection, by its index in the publisher's links.
+    /// The index of the publisher's connection.
     pub connection: u32,
-    /// When.
+    /// When the message was sent.
     pub sent: Micros,
-    /// The broker's answer.
+    /// The broker's response.
     pub outcome: PublishOutcome,
 }
 
-/// The broker's answer to a publish.
+/// The broker's response to a publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PublishOutcome {
-    /// Nothing: it may have been applied or not.
+    /// No response. The message may or may not have been enqueued.
     Unknown,
     /// `basic.ack`.
     Confirmed(Micros),
     /// `basic.nack`.
     Refused(Micros),
-    /// `basic.return`: it reached no queue.
+    /// `basic.return`: the message was unroutable.
     Returned(Micros),
 }
 
-/// A message that a consumer got.
+/// A message that a consumer received.
 #[derive(Debug, Clone, Copy)]
 pub struct Delivery {
-    /// The consumer's connection, by its index in the consumer's links.
+    /// The index of the consumer's connection.
     pub connection: u32,
     /// The publisher's number.
     pub publisher: u16,
-    /// The queue that it was consumed from.
+    /// The index of the queue that it was consumed from.
     pub queue: u16,
     /// The publisher's sequence number.
     pub seq: u64,
-    /// When.
+    /// When it arrived.
     pub at: Micros,
     /// The broker's redelivered flag.
     pub redelivered: bool,
-    /// The consumer's handling of it.
+    /// How the consumer settled it.
     pub settlement: Settlement,
 }
 
-/// A consumer's handling of a delivery.
+/// How a consumer settled a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Settlement {
-    /// Nothing yet.
+    /// Not settled.
     Unacked,
-    /// It acknowledged it.
+    /// Acked at this time.
     Acked(Micros),
-    /// It returned it to the queue.
+    /// Requeued at this time.
     Requeued(Micros),
 }
 
-/// A delivery that carries nothing that this round has published.
+/// A delivery that does not contain a message from this round.
 #[derive(Debug, Clone)]
 pub struct UnexpectedDelivery {
-    /// When.
+    /// When it arrived.
     pub at: Micros,
-    /// The queue that it was consumed from.
+    /// The index of the queue that it was consumed from.
     pub queue: u16,
-    /// Its defect.
+    /// Why it is unexpected.
     pub reason: UnexpectedReason,
 }
 
-/// The defect of a delivery.
+/// The reason why a delivery is unexpected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnexpectedReason {
-    /// The content is not what its checksum was made of.
+    /// The body is corrupt or belongs to another run.
     InvalidBody(String),
-    /// A message of an earlier round, which had been settled when that round was over.
+    /// The message belongs to an earlier round, and had been settled by the end of that round.
     EarlierRound {
-        /// That round.
+        /// The round in which it was published.
         round: u16,
         /// The broker's redelivered flag.
         redelivered: bool,
     },
 }
 
-/// A fault.
+/// The record of one injected fault.
 #[derive(Debug, Clone)]
 pub struct FaultLog {
     /// The kind of fault.
     pub kind: FaultKind,
-    /// To which node, from 0.
+    /// The index of the affected node.
     pub node: usize,
-    /// When.
+    /// When the fault started.
     pub begin: Micros,
-    /// When the cause was taken away: started again, continued, reconnected.
+    /// When the node was restarted, resumed or reconnected.
     pub healed: Option<Micros>,
-    /// When all nodes said that they route again.
+    /// When all nodes reported that they were ready again.
     pub recovered: Option<Micros>,
-    /// Whether it began before the fault before it was recovered from.
+    /// Whether it started before the cluster had recovered from the previous fault.
     pub overlaps_previous: bool,
 }
 
 /// Kinds of faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
 pub enum FaultKind {
-    /// SIGKILL, and a start some time later.
+    /// SIGKILL, followed later by a restart.
     Kill,
-    /// SIGSTOP, and SIGCONT some time later.
+    /// SIGSTOP, followed later by SIGCONT.
     Stop,
-    /// No packet passes between the node and the others, and at times none between it and its clients.
+    /// Drop all packets between the node and its peers, and sometimes its clients too.
     Partition,
-    /// SIGTERM, and a start some time later.
+    /// SIGTERM, followed later by a restart.
     Restart,
 }
 
 impl FaultKind {
-    /// All of them.
+    /// All fault kinds.
     pub const ALL: [Self; 4] = [Self::Kill, Self::Stop, Self::Partition, Self::Restart];
 
-    /// As on the command line.
+    /// Returns the name used on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Kill => "kill",
@@ -205,22 +207,22 @@ impl FaultKind {
     }
 }
 
-/// Something that went wrong with a node.
+/// A problem that the fault scheduler observed.
 #[derive(Debug, Clone)]
 pub struct Incident {
-    /// When.
+    /// When it was observed.
     pub at: Micros,
-    /// Whether it ended by itself, or did not do in time what it should.
+    /// The kind of problem.
     pub kind: IncidentKind,
-    /// In words.
+    /// A description for the report.
     pub text: String,
 }
 
 /// Kinds of incidents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IncidentKind {
-    /// A node's process ended by itself.
+    /// A node's process exited unexpectedly.
     Died,
-    /// Something did not happen within the hang limit.
+    /// An expected event did not occur within the hang limit.
     Hung,
 }

@@ -1,19 +1,28 @@
-//! `warren-crash`: the crash test. Three real nodes under publish and consume load, faults at random, and a checker that accounts for every
-//! message. `cargo xtask test crash` builds and runs it.
+//! `warren-crash`: the crash test. It runs three real nodes under publish and consume load, injects
+//! random faults, and accounts for every message. `cargo xtask test crash` builds and runs it.
 //!
-//! Flow: [`sandbox`] runs the program again in namespaces of its own, [`network`] lays links that can be cut, [`nodes`] starts the
-//! processes. [`run`] goes through rounds: each has [`publisher`]s and [`consumer`]s at every node, a thread and a connection each, while
-//! the [`conductor`] strikes with the [`faults`] that the seed gives; then all is healed and drained, and the [`checker`] judges what the
-//! clients wrote into the [`history`]. [`report`] tells it.
+//! [`sandbox`] re-executes the program in its own namespaces, [`network`] creates links that can be
+//! cut, and [`nodes`] starts the server processes. [`run`] then executes rounds. In each round,
+//! [`publisher`]s and [`consumer`]s connect to every node, with one thread and one connection each,
+//! while the [`conductor`] module injects the [`faults`] derived from the seed. After the cluster
+//! has recovered and the queues are drained, the [`checker`] analyses the recorded [`history`], and
+//! [`report`] prints the result.
 //!
 //! Invariants:
-//! - The checker is pure and sees only what clients saw; it asks the broker nothing.
-//! - Clients never publish a message twice, so whatever is seen twice was doubled by the broker.
-//! - One node is at fault at a time, but for hasty faults (see [`faults`]); so a majority is always there or coming back.
-//! - Every wait has a deadline, and what overruns it is a finding. Nothing outlives the program (see [`sandbox`]).
-//! - Rate, backlog and the length of a round are bounded, and so is memory.
 //!
-//! Not found by it: what only a loss of power loses. A killed process leaves what it has written to the kernel, synced or not.
+//! - The checker is pure. It sees only the recorded history and never queries the broker.
+//! - Clients never publish a message twice, so every duplicate was created by the broker.
+//! - One node is faulted at a time, except for overlapping faults (see [`faults`]). A majority is
+//!   therefore always available or recovering.
+//! - Every wait has a timeout, and exceeding it is a finding. No process outlives the test (see
+//!   [`sandbox`]).
+//! - The message rate, the backlog and the length of a round are bounded, so memory use is too.
+//!
+//! The test cannot detect data loss that needs a power failure, because the kernel keeps a killed
+//! process's unsynced writes.
+//!
+//! Within the workspace, this crate may depend only on the AMQP client and protocol crates, so it
+//! sees the server only from outside.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -42,9 +51,9 @@ use clap::Parser as _;
 use cli::Cli;
 use interrupt::{EX_INTERRUPTED, Interrupted};
 
-/// There are violations, or those that were expected did not come.
+/// Violations were found, or the expected violations were not.
 const EXIT_VIOLATIONS: u8 = 1;
-/// The test could not be run. clap uses the same code for wrong usage.
+/// The test could not run. clap uses the same code for usage errors.
 const EXIT_FAILED: u8 = 2;
 
 fn main() -> ExitCode {
@@ -66,12 +75,12 @@ fn start(cli: &Cli) -> Result<u8> {
     let loopback_reason = if cli.inside {
         None
     } else if cli.loopback {
-        Some("as --loopback asks".to_owned())
+        Some("requested by --loopback".to_owned())
     } else {
         match sandbox::enter()? {
             sandbox::SandboxResult::Ran(code) => return Ok(code),
             sandbox::SandboxResult::Unavailable(reason) => {
-                Some(format!("no right to make network namespaces: {reason}"))
+                Some(format!("failed to create network namespaces: {reason}"))
             }
         }
     };
@@ -79,7 +88,8 @@ fn start(cli: &Cli) -> Result<u8> {
     print!("{}", report.text(cli.expect_failure));
     if let Some(path) = &cli.json {
         let json = format!("{:#}\n", report.json(cli.expect_failure));
-        std::fs::write(path, json).with_context(|| format!("cannot write {}", path.display()))?;
+        std::fs::write(path, json)
+            .with_context(|| format!("failed to write {}", path.display()))?;
     }
     Ok(if report.passed(cli.expect_failure) {
         0

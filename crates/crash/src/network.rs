@@ -1,14 +1,18 @@
-//! The nodes' network: each node in a namespace with two links, one to the other nodes and one to its clients.
+//! The test network. Each node runs in its own network namespace with two links: one to its peers
+//! and one to its clients.
 //!
 //! ```text
-//!  node1 ── peers0 ──┐                       10.77.0.N   QUIC between nodes, over the bridge "peers"
-//!  node2 ── peers0 ──┼── bridge peers
+//!  node1 ── peers0 ──┐
+//!  node2 ── peers0 ──┼── bridge peers      10.77.0.N  QUIC between nodes
 //!  node3 ── peers0 ──┘
-//!  nodeN ── clients0 ── bridge clients       10.77.1.N   AMQP and HTTP; the test itself is 10.77.1.100
+//!  nodeN ── clients0 ─── bridge clients    10.77.1.N  AMQP and HTTP
 //! ```
 //!
-//! A cut takes the node's port out of the bridge: packets vanish in both directions, and neither side is told, as with a dead switch. Without
-//! the right to make namespaces the nodes listen on loopback, on ports that were free, and nothing can be cut.
+//! The test itself has the address 10.77.1.100.
+//!
+//! A partition detaches the node's port from the bridge. Packets are then dropped silently in both
+//! directions, as with a failed switch. Without permission to create namespaces, the nodes listen
+//! on free loopback ports and partitions are not possible.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
@@ -16,33 +20,33 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail};
 
-/// How many nodes there are.
+/// Number of nodes.
 pub const NODES: usize = 3;
 
-/// Where a node listens.
+/// The listen addresses of a node.
 #[derive(Debug, Clone, Copy)]
 pub struct Addresses {
-    /// For clients.
+    /// AMQP listener.
     pub amqp: SocketAddr,
-    /// For the HTTP API.
+    /// HTTP API listener.
     pub http: SocketAddr,
-    /// For the other nodes.
+    /// Listener for peer links.
     pub cluster: SocketAddr,
 }
 
-/// The network.
+/// The network that connects the nodes and clients.
 #[derive(Debug)]
 pub enum Network {
-    /// Each node in a namespace of its own.
+    /// Each node has its own network namespace.
     Namespaces,
-    /// All nodes on loopback, at these ports.
+    /// All nodes listen on loopback, at these addresses.
     Loopback(Vec<Addresses>),
 }
 
 impl Network {
-    /// Lays the links, inside the [sandbox](crate::sandbox).
+    /// Creates the namespaces, bridges and links. Must run inside the [sandbox](crate::sandbox).
     pub fn namespaces() -> Result<Self> {
-        // Where `ip netns` keeps its names, for this tree alone.
+        // `ip netns` stores its names under /run. A private tmpfs hides them from the host.
         run("mount", "-t tmpfs tmpfs /run")?;
         run("ip", "link set lo up")?;
         for bridge in ["peers", "clients"] {
@@ -70,9 +74,9 @@ impl Network {
         Ok(Self::Namespaces)
     }
 
-    /// Chooses ports that are free now.
+    /// Chooses loopback ports that are currently free.
     pub fn loopback() -> Result<Self> {
-        // Held until all are chosen, so that none is chosen twice.
+        // Keep the sockets open until all ports are chosen, so that no port is chosen twice.
         let (mut tcp, mut udp) = (Vec::new(), Vec::new());
         let mut nodes = Vec::new();
         for _ in 0..NODES {
@@ -95,7 +99,7 @@ impl Network {
         Ok(Self::Loopback(nodes))
     }
 
-    /// Where a node (from 0) listens.
+    /// Returns the addresses of the node with this index.
     pub fn addresses(&self, node: usize) -> Addresses {
         match self {
             Self::Namespaces => {
@@ -113,7 +117,8 @@ impl Network {
         }
     }
 
-    /// A command that runs a program where a node (from 0) is, and that ends with this process.
+    /// Returns a command that runs `program` in a node's namespace. The child is killed when this
+    /// process exits.
     pub fn command(&self, node: usize, program: &Path) -> Command {
         let mut args: Vec<String> = Vec::new();
         if let Self::Namespaces = self {
@@ -127,7 +132,7 @@ impl Network {
         command
     }
 
-    /// Cuts a node (from 0) off from the others, and from its clients too if told so.
+    /// Partitions a node from its peers and, optionally, from its clients.
     pub fn cut(&self, node: usize, isolate_clients: bool) -> Result<()> {
         let number = node + 1;
         run("ip", &format!("link set peers{number} nomaster"))?;
@@ -137,7 +142,7 @@ impl Network {
         Ok(())
     }
 
-    /// Undoes every cut of a node (from 0).
+    /// Reconnects a node to its peers and its clients.
     pub fn heal(&self, node: usize) -> Result<()> {
         let number = node + 1;
         for bridge in ["peers", "clients"] {
@@ -152,7 +157,7 @@ fn run(program: &str, arguments: &str) -> Result<()> {
         .args(arguments.split(' '))
         .stdin(Stdio::null())
         .output()
-        .with_context(|| format!("cannot run {program}"))?;
+        .with_context(|| format!("failed to run {program}"))?;
     if !output.status.success() {
         bail!(
             "{program} {arguments}: {}",

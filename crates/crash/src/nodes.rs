@@ -1,4 +1,5 @@
-//! The three nodes: their configuration, their processes, and what they say of their health.
+//! Manages the three server processes: writes their configuration, starts and signals them, and
+//! queries their health.
 
 use std::fs::{self, OpenOptions};
 use std::io::{Read as _, Write as _};
@@ -14,10 +15,10 @@ use nix::unistd::Pid;
 
 use crate::network::{NODES, Network};
 
-/// How long the HTTP API may take.
+/// Timeout for a health request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The nodes. They are killed when it is dropped.
+/// The node processes. Dropping this value kills them.
 pub struct Nodes {
     network: Network,
     warren: PathBuf,
@@ -26,7 +27,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Writes their configuration into a folder.
+    /// Writes each node's configuration file into `directory`.
     pub fn prepare(
         network: Network,
         warren: &Path,
@@ -34,7 +35,7 @@ impl Nodes {
         directory: &Path,
     ) -> Result<Self> {
         let absolute = |path: &Path| {
-            fs::canonicalize(path).with_context(|| format!("cannot find {}", path.display()))
+            fs::canonicalize(path).with_context(|| format!("failed to resolve {}", path.display()))
         };
         let certificates = absolute(certificates)?;
         let nodes = Self {
@@ -46,7 +47,7 @@ impl Nodes {
         for node in 0..NODES {
             let path = nodes.file(node, "toml");
             fs::write(&path, nodes.configuration(node, &certificates)?)
-                .with_context(|| format!("cannot write {}", path.display()))?;
+                .with_context(|| format!("failed to write {}", path.display()))?;
         }
         Ok(nodes)
     }
@@ -83,12 +84,12 @@ impl Nodes {
         ))
     }
 
-    /// The network.
+    /// Returns the nodes' network.
     pub const fn network(&self) -> &Network {
         &self.network
     }
 
-    /// The nodes' logs.
+    /// Returns the paths of the nodes' logs.
     pub fn logs(&self) -> Vec<PathBuf> {
         (0..NODES).map(|node| self.file(node, "log")).collect()
     }
@@ -100,8 +101,8 @@ impl Nodes {
             .create(true)
             .append(true)
             .open(&path)
-            .with_context(|| format!("cannot write {}", path.display()))?;
-        // In a process group of its own: Ctrl-C is for this program alone.
+            .with_context(|| format!("failed to open {}", path.display()))?;
+        // Use a separate process group, so that Ctrl-C reaches only the test.
         let child = self
             .network
             .command(node, &self.warren)
@@ -114,22 +115,22 @@ impl Nodes {
             .stderr(log)
             .process_group(0)
             .spawn()
-            .with_context(|| format!("cannot run {}", self.warren.display()))?;
+            .with_context(|| format!("failed to run {}", self.warren.display()))?;
         self.children[node] = Some(child);
         Ok(())
     }
 
-    /// Sends a node's process a signal.
+    /// Sends a signal to a node's process, if it has one.
     pub fn signal(&self, node: usize, signal: Signal) -> Result<()> {
         let Some(child) = &self.children[node] else {
             return Ok(());
         };
-        // Not collected yet, so the id is still its own.
-        let pid = Pid::from_raw(i32::try_from(child.id()).context("a process id out of range")?);
-        kill(pid, signal).with_context(|| format!("cannot send {signal} to {}", name(node)))
+        // The child has not been reaped, so its process id cannot have been reused.
+        let pid = Pid::from_raw(i32::try_from(child.id()).context("process id out of range")?);
+        kill(pid, signal).with_context(|| format!("failed to send {signal} to {}", name(node)))
     }
 
-    /// Kills a node and collects it.
+    /// Kills a node and reaps its process.
     pub fn kill(&mut self, node: usize) -> Result<()> {
         if let Some(mut child) = self.children[node].take() {
             child.kill()?;
@@ -138,7 +139,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// How a node's process ended, if it has; told once.
+    /// Returns a node's exit status once, if its process has exited.
     pub fn take_exit_status(&mut self, node: usize) -> Result<Option<ExitStatus>> {
         let Some(child) = &mut self.children[node] else {
             return Ok(None);
@@ -150,7 +151,7 @@ impl Nodes {
         Ok(status)
     }
 
-    /// Whether a node says that it routes.
+    /// Returns whether a node's health check reports that it can route messages.
     pub fn is_ready(&self, node: usize) -> bool {
         self.health(node).is_ok_and(|healthy| healthy)
     }
@@ -169,7 +170,7 @@ impl Nodes {
         Ok(status.ends_with(b" 200"))
     }
 
-    /// The last lines of a node's log.
+    /// Returns the last lines of a node's log.
     pub fn log_tail(&self, node: usize) -> String {
         const LINES: usize = 8;
         let bytes = fs::read(self.file(node, "log")).unwrap_or_default();
@@ -189,15 +190,15 @@ impl Drop for Nodes {
     }
 }
 
-/// A node's name.
+/// Returns the name of the node with this index.
 pub fn name(node: usize) -> String {
     format!("node{}", node + 1)
 }
 
-/// An exit status in words.
+/// Describes an exit status.
 pub fn describe_exit(status: ExitStatus) -> String {
     match status.signal() {
-        Some(signal) => format!("ended by signal {signal}"),
-        None => format!("ended with code {}", status.code().unwrap_or(-1)),
+        Some(signal) => format!("was terminated by signal {signal}"),
+        None => format!("exited with code {}", status.code().unwrap_or(-1)),
     }
 }

@@ -1,7 +1,8 @@
-//! A publisher: persistent, mandatory messages to random queues, each confirmed, at most a window of them without an answer.
+//! The crash test's publisher. It sends persistent, mandatory messages to random queues with a
+//! bounded window of unconfirmed publishes, and logs every outcome.
 //!
-//! It publishes nothing twice: what has no answer when its connection ends stays unknown. So every message that is seen twice was
-//! doubled by the broker.
+//! It never republishes. If the connection ends before a confirm, the outcome stays unknown. Every
+//! duplicate was therefore created by the broker.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -17,16 +18,16 @@ use crate::history::{
 use crate::shared::{Phase, RoundState, add, subtract};
 use crate::wire::{AmqpConnection, ConnectionError};
 
-/// Publishes without an answer.
+/// Maximum number of unconfirmed publishes.
 const WINDOW: usize = 256;
-/// The bytes that may wait to be written before publishing pauses.
+/// Publishing pauses while this many bytes are waiting to be written.
 const MAX_UNWRITTEN_BYTES: usize = 1 << 20;
-/// How long to wait for something to come.
+/// Maximum time to wait for input in each loop iteration.
 const POLL_TIMEOUT: Duration = Duration::from_millis(2);
-/// How long to wait between attempts to connect.
+/// Delay between connection attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The publisher.
+/// A publisher that stays with one node and reconnects after failures.
 pub struct Publisher<'a> {
     shared: &'a RoundState,
     number: u16,
@@ -35,19 +36,19 @@ pub struct Publisher<'a> {
     log: PublisherLog,
 }
 
-/// The publishes of a connection's channel: they are numbered from 1, and follow each other in the
-/// log.
+/// The confirm state of the current channel. Its publishes are numbered from 1 and are contiguous
+/// in the log.
 struct ConfirmWindow {
-    /// The first one's place in the log.
+    /// The log index of the channel's first publish.
     first: usize,
-    /// How many of them have an answer, from the first on without a gap.
+    /// Length of the prefix of publishes that all have an outcome.
     resolved: usize,
-    /// How many have none.
+    /// Number of publishes without an outcome.
     unconfirmed: usize,
 }
 
 impl<'a> Publisher<'a> {
-    /// A publisher with this number at a node.
+    /// Creates publisher `number` for a node.
     pub fn new(
         shared: &'a RoundState,
         number: u16,
@@ -67,7 +68,8 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    /// Publishes until the load ends, waits for all answers until clients shall close, and hands over its log.
+    /// Publishes during the load phase, waits for outstanding confirms until the close phase, and
+    /// returns the log.
     pub fn run(mut self) -> PublisherLog {
         while self.shared.phase() == Phase::Load {
             let opened = self.connect();
@@ -107,7 +109,8 @@ impl<'a> Publisher<'a> {
         Ok(wire)
     }
 
-    /// Until clients shall close, or all is answered after the load, or the connection ends.
+    /// Uses one connection until it fails, the close phase starts, or all publishes are confirmed
+    /// after the load phase.
     fn session(
         &mut self,
         mut wire: AmqpConnection,
@@ -135,7 +138,8 @@ impl<'a> Publisher<'a> {
                     self.publish(&mut wire, channel);
                     due += 1.0;
                 }
-                // Missed publishes are not made up for: a burst would hide how long a stall was.
+                // Do not catch up on missed publishes, because a burst would hide the length of a
+                // stall.
                 due = due.max(allowed - 1.0);
             }
         }
@@ -163,7 +167,8 @@ impl<'a> Publisher<'a> {
         wire.publish(&self.shared.queues[queue], &body);
     }
 
-    /// Mostly small; now and then more than a page, and rarely more than a frame.
+    /// Draws a body size: usually small, sometimes larger than a page, and rarely larger than a
+    /// frame.
     fn size(&mut self) -> usize {
         match self.random.random_range(0..1000) {
             0 => self.random.random_range(100_000..300_000),
@@ -188,7 +193,7 @@ impl<'a> Publisher<'a> {
             | Event::Cancelled(_)
             | Event::GetOk(_)
             | Event::Reply(ReplyMethod::Declared { .. }) => Err(ConnectionError::Protocol(
-                format!("a publisher got {event:?}"),
+                format!("unexpected event on a publisher connection: {event:?}"),
             )),
             Event::Reply(_) | Event::Blocked(_) => Ok(()),
         }
@@ -204,11 +209,11 @@ impl<'a> Publisher<'a> {
         let sent = self.log.messages.len() - channel.first;
         let last = match usize::try_from(tag) {
             Ok(tag) if (1..=sent).contains(&tag) => tag,
-            // All that there are.
+            // Tag 0 with `multiple` covers all publishes.
             Ok(0) if multiple => sent,
             Ok(_) | Err(_) => {
                 return Err(ConnectionError::Protocol(format!(
-                    "an answer to publish {tag} of {sent} of this channel"
+                    "confirm for publish {tag}, but only {sent} were sent on this channel"
                 )));
             }
         };
@@ -225,10 +230,10 @@ impl<'a> Publisher<'a> {
             }
             if already_confirmed {
                 return Err(ConnectionError::Protocol(format!(
-                    "a second answer to publish {number}"
+                    "duplicate confirm for publish {number}"
                 )));
             }
-            // A returned message is acknowledged too, and stays returned.
+            // A returned message is also acked, but keeps the outcome `Returned`.
             if message.outcome == PublishOutcome::Unknown {
                 message.outcome = if refused {
                     PublishOutcome::Refused(now)
@@ -249,14 +254,16 @@ impl<'a> Publisher<'a> {
         Ok(())
     }
 
-    /// Its number in the channel is not told; its stamp tells which it is. The answer that follows changes nothing.
+    /// Handles `basic.return`. It carries no delivery tag, so the stamp identifies the message. The
+    /// confirm that follows is ignored.
     fn handle_return(
         &mut self,
         body: &[u8],
         channel: &mut ConfirmWindow,
     ) -> Result<(), ConnectionError> {
-        let stamp = Stamp::parse(body)
-            .map_err(|error| ConnectionError::Protocol(format!("returned {error}")))?;
+        let stamp = Stamp::parse(body).map_err(|error| {
+            ConnectionError::Protocol(format!("invalid returned message: {error}"))
+        })?;
         let message = usize::try_from(stamp.seq)
             .ok()
             .filter(|_| stamp.publisher == self.number && stamp.round == self.shared.round)
@@ -269,7 +276,7 @@ impl<'a> Publisher<'a> {
                 Ok(())
             }
             Some(_) | None => Err(ConnectionError::Protocol(format!(
-                "message {} was returned, which waits for no answer",
+                "message {} was returned, but is not awaiting a confirm",
                 stamp.seq
             ))),
         }

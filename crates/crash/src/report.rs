@@ -1,4 +1,5 @@
-//! The report: what was done, what was counted, what is wrong, and how long faults held up the clients of the other nodes.
+//! The test report, as text or JSON: the faults, message counts, violations, and how long each kind
+//! of fault stalled the clients of other nodes.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,14 +11,14 @@ use crate::checker::{Counts, FindingClass, Findings, Stall, Verdict, percentile}
 use crate::cli::ExpectedFailure;
 use crate::history::{FaultKind, History, Micros};
 
-/// The name of faults that overlap, among the kinds.
+/// The label under which overlapping faults are reported in place of their kind.
 const OVERLAPPING: &str = "overlapping";
 
-/// The report over all rounds.
+/// The accumulated results of all rounds.
 #[derive(Debug, Default)]
 pub struct Report {
     seed: u64,
-    /// Why there were no network namespaces.
+    /// Why network namespaces were not used, if they were not.
     loopback_reason: Option<String>,
     logs: Vec<PathBuf>,
     rounds: u32,
@@ -29,7 +30,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Of nothing yet.
+    /// Creates an empty report.
     pub fn new(seed: u64, loopback_reason: Option<String>, logs: Vec<PathBuf>) -> Self {
         Self {
             seed,
@@ -39,7 +40,7 @@ impl Report {
         }
     }
 
-    /// Adds a round.
+    /// Adds the results of a round.
     pub fn add_round(&mut self, history: &History, verdict: Verdict) {
         self.rounds += 1;
         self.load_time += history.end - history.begin;
@@ -58,12 +59,12 @@ impl Report {
         self.stalls.extend(verdict.stalls);
     }
 
-    /// How many violations there are.
+    /// Returns the total number of violations.
     pub fn violations(&self) -> u64 {
         self.findings.violations()
     }
 
-    /// Whether the run is what it should be.
+    /// Returns whether the run passed: it has no violations, or it has the expected ones.
     pub fn passed(&self, expected: Option<ExpectedFailure>) -> bool {
         match expected {
             None => self.violations() == 0,
@@ -72,7 +73,7 @@ impl Report {
         }
     }
 
-    /// For people.
+    /// Formats the report as text.
     pub fn text(&self, expected: Option<ExpectedFailure>) -> String {
         let mut out = String::new();
         // Writing to a string cannot fail.
@@ -105,13 +106,13 @@ impl Report {
         }
         writeln!(
             out,
-            "published {published}: confirmed {confirmed}, refused {refused}, without an answer {unknown}"
+            "published {published}: confirmed {confirmed}, nacked {refused}, unconfirmed {unknown}"
         )?;
         writeln!(
             out,
-            "delivered {delivered}: redelivered {redelivered}, returned by consumers {requeued}; {connections} connections\n"
+            "delivered {delivered}: redelivered {redelivered}, requeued {requeued}; {connections} connections\n"
         )?;
-        writeln!(out, "{:22}{:>10}{:>10}", "", "wrong", "excused")?;
+        writeln!(out, "{:22}{:>10}{:>10}", "", "violations", "tolerated")?;
         for class in FindingClass::ALL {
             let tally = self.findings.of(class);
             let (violations, tolerated) = (tally.violations, tally.tolerated);
@@ -119,7 +120,7 @@ impl Report {
         }
         writeln!(
             out,
-            "(excused: seen by a client whose own node was under fault)"
+            "(tolerated: observed by a client whose own node was faulted)"
         )?;
         for class in FindingClass::ALL {
             for (at, description) in &self.findings.of(class).examples {
@@ -137,10 +138,10 @@ impl Report {
             out,
             "\n{}",
             match (expected, passed) {
-                (None, true) => "nothing is wrong".to_owned(),
+                (None, true) => "no violations".to_owned(),
                 (None, false) => format!("{} violations", self.violations()),
                 (Some(_), true) => format!("{} violations, as expected", self.violations()),
-                (Some(_), false) => "the violations that were expected did not come".to_owned(),
+                (Some(_), false) => "the expected violations did not occur".to_owned(),
             }
         )?;
         if self.violations() > 0 {
@@ -170,7 +171,7 @@ impl Report {
         writeln!(
             out,
             "\n{:12}{:>7}{:>30}{:>30}",
-            "ms at the", "", "confirms flow again", "slowest confirm"
+            "stall in ms,", "", "until confirms resume", "slowest confirm"
         )?;
         writeln!(
             out,
@@ -207,7 +208,7 @@ impl Report {
         kinds
     }
 
-    /// For programs.
+    /// Formats the report as JSON.
     pub fn json(&self, expected: Option<ExpectedFailure>) -> Value {
         let classes: serde_json::Map<String, Value> = FindingClass::ALL
             .into_iter()
@@ -263,7 +264,7 @@ impl Report {
     }
 }
 
-/// The times of one kind of faults.
+/// The stall measurements for one kind of fault.
 #[derive(Debug, Default)]
 struct StallTimes {
     faults: usize,

@@ -1,7 +1,8 @@
-//! A run: the nodes, and rounds of load and faults, each judged by itself.
+//! Runs the crash test: starts the nodes, then executes and checks rounds of load and faults.
 //!
-//! A round lasts two minutes at most: then everything is healed, drained and judged, and what it remembered is let go. So memory does not
-//! grow with `--minutes`, and a run ends with the first round that shows something wrong, while its logs are still short.
+//! A round lasts at most two minutes. The cluster then recovers, the queues are drained, and the
+//! history is checked and discarded. Memory use is therefore independent of `--minutes`, and the
+//! run stops at the first failing round, while the logs are still short.
 
 use std::fs;
 use std::path::Path;
@@ -24,28 +25,30 @@ use crate::publisher::Publisher;
 use crate::report::Report;
 use crate::shared::{Phase, RoundState, micros};
 
-/// The longest round.
+/// Maximum duration of a round.
 const MAX_ROUND_DURATION: Duration = Duration::from_secs(120);
-/// A first start makes the cluster, elects leaders and may share two cores with a build.
+/// Startup timeout. A first start bootstraps the cluster and elects leaders, and may share two
+/// cores with a build.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(90);
-/// Queues of each type.
+/// Number of queues of each type.
 const QUEUES: usize = 4;
 const TYPES: [&str; 2] = ["quorum", "classic"];
-/// Publishers at each node, and consumers.
+/// Number of publishers, and of consumers, per node.
 const CLIENTS: usize = 2;
-/// Messages that may wait in the queues, about, before publishers pause.
+/// Approximate number of queued messages at which publishers pause.
 const BACKLOG: u64 = 20_000;
-/// The file that tells a folder of this program from others.
+/// Marker file that identifies a data directory created by this program.
 const MARKER: &str = "crash-test";
 
-/// Runs the test; `confined` says why there are no network namespaces, if there are none.
+/// Runs the test. `loopback_reason` is set if network namespaces are not used, and gives the
+/// reason.
 pub fn run(cli: &Cli, loopback_reason: Option<String>) -> Result<Report> {
     let interrupt = Interrupt::watch()?;
     let seed = cli.seed.unwrap_or_else(|| StdRng::from_os_rng().random());
     let network = if loopback_reason.is_some() {
         Network::loopback()?
     } else {
-        Network::namespaces().context("cannot make the nodes' network")?
+        Network::namespaces().context("failed to set up the test network")?
     };
     let mut kinds = cli.kinds.0.clone();
     if loopback_reason.is_some() {
@@ -99,7 +102,7 @@ pub fn run(cli: &Cli, loopback_reason: Option<String>) -> Result<Report> {
     Ok(report)
 }
 
-/// One round's circumstances.
+/// The parameters of one round.
 struct Round<'a> {
     cli: &'a Cli,
     seed: u64,
@@ -110,7 +113,7 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Runs and judges it; says whether nothing is wrong.
+    /// Runs and checks the round. Returns whether it had no violations.
     fn run(&self, scheduler: &mut FaultScheduler, last: bool, report: &mut Report) -> Result<bool> {
         let rate = f64::from(self.cli.rate) / (NODES * CLIENTS) as f64;
         let shared = RoundState::new(
@@ -146,7 +149,7 @@ impl Round<'_> {
         Ok(passed)
     }
 
-    /// Runs the clients while the conductor conducts; their logs.
+    /// Runs the clients while the scheduler injects faults, and returns their logs.
     fn run_clients(
         &self,
         scheduler: &mut FaultScheduler,
@@ -158,7 +161,7 @@ impl Round<'_> {
             (node, scheduler.nodes.network().addresses(node).amqp)
         };
         std::thread::scope(|scope| {
-            // However the conductor ends, the clients do too.
+            // Stop the clients even if the scheduler panics.
             let _close = CloseOnDrop(shared);
             let (mut publishers, mut consumers) = (Vec::new(), Vec::new());
             for number in 0..NODES * CLIENTS {
@@ -174,7 +177,7 @@ impl Round<'_> {
                 scheduler.kill_all();
             }
             shared.enter(Phase::Close);
-            let failed = |_| anyhow!("a client of the test panicked");
+            let failed = |_| anyhow!("a client thread panicked");
             let publishers = publishers
                 .into_iter()
                 .map(|client| client.join().map_err(failed))
@@ -196,28 +199,29 @@ impl Drop for CloseOnDrop<'_> {
     }
 }
 
-/// Makes the data folder, empty of an earlier run; a folder of anything else is left alone.
+/// Creates the data directory, deleting the data of an earlier run. Fails if the directory holds
+/// unrelated files.
 fn prepare(directory: &Path) -> Result<()> {
     let shown = directory.display();
     if directory.exists() && !directory.join(MARKER).exists() {
         let empty = fs::read_dir(directory)
-            .with_context(|| format!("cannot read {shown}"))?
+            .with_context(|| format!("failed to read {shown}"))?
             .next()
             .is_none();
         ensure!(
             empty,
-            "{shown} is not empty and holds no earlier crash test; give another --data-dir, or empty it"
+            "{shown} is not empty and was not created by the crash test; empty it or use another --data-dir"
         );
     }
     clear(directory)?;
-    fs::create_dir_all(directory).with_context(|| format!("cannot make {shown}"))?;
-    fs::write(directory.join(MARKER), "").with_context(|| format!("cannot write in {shown}"))
+    fs::create_dir_all(directory).with_context(|| format!("failed to create {shown}"))?;
+    fs::write(directory.join(MARKER), "").with_context(|| format!("failed to write to {shown}"))
 }
 
 fn clear(directory: &Path) -> Result<()> {
     if directory.exists() {
         fs::remove_dir_all(directory)
-            .with_context(|| format!("cannot remove {}", directory.display()))?;
+            .with_context(|| format!("failed to remove {}", directory.display()))?;
     }
     Ok(())
 }

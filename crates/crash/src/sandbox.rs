@@ -1,8 +1,10 @@
-//! A process tree of its own for the test: its own network, mounts and process ids.
+//! Runs the test in its own network, mount and PID namespaces.
 //!
-//! The program runs itself again under `unshare`. Network namespaces that are made inside have names that nobody else sees, and the kernel
-//! ends all processes of the tree with its first one, and takes the namespaces away with the last: nothing can be left behind, not even
-//! after a SIGKILL. It takes root, or a kernel that lets users make namespaces for themselves.
+//! The program re-executes itself under `unshare`. Network namespaces created inside are invisible
+//! to the host. The kernel kills all processes when the first one exits, and removes the namespaces
+//! with the last, so nothing is left behind even after SIGKILL.
+//!
+//! This requires root or unprivileged user namespaces.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -12,10 +14,10 @@ use anyhow::{Context as _, Result};
 use crate::interrupt::{EX_INTERRUPTED, Interrupt};
 
 const TICK: Duration = Duration::from_millis(50);
-/// How long the program inside may take to end after Ctrl-C.
+/// How long the inner process may take to exit after Ctrl-C.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The namespaces; `--kill-child` ends the tree when the outer process ends.
+/// Arguments for `unshare`. `--kill-child` kills the inner processes when the outer one exits.
 const UNSHARE_ARGS: [&str; 6] = [
     "--net",
     "--mount",
@@ -26,15 +28,15 @@ const UNSHARE_ARGS: [&str; 6] = [
 ];
 const USER_NAMESPACE_ARGS: [&str; 2] = ["--user", "--map-root-user"];
 
-/// The outcome of the attempt to run inside.
+/// The result of trying to run the test in the sandbox.
 pub enum SandboxResult {
-    /// It ran there, and ended with this code.
+    /// The test ran and exited with this code.
     Ran(u8),
-    /// It cannot, for this reason.
+    /// The sandbox could not be created, for this reason.
     Unavailable(String),
 }
 
-/// Runs this program again inside, and waits for it.
+/// Re-executes this program in the sandbox and waits for it to exit.
 pub fn enter() -> Result<SandboxResult> {
     let mut arguments: Vec<&str> = UNSHARE_ARGS.to_vec();
     if !nix::unistd::geteuid().is_root() {
@@ -44,7 +46,8 @@ pub fn enter() -> Result<SandboxResult> {
         return Ok(SandboxResult::Unavailable(reason));
     }
     let interrupt = Interrupt::watch()?;
-    let program = std::env::current_exe().context("cannot tell where this program itself is")?;
+    let program =
+        std::env::current_exe().context("failed to get the path of the warren-crash executable")?;
     let mut child = Command::new("setpriv")
         .args(["--pdeathsig", "KILL", "unshare"])
         .args(&arguments)
@@ -52,14 +55,15 @@ pub fn enter() -> Result<SandboxResult> {
         .args(std::env::args_os().skip(1))
         .arg("--inside")
         .spawn()
-        .context("cannot run setpriv (package util-linux)")?;
+        .context("failed to run setpriv; install util-linux")?;
     let mut interrupted_at: Option<Instant> = None;
     loop {
         if let Some(status) = child.try_wait()? {
             let code = status.code().and_then(|code| u8::try_from(code).ok());
             return Ok(SandboxResult::Ran(code.unwrap_or(EX_INTERRUPTED)));
         }
-        // Ctrl-C reaches the program inside too, which then stops its nodes; a signal to this process alone does not.
+        // Ctrl-C also reaches the inner process, which then stops its nodes. A signal sent only to
+        // this process does not, so kill the child after the timeout.
         if interrupt.is_set()
             && interrupted_at.get_or_insert_with(Instant::now).elapsed() > SHUTDOWN_TIMEOUT
         {
@@ -69,7 +73,7 @@ pub fn enter() -> Result<SandboxResult> {
     }
 }
 
-/// Tries what the network will need, in a tree that ends at once.
+/// Checks in a short-lived sandbox that the operations needed for the test network are permitted.
 fn probe_namespaces(arguments: &[&str]) -> Result<(), String> {
     let probe = "mount -t tmpfs tmpfs /run && ip netns add probe && ip link add probe type bridge \
                  && ip link add probe-a type veth peer name probe-b netns probe";
@@ -83,5 +87,5 @@ fn probe_namespaces(arguments: &[&str]) -> Result<(), String> {
         return Ok(());
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(stderr.lines().last().unwrap_or("unshare fails").to_owned())
+    Err(stderr.lines().last().unwrap_or("unshare failed").to_owned())
 }

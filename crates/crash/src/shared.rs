@@ -1,19 +1,20 @@
-//! The signals that the clients of a round and the conductor exchange while it runs.
+//! The state that the client threads and the fault scheduler share during a round: the current
+//! phase and progress counters.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::history::Micros;
 
-/// The phase that clients are in.
+/// The phases of a round, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Phase {
-    /// Publish, consume, hold, return.
+    /// Clients publish and consume, and delay or requeue some deliveries.
     Load,
-    /// Publish nothing more; acknowledge everything at once.
+    /// Publishers stop, and consumers ack everything immediately.
     Drain,
-    /// Close.
+    /// Clients close their connections.
     Close,
 }
 
@@ -21,39 +22,40 @@ pub enum Phase {
 #[derive(Debug)]
 pub struct RoundState {
     epoch: Instant,
-    /// The run of the test, in every message.
+    /// The run id, included in every message.
     pub run: u64,
-    /// The round, in every message.
+    /// The round number, included in every message.
     pub round: u16,
-    /// The queues' names.
+    /// The queue names.
     pub queues: Vec<String>,
-    /// The messages that each publisher may publish a second.
+    /// Messages per second for each publisher.
     pub rate: f64,
-    /// How many confirmed messages may wait for their acknowledgement before publishers pause.
+    /// Publishers pause when more than this many confirmed messages have not been acked.
     pub backlog: u64,
     phase: AtomicU8,
-    /// Publishes.
+    /// Number of messages published.
     pub published: AtomicU64,
-    /// Publishes whose answer is awaited, on connections that live.
+    /// Number of publishes that await a confirm on open connections.
     pub unconfirmed: AtomicU64,
-    /// Publishes that were confirmed.
+    /// Number of publishes confirmed.
     pub confirmed: AtomicU64,
-    /// Deliveries that were acknowledged.
+    /// Number of deliveries acked.
     pub acked: AtomicU64,
-    /// How many more were confirmed than acknowledged when last nothing was left to deliver: they will not come.
+    /// Number of confirmed messages that are no longer expected, because they were still missing
+    /// when deliveries last stopped.
     pub written_off: AtomicU64,
-    /// Deliveries.
+    /// Number of deliveries.
     pub delivered: AtomicU64,
-    /// Deliveries that consumers hold.
+    /// Number of deliveries that are currently unacked.
     pub unacked: AtomicU64,
-    /// When the last delivery came.
+    /// Time of the latest delivery.
     pub last_delivery: AtomicU64,
-    /// Clients that are connected.
+    /// Number of connected clients.
     pub connected: AtomicU64,
 }
 
 impl RoundState {
-    /// A round that begins now.
+    /// Creates the state for a new round.
     pub fn new(
         epoch: Instant,
         run: u64,
@@ -83,12 +85,12 @@ impl RoundState {
         }
     }
 
-    /// The time.
+    /// Returns the time since the start of the run.
     pub fn now(&self) -> Micros {
         micros(self.epoch.elapsed())
     }
 
-    /// The phase that clients shall be in now.
+    /// Returns the current phase.
     pub fn phase(&self) -> Phase {
         match self.phase.load(Ordering::Relaxed) {
             0 => Phase::Load,
@@ -97,25 +99,26 @@ impl RoundState {
         }
     }
 
-    /// Has clients do this from now on.
+    /// Switches all clients to `phase`.
     pub fn enter(&self, phase: Phase) {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
-    /// How many messages wait in the queues, about.
+    /// Returns the approximate number of messages in the queues.
     pub fn estimated_backlog(&self) -> u64 {
         let gone = self.acked.load(Ordering::Relaxed) + self.written_off.load(Ordering::Relaxed);
         self.confirmed.load(Ordering::Relaxed).saturating_sub(gone)
     }
 
-    /// Waits no longer for messages that were confirmed and have not come.
+    /// Removes missing confirmed messages from the backlog estimate, so that they do not block
+    /// publishers.
     pub fn write_off(&self) {
         self.written_off
             .fetch_add(self.estimated_backlog(), Ordering::Relaxed);
     }
 }
 
-/// A duration as the history counts it.
+/// Converts a duration to the history's time unit.
 pub fn micros(duration: Duration) -> Micros {
     u64::try_from(duration.as_micros()).unwrap_or(Micros::MAX)
 }
@@ -125,7 +128,7 @@ pub fn add(counter: &AtomicU64, count: u64) {
     counter.fetch_add(count, Ordering::Relaxed);
 }
 
-/// Takes from a counter.
+/// Subtracts from a counter.
 pub fn subtract(counter: &AtomicU64, count: u64) {
     counter.fetch_sub(count, Ordering::Relaxed);
 }

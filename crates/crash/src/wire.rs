@@ -1,9 +1,10 @@
-//! A client's connection with one channel: never blocks longer than it is told to, and takes in whole messages.
+//! A non-blocking AMQP connection with one channel, used by the crash test's clients. It never
+//! blocks beyond the given timeout.
 //!
-//! Flow: the owner puts methods and contents into the output ([`AmqpConnection::send`], [`AmqpConnection::publish`]),
-//! calls [`AmqpConnection::pump`], which writes what the socket takes and reads what has come, and takes
-//! events out with [`AmqpConnection::event`] until there are none. Events that came before the connection
-//! ended are handed out before its end is.
+//! The caller buffers output with [`AmqpConnection::send`] and [`AmqpConnection::publish`], calls
+//! [`AmqpConnection::pump`] to perform socket I/O, and then calls [`AmqpConnection::event`] until
+//! it returns `None`. Events that arrived before the connection ended are returned before the
+//! error.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -19,18 +20,18 @@ use warren_client::{
 };
 use warren_protocol::{Method, QueueDeclare, Table, TableBuilder};
 
-/// How long connecting may take, and each answer to a request.
+/// Timeout for connecting, and for each response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The bytes that one turn reads at most, so that a flood does not keep its client from writing.
+/// Maximum bytes read per call, so that a flood of input cannot starve writes.
 const MAX_READ_BYTES: usize = 1 << 20;
 
-/// Why a connection is over.
+/// The reason why a connection is unusable.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ConnectionError {
-    /// It cannot be made, has been closed, or is broken.
+    /// The connection could not be opened, was closed, or failed.
     #[error("{0}")]
     Lost(String),
-    /// The broker has sent what the protocol does not allow.
+    /// The broker violated the protocol.
     #[error("{0}")]
     Protocol(String),
 }
@@ -41,13 +42,13 @@ impl From<std::io::Error> for ConnectionError {
     }
 }
 
-/// The connection.
+/// A connection with one open channel.
 #[derive(Debug)]
 pub struct AmqpConnection {
     socket: TcpStream,
     input: ReceiveBuffer,
     output: Vec<u8>,
-    /// How much of the output has been written.
+    /// Number of bytes of `output` that have been written.
     written: usize,
     frame_max: u32,
     assembler: Assembler,
@@ -84,7 +85,8 @@ impl AmqpConnection {
         Ok(wire)
     }
 
-    /// Declares a durable queue of this type, or only asks for it; answers how many messages are ready.
+    /// Declares a durable queue of type `kind`, optionally passively. Returns the number of ready
+    /// messages.
     pub fn declare(
         &mut self,
         queue: &str,
@@ -102,14 +104,15 @@ impl AmqpConnection {
             return Ok(ready);
         }
         Err(ConnectionError::Protocol(format!(
-            "{response:?} instead of queue.declare-ok"
+            "expected queue.declare-ok, received {response:?}"
         )))
     }
 
-    /// Closes in order: what was sent before has then arrived.
+    /// Closes the connection gracefully. On success, the broker has received everything sent
+    /// before.
     pub fn close(mut self) -> Result<(), ConnectionError> {
         self.send(request::close());
-        // Deliveries that are under way when it is sent are not ours any more.
+        // Ignore deliveries that were in flight when the close was sent.
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             let event = self.next(deadline, "connection.close-ok")?;
@@ -119,23 +122,23 @@ impl AmqpConnection {
         }
     }
 
-    /// Puts a method into the output.
+    /// Buffers a method for sending.
     pub fn send<'a>(&mut self, method: impl Into<Method<'a>>) {
         self.output.extend(request::frame(method));
     }
 
-    /// Puts a persistent, mandatory message to a queue into the output.
+    /// Buffers a persistent, mandatory publish to `queue`.
     pub fn publish(&mut self, queue: &str, body: &[u8]) {
         let frames = request::publish("", queue, true, Table::EMPTY, body, self.frame_max);
         self.output.extend(frames);
     }
 
-    /// How many bytes wait to be written.
+    /// Returns the number of buffered bytes that have not been written.
     pub fn unwritten(&self) -> usize {
         self.output.len() - self.written
     }
 
-    /// Sends a method and waits for its answer.
+    /// Sends a method and waits for its response.
     pub fn call<'a>(
         &mut self,
         method: impl Into<Method<'a>>,
@@ -153,7 +156,7 @@ impl AmqpConnection {
             return Ok(response);
         }
         Err(ConnectionError::Protocol(format!(
-            "{event:?} instead of {name}"
+            "expected {name}, received {event:?}"
         )))
     }
 
@@ -172,7 +175,7 @@ impl AmqpConnection {
         }
     }
 
-    /// Writes what the socket takes and reads what has come; waits for either, but not longer than this.
+    /// Writes buffered output and reads available input, waiting at most `wait` for the socket.
     pub fn pump(&mut self, wait: Duration) {
         if self.end.is_none()
             && let Err(end) = self.try_pump(wait)
@@ -185,7 +188,7 @@ impl AmqpConnection {
         self.flush()?;
         let mut flags = PollFlags::POLLIN;
         flags.set(PollFlags::POLLOUT, self.unwritten() > 0);
-        // A wait of less than a millisecond would be none at all, and the loop around it would spin.
+        // A timeout below one millisecond would round to zero and make the caller spin.
         let millis = u16::try_from(wait.as_millis()).unwrap_or(u16::MAX).max(1);
         let mut polled = [PollFd::new(self.socket.as_fd(), flags)];
         match poll(&mut polled, PollTimeout::from(millis)) {
@@ -204,7 +207,7 @@ impl AmqpConnection {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => {
-                    // Its reason may be in what the broker has sent before.
+                    // Read any remaining input, which may contain the broker's reason for closing.
                     let _ = self.fill();
                     return Err(error.into());
                 }
@@ -235,7 +238,8 @@ impl AmqpConnection {
         Ok(())
     }
 
-    /// The next event, if one has come; the connection's end comes after all events that came before it.
+    /// Returns the next event, if any. A connection error is returned only after all earlier
+    /// events.
     pub fn event(&mut self) -> Result<Option<Event>, ConnectionError> {
         match self.assembler.next(&mut self.input, self.frame_max) {
             Ok(None) => self.end.clone().map_or(Ok(None), Err),

@@ -1,9 +1,15 @@
-//! The caller's identity: basic authentication or a token, and what RabbitMQ's tags say of a user.
+//! Authenticates HTTP requests, by basic authentication or a bearer token, and interprets
+//! RabbitMQ's user tags.
 //!
-//! administrator: sees and does everything. monitoring: sees how the whole cluster does, and what
-//! is in the virtual hosts that it has permissions in. management, policymaker: see what is in
-//! those; the latter make policies there. Others: nothing. The resulting rights for each route
-//! stand in [`crate::rights`].
+//! - `administrator` may see and change everything.
+//! - `monitoring` may see cluster-wide status, and the contents of virtual hosts in which the user
+//!   has permissions.
+//! - `management` may see the contents of those virtual hosts.
+//! - `policymaker` may also manage policies in them.
+//!
+//! Users with none of these tags are refused. The authorization middleware calls
+//! `authenticate_request` with the `AccessRule` of the route. Handlers receive the result as the
+//! `Access` and `HttpLogin` request extensions.
 
 use crate::error::{Error, NotAuthorised};
 use crate::page::session;
@@ -22,10 +28,10 @@ use warren_node::audit::{self, Actor};
 use warren_node::{LoginProtocol, Node};
 use warren_routing::Table;
 
-/// Tags that let a user use the API.
+/// Tags that allow a user to use the API.
 const API_TAGS: [&str; 4] = ["administrator", "monitoring", "policymaker", "management"];
 
-/// The credentials of a session opened on the caller's behalf.
+/// The credentials and peer address of a request, kept to open AMQP sessions on the user's behalf.
 #[derive(Clone)]
 pub(crate) struct HttpLogin {
     pub(crate) user: Vec<u8>,
@@ -34,7 +40,7 @@ pub(crate) struct HttpLogin {
     slot: Option<ConnectionSlot>,
 }
 
-/// A user who has logged in and may use the API.
+/// An authenticated user who is allowed to use the API.
 #[derive(Clone, Debug)]
 pub(crate) struct Access {
     pub(crate) name: String,
@@ -50,28 +56,28 @@ impl Access {
         self.has_any_tag(&["administrator"])
     }
 
-    /// Whether the user sees how the whole cluster does.
+    /// Returns whether the user may see cluster-wide status.
     pub(crate) fn is_monitor(&self) -> bool {
         self.has_any_tag(&["administrator", "monitoring"])
     }
 
-    /// Refuses all but administrators.
+    /// Fails unless the user is an administrator.
     pub(crate) fn require_administrator(&self) -> Result<(), Error> {
         require(self.is_administrator(), "Not administrator user")
     }
 
-    /// Refuses those who may not see nodes.
+    /// Fails unless the user is tagged `monitoring` or `administrator`.
     pub(crate) fn require_monitor(&self) -> Result<(), Error> {
         require(self.is_monitor(), "Not monitor user")
     }
 
-    /// Refuses those who may not make policies anywhere.
+    /// Fails unless the user is tagged `policymaker` or `administrator`.
     pub(crate) fn require_policymaker(&self) -> Result<(), Error> {
         let allowed = self.has_any_tag(&["administrator", "policymaker"]);
         require(allowed, "Not policymaker user")
     }
 
-    /// Refuses those who may not see what belongs to `user`.
+    /// Fails unless the caller is `user` or may see cluster-wide status.
     pub(crate) fn require_self_or_monitor(&self, user: &str) -> Result<(), Error> {
         if self.name == user {
             return Ok(());
@@ -79,7 +85,7 @@ impl Access {
         self.require_monitor()
     }
 
-    /// Refuses those who may not change what belongs to `user`.
+    /// Fails unless the caller is `user` or an administrator.
     pub(crate) fn require_self_or_administrator(&self, user: &str) -> Result<(), Error> {
         if self.name == user {
             return Ok(());
@@ -87,12 +93,12 @@ impl Access {
         self.require_administrator()
     }
 
-    /// Whether the user may know what is in a virtual host.
+    /// Returns whether the user may see the contents of `vhost`.
     pub(crate) fn can_access_vhost(&self, table: &Table, vhost: &str) -> bool {
         self.is_administrator() || table.permission(&self.name, vhost).is_some()
     }
 
-    /// Refuses a virtual host that does not exist, and likewise one that the user may not enter.
+    /// Fails with 404 if `vhost` does not exist or the user may not access it.
     pub(crate) fn require_vhost_access(&self, table: &Table, vhost: &str) -> Result<(), Error> {
         if !table.vhost_exists(vhost) {
             Err(Error::no_vhost(vhost))
@@ -103,8 +109,8 @@ impl Access {
         }
     }
 
-    /// The virtual hosts that a list is about: the one that its path names, which [`crate::rights`]
-    /// has looked at, or all that the user may enter.
+    /// Returns the virtual hosts that a listing covers: the one named in the path, which the
+    /// middleware has already authorized, or else all that the user may access.
     pub(crate) fn listed_vhosts(&self, table: &Table, named: Option<&str>) -> Vec<String> {
         match named {
             Some(vhost) => vec![vhost.to_owned()],
@@ -112,8 +118,8 @@ impl Access {
         }
     }
 
-    /// The virtual hosts that the user may know of, with numbers of what is in them: those that it
-    /// may enter; monitors know of all.
+    /// Returns the virtual hosts whose names and totals the user may see: all of them for
+    /// monitoring users, otherwise those that the user may access.
     pub(crate) fn visible_vhosts(&self, table: &Table) -> Vec<String> {
         let is_monitor = self.is_monitor();
         filter_vhosts(table, |vhost| {
@@ -135,8 +141,9 @@ fn filter_vhosts(table: &Table, predicate: impl Fn(&str) -> bool) -> Vec<String>
     matching.map(str::to_owned).collect()
 }
 
-/// Asks for a login and, if they may, tells the handlers who it is. A change that is refused to
-/// them, here or further on, is told to the audit log.
+/// Authenticates a request, checks the user with `authorize`, and passes the user's identity to the
+/// handler. If a mutating request is denied, here or further down the stack, the denial is written
+/// to the audit log.
 pub(crate) async fn authenticate_request(
     node: &Arc<Node>,
     authorize: impl Fn(&Access) -> Result<(), Error>,
@@ -172,17 +179,17 @@ pub(crate) async fn authenticate_request(
     response
 }
 
-/// Whether a request changes nothing.
+/// Returns whether the request's method is read-only.
 fn is_read_only(request: &Request) -> bool {
     matches!(*request.method(), Method::GET | Method::HEAD)
 }
 
 tokio::task_local! {
-    /// The caller of the request that is being answered.
+    /// The user of the request being handled.
     static CURRENT_ACTOR: Actor;
 }
 
-/// The caller of the request that is being answered, for the audit log.
+/// Returns the user of the request being handled, for the audit log.
 pub(crate) fn current_actor() -> Actor {
     CURRENT_ACTOR.try_with(Clone::clone).unwrap_or_default()
 }
@@ -197,7 +204,7 @@ impl HttpLogin {
     }
 }
 
-/// The user and password that a request has, or that its token stands for.
+/// Returns the user name and password from basic authentication, or by redeeming the bearer token.
 async fn request_credentials(
     node: &Arc<Node>,
     headers: &HeaderMap,
@@ -208,9 +215,9 @@ async fn request_credentials(
     }
 }
 
-/// The request's credentials.
+/// Combines the credentials with the request's peer address and connection slot.
 fn login_from_request(request: &Request, user: Vec<u8>, password: Vec<u8>) -> HttpLogin {
-    // A client that cannot be told apart from a remote one is taken for one.
+    // A client whose address is unknown is treated as remote.
     let peer = request
         .extensions()
         .get::<ConnectInfo<SocketAddr>>()
@@ -223,14 +230,15 @@ fn login_from_request(request: &Request, user: Vec<u8>, password: Vec<u8>) -> Ht
     }
 }
 
-/// The node's verdict on the login, however long that takes: it may be right.
+/// Checks the password. There is no timeout, because a correct password must succeed however long
+/// it waits for hashing.
 async fn verify_password(node: &Arc<Node>, login: &HttpLogin) -> Result<(), String> {
     let mut verification = pin!(node.access().authenticate(
         &login.user,
         &login.password,
         login.peer.ip()
     ));
-    // Most are known, and have it at once.
+    // Most logins are cached and complete immediately.
     if let Some(result) = verification.as_mut().now_or_never() {
         return result;
     }
@@ -242,19 +250,19 @@ async fn verify_password(node: &Arc<Node>, login: &HttpLogin) -> Result<(), Stri
 
 async fn identify(node: &Arc<Node>, login: HttpLogin) -> Result<(Access, HttpLogin), Error> {
     let HttpLogin { user, peer, .. } = &login;
-    // A refusal takes its time, in which the cluster may be founded.
+    // Read this first: a refusal is delayed, and the cluster may bootstrap in the meantime.
     let is_bootstrapped = node.metadata().table().read().cluster().is_some();
     let result = verify_password(node, &login).await;
     if let Err(why) = result {
         node.access().count_login(LoginProtocol::Http, false);
         if !is_bootstrapped {
-            // Nobody could log in, whatever the password: the node has just been started.
+            // The node has just started and has no users, so no password could succeed.
             return Err(Error::unavailable(
-                "this node has no users yet: it has not founded or joined a cluster so far",
+                "this node has no users yet: it has not bootstrapped or joined a cluster",
             ));
         }
         audit::login_refused(&login.audit_actor(), &why);
-        tracing::info!(%peer, why, "a login to the HTTP API was refused");
+        tracing::info!(%peer, why, "HTTP API login refused");
         return Err(Error::not_authorised(administrators::login_failed_message(
             node,
         )));
@@ -308,7 +316,7 @@ mod tests {
         assert_eq!(
             read("basic dTphOmI="),
             Some((b"u".to_vec(), b"a:b".to_vec())),
-            "a password may hold colons"
+            "a password may contain colons"
         );
         for bad in [
             "Bearer Z3Vlc3Q6Z3Vlc3Q=",

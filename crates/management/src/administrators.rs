@@ -1,8 +1,9 @@
-//! The last administrator: whoever takes it away locks everybody out, and so has to force it.
+//! Prevents removing the last administrator, which would lock all users out, unless the request
+//! sets `force=true`.
 //!
-//! Flow: each route that changes users asks [`check`] before it proposes anything. The node's own
-//! table answers, so that two administrators who delete each other at the same moment are not
-//! stopped: then, too, `warren recover-admin` is the way back.
+//! Every route that changes users calls `check_administrator_remains` before proposing the change.
+//! The check reads the local routing table, so it does not stop two administrators from deleting
+//! each other concurrently. `warren recover-admin` restores access in either case.
 
 use crate::error::Error;
 use crate::extract::QueryParams;
@@ -10,20 +11,21 @@ use std::collections::BTreeMap;
 use warren_model::command::User;
 use warren_node::Node;
 
-/// Whether a user can log in to the API and do everything there. It takes a password: a certificate
-/// opens AMQP alone, where no user can be changed.
+/// Returns whether `user` is an administrator who can log in to the API. This requires a password:
+/// certificates work only for AMQP, which cannot change users.
 pub(crate) fn is_administrator(user: &User) -> bool {
     !user.password_hash.is_empty() && has_administrator_tag(user)
 }
 
-/// Whether a user is an administrator once it has a password.
+/// Returns whether `user` has the `administrator` tag, with or without a password.
 pub(crate) fn has_administrator_tag(user: &User) -> bool {
     user.tags.iter().any(|tag| tag == "administrator")
 }
 
-/// Refuses a change that takes the last administrators away, unless the request forces it. `after`:
-/// the users that change, and whether each will be an administrator who can log in; of one that
-/// comes twice the last word counts.
+/// Rejects a change that would leave no administrator, unless the request forces it.
+///
+/// `after` lists each changed user and whether that user will be an administrator who can log in.
+/// If a user appears twice, the last entry wins.
 pub(crate) fn check_administrator_remains<'a>(
     node: &Node,
     parameters: &QueryParams,
@@ -40,21 +42,21 @@ pub(crate) fn check_administrator_remains<'a>(
         .map(|user| user.name.as_str())
         .collect();
     let stays = |user: &User| is_administrator(user) && !after.contains_key(user.name.as_str());
-    // Where nobody is administrator, nothing gets worse.
+    // If the change removes no administrator, it cannot make things worse.
     if lost.is_empty() || table.users().any(stays) {
         return Ok(());
     }
     Err(Error::bad_request(format!(
-        "no administrator who can log in would be left without '{}': make another one first, or do it by force (force=true)",
+        "no administrator who can log in would remain without '{}'; create another administrator first, or force the change (force=true)",
         lost.join("', '")
     )))
 }
 
-/// The message for a failed login: the way back, if nobody could do everything.
+/// Returns the message for a failed login, with recovery instructions if no administrator exists.
 pub(crate) fn login_failed_message(node: &Node) -> &'static str {
     if node.metadata().table().read().users().any(is_administrator) {
         "Login failed"
     } else {
-        "Login failed, and the cluster has no administrator who can log in: `warren recover-admin NAME --config FILE` on the machine of a node makes one"
+        "Login failed, and the cluster has no administrator who can log in; run `warren recover-admin NAME --config FILE` on a node's host to create one"
     }
 }

@@ -1,9 +1,13 @@
-//! An AMQP client of the node's own, inside the process: the API gets, purges and deletes through a
-//! session like everybody's.
+//! An in-process AMQP client. The API uses it to get messages and to purge and delete queues
+//! through an ordinary session.
 //!
-//! Flow: [`LocalClient::open`] gives one end of a pipe to [`Node::serve`] and logs in on the other as the user who asks over HTTP, from that user's address;
-//! an operation or two follow, then [`LocalClient::close`]. Dropping a client ends its session, too: what it got and did not settle goes back to the queue.
-//! Invariants: permissions, checks and replies are AMQP's, since they are made by the same code; all waits together end at one deadline.
+//! `LocalClient::open` passes one end of an in-memory pipe to [`Node::serve`] and logs in on the
+//! other end with the HTTP user's credentials and address. The handler runs one or two operations
+//! and then calls `LocalClient::close`. Dropping the client also ends the session, which requeues
+//! its unacknowledged messages.
+//!
+//! Permissions, validation and replies match AMQP's because the same code produces them. All
+//! operations of a client share one deadline.
 
 use crate::access::HttpLogin;
 use crate::error::Error;
@@ -20,12 +24,12 @@ use warren_protocol::{
     QueueDelete, QueuePurge, RESOURCE_ERROR, ShortStr, parse_frame, reply_name,
 };
 
-/// For all that a client does, from opening to closing.
+/// Total time allowed for a client, from opening to closing.
 pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes that may be on their way through the pipe, each way.
+/// Buffer size of the pipe in each direction.
 const PIPE_BYTES: usize = 64 * 1024;
 
-/// A session with one channel.
+/// An in-process AMQP session with one channel.
 pub(crate) struct LocalClient {
     node: Arc<Node>,
     stream: DuplexStream,
@@ -34,39 +38,42 @@ pub(crate) struct LocalClient {
     deadline: Instant,
 }
 
-/// A message that was got.
+/// A message returned by `basic.get`.
 #[derive(Debug)]
 pub(crate) struct FetchedMessage {
     pub(crate) redelivered: bool,
     pub(crate) exchange: String,
     pub(crate) routing_key: String,
-    /// Messages left in the queue.
+    /// Number of messages remaining in the queue.
     pub(crate) message_count: u32,
-    /// The property list from its flags on.
+    /// The encoded property list, starting at the property flags.
     pub(crate) properties: Bytes,
     pub(crate) body: Vec<u8>,
 }
 
-/// The way to settle messages that were got.
+/// How to settle fetched messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SettleMode {
     Ack,
-    /// Dropped or dead-lettered.
+    /// Reject without requeueing: the message is dropped or dead-lettered.
     Reject,
     Requeue,
 }
 
-/// A short string of a name in a path, which may be too long for one.
+/// Converts a name from a request path to a short string, failing if it is too long.
 fn to_short_str<'a>(label: &str, name: &'a str) -> Result<ShortStr<'a>, Error> {
     crate::check_name(label, name)?;
     Ok(ShortStr::truncated(name))
 }
 
+/// Converts the reason for which a session or channel closed into an HTTP error.
 fn close_error(end: impl Into<Termination>) -> Error {
     let (code, text) = match end.into() {
         Termination::Closed(Closed { code, text, .. }) => (code, text),
         Termination::ProtocolViolation(why) => {
-            return Error::unavailable(format!("the node's own session cannot be read: {why}"));
+            return Error::unavailable(format!(
+                "failed to read from the internal AMQP session: {why}"
+            ));
         }
     };
     let reason = text
@@ -75,14 +82,14 @@ fn close_error(end: impl Into<Termination>) -> Error {
         .unwrap_or(&text);
     match code {
         CONNECTION_FORCED | INTERNAL_ERROR | RESOURCE_ERROR => Error::unavailable(reason),
-        // A virtual host that the user has no permissions in.
+        // The user has no permissions in the virtual host.
         NOT_ALLOWED => Error::not_authorised(reason),
         _ => Refusal::new(code, reason).into(),
     }
 }
 
 impl LocalClient {
-    /// Opens a session in a virtual host.
+    /// Opens a session in `vhost`.
     pub(crate) async fn open(
         node: &Arc<Node>,
         login: &HttpLogin,
@@ -91,9 +98,9 @@ impl LocalClient {
         let mut handshake = Handshake::new(warren_client::Login {
             user: &login.user,
             password: &login.password,
-            vhost: to_short_str("name of the virtual host", vhost)?,
+            vhost: to_short_str("virtual host name", vhost)?,
             properties: &[("connection_name", "HTTP API")],
-            // Else a refused login would be told by closing the pipe without a word.
+            // Otherwise a refused login would close the pipe without giving a reason.
             capabilities: &["authentication_failure_close"],
             channel_max: 1,
             heartbeat_s: 0,
@@ -116,25 +123,25 @@ impl LocalClient {
         Ok(client)
     }
 
-    /// How long the client may still take.
+    /// Returns the time remaining until the client's deadline.
     pub(crate) fn time_remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Declares a queue that is durable and nothing else.
+    /// Declares a durable queue with no other flags or arguments.
     pub(crate) async fn declare(&mut self, queue: &str) -> Result<(), Error> {
         let declare = QueueDeclare {
-            queue: to_short_str("name of the queue", queue)?,
+            queue: to_short_str("queue name", queue)?,
             durable: true,
             ..QueueDeclare::default()
         };
         self.call(declare).await
     }
 
-    /// Gets a message, to be settled, if there is one.
+    /// Fetches one message, which must be settled later. Returns `None` if the queue is empty.
     pub(crate) async fn get(&mut self, queue: &str) -> Result<Option<FetchedMessage>, Error> {
         let get = BasicGet {
-            queue: to_short_str("name of the queue", queue)?,
+            queue: to_short_str("queue name", queue)?,
             no_ack: false,
         };
         self.write(&request::frame(get)).await?;
@@ -155,7 +162,8 @@ impl LocalClient {
         }))
     }
 
-    /// Settles all that was got from a queue, and waits until its owner has done so: whoever looks afterwards sees it.
+    /// Settles all fetched messages and waits until the queue leader has applied the settlement, so
+    /// that later requests observe it.
     pub(crate) async fn settle_all(&mut self, queue: &str, mode: SettleMode) -> Result<(), Error> {
         let (delivery_tag, multiple) = (0, true);
         let nack = |requeue| BasicNack {
@@ -169,25 +177,26 @@ impl LocalClient {
             SettleMode::Requeue => nack(true).into(),
         };
         self.write(&request::frame(method)).await?;
-        // Settlements have no answer; the owner takes this question after them.
+        // Settlements have no reply. A passive declare has one, and the leader handles it after
+        // them.
         let count = QueueDeclare {
-            queue: to_short_str("name of the queue", queue)?,
+            queue: to_short_str("queue name", queue)?,
             passive: true,
             ..QueueDeclare::default()
         };
         self.call(count).await
     }
 
-    /// Takes all messages that are ready out of a queue.
+    /// Removes all ready messages from a queue.
     pub(crate) async fn purge(&mut self, queue: &str) -> Result<(), Error> {
         let purge = QueuePurge {
-            queue: to_short_str("name of the queue", queue)?,
+            queue: to_short_str("queue name", queue)?,
             no_wait: false,
         };
         self.call(purge).await
     }
 
-    /// Deletes a queue, if its owner finds it unused and empty as asked.
+    /// Deletes a queue. The queue leader evaluates `if_unused` and `if_empty`.
     pub(crate) async fn delete(
         &mut self,
         queue: &str,
@@ -195,7 +204,7 @@ impl LocalClient {
         if_empty: bool,
     ) -> Result<(), Error> {
         let delete = QueueDelete {
-            queue: to_short_str("name of the queue", queue)?,
+            queue: to_short_str("queue name", queue)?,
             if_unused,
             if_empty,
             no_wait: false,
@@ -203,10 +212,13 @@ impl LocalClient {
         self.call(delete).await
     }
 
-    /// Ends the session in good order. Its work stands whether this succeeds or not.
+    /// Closes the session gracefully. Completed operations remain in effect even if closing fails.
     pub(crate) async fn close(mut self) {
         if let Err(error) = self.call(request::close()).await {
-            tracing::debug!(?error, "a session of the HTTP API did not close well");
+            tracing::debug!(
+                ?error,
+                "failed to close an internal AMQP session of the HTTP API"
+            );
         }
     }
 
@@ -220,13 +232,13 @@ impl LocalClient {
 
     async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         match timeout_at(self.deadline, self.stream.write_all(bytes)).await {
-            // An error means that the session has ended: why, is among what can still be read.
+            // A write error means that the session has ended. The next read returns the reason.
             Ok(Ok(()) | Err(_)) => Ok(()),
-            Err(_) => Err(self.timeout_error("took")),
+            Err(_) => Err(self.timeout_error("sending the request")),
         }
     }
 
-    /// The next event, which must be this answer.
+    /// Reads the next event and fails unless it is the reply called `name`.
     async fn expect(&mut self, name: &str) -> Result<ReplyMethod, Error> {
         if let Event::Reply(reply) = self.next_event(name).await?
             && reply.name() == name
@@ -236,7 +248,7 @@ impl LocalClient {
         Err(unexpected_reply(name))
     }
 
-    /// The next event, whatever it is; but a close is an error.
+    /// Reads the next event. A close from the server is returned as an error.
     async fn next_event(&mut self, expected: &str) -> Result<Event, Error> {
         loop {
             while let Some(frame) = parse_frame(&self.incoming, 0).map_err(close_error)? {
@@ -250,11 +262,11 @@ impl LocalClient {
             match timeout_at(self.deadline, self.stream.read_buf(&mut self.incoming)).await {
                 Ok(Ok(0) | Err(_)) => {
                     return Err(Error::unavailable(format!(
-                        "the session ended before it sent {expected}"
+                        "the internal AMQP session ended before sending {expected}"
                     )));
                 }
                 Ok(Ok(_)) => {}
-                Err(_) => return Err(self.timeout_error("answered")),
+                Err(_) => return Err(self.timeout_error("waiting for the reply")),
             }
         }
     }
@@ -263,15 +275,17 @@ impl LocalClient {
         let cause = if self.node.alarms().is_active() {
             "publishers are blocked: a node is low on memory or disk"
         } else {
-            "the queue's owner may be out of reach"
+            "the queue leader may be unreachable"
         };
         Error::unavailable(format!(
-            "nobody {activity} the request within {} s: {cause}; whether it was carried out is not known",
+            "timed out {activity} after {} s: {cause}; the operation may have been applied",
             SESSION_TIMEOUT.as_secs()
         ))
     }
 }
 
 fn unexpected_reply(expected: &str) -> Error {
-    Error::unavailable(format!("the session sent something other than {expected}"))
+    Error::unavailable(format!(
+        "unexpected reply from the internal AMQP session: expected {expected}"
+    ))
 }

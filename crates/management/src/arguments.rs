@@ -1,21 +1,24 @@
-//! Field tables as JSON and back.
+//! Converts between AMQP field tables and JSON, for arguments, message headers and policy
+//! definitions.
 //!
-//! From JSON: integers become `l` (long), other numbers `d` (double), strings `S`, booleans `t`, null `V`, objects `F`, lists `A`. AMQP clients choose
-//! narrower types as they like: arguments are compared by value, so what is declared here is equivalent to what they declare.
-//! To JSON: timestamps are seconds, decimals numbers, bytes that are not UTF-8 are shown with replacement characters; a double that JSON cannot hold
-//! (infinite, not a number) is a string.
+//! From JSON, integers become `l` (long), other numbers `d` (double), strings `S`, booleans `t`,
+//! null `V`, objects `F` and arrays `A`. AMQP clients may choose narrower types. Arguments are
+//! compared by value, so a declaration made over HTTP is still equivalent to theirs.
+//!
+//! To JSON, timestamps become seconds, decimals become numbers, and invalid UTF-8 becomes
+//! replacement characters. A double that JSON cannot represent (infinity or NaN) becomes a string.
 
 use crate::error::Error;
 use serde_json::{Map, Number, Value as Json};
 use warren_protocol::{MAX_NESTING, OwnedTable, OwnedValue, Table, Value};
 
-/// Raw field table entries of a JSON object.
+/// Encodes a JSON object as raw field table entries.
 pub(crate) fn to_table(fields: &Map<String, Json>) -> Result<Vec<u8>, Error> {
     let bytes = owned_table(fields, 1)?.to_bytes();
     match Table::parse(&bytes) {
         Ok(_) => Ok(bytes),
         Err(error) => Err(Error::bad_request(format!(
-            "arguments make no field table: {error}"
+            "arguments are not a valid field table: {error}"
         ))),
     }
 }
@@ -23,7 +26,7 @@ pub(crate) fn to_table(fields: &Map<String, Json>) -> Result<Vec<u8>, Error> {
 fn owned_table(fields: &Map<String, Json>, depth: usize) -> Result<OwnedTable, Error> {
     let mut table = OwnedTable::new();
     for (key, value) in fields {
-        crate::check_name("key of an argument", key)?;
+        crate::check_name("argument key", key)?;
         table.put(key, owned_value(value, depth)?);
     }
     Ok(table)
@@ -32,7 +35,7 @@ fn owned_table(fields: &Map<String, Json>, depth: usize) -> Result<OwnedTable, E
 fn owned_value(value: &Json, depth: usize) -> Result<OwnedValue, Error> {
     if depth >= MAX_NESTING && (value.is_object() || value.is_array()) {
         return Err(Error::bad_request(format!(
-            "arguments nest deeper than {MAX_NESTING}"
+            "arguments are nested more than {MAX_NESTING} levels deep"
         )));
     }
     Ok(match value {
@@ -59,7 +62,8 @@ fn owned_number(number: &Number) -> Result<OwnedValue, Error> {
     number.as_f64().map(OwnedValue::F64).ok_or_else(too_large)
 }
 
-/// Raw field table entries as a JSON object. Of entries under one key, the first counts, as in lookups.
+/// Decodes raw field table entries into a JSON object. For duplicate keys the first entry wins, as
+/// in lookups.
 pub(crate) fn to_json(entries: &[u8]) -> Json {
     Table::parse(entries).map_or_else(
         |error| Json::String(format!("malformed: {error}")),
@@ -103,7 +107,8 @@ fn double_to_json(value: f64) -> Json {
     Number::from_f64(value).map_or_else(|| value.to_string().into(), Json::Number)
 }
 
-/// Whether two sets of raw entries are the same but for their order, in which the table does not keep them.
+/// Returns whether two encoded field tables have equal entries. Order is ignored because the
+/// routing table does not preserve it.
 pub(crate) fn equal_ignoring_order(a: &[u8], b: &[u8]) -> bool {
     let sorted = |entries| {
         let mut pairs = Table::parse(entries)
@@ -115,7 +120,8 @@ pub(crate) fn equal_ignoring_order(a: &[u8], b: &[u8]) -> bool {
     a == b || sorted(a) == sorted(b)
 }
 
-/// A value given as text where JSON is no option (headers in a query): integers and truth values if they look it, else a string.
+/// Parses a value where JSON is not available, such as a header in a query string. Integers and
+/// booleans get those types; any other text is a string.
 pub(crate) fn from_text(text: &str) -> OwnedValue {
     match (text, text.parse()) {
         ("true", _) => OwnedValue::Bool(true),

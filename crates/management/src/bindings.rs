@@ -1,8 +1,9 @@
-//! Bindings, the default exchange's implicit ones among them: every queue under its own name.
+//! Handlers for bindings. Listings include the default exchange's implicit binding of every queue
+//! under its own name.
 //!
-//! A binding is named by its two ends and its properties key (see [`rabbitmq_properties_key`]). In a path that key
-//! stands percent-encoded once more; a client that forgets that is understood, too, where it is
-//! clear what it means.
+//! A binding is identified by its source, destination and properties key (see
+//! `rabbitmq_properties_key`). The key is already escaped, and must be percent-encoded again in a
+//! path. A key that lacks the second encoding is accepted if it is unambiguous.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -28,13 +29,13 @@ use warren_node::Node;
 use warren_protocol::Table as FieldTable;
 use warren_routing::{BindingCopy, BindingFilter, BindingScan, QueueView, Table, properties_key};
 
-/// The characters escaped in a properties key and in a path.
+/// The characters that are escaped in a properties key and in a path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
-/// Virtual host, source, `q` or `e`, destination.
+/// Path parameters: virtual host, source, destination type (`q` or `e`) and destination.
 type BindingPath = (String, String, String, String);
 
-/// Bindings as they are listed.
+/// Writes the rows of a binding listing.
 struct BindingRows;
 
 impl RowSource for BindingRows {
@@ -52,7 +53,7 @@ impl RowSource for BindingRows {
     }
 }
 
-/// Where a binding leads, and under which key.
+/// Writes a binding's destination and routing key.
 pub(crate) fn put_destination(binding: &BindingCopy, fields: &mut impl FieldSink) {
     let kind = if binding.to_exchange {
         "exchange"
@@ -64,7 +65,8 @@ pub(crate) fn put_destination(binding: &BindingCopy, fields: &mut impl FieldSink
     fields.put("routing_key", || String::from_utf8_lossy(&binding.key));
 }
 
-/// The properties key as RabbitMQ has it: the escaped routing key, and a hash of any arguments.
+/// Returns the properties key in RabbitMQ's format: the escaped routing key, followed by a hash of
+/// the arguments if there are any.
 fn rabbitmq_properties_key(binding: &BindingCopy) -> String {
     let key = properties_key(&binding.key, &[]);
     if binding.arguments.is_empty() {
@@ -81,7 +83,7 @@ fn binding_response(binding: BindingCopy) -> Response {
     raw_json_response(text.take())
 }
 
-/// The default exchange's binding of a queue.
+/// Returns the implicit binding from the default exchange to `queue`.
 fn implicit_binding(vhost: &Arc<str>, queue: &str) -> BindingCopy {
     BindingCopy {
         vhost: vhost.clone(),
@@ -130,7 +132,7 @@ async fn listing_response(
     listing: &Listing,
     bindings: Vec<BindingCopy>,
 ) -> Result<Response, Error> {
-    // They have no names.
+    // Bindings have no name for the filter to match.
     let (mut selection, is_match) = (Selection::default(), listing.matches_name(""));
     for binding in bindings {
         selection.add(binding, is_match);
@@ -146,7 +148,8 @@ async fn implicit_bindings(node: &Node, vhost: &str) -> Vec<BindingCopy> {
     all
 }
 
-/// Bindings in the table's order. Bindings that come or go meanwhile may be missing.
+/// Copies the selected bindings out of the routing table, a chunk at a time, and returns them in
+/// table order. Bindings created or deleted concurrently may be missing.
 pub(crate) async fn collect_bindings(
     node: &Node,
     vhost: &str,
@@ -164,7 +167,7 @@ pub(crate) async fn collect_bindings(
     let mut copies = walk.into_bindings();
     let sort = move || {
         copies.sort_unstable();
-        // One that went and came back may have been copied twice.
+        // A binding that was deleted and recreated may have been copied twice.
         copies.dedup();
         copies
     };
@@ -229,7 +232,7 @@ pub(crate) async fn list_between(
     listing_response(&listing, bindings).await
 }
 
-/// The bindings that lead to a queue or exchange, from everywhere or from one exchange.
+/// Returns the bindings to a queue or exchange, optionally only those from `source`.
 async fn bindings_to(
     node: &Node,
     vhost: &str,
@@ -281,14 +284,14 @@ fn parse_binding_path(
         "e" => Destination::Exchange(exchange_name(&name).to_owned()),
         _ => {
             return Err(Error::not_found(format!(
-                "'{kind}' is no kind of destination: q stands for a queue, e for an exchange"
+                "invalid destination type '{kind}': use q for a queue or e for an exchange"
             )));
         }
     };
     Ok((vhost, exchange_name(&source).to_owned(), destination))
 }
 
-/// Binds. The answer says in `Location` where the binding is found.
+/// Creates a binding. The `Location` header of the response identifies it.
 pub(crate) async fn post(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -313,7 +316,8 @@ pub(crate) async fn post(
         &binding.destination,
     )?;
     propose_if_permitted(&node, &access, Command::Bind(binding.clone())).await?;
-    // Somebody may have taken it away again; without a name it would still be found among those between the two ends.
+    // The binding may already have been deleted. With an empty key, the location then refers to the
+    // list of bindings between the two endpoints.
     let created = node.metadata().table().read().binding(&binding);
     let properties_key = created
         .as_ref()
@@ -374,7 +378,8 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The binding whose properties key is given, exactly or, if there is no such one and only one that it can mean, unescaped.
+/// Finds a binding by its properties key. Without an exact match, compares against the unescaped
+/// keys and accepts the result only if it is unique.
 fn find_by_properties_key(
     bindings: Vec<BindingCopy>,
     requested_key: &str,
@@ -387,7 +392,7 @@ fn find_by_properties_key(
     let normalized = requested_key.replace('+', " ");
     let mut candidates = Vec::new();
     for binding in bindings {
-        // Tools may have kept the key that an earlier release gave them.
+        // Tools may have stored a key in the format of an earlier release.
         let names = [
             rabbitmq_properties_key(&binding),
             properties_key(&binding.key, &binding.arguments),
@@ -406,5 +411,7 @@ fn find_by_properties_key(
 }
 
 fn binding_not_found(properties_key: &str) -> Error {
-    Error::not_found(format!("no binding '{properties_key}' between these two"))
+    Error::not_found(format!(
+        "no binding '{properties_key}' between this source and destination"
+    ))
 }

@@ -1,7 +1,8 @@
-//! Bounds on what requests that carry messages or definitions may take up together: sessions, memory, imports.
+//! Limits the resources used by all requests that carry messages or definitions: AMQP sessions,
+//! memory and concurrent imports.
 //!
-//! A request beyond a bound is told so at once (503) rather than kept waiting: the memory that
-//! waiting takes is what is bounded.
+//! The router installs the middleware in this module. A request that exceeds a limit fails
+//! immediately with 503 instead of waiting, because a waiting request would itself hold memory.
 
 use crate::error::Error;
 use axum::body::HttpBody;
@@ -11,14 +12,14 @@ use axum::response::Response;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Sessions of the API at a time.
+/// Maximum number of concurrent AMQP sessions opened by the API.
 const SESSIONS_MAX: usize = 64;
-/// Bodies of requests and of got messages that may be in memory at a time, in KiB.
+/// Maximum total size of request bodies and fetched messages in memory, in KiB.
 const KIBIBYTES_MAX: u32 = 128 * 1024;
-/// A message must fit together with others.
+/// Maximum size of one request body, well below the total so that several fit at once.
 const BODY_BYTES_MAX: usize = 32 << 20;
 
-/// The remaining capacity under each bound.
+/// The remaining capacity under each limit.
 #[derive(Clone)]
 pub(crate) struct ResourceLimits {
     sessions: Arc<Semaphore>,
@@ -35,27 +36,32 @@ impl ResourceLimits {
         }
     }
 
-    /// Memory for so many bytes, kept until the permit is dropped.
+    /// Reserves `bytes` of memory until the permit is dropped.
     pub(crate) fn reserve_memory(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
-        // Every message costs something besides its body.
+        // The extra KiB accounts for per-message overhead.
         let kibibytes = u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX);
         self.kibibytes
             .clone()
             .try_acquire_many_owned(kibibytes)
             .map_err(|_| {
-                Error::unavailable("the HTTP API carries too many messages at a time; try again")
+                Error::unavailable(
+                    "the HTTP API has reached its memory limit for messages; retry later",
+                )
             })
     }
 
-    /// The right to import definitions.
+    /// Acquires the node's single import permit.
     pub(crate) fn acquire_import_permit(&self) -> Result<OwnedSemaphorePermit, Error> {
         self.imports.clone().try_acquire_owned().map_err(|_| {
-            Error::unavailable("definitions are being imported on this node; try again afterwards")
+            Error::unavailable(
+                "another definitions import is running on this node; retry when it has finished",
+            )
         })
     }
 }
 
-/// The largest body of a publish: the largest message in base64, and what goes around it.
+/// Returns the body size limit for a publish: the largest message in base64, plus `overhead` for
+/// the surrounding JSON.
 pub(crate) fn publish_body_max(message_max: u64, overhead: usize) -> usize {
     let message = usize::try_from(message_max / 3 + 1).unwrap_or(usize::MAX);
     message
@@ -64,12 +70,12 @@ pub(crate) fn publish_body_max(message_max: u64, overhead: usize) -> usize {
         .min(BODY_BYTES_MAX)
 }
 
-/// The largest body of an import.
+/// Returns the body size limit for an import.
 pub(crate) const fn import_body_max() -> usize {
     BODY_BYTES_MAX
 }
 
-/// Stands before requests that open a session.
+/// Middleware that reserves a session slot and memory for the request body.
 pub(crate) async fn limit_sessions(
     State((bounds, body_max)): State<(ResourceLimits, usize)>,
     request: Request,
@@ -77,13 +83,13 @@ pub(crate) async fn limit_sessions(
 ) -> Result<Response, Error> {
     let _session = bounds.sessions.clone().try_acquire_owned().map_err(|_| {
         Error::unavailable(format!(
-            "the HTTP API has {SESSIONS_MAX} sessions already; try again, or use AMQP"
+            "the HTTP API has reached its limit of {SESSIONS_MAX} sessions; retry later, or use AMQP"
         ))
     })?;
     limit_body_memory(State((bounds, body_max)), request, next).await
 }
 
-/// Stands before requests with large bodies.
+/// Middleware that reserves memory for a large request body.
 pub(crate) async fn limit_body_memory(
     State((bounds, body_max)): State<(ResourceLimits, usize)>,
     request: Request,
@@ -93,7 +99,8 @@ pub(crate) async fn limit_body_memory(
     Ok(next.run(request).await)
 }
 
-/// The length of a request's body as it says, or the largest one if it does not.
+/// Returns the declared length of the request body, capped at `body_max`. An unknown length counts
+/// as `body_max`.
 fn declared_body_len(request: &Request, body_max: usize) -> usize {
     let length = request.body().size_hint().upper();
     length

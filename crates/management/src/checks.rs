@@ -1,8 +1,9 @@
-//! Health checks as RabbitMQ has them: 200 with `"status": "ok"`, or 503 with `"status": "failed"`, the reason and what it is about.
+//! RabbitMQ's health checks, and a few stub routes that its tools expect.
 //!
-//! Each tells of the node that is asked, but for those of the whole cluster: `alarms`, leaders of
-//! queues, and its size. A check of a RabbitMQ feature that does not exist here (mirrors) never
-//! fails.
+//! A check responds with 200 and `"status": "ok"`, or with 503, `"status": "failed"`, a reason and
+//! details. Checks describe the node that receives the request, except for the cluster-wide checks
+//! of alarms, queue leaders and cluster size. A check for a feature that Warren lacks, such as
+//! mirrored queues, always passes.
 
 use crate::access::Access;
 use crate::amqp::LocalClient;
@@ -30,7 +31,8 @@ pub(crate) fn ok() -> Response {
     Json(json!({"status": "ok"})).into_response()
 }
 
-/// `more` are fields beside status and reason.
+/// Builds the response of a failed check. The fields of `details` are added next to `status` and
+/// `reason`.
 pub(crate) fn failed(reason: &str, details: Value) -> Response {
     let mut body = Map::new();
     body.insert("status".into(), json!("failed"));
@@ -49,7 +51,7 @@ fn check_response(passed: bool, reason: &str) -> Response {
     }
 }
 
-/// Whether publishers are blocked anywhere in the cluster.
+/// Fails if any node in the cluster has a resource alarm.
 pub(crate) async fn alarms(State(node): NodeState) -> Response {
     let reports = node.admin().processes(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
@@ -71,7 +73,7 @@ pub(crate) async fn alarms(State(node): NodeState) -> Response {
     failed(reason, json!({"alarms": alarms}))
 }
 
-/// Whether publishers are blocked on this node.
+/// Fails if this node has a resource alarm.
 pub(crate) async fn local_alarms(State(node): NodeState) -> Response {
     let low = node.alarms().low();
     let alarms = alarms_json(node.name(), low.memory, low.disk);
@@ -90,7 +92,7 @@ fn alarms_json(node: &str, memory: bool, disk: bool) -> Vec<Value> {
         .collect()
 }
 
-/// Whether any certificate of this node expires within a time.
+/// Fails if any of this node's certificates expires within the given period.
 pub(crate) async fn certificate_expiration(
     State(node): NodeState,
     PathParams((within, unit)): PathParams<(String, String)>,
@@ -108,7 +110,7 @@ pub(crate) async fn certificate_expiration(
     };
     let within: u32 = within.parse().map_err(|_| {
         Error::bad_request(format!(
-            "Invalid expiration value '{within}': a whole number is needed"
+            "Invalid expiration value '{within}': expected a non-negative integer"
         ))
     })?;
     let end = SystemTime::now() + Duration::from_secs(u64::from(within) * days * DAY);
@@ -131,7 +133,7 @@ pub(crate) async fn certificate_expiration(
     })
 }
 
-/// This node's listeners: protocol and port.
+/// Returns the protocol and port of each of this node's listeners.
 fn own_listeners(node: &Node) -> Vec<(String, u16)> {
     let table = node.metadata().table().read();
     let Some(member) = table.node(node.id()) else {
@@ -151,7 +153,7 @@ fn own_listeners(node: &Node) -> Vec<(String, u16)> {
     registered.chain(extra_listeners).collect()
 }
 
-/// Whether this node listens at a port.
+/// Fails unless this node listens on the given port.
 pub(crate) async fn port_listener(
     State(node): NodeState,
     PathParams(port): PathParams<String>,
@@ -168,7 +170,7 @@ pub(crate) async fn port_listener(
     })
 }
 
-/// Whether this node listens for all of some protocols, which are divided by commas.
+/// Fails unless this node has a listener for every protocol in a comma-separated list.
 pub(crate) async fn protocol_listener(
     State(node): NodeState,
     PathParams(requested): PathParams<String>,
@@ -180,7 +182,7 @@ pub(crate) async fn protocol_listener(
         let passed = json!({"status": "ok", "protocol": requested, "protocols": protocols});
         return Json(passed).into_response();
     }
-    // Callers from before there were lists ask for one name and read one.
+    // Older clients pass a single protocol and expect a string rather than an array.
     let missing = if requested.contains(',') {
         json!(missing)
     } else {
@@ -192,7 +194,7 @@ pub(crate) async fn protocol_listener(
     )
 }
 
-/// A listener's protocol, by any of the names that RabbitMQ has for it.
+/// Maps RabbitMQ's aliases for a protocol to the name used in listeners.
 fn canonical_protocol(name: &str) -> String {
     match name.to_ascii_lowercase().as_str() {
         "amqp091" | "amqp0.9.1" | "amqp-0-9-1" | "amqp0-9-1" | "amqp0_9_1" => "amqp",
@@ -205,7 +207,7 @@ fn canonical_protocol(name: &str) -> String {
     .to_owned()
 }
 
-/// Whether clients can use the virtual hosts on this node: all of them, or none.
+/// Fails if clients cannot use the virtual hosts on this node. They are always all up or all down.
 pub(crate) async fn virtual_hosts(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -221,7 +223,7 @@ pub(crate) async fn virtual_hosts(
     )
 }
 
-/// Whether as many nodes are up as the cluster is founded with, by this node's configuration.
+/// Fails if fewer nodes are up than this node's configuration lists as bootstrap members.
 pub(crate) async fn target_size(State(node): NodeState) -> Response {
     let reports = node.admin().processes(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
@@ -237,12 +239,12 @@ pub(crate) async fn target_size(State(node): NodeState) -> Response {
     failed(&reason, json!({"online": online, "target": target}))
 }
 
-/// RabbitMQ's old check of this node, in one: that it serves, and that there is no alarm.
+/// RabbitMQ's legacy node check: fails if this node is not serving clients or has an alarm.
 pub(crate) async fn node_health(State(node): NodeState) -> Response {
     node_health_response(Some(&node.admin().process()))
 }
 
-/// The same of any node.
+/// Runs the legacy node check for the named node.
 pub(crate) async fn health_of_node(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
@@ -254,37 +256,37 @@ pub(crate) async fn health_of_node(
 
 fn node_health_response(process: Option<&NodeInfo>) -> Response {
     match process {
-        None => failed("the node does not answer", Value::Null),
+        None => failed("the node is not responding", Value::Null),
         Some(process) if process.alarm || process.low_on_disk => {
             failed("resource alarm(s) in effect", Value::Null)
         }
-        Some(process) => check_response(process.serves, "the node does not serve clients"),
+        Some(process) => check_response(process.serves, "the node is not serving clients"),
     }
 }
 
-/// There are no mirrored queues, so none can be out of step.
+/// Always passes: Warren has no mirrored queues.
 pub(crate) async fn mirror_sync_critical() -> Response {
     ok()
 }
 
-/// There is no limit of connections of a node, so none can be exceeded.
+/// Always passes: Warren has no per-node connection limit.
 pub(crate) async fn below_connection_limit() -> Response {
     ok()
 }
 
-/// Whether this node serves clients.
+/// Fails unless this node is serving clients.
 pub(crate) async fn ready(State(node): NodeState) -> Response {
     let ready = node.metadata().may_route() && !node.is_stopping();
     check_response(ready, &status::not_ready_reason(&node))
 }
 
-/// Whether this node is a part of a cluster.
+/// Fails unless this node belongs to a cluster.
 pub(crate) async fn store_initialized(State(node): NodeState) -> Response {
     let initialized = node.metadata().status().cluster.is_some();
     check_response(initialized, "Metadata store has not yet been initialized")
 }
 
-/// Whether it also has what a cluster has at least: a virtual host and a user.
+/// Fails unless the metadata contains at least one virtual host and one user.
 pub(crate) async fn store_with_data(State(node): NodeState) -> Response {
     let table = node.metadata().table().read();
     let data = table.vhosts().next().is_some() && table.users().next().is_some();
@@ -292,8 +294,9 @@ pub(crate) async fn store_with_data(State(node): NodeState) -> Response {
     check_response(data, reason)
 }
 
-/// Declares a queue, publishes to it and gets the message back, in a session of the user's. For a
-/// user who may not do all that, it is enough that the session opens, as in RabbitMQ 4.
+/// Declares a queue, publishes a message to it and fetches the message, all as the calling user. If
+/// the user lacks the permissions for that, opening the session is enough to pass, as in
+/// RabbitMQ 4.
 pub(crate) async fn aliveness(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -319,7 +322,7 @@ pub(crate) async fn aliveness(
     let got = client.get(ALIVENESS_QUEUE).await?;
     if !routed || got.is_none() {
         return Err(Error::unavailable(format!(
-            "a message that was published to queue '{ALIVENESS_QUEUE}' in vhost '{vhost}' could not be got back"
+            "failed to get the test message back from queue '{ALIVENESS_QUEUE}' in vhost '{vhost}'"
         )));
     }
     client
@@ -329,22 +332,24 @@ pub(crate) async fn aliveness(
     Ok(Json(json!({"status": "ok"})))
 }
 
-/// How to log in: with a password. Needs no login itself.
+/// Reports that OAuth is disabled, so clients log in with a password. Requires no authentication.
 pub(crate) async fn auth() -> Json<Value> {
     Json(json!({"oauth_enabled": false}))
 }
 
-/// The release of RabbitMQ that this API is that of, as a JSON text: tools ask for it. Needs no login, as there.
+/// Returns, as a JSON string, the RabbitMQ version that this API is compatible with. Tools request
+/// it without authentication, as in RabbitMQ.
 pub(crate) async fn version(State(node): NodeState) -> Json<Value> {
     Json(json!(node.compatible_version()))
 }
 
-/// Extensions of RabbitMQ's web page, of which there are none, and feature flags and deprecated features, of which there are none either.
+/// Returns an empty list for UI extensions, feature flags and deprecated features. Warren has none
+/// of these.
 pub(crate) async fn empty_list() -> Json<Value> {
     Json(json!([]))
 }
 
-/// RabbitMQ's feature flags for what Warren always has. Scripts enable them.
+/// RabbitMQ feature flags whose features Warren always provides. Deployment scripts enable them.
 const ALWAYS_ON: [&str; 6] = [
     "direct_exchange_routing_v2",
     "implicit_default_bindings",
@@ -354,17 +359,18 @@ const ALWAYS_ON: [&str; 6] = [
     "virtual_host_metadata",
 ];
 
-/// Refuses any other feature flag, as RabbitMQ does with one that it does not know.
+/// Succeeds for a flag in `ALWAYS_ON` and rejects any other, as RabbitMQ rejects unknown flags.
 pub(crate) async fn enable_flag(PathParams(name): PathParams<String>) -> Result<StatusCode, Error> {
     if ALWAYS_ON.contains(&name.as_str()) {
         return Ok(StatusCode::NO_CONTENT);
     }
     Err(Error::bad_request(format!(
-        "feature flag '{name}' is not supported: there are none here, and what all nodes understand is used by itself"
+        "feature flag '{name}' is not supported: Warren has no feature flags, and enables a feature automatically once all nodes support it"
     )))
 }
 
-/// RabbitMQ forgets the statistics of a node or of all here. Ours are asked for when somebody looks, so that none are kept that could be forgotten.
+/// Accepts RabbitMQ's request to reset the statistics of one node or all nodes. Warren collects
+/// statistics on demand, so there is nothing to reset.
 pub(crate) async fn reset(
     State(node): NodeState,
     PathParams(names): PathParams<BTreeMap<String, String>>,

@@ -1,5 +1,6 @@
-//! `columns` on single objects: the same for all routes that answer with one. Lists choose their
-//! columns themselves, so that they need not find out what nobody asks for.
+//! Middleware that applies the `columns` query parameter to every route that returns a single
+//! object. Listings apply it themselves, so that they can skip computing fields that were not
+//! requested.
 
 use crate::error::Error;
 use crate::extract::QueryParams;
@@ -11,7 +12,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
 
-/// Leaves the fields of an answer that are asked for.
+/// Removes the fields that were not requested from a successful response.
 pub(crate) async fn filter_columns(
     path: MatchedPath,
     parameters: QueryParams,

@@ -1,8 +1,9 @@
-//! Client connections, channels and consumers of the whole cluster, whichever node is asked.
+//! Handlers for the client connections, channels and consumers of the whole cluster.
 //!
-//! Flow: every node that is up is asked at once; those that do not answer within the deadline are
-//! left out and named in the header [`UNRESPONSIVE_NODES_HEADER`]. A user who may not see everything sees its own
-//! connections, as in RabbitMQ, and may close those.
+//! Each request queries all running nodes concurrently. Nodes that do not respond in time are
+//! omitted and listed in the `warren-silent-nodes` header. As in RabbitMQ, a user without the
+//! `monitoring` or `administrator` tag sees only their own connections. Users may always close
+//! their own connections.
 
 use crate::access::{Access, current_actor};
 use crate::error::Error;
@@ -22,23 +23,24 @@ use warren_node::{
     ChannelInfo, ConnectionDetail, ConnectionInfo, ConnectionStatus, ConsumerInfo, Node,
 };
 
-/// Names nodes that should have answered and did not.
+/// Response header that lists the nodes that did not respond.
 pub(crate) const UNRESPONSIVE_NODES_HEADER: HeaderName =
     HeaderName::from_static("warren-silent-nodes");
-/// Gives the reason for closing a connection.
+/// Request header that gives the reason for closing a connection.
 const REASON_HEADER: &str = "x-reason";
 
-/// A connection and where it is.
+/// A connection and the node that serves it.
 struct NodeConnection {
     node: NodeId,
     node_name: String,
     info: ConnectionInfo,
 }
 
-/// A list's answer: headers beside the rows.
+/// The response headers and body of a listing.
 type ListResponse = Result<(HeaderMap, Json<Value>), Error>;
 
-/// Connections that the user may see and that `only` chooses, by name, and a header with the nodes that are silent.
+/// Returns the connections that the user may see and that match `filter`, sorted by name, and a
+/// header that lists unresponsive nodes.
 async fn visible_connections(
     node: &Arc<Node>,
     access: &Access,
@@ -67,7 +69,7 @@ async fn visible_connections(
     )
 }
 
-/// The header that names silent nodes, if there are any.
+/// Builds the header that lists unresponsive nodes. The map is empty if there are none.
 pub(crate) fn unresponsive_nodes_header(names: impl Iterator<Item = String>) -> HeaderMap {
     let names: Vec<String> = names.collect();
     let mut headers = HeaderMap::new();
@@ -118,7 +120,7 @@ async fn list_connections(
     Ok((headers, Json(rows)))
 }
 
-/// The connection of this name that the user may see.
+/// Finds a connection by name and checks that the user may see it.
 async fn find_connection(
     node: &Arc<Node>,
     access: &Access,
@@ -126,8 +128,8 @@ async fn find_connection(
     name: &str,
 ) -> Result<NodeConnection, Error> {
     let name = &decode_path_name(name);
-    // Its user decides who may see it, so that one who may not learns that, and not that there is
-    // none.
+    // Search all connections and authorize afterwards, so that a user without access gets 401
+    // rather than 404.
     let reports = node.admin().connections(detail, PEER_TIMEOUT).await;
     let found = reports.responses.into_iter().find_map(|(id, infos)| {
         let info = infos.into_iter().find(|info| info.name == *name)?;
@@ -153,7 +155,7 @@ pub(crate) async fn get(
     Ok(Json(connection_json(&conn)))
 }
 
-/// Closes a connection: its client is told the reason (320).
+/// Closes a connection with reply code 320 and the given reason.
 pub(crate) async fn close(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -184,7 +186,7 @@ pub(crate) async fn close_by_user(
     let reason = close_reason(&headers);
     for conn in &all {
         match close_one(&node, conn, &reason).await {
-            // It has ended meanwhile.
+            // The connection closed in the meantime.
             Err(error) if error.is_not_found() => {}
             result => result?,
         }
@@ -220,7 +222,7 @@ async fn close_one(node: &Arc<Node>, conn: &NodeConnection, reason: &str) -> Res
             conn.info.name
         ))),
         None => Err(Error::unavailable(format!(
-            "node '{}' did not answer; whether the connection is closed is not known",
+            "node '{}' did not respond; the connection may or may not have been closed",
             conn.node_name
         ))),
     }
@@ -267,12 +269,14 @@ pub(crate) async fn channels_of_connection(
     Ok(Json(listing.apply(channel_rows(&conn))?))
 }
 
-/// A connection's or channel's name as it stands in a path: some clients write a space there as in a query. No name has a plus sign of its own.
+/// Decodes a connection or channel name from a path. Some clients encode a space as `+`, as in a
+/// query string; these names never contain a literal `+`.
 fn decode_path_name(name: &str) -> String {
     name.replace('+', " ")
 }
 
-/// A channel by its name, which is its connection's and its number in brackets.
+/// Returns one channel. Its name is the connection's name followed by the channel number in
+/// parentheses.
 pub(crate) async fn get_channel(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -282,7 +286,7 @@ pub(crate) async fn get_channel(
     let not_found = || Error::not_found(format!("no channel '{name}'"));
     let (connection, _) = name.rsplit_once(" (").ok_or_else(not_found)?;
     let of_connection = |info: &ConnectionInfo| info.name == connection;
-    // At once: a node that hangs is waited for once.
+    // Run both concurrently, so that an unresponsive node costs only one timeout.
     let (conn, (mut consumers, _)) = tokio::join!(
         find_connection(&node, &access, ConnectionDetail::Channels, connection),
         consumer_rows(&node, &access, of_connection),
@@ -325,7 +329,7 @@ pub(crate) async fn consumers_of_vhost(
     Ok((headers, Json(listing.apply(rows)?)))
 }
 
-/// The consumers of a queue: whoever sees the queue sees them.
+/// Returns a queue's consumers, which are visible to any user who can see the queue.
 pub(crate) async fn consumers_of_queue(node: &Arc<Node>, queue: QueueId) -> Vec<Value> {
     let reports = node
         .admin()
@@ -365,7 +369,7 @@ async fn consumer_rows(
     (rows, headers)
 }
 
-/// How many connections, channels and consumers the user sees, for the overview.
+/// Returns the numbers of connections and channels that the user may see, for the overview.
 pub(crate) async fn totals(node: &Arc<Node>, access: &Access) -> (u64, u64) {
     let (all, _) = visible_connections(node, access, ConnectionDetail::Connections, |_| true).await;
     let channels = all
@@ -464,7 +468,7 @@ fn channel_json(conn: &NodeConnection, channel: &ChannelInfo) -> Value {
     })
 }
 
-/// None once the queue is gone: its consumers are about to be.
+/// Returns `None` if the queue has been deleted, since its consumers are about to be cancelled.
 fn consumer_json(
     conn: &NodeConnection,
     consumer: &ConsumerInfo,
@@ -479,7 +483,7 @@ fn consumer_json(
         "exclusive": consumer.exclusive,
         "prefetch_count": consumer.prefetch,
         "arguments": crate::arguments::to_json(&consumer.arguments),
-        // 0: deliveries may be held for ever.
+        // 0 means no timeout.
         "consumer_timeout": consumer.timeout_ms.or_else(|| table.queue_settings(&queue).consumer_timeout_ms).unwrap_or(0),
         "active": consumer.active && consumer.single_active != Some(false),
         "activity_status": match (consumer.active, consumer.single_active) {

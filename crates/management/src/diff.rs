@@ -1,4 +1,7 @@
-//! Whether the nodes' routing tables are equal, and what they differ in if not. They never should differ; who suspects that they do finds out here.
+//! `GET /api/routing/diff`: compares the routing tables of all nodes and lists their differences.
+//!
+//! The tables are replicated through Raft and should never differ. This route lets an operator
+//! verify that.
 
 use crate::access::Access;
 use crate::status::{hex, reachable_address};
@@ -10,7 +13,7 @@ use warren_model::NodeId;
 use warren_node::{DiffRecord, Difference};
 use warren_routing::Table;
 
-/// Kinds of definitions that are not shown elsewhere to everybody who may ask here.
+/// Kinds of definitions whose contents only administrators may see in a diff.
 const ADMINISTRATOR_ONLY_KINDS: [&str; 6] = [
     "user",
     "user_limits",
@@ -20,8 +23,8 @@ const ADMINISTRATOR_ONLY_KINDS: [&str; 6] = [
     "global_parameter",
 ];
 
-/// Compares the tables of all nodes. A definition that two nodes have in two forms stands there
-/// twice; one that the user may not see elsewhere is not shown.
+/// Compares the routing tables of all nodes. A definition that differs between two nodes is listed
+/// once per version. Its contents are hidden if the user could not see them through other routes.
 pub(crate) async fn diff(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -56,7 +59,7 @@ pub(crate) async fn diff(
     }))
 }
 
-/// Whether the user could see a definition elsewhere, too.
+/// Returns whether the user could see this definition through other routes.
 fn may_see(access: &Access, table: &Table, record: &DiffRecord) -> bool {
     let vhost = record.fields.get("vhost");
     access.is_administrator()
@@ -73,11 +76,11 @@ fn node_name(table: &Table, id: NodeId) -> String {
 fn unresponsive_reason(table: &Table, id: NodeId) -> String {
     if table.node(id).is_some_and(|member| member.up) {
         format!(
-            "it did not answer within {} s: it cannot be reached, or is of a release that knows no such question",
+            "no response within {} s: the node is unreachable, or its version does not support this request",
             PEER_TIMEOUT.as_secs()
         )
     } else {
-        "it is down".to_owned()
+        "the node is down".to_owned()
     }
 }
 

@@ -1,7 +1,9 @@
-//! The parts of definitions that are kept and shown, and have no effect here: known in one place,
-//! for the reports of imports and for those who declare something.
+//! Identifies arguments, policy keys and parameters that Warren stores and returns but does not act
+//! on.
 //!
-//! The rules of queues are the routing table's to know; only what acts elsewhere is listed here.
+//! Import reports and the `warren-without-effect` header of PUT responses list them. The routing
+//! crate knows which keys are queue settings; this module lists only the keys that take effect
+//! elsewhere.
 
 use crate::{arguments, vhosts};
 use axum::http::{HeaderMap, HeaderValue};
@@ -12,19 +14,19 @@ use warren_routing::{
     DELAYED, DELAYED_TYPE, QUEUE_VERSION, is_setting_argument, is_setting_policy_key,
 };
 
-/// Arguments of queues that have an effect without being rules.
+/// Queue arguments that take effect but are not queue settings.
 const QUEUE_ARGUMENTS: [&str; 4] = [
     "x-queue-type",
     "x-quorum-initial-group-size",
     "x-queue-leader-locator",
     "x-queue-master-locator",
 ];
-/// An argument of every exchange.
+/// An argument that every exchange type supports.
 const ALTERNATE: &str = "alternate-exchange";
-/// Arguments of exchanges of the type [`CONSISTENT_HASH`].
+/// Arguments of consistent-hash exchanges.
 const CONSISTENT_HASH_ARGUMENTS: [&str; 2] = ["hash-header", "hash-property"];
 const CONSISTENT_HASH: &str = "x-consistent-hash";
-/// Keys of policies that have an effect without being rules.
+/// Policy keys that take effect but are not queue settings.
 const POLICY_KEYS: [&str; 4] = [
     ALTERNATE,
     "target-group-size",
@@ -32,24 +34,26 @@ const POLICY_KEYS: [&str; 4] = [
     "queue-master-locator",
 ];
 
-/// Names what of that which was put has no effect.
+/// Response header that lists the submitted keys or objects that have no effect.
 const HEADER: &str = "warren-without-effect";
-/// Clients refuse longer headers than some kilobytes.
+/// Clients reject headers longer than a few kilobytes.
 const HEADER_BYTES_MAX: usize = 4096;
-/// Characters that would end a name, or cannot stand in a header.
+/// Characters that would act as separators or are invalid in a header.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 
-/// The names of what is in a definition that has no effect. Names that RabbitMQ does not know count, too: they may be misspelt.
+/// Returns the keys of a definition that have no effect. Keys unknown to RabbitMQ are included,
+/// since they may be misspelled.
 pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
     match definition {
-        // Names without the prefix are somebody's notes.
+        // Arguments without the `x-` prefix are application metadata.
         Definition::Queue(queue) => unsupported_keys(&queue.arguments, |name, value| {
             name.strip_prefix("x-")
                 .is_none_or(|key| is_current_queue_version(key, value))
                 || QUEUE_ARGUMENTS.contains(&name)
                 || is_setting_argument(name)
         }),
-        // RabbitMQ's own arguments of exchanges have no prefix that would tell them from notes.
+        // RabbitMQ's exchange arguments have no prefix to distinguish them from application
+        // metadata.
         Definition::Exchange(exchange) => unsupported_keys(&exchange.arguments, |name, _| {
             let may_hash = [CONSISTENT_HASH, DELAYED].contains(&&*exchange.kind);
             name == ALTERNATE
@@ -79,12 +83,13 @@ pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
     }
 }
 
-/// Whether it asks for the store that every queue gets. Imports bring others.
+/// Returns whether the entry selects the queue version that Warren reports for every queue. Imports
+/// may contain other versions.
 fn is_current_queue_version(key: &str, value: &Value) -> bool {
     key == "queue-version" && *value == QUEUE_VERSION
 }
 
-/// The names in a field table that are not spared.
+/// Returns the keys of a field table for which `is_accepted` is false.
 fn unsupported_keys(entries: &[u8], is_accepted: impl Fn(&str, &Value) -> bool) -> Vec<String> {
     let Value::Object(fields) = arguments::to_json(entries) else {
         return Vec::new();
@@ -95,12 +100,13 @@ fn unsupported_keys(entries: &[u8], is_accepted: impl Fn(&str, &Value) -> bool) 
     unsupported.map(|(name, _)| name).collect()
 }
 
-/// The header that tells who has put a definition what of it has no effect; none if all has. Names are divided by commas, and percent-encoded where they need it.
+/// Builds the header that lists a definition's keys without effect, separated by commas and
+/// percent-encoded where necessary. The map is empty if all keys take effect.
 pub(crate) fn without_effect_header(definition: &Definition) -> HeaderMap {
     header_from_names(without_effect(definition).iter().map(String::as_str))
 }
 
-/// The same of an import: the objects in it that are passed over.
+/// Builds that header from arbitrary names, such as the objects skipped by an import.
 pub(crate) fn header_from_names<'a>(names: impl Iterator<Item = &'a str>) -> HeaderMap {
     let mut text = String::new();
     for name in names {

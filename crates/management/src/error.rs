@@ -1,4 +1,4 @@
-//! Errors as the API answers them: a status, and RabbitMQ's JSON of an error and a reason.
+//! The API's error type: an HTTP status and RabbitMQ's JSON body with `error` and `reason`.
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -6,13 +6,14 @@ use axum::{Extension, Json};
 use serde_json::json;
 use warren_model::Refusal;
 
-/// Why a request was not carried out.
+/// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Error {
     status: StatusCode,
     error: &'static str,
     reason: String,
-    /// Why somebody may not know the true answer.
+    /// The real cause, if the response conceals it from an unauthorized user. It goes to the audit
+    /// log.
     hidden_reason: Option<String>,
 }
 
@@ -26,33 +27,34 @@ impl Error {
         }
     }
 
-    /// The request makes no sense, or what it asks for is refused.
+    /// 400: the request is invalid, or the requested change was refused.
     pub(crate) fn bad_request(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad_request", reason)
     }
 
-    /// The same, with a reason that says what it is about.
+    /// Prefixes the reason with `context`.
     pub(crate) fn with_context(mut self, context: &str) -> Self {
         self.reason = format!("{context}: {}", self.reason);
         self
     }
 
-    /// Why, without the status.
+    /// Returns the reason, discarding the status.
     pub(crate) fn into_reason(self) -> String {
         self.reason
     }
 
-    /// The object that the path names does not exist.
+    /// 404: the object named in the path does not exist.
     pub(crate) fn not_found(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "Object Not Found", reason)
     }
 
-    /// There is no such virtual host.
+    /// 404: the virtual host does not exist.
     pub(crate) fn no_vhost(vhost: &str) -> Self {
         Self::not_found(format!("vhost '{vhost}' not found"))
     }
 
-    /// There is, and it is not to be known of: the answer is the same.
+    /// 404 for a virtual host that exists but that the user may not access. The response is
+    /// identical to that of `no_vhost`.
     pub(crate) fn hidden_vhost(vhost: &str) -> Self {
         Self {
             hidden_reason: Some(format!(
@@ -62,16 +64,16 @@ impl Error {
         }
     }
 
-    /// The path has other methods.
+    /// 405: the path does not support this method.
     pub(crate) fn method_not_allowed() -> Self {
         Self::new(
             StatusCode::METHOD_NOT_ALLOWED,
             "method_not_allowed",
-            "this path has no such method",
+            "this method is not allowed for this path",
         )
     }
 
-    /// Something has to be done before.
+    /// 412: another change is required first.
     pub(crate) fn precondition_failed(reason: impl Into<String>) -> Self {
         Self::new(
             StatusCode::PRECONDITION_FAILED,
@@ -80,17 +82,17 @@ impl Error {
         )
     }
 
-    /// Whether what was asked for does not exist.
+    /// Returns whether the status is 404.
     pub(crate) fn is_not_found(&self) -> bool {
         self.status == StatusCode::NOT_FOUND
     }
 
-    /// Not logged in, or not allowed to.
+    /// 401: the user is not authenticated or not authorized.
     pub(crate) fn not_authorised(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, "not_authorised", reason)
     }
 
-    /// The node cannot do it now.
+    /// 503: the node cannot perform the request at the moment.
     pub(crate) fn unavailable(reason: impl Into<String>) -> Self {
         Self::new(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -100,7 +102,7 @@ impl Error {
     }
 }
 
-/// As RabbitMQ maps AMQP's codes: 404 is 404, 403 is 401, all others are 400.
+/// Maps AMQP reply codes as RabbitMQ does: 404 to 404, 403 to 401, and all others to 400.
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         match refusal.code {
@@ -111,7 +113,7 @@ impl From<Refusal> for Error {
     }
 }
 
-/// Why somebody may not do what a request asks for: goes with the answer, for the audit log.
+/// Response extension that carries the reason for an authorization failure to the audit log.
 #[derive(Clone)]
 pub(crate) struct NotAuthorised(pub(crate) String);
 

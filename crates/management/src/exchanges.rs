@@ -1,4 +1,5 @@
-//! Exchanges.
+//! Handlers for exchanges. Definitions come from the local routing table, and publish counts from
+//! all nodes.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -19,16 +20,16 @@ use warren_model::{Command, Definition};
 use warren_node::{MessageStats, Node};
 use warren_routing::{ExchangeView, Table};
 
-/// The type of an exchange that names none, as AMQP has it.
+/// The default exchange type, as in AMQP.
 const DEFAULT_TYPE: &str = "direct";
 
 /// Publish counts of exchanges, by virtual host and name.
 type ExchangeStatsMap = BTreeMap<(String, String), MessageStats>;
 
-/// Exchanges, and a header with the nodes that did not say what was published through them.
+/// A JSON body, and a header that lists the nodes whose publish counts are missing.
 type ExchangeResponse = Result<(HeaderMap, Json<Value>), Error>;
 
-/// Publish counts of all exchanges, or of one.
+/// Fetches the publish counts of all exchanges, or of the one in `only`.
 async fn fetch_stats(
     node: &Arc<Node>,
     only: Option<(&str, &str)>,
@@ -96,7 +97,7 @@ async fn list_exchanges(
         };
         let names = names(&node.metadata().table().read());
         for names in names.chunks(CHUNK_SIZE) {
-            // Some at a time: whoever applies an entry waits for the table.
+            // Lock per chunk, because the lock delays applying log entries.
             let table = node.metadata().table().read();
             let existing = names.iter().filter_map(|name| table.exchange(&vhost, name));
             rows.extend(existing.map(|exchange| exchange_json(&table, &exchange, &stats)));
@@ -118,14 +119,14 @@ pub(crate) async fn get(
     Ok((headers, Json(row)))
 }
 
-/// Declares an exchange: 201 if it is new, 204 if it is there already as asked.
+/// Declares an exchange. Responds with 201 if it is new and 204 if an equivalent one exists.
 pub(crate) async fn put(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams((vhost, name)): PathParams<(String, String)>,
     body: JsonBody,
 ) -> Result<(StatusCode, HeaderMap), Error> {
-    check_name("name of the exchange", &name)?;
+    check_name("exchange name", &name)?;
     let name = exchange_name(&name).to_owned();
     let existed = {
         let table = node.metadata().table().read();

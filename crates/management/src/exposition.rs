@@ -1,4 +1,5 @@
-//! Prometheus' text form: families of series, each with its type, help and samples.
+//! Writes the Prometheus text exposition format: metric families, each with a type, a help text and
+//! samples.
 
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
@@ -7,12 +8,12 @@ use warren_node::Latency;
 
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The metrics text, family by family.
+/// The body of a metrics response, built one family at a time.
 #[derive(Default)]
 pub(crate) struct Exposition(String);
 
 impl Exposition {
-    /// Begins a family of series.
+    /// Starts a metric family.
     pub(crate) fn family(&mut self, name: &str, kind: &str, help: &str) {
         // Writing to a string cannot fail.
         let _ = write!(self.0, "# TYPE {name} {kind}\n# HELP {name} {help}\n");
@@ -45,7 +46,7 @@ impl Exposition {
         self.sample(name, &[], value);
     }
 
-    /// A series of a family of histograms.
+    /// Writes one series of a histogram family.
     pub(crate) fn histogram(&mut self, name: &str, label: (&str, &str), latency: &Latency) {
         let bucket = format!("{name}_bucket");
         for (bound, count) in &latency.buckets {

@@ -1,4 +1,5 @@
-//! Extractors of a request's parts for handlers, with refusals in the API's own form.
+//! axum extractors for path parameters, query parameters and JSON bodies. Their rejections use the
+//! API's error format.
 
 use crate::error::Error;
 use axum::body::Bytes;
@@ -10,7 +11,7 @@ use encoding_rs::UTF_8;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-/// The names in a path, percent-decoded.
+/// The percent-decoded path parameters.
 pub(crate) struct PathParams<T>(pub(crate) T);
 
 impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for PathParams<T> {
@@ -24,11 +25,11 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for PathPar
     }
 }
 
-/// The parameters after the question mark, in their order.
+/// The query parameters, in request order.
 pub(crate) struct QueryParams(Vec<(String, String)>);
 
 impl QueryParams {
-    /// The first one of that name.
+    /// Returns the first value of the parameter `name`.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0
             .iter()
@@ -36,7 +37,7 @@ impl QueryParams {
             .map(|(_, value)| value.as_str())
     }
 
-    /// All of that name.
+    /// Returns all values of the parameter `name`.
     pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.0
             .iter()
@@ -54,7 +55,7 @@ impl QueryParams {
         )
     }
 
-    /// Whether one is `true`.
+    /// Returns whether the parameter `name` has the value `true`.
     pub(crate) fn is_true(&self, name: &str) -> bool {
         self.get(name) == Some("true")
     }
@@ -71,7 +72,8 @@ impl<S: Send + Sync> FromRequestParts<S> for QueryParams {
     }
 }
 
-/// A JSON object in the body; an empty body and `null` stand for an empty one. The content type is not looked at, as in RabbitMQ.
+/// A request body that holds a JSON object. An empty body or `null` counts as an empty object. The
+/// content type is ignored, as in RabbitMQ.
 pub(crate) struct JsonBody(pub(crate) Map<String, Value>);
 
 impl<S: Send + Sync> FromRequest<S> for JsonBody {
@@ -88,7 +90,7 @@ async fn read_body<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes,
     read.map_err(|rejection| body_read_error(rejection.status(), rejection.body_text()))
 }
 
-/// Why a body could not be read.
+/// Converts a failure to read the body into an API error.
 fn body_read_error(status: StatusCode, reason: String) -> Error {
     match status {
         StatusCode::PAYLOAD_TOO_LARGE => Error::new(
@@ -100,10 +102,10 @@ fn body_read_error(status: StatusCode, reason: String) -> Error {
     }
 }
 
-/// A JSON object that is the body, or a file of a form: `curl -F file=@definitions.json`.
+/// A JSON object sent as the body or as a multipart file upload (`curl -F file=@definitions.json`).
 pub(crate) struct Upload(pub(crate) JsonBody);
 
-/// The name of the form field that has the file.
+/// The name of the multipart field that holds the file.
 const FILE: &str = "file";
 
 impl<S: Send + Sync> FromRequest<S> for Upload {
@@ -133,7 +135,7 @@ impl<S: Send + Sync> FromRequest<S> for Upload {
 }
 
 impl Upload {
-    /// An empty file is what a failed export leaves behind, so it is refused.
+    /// Parses an upload. An empty file is rejected because it usually results from a failed export.
     fn parse(bytes: &[u8]) -> Result<Self, Error> {
         let parsed = JsonBody::parse(bytes)?.map(Self);
         parsed.ok_or_else(|| Error::bad_request("not_json: the file or body is empty"))
@@ -141,12 +143,12 @@ impl Upload {
 }
 
 impl JsonBody {
-    /// Reads a JSON object as people save it: with a byte-order mark, too, or in UTF-16, as
-    /// PowerShell writes what it is given. None if nothing is given.
+    /// Parses a JSON object. Accepts a byte order mark, and UTF-16, which PowerShell writes when it
+    /// redirects output. Returns `None` for an empty body or `null`.
     fn parse(bytes: &[u8]) -> Result<Option<Self>, Error> {
         let (text, _, is_malformed) = UTF_8.decode(bytes);
         if is_malformed {
-            return Err(Error::bad_request("not_json: it is not valid UTF-8"));
+            return Err(Error::bad_request("not_json: the body is not valid UTF-8"));
         }
         if text.trim_ascii().is_empty() {
             return Ok(None);
@@ -161,13 +163,13 @@ impl JsonBody {
         }
     }
 
-    /// A text that must be there.
+    /// Returns a required string field.
     pub(crate) fn required_str(&self, key: &str) -> Result<&str, Error> {
         self.optional_str(key)?
             .ok_or_else(|| Error::bad_request(format!("key_missing: {key}")))
     }
 
-    /// A text that may be left out.
+    /// Returns an optional string field.
     pub(crate) fn optional_str(&self, key: &str) -> Result<Option<&str>, Error> {
         match self.0.get(key) {
             None | Some(Value::Null) => Ok(None),
@@ -178,12 +180,12 @@ impl JsonBody {
         }
     }
 
-    /// A truth value, also as a string; false if it is left out.
+    /// Returns a boolean field, which may also be given as a string. Defaults to false.
     pub(crate) fn flag(&self, key: &str) -> Result<bool, Error> {
         self.flag_or(key, false)
     }
 
-    /// A truth value, also as a string, and what stands for one that is left out.
+    /// Returns a boolean field, which may also be given as a string, or `default` if it is absent.
     pub(crate) fn flag_or(&self, key: &str, default: bool) -> Result<bool, Error> {
         match self.0.get(key) {
             None | Some(Value::Null) => Ok(default),
@@ -196,12 +198,12 @@ impl JsonBody {
         }
     }
 
-    /// The `arguments` as raw field table entries.
+    /// Returns the `arguments` field, encoded as raw field table entries.
     pub(crate) fn arguments(&self) -> Result<Vec<u8>, Error> {
         match self.0.get("arguments") {
             None | Some(Value::Null) => Ok(Vec::new()),
             Some(Value::Object(fields)) => crate::arguments::to_table(fields),
-            // PHP encodes an empty map so.
+            // PHP encodes an empty map as an empty array.
             Some(Value::Array(items)) if items.is_empty() => Ok(Vec::new()),
             Some(other) => Err(Error::bad_request(format!(
                 "arguments must be an object, not {other}"

@@ -1,4 +1,5 @@
-//! Global parameters: JSON under a name, kept for whoever asks. Only `cluster_name` has an effect here.
+//! Handlers for global parameters, which are named JSON values. Warren stores all of them, but only
+//! `cluster_name` has an effect.
 
 use crate::error::Error;
 use crate::extract::{JsonBody, PathParams, QueryParams};
@@ -11,15 +12,15 @@ use warren_model::Command;
 use warren_node::Node;
 
 pub(crate) fn global_parameter_json((name, value): (&str, &str)) -> Value {
-    // It was made from JSON.
+    // The stored text was serialized from JSON, so it parses.
     let value: Value = serde_json::from_str(value).unwrap_or_default();
     json!({"name": name, "value": value})
 }
 
-/// Name and JSON of the parameter that a body describes.
+/// Returns the name and the serialized JSON value of the parameter in `body`.
 pub(crate) fn parse_global_parameter(body: &JsonBody) -> Result<(String, String), Error> {
     let name = body.required_str("name")?;
-    check_name("name of the parameter", name)?;
+    check_name("parameter name", name)?;
     Ok((name.to_owned(), serialized_value(body)?))
 }
 
@@ -67,7 +68,7 @@ pub(crate) async fn put(
     PathParams(name): PathParams<String>,
     body: JsonBody,
 ) -> Result<StatusCode, Error> {
-    check_name("name of the parameter", &name)?;
+    check_name("parameter name", &name)?;
     let (existed, value) = (parameter_exists(&node, &name), serialized_value(&body)?);
     propose_change(&node, Command::PutGlobalParameter { name, value }).await?;
     Ok(put_status(existed))

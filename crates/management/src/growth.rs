@@ -1,8 +1,10 @@
-//! How fast queues grow and shrink: RabbitMQ's `messages_details` and its two companions.
+//! Computes how fast queue lengths change, for RabbitMQ's `messages_details`,
+//! `messages_ready_details` and `messages_unacknowledged_details` fields.
 //!
-//! A rate compares the lengths with those that this node told before, at least [`SAMPLE_PERIOD`] ago once
-//! it has been asked for that long. So it holds however messages leave, and nothing is sampled
-//! while nobody looks; the first look says 0. Cost: about 100 bytes an object that was looked at.
+//! A rate compares the current lengths with lengths that this node reported earlier. Once an object
+//! has been polled for `SAMPLE_PERIOD`, the earlier sample is at least that old. Rates therefore
+//! account for every way in which messages leave a queue, and need no background sampling. The
+//! first request for an object reports 0. Each requested object costs about 100 bytes.
 
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -12,39 +14,39 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::QueueId;
 
-/// The fields of all messages, of ready ones and of unacknowledged ones.
+/// The JSON keys for the rates of all, ready and unacknowledged messages.
 pub(crate) const RATE_FIELDS: [&str; 3] = [
     "messages_details",
     "messages_ready_details",
     "messages_unacknowledged_details",
 ];
-/// Between two samples that are kept.
+/// Minimum interval between two stored samples.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(5);
-/// Samples of this age are forgotten, those of deleted objects among them.
+/// Age at which samples are discarded. This also cleans up after deleted objects.
 const SAMPLE_RETENTION: Duration = Duration::from_secs(600);
 
-/// Something that holds messages.
+/// The set of queues that a rate covers.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RateScope {
     Queue(QueueId),
     Vhost(String),
-    /// All queues that the user of this name sees.
+    /// All queues visible to the named user.
     Overview(String),
 }
 
-/// Messages a second; negative while they get fewer.
+/// A change in length, in messages per second. Negative while the length decreases.
 #[derive(Serialize)]
 pub(crate) struct RateDetails {
     rate: f64,
 }
 
-/// The lengths that this node has told lately.
+/// The queue lengths that this node reported recently.
 #[derive(Clone, Default)]
 pub(crate) struct GrowthTracker(Arc<Mutex<LengthSamples>>);
 
 #[derive(Default)]
 struct LengthSamples {
-    /// The earlier sample and the later one.
+    /// The earlier and the later sample of each scope.
     objects: BTreeMap<RateScope, [LengthSample; 2]>,
     last_sweep: Option<Instant>,
 }
@@ -56,7 +58,8 @@ struct LengthSample {
 }
 
 impl GrowthTracker {
-    /// Notes how many messages were ready and unacknowledged at a time, and gives the [`RATE_FIELDS`].
+    /// Records the ready and unacknowledged counts at time `at`, and returns the rate for each key
+    /// in `RATE_FIELDS`.
     pub(crate) fn record_and_compute_rates(
         &self,
         scope: RateScope,
@@ -64,7 +67,8 @@ impl GrowthTracker {
         at: Instant,
     ) -> impl Iterator<Item = (&'static str, RateDetails)> + use<> {
         let earlier = self.0.lock().record(scope, LengthSample { at, lengths });
-        // Two looks in quick succession must not make a flood of one message.
+        // Without a minimum interval, one message between two quick requests would give a huge
+        // rate.
         let seconds = (at - earlier.at).max(SAMPLE_PERIOD).as_secs_f64();
         let [ready, unacked] =
             [0, 1].map(|kind| (lengths[kind] as f64 - earlier.lengths[kind] as f64) / seconds);
@@ -75,7 +79,7 @@ impl GrowthTracker {
 }
 
 impl LengthSamples {
-    /// Gives the sample to compare with.
+    /// Records a sample and returns the earlier one to compare it with.
     fn record(&mut self, scope: RateScope, now: LengthSample) -> LengthSample {
         if self
             .last_sweep
@@ -111,7 +115,7 @@ mod tests {
         assert_eq!(
             rates(1, [50, 20], 10),
             [-3.0, -5.0, 2.0],
-            "for a second client, too"
+            "a second client sees equal rates"
         );
         assert_eq!(rates(1, [50, 20], 15), [0.0; 3]);
         assert_eq!(rates(2, [7, 7], 1000), [0.0; 3]);

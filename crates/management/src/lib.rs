@@ -1,14 +1,32 @@
-//! The HTTP API of a node: health, proofs and explanations of the routing table, and RabbitMQ's API for definitions and listings.
+//! A node's HTTP API: RabbitMQ's management API, health checks, Prometheus metrics, routing table
+//! diagnostics and the management UI.
 //!
-//! Flow: [`serve`] accepts connections within bounds and hands requests to [`router`]; `access`
-//! asks who is there, and `rights` whether they may; a handler reads the node's table or proposes a
-//! command and answers JSON. Bodies and errors have RabbitMQ's form (`{"error": …, "reason": …}`),
-//! so that its tools can read them. Invariants: nothing but the page is answered that has no right
-//! in the table of operations; a definition is read only from a table that shows everything that
-//! was answered before (else 503); the table is locked for at most [`CHUNK_SIZE`] items at a time; every
-//! request ends within a deadline from its login; a publish, get or purge takes the permissions of AMQP.
-//! Departs from RabbitMQ: counts and rates are asked of the queues' owners when listed. Whichever
-//! node is asked answers for the cluster; nodes that do not answer in time are left out.
+//! The server binary calls [`serve`] or [`serve_with`], which accept connections and pass requests
+//! to the [`router`]. Middleware authenticates the user and checks the operation's access rule. The
+//! handler then reads the node's routing table (its replica of the cluster metadata) or proposes a
+//! command, and responds with JSON. Bodies and errors use RabbitMQ's format
+//! (`{"error": …, "reason": …}`) so that RabbitMQ's tools work. [`LogWriter`] captures recent log
+//! lines for `GET /api/log`.
+//!
+//! # Invariants
+//!
+//! - Except for the UI's static files, a route is served only if the operations table has an access
+//!   rule for it.
+//! - Definitions are read only from a routing table that includes every change acknowledged so far.
+//!   Otherwise the response is 503.
+//! - The routing table is locked for at most `CHUNK_SIZE` items at a time.
+//! - Every request has a timeout, which starts after authentication.
+//! - Publishing, getting and purging require the user's AMQP permissions.
+//!
+//! # Differences from RabbitMQ
+//!
+//! Counts and rates are fetched from the queue leaders on each request. Any node responds for the
+//! whole cluster and omits nodes that do not respond in time.
+//!
+//! # Dependencies
+//!
+//! This crate may depend on `warren-node`, the crates below it, and `warren-client`. Only binaries
+//! depend on it.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -74,19 +92,20 @@ use std::time::Duration;
 use warren_model::{Command, CommandOutcome};
 use warren_node::Node;
 
-/// Queues or bindings, of which there may be a million, that are read under one lock of the routing table: applying an entry waits for it, and with that heartbeats do.
+/// Maximum number of queues or bindings read under one lock of the routing table. There may be a
+/// million of them, and the lock delays applying log entries, which in turn delays heartbeats.
 const CHUNK_SIZE: usize = 512;
-/// How long other nodes may take to answer.
+/// Timeout for requests to other nodes.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a change may take.
+/// Timeout for committing and applying a metadata change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// RabbitMQ's limit of names.
+/// Maximum length of a name, as in RabbitMQ.
 const NAME_BYTES_MAX: usize = 255;
 
-/// The state that handlers share.
+/// Extractor for the node, which is the state shared by all handlers.
 type NodeState = axum::extract::State<Arc<Node>>;
 
-/// Makes a change for whoever asks in this request; a refusal is an error.
+/// Proposes `command` on behalf of the current request's user. A refusal is returned as an error.
 async fn propose_change(node: &Node, command: Command) -> Result<CommandOutcome, Error> {
     let proposed = node.propose_for(&access::current_actor, command, CHANGE_TIMEOUT);
     match proposed.await {
@@ -100,7 +119,7 @@ async fn propose_change(node: &Node, command: Command) -> Result<CommandOutcome,
     }
 }
 
-/// Changes exchanges, queues or bindings for a user: what its permissions allow, as over AMQP.
+/// Proposes a change to exchanges, queues or bindings after checking the user's AMQP permissions.
 async fn propose_if_permitted(
     node: &Arc<Node>,
     access: &access::Access,
@@ -110,7 +129,7 @@ async fn propose_if_permitted(
     propose_change(node, command).await
 }
 
-/// The status of a put, by whether its object existed.
+/// Returns the status of a PUT: 204 if the object already existed, otherwise 201.
 fn put_status(existed: bool) -> StatusCode {
     if existed {
         StatusCode::NO_CONTENT
@@ -119,18 +138,19 @@ fn put_status(existed: bool) -> StatusCode {
     }
 }
 
-/// Refuses names that AMQP cannot carry.
+/// Rejects a name that does not fit in an AMQP short string. `label` names it in the error.
 fn check_name(label: &str, name: &str) -> Result<(), Error> {
     if name.len() <= NAME_BYTES_MAX {
         return Ok(());
     }
     Err(Error::bad_request(format!(
-        "the {label} has {} bytes; at most {NAME_BYTES_MAX} are possible",
+        "the {label} is too long: {} bytes, maximum {NAME_BYTES_MAX}",
         name.len()
     )))
 }
 
-/// The name of an exchange in a path or parameter: `amq.default` stands for the default exchange, whose name is empty.
+/// Resolves an exchange name from a path or parameter: `amq.default` denotes the default exchange,
+/// whose name is empty.
 fn exchange_name(name: &str) -> &str {
     if name == "amq.default" { "" } else { name }
 }

@@ -1,6 +1,7 @@
-//! Limits of virtual hosts and of users.
+//! Handlers for the limits of virtual hosts and users, and their conversion for exports and
+//! imports.
 //!
-//! A negative number is kept and sets no bound.
+//! A negative value is stored and means unlimited.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -15,9 +16,9 @@ use warren_model::command::{UserLimit, VhostLimit};
 use warren_node::Node;
 use warren_routing::{Limits, Table};
 
-/// The parameter component for limits of virtual hosts in RabbitMQ's exports.
+/// The parameter component that holds virtual host limits in RabbitMQ's exports.
 pub(crate) const COMPONENT: &str = "vhost-limits";
-/// The name of that parameter.
+/// The name of the parameter that holds a virtual host's limits.
 const PARAMETER: &str = "limits";
 
 const VHOST_LIMITS: [(&str, VhostLimit); 2] = [
@@ -37,13 +38,14 @@ fn limits_json<L: Copy + Ord>(names: &[(&str, L)], limits: &Limits<L>) -> Value 
     Value::Object(named.collect())
 }
 
-/// A user's limits in a row; an empty object if it has none.
+/// Returns a user's limits as a JSON object, which is empty if none are set.
 pub(crate) fn user_limits_json(table: &Table, user: &str) -> Value {
     let limits = table.user_limits(user);
     limits.map_or_else(|| json!({}), |limits| limits_json(&USER_LIMITS, limits))
 }
 
-/// A virtual host's limits as RabbitMQ exports them, if it has any.
+/// Returns a virtual host's limits as the parameter that RabbitMQ exports, or `None` if none are
+/// set.
 pub(crate) fn as_parameter(table: &Table, vhost: &str) -> Option<Value> {
     let limits = table.vhost_limits(vhost)?;
     Some(json!({
@@ -59,7 +61,7 @@ fn parse_limit_name<L: Copy>(names: &[(&str, L)], name: &str) -> Result<L, Error
     found.map(|(_, limit)| *limit).ok_or_else(|| {
         let all: Vec<&str> = names.iter().map(|(name, _)| *name).collect();
         Error::bad_request(format!(
-            "'{name}' is not recognised as a limit; there are {}",
+            "'{name}' is not recognised as a limit; valid limits are {}",
             all.join(" and ")
         ))
     })
@@ -68,11 +70,11 @@ fn parse_limit_name<L: Copy>(names: &[(&str, L)], name: &str) -> Result<L, Error
 fn parse_integer(name: &str, value: &Value) -> Result<i64, Error> {
     value
         .as_i64()
-        .ok_or_else(|| Error::bad_request(format!("{name} must be a whole number, not {value}")))
+        .ok_or_else(|| Error::bad_request(format!("{name} must be an integer, not {value}")))
 }
 
-/// The object that limits are, or the list of pairs that `rabbitmqctl export_definitions` makes of
-/// it; PHP makes a list of an empty one, too.
+/// Parses limits given as an object, or as the list of pairs that `rabbitmqctl export_definitions`
+/// writes. PHP also encodes an empty object as a list.
 fn parse_limits_object(value: &Value) -> Result<Map<String, Value>, Error> {
     let fields = match value {
         Value::Object(fields) => Some(fields.clone()),
@@ -83,7 +85,7 @@ fn parse_limits_object(value: &Value) -> Result<Map<String, Value>, Error> {
     fields.ok_or_else(|| Error::bad_request(format!("limits must be an object, not {value}")))
 }
 
-/// `["max-queues", 10]`.
+/// Parses a key-value pair such as `["max-queues", 10]`.
 pub(crate) fn parse_pair(value: &Value) -> Option<(String, Value)> {
     match value.as_array()?.as_slice() {
         [Value::String(name), value] => Some((name.clone(), value.clone())),
@@ -91,7 +93,7 @@ pub(crate) fn parse_pair(value: &Value) -> Option<(String, Value)> {
     }
 }
 
-/// Sets what a virtual host's row or parameter names.
+/// Returns commands that set the virtual host limits listed in `value`.
 pub(crate) fn parse_vhost_limits(vhost: &str, value: &Value) -> Result<Vec<Command>, Error> {
     let set = |(name, value): (&String, &Value)| {
         Ok(Command::SetVhostLimit {
@@ -103,7 +105,7 @@ pub(crate) fn parse_vhost_limits(vhost: &str, value: &Value) -> Result<Vec<Comma
     parse_limits_object(value)?.iter().map(set).collect()
 }
 
-/// Sets what a parameter names, and takes away what it does not.
+/// Returns commands that set the limits listed in a `vhost-limits` parameter and clear all others.
 pub(crate) fn parse_limits_parameter(vhost: &str, value: &Value) -> Result<Vec<Command>, Error> {
     let mut all = parse_vhost_limits(vhost, value)?;
     let named = parse_limits_object(value)?;
@@ -118,7 +120,7 @@ pub(crate) fn parse_limits_parameter(vhost: &str, value: &Value) -> Result<Vec<C
     Ok(all)
 }
 
-/// Sets what a user's row names.
+/// Returns commands that set the user limits listed in `value`.
 pub(crate) fn parse_user_limits(user: &str, value: &Value) -> Result<Vec<Command>, Error> {
     let set = |(name, value): (&String, &Value)| {
         Ok(Command::SetUserLimit {
@@ -224,7 +226,7 @@ pub(crate) async fn put_user(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Takes a limit away. One that is not set is fine, as in RabbitMQ.
+/// Clears a virtual host limit. Clearing a limit that is not set succeeds, as in RabbitMQ.
 pub(crate) async fn delete_vhost(
     State(node): NodeState,
     PathParams((vhost, name)): PathParams<(String, String)>,
@@ -239,7 +241,7 @@ pub(crate) async fn delete_vhost(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The same of a user.
+/// Clears a user limit. Clearing a limit that is not set succeeds.
 pub(crate) async fn delete_user(
     State(node): NodeState,
     PathParams((user, name)): PathParams<(String, String)>,

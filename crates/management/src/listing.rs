@@ -1,8 +1,13 @@
-//! Lists as RabbitMQ answers them: whole, or a page of those whose name fits (`page`, `page_size`, `name`, `use_regex`), sorted (`sort`, `sort_reverse`)
-//! and with only some fields (`columns`).
+//! Pagination, filtering, sorting and column selection for list responses, compatible with
+//! RabbitMQ.
 //!
-//! Without `sort`, the order is the table's: virtual host, then name. Pages count from 1; the first one may be empty, one beyond the last is refused.
-//! Lists that may be long, of queues and bindings, are made of [`Rows`]; the others of values.
+//! A response is either the whole list or one page (`page`, `page_size`) of the items whose name
+//! matches (`name`, `use_regex`). It can be sorted (`sort`, `sort_reverse`) and restricted to some
+//! fields (`columns`). Without `sort`, items are ordered by virtual host and then by name. Pages
+//! are numbered from 1. The first page may be empty; a page beyond the end is an error.
+//!
+//! Queue and binding lists can be long, so they are streamed from a `RowSource`. Other lists are
+//! built as JSON values.
 
 mod rows;
 
@@ -23,10 +28,10 @@ use warren_routing::{Pattern, Table};
 
 const PAGE_SIZE: usize = 100;
 const PAGE_SIZE_MAX: usize = 500;
-/// Compiled size of a regular expression.
+/// Maximum compiled size of the name filter's regular expression.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
-/// A request's options for a list.
+/// The pagination, sorting and column options of a list request.
 #[derive(Debug)]
 pub(crate) struct Listing {
     page: Option<Page>,
@@ -39,11 +44,11 @@ pub(crate) struct Listing {
 struct Page {
     number: usize,
     size: usize,
-    /// Names are looked for only in pages, as in RabbitMQ.
+    /// The name filter. As in RabbitMQ, it applies only to paginated requests.
     filter: Option<Pattern>,
 }
 
-/// Answers a list whose rows are read from the table in one go.
+/// Builds a list response from rows that are read under a single lock of the routing table.
 pub(crate) fn list_from_table(
     node: &Node,
     parameters: &QueryParams,
@@ -54,7 +59,7 @@ pub(crate) fn list_from_table(
     listing.apply(rows).map(Json)
 }
 
-/// Items chosen from a list, with the numbers that go along.
+/// The items selected from a list, with the counts that a page reports.
 #[derive(Debug)]
 pub(crate) struct Selection<T> {
     pub(crate) items: Vec<T>,
@@ -81,17 +86,17 @@ impl Listing {
         })
     }
 
-    /// The fields that rows are sorted by, if they are.
+    /// Returns the fields to sort by. Empty if no sorting was requested.
     pub(crate) fn sorted_by(&self) -> &[String] {
         &self.sort
     }
 
-    /// The fields that are asked for; none: all of them.
+    /// Returns the requested fields. Empty means all fields.
     pub(crate) fn columns(&self) -> &[String] {
         &self.columns
     }
 
-    /// Sorts rows by what is asked for; the order of equal ones stays.
+    /// Sorts rows as requested. The sort is stable.
     fn sort(&self, rows: &mut [Value]) {
         if !self.sort.is_empty() {
             rows.sort_by(|a, b| {
@@ -105,13 +110,13 @@ impl Listing {
         }
     }
 
-    /// Whether a name is one of those that are asked for.
+    /// Returns whether `name` passes the name filter.
     pub(crate) fn matches_name(&self, name: &str) -> bool {
         let filter = self.page.as_ref().and_then(|page| page.filter.as_ref());
         filter.is_none_or(|filter| filter.is_match(name))
     }
 
-    /// Which of so many items are shown.
+    /// Returns the index range of the requested page in a list of `len` items.
     fn page_range(&self, len: usize) -> Result<Range<usize>, Error> {
         let Some(page) = &self.page else {
             return Ok(0..len);
@@ -131,7 +136,7 @@ impl Listing {
         Ok(first..len.min(first.saturating_add(page.size)))
     }
 
-    /// Leaves the items of the page.
+    /// Keeps only the items on the requested page.
     fn paginate<T>(&self, mut selection: Selection<T>) -> Result<Selection<T>, Error> {
         let range = self.page_range(selection.items.len())?;
         selection.items.truncate(range.end);
@@ -155,12 +160,12 @@ impl Listing {
         }
     }
 
-    /// For lists whose rows are all made anyway.
+    /// Filters, sorts and paginates rows that have already been built.
     pub(crate) fn apply(&self, rows: Vec<Value>) -> Result<Value, Error> {
         let mut selection = Selection::default();
         for row in rows {
             let name = row.get("name").and_then(Value::as_str);
-            // People know a connection by the name that its client gave it.
+            // Users recognize a connection by its client-provided name.
             let client_name = row.get("user_provided_name").and_then(Value::as_str);
             let is_match = self.matches_name(name.unwrap_or_default())
                 || client_name.is_some_and(|n| self.matches_name(n));
@@ -170,7 +175,7 @@ impl Listing {
         Ok(self.to_json(self.paginate(selection)?))
     }
 
-    /// Leaves the fields that are asked for; `a.b` stands for the field `b` within `a`.
+    /// Keeps only the requested columns of a row. `a.b` denotes the field `b` within `a`.
     pub(crate) fn select_columns(&self, row: Value) -> Value {
         if self.columns.is_empty() {
             return row;
@@ -183,8 +188,8 @@ impl Listing {
     }
 }
 
-/// The parts of a value that are on one of the paths. A value without fields is on none that goes
-/// on.
+/// Keeps only the parts of `value` that lie on one of `paths`. A path that continues below a
+/// non-object field does not match that field.
 fn select_paths(value: Value, paths: &[Vec<&str>]) -> Value {
     let Value::Object(fields) = value else {
         return value;
@@ -217,7 +222,7 @@ impl<T> Default for Selection<T> {
 }
 
 impl<T> Selection<T> {
-    /// Counts an item, and takes it if it fits.
+    /// Counts an item, and keeps it if it matches the filter.
     pub(crate) fn add(&mut self, item: T, is_match: bool) {
         self.total += 1;
         if is_match {
@@ -244,7 +249,7 @@ impl Page {
         let size = size.unwrap_or(PAGE_SIZE);
         if page == 0 || !(1..=PAGE_SIZE_MAX).contains(&size) {
             let reason = format!(
-                "Invalid pagination parameters: page number {page}, page size {size}; pages count from 1 and hold at most {PAGE_SIZE_MAX}"
+                "Invalid pagination parameters: page number {page}, page size {size}; pages are numbered from 1 and hold at most {PAGE_SIZE_MAX} items"
             );
             return Err(Error::new(
                 StatusCode::BAD_REQUEST,
@@ -264,7 +269,7 @@ impl Page {
         }))
     }
 
-    /// The counts that go with a page of so many rows.
+    /// Returns the pagination fields for a page of `rows` rows.
     fn counts_json<T>(&self, selection: &Selection<T>, rows: usize) -> Value {
         json!({
             "filtered_count": selection.filtered,
@@ -277,7 +282,8 @@ impl Page {
     }
 }
 
-/// Fits names that contain the text or match the regular expression, in any case.
+/// Compiles a case-insensitive filter that matches a substring or, if `regex` is set, a regular
+/// expression.
 fn compile_name_filter(text: &str, regex: bool) -> Result<Pattern, Error> {
     let pattern = if regex {
         text.to_owned()
@@ -285,7 +291,9 @@ fn compile_name_filter(text: &str, regex: bool) -> Result<Pattern, Error> {
         regex::escape(text)
     };
     let built = Pattern::with_size_limit(&format!("(?i){pattern}"), PATTERN_BYTES_MAX);
-    built.map_err(|error| Error::bad_request(format!("name is no regular expression: {error}")))
+    built.map_err(|error| {
+        Error::bad_request(format!("name is not a valid regular expression: {error}"))
+    })
 }
 
 fn field_at_path<'a>(row: &'a Value, path: &str) -> &'a Value {
@@ -294,7 +302,8 @@ fn field_at_path<'a>(row: &'a Value, path: &str) -> &'a Value {
         .unwrap_or(&Value::Null)
 }
 
-/// Nothing comes first, then truth values, numbers and texts; what has structure is not told apart.
+/// Orders null first, then booleans, numbers and strings. Arrays and objects come last and compare
+/// equal.
 fn compare(a: &Value, b: &Value) -> Ordering {
     let rank = |value: &Value| match value {
         Value::Null => 0,
@@ -438,7 +447,7 @@ mod tests {
         assert_eq!(
             with("stats.publish,stats"),
             json!({"stats": row["stats"]}),
-            "the whole field counts"
+            "selecting a whole field overrides selecting a part of it"
         );
         assert_eq!(with("state.x,none"), json!({}));
         assert_eq!(with("stats.none"), json!({"stats": {}}));

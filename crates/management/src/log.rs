@@ -1,7 +1,8 @@
-//! The last lines of the process's log, kept in memory for whoever may see them over the API.
+//! Keeps the most recent log lines in memory and serves them at `GET /api/log`.
 //!
-//! A log is the process's and so are its last lines: a server writes them through [`LogWriter`], beside where its log goes; where nothing does so, there are
-//! none. Bounded in lines and bytes; what falls out is counted, so that who follows notices a gap.
+//! The buffer is process-wide, like the log itself. The server fills it by writing to [`LogWriter`]
+//! in addition to its normal log output; otherwise it stays empty. It is limited in both lines and
+//! bytes. Lines are numbered, so a client that follows the log can detect that some were evicted.
 
 use crate::NodeState;
 use crate::error::Error;
@@ -13,18 +14,18 @@ use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::io;
 
-/// Lines that are kept at most.
+/// Maximum number of buffered lines.
 const LINES_MAX: usize = 5_000;
-/// Bytes of them.
+/// Maximum total size of the buffered lines.
 const BYTES_MAX: usize = 2 << 20;
-/// A longer line is cut.
+/// Lines longer than this are truncated.
 const LINE_BYTES_MAX: usize = 8 << 10;
-/// Lines in one answer.
+/// Maximum number of lines in one response.
 const RESPONSE_LINES_MAX: usize = 1_000;
 
 static LOG_BUFFER: Mutex<LogBuffer> = Mutex::new(LogBuffer::new());
 
-/// Takes what is written, whole lines at a time, as the last lines of the process's log.
+/// A writer that appends to the in-memory log buffer. Each write must consist of whole lines.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogWriter;
 
@@ -44,7 +45,7 @@ impl io::Write for LogWriter {
 struct LogBuffer {
     lines: VecDeque<String>,
     bytes: usize,
-    /// Number of the next line; the first one ever is 1.
+    /// The number of the next line. Numbering starts at 1.
     next: u64,
 }
 
@@ -67,12 +68,13 @@ impl LogBuffer {
         }
     }
 
-    /// Number of the oldest line that is kept.
+    /// Returns the number of the oldest buffered line.
     fn first(&self) -> u64 {
         self.next - self.lines.len() as u64
     }
 
-    /// Numbered lines from `since` on, the oldest first; without it, the last ones.
+    /// Returns up to `limit` numbered lines, oldest first, starting at `since`. Without `since`,
+    /// returns the most recent lines.
     fn read_since(&self, since: Option<u64>, limit: usize) -> Vec<(u64, &str)> {
         let tail_start = self.next.saturating_sub(limit as u64);
         let from = since.unwrap_or(tail_start).max(self.first());
@@ -89,12 +91,16 @@ fn parse_number_param<T: std::str::FromStr>(
     let Some(text) = parameters.get(name) else {
         return Ok(None);
     };
-    text.parse()
-        .map(Some)
-        .map_err(|_| Error::bad_request(format!("{name} must be a whole number, not '{text}'")))
+    text.parse().map(Some).map_err(|_| {
+        Error::bad_request(format!(
+            "{name} must be a non-negative integer, not '{text}'"
+        ))
+    })
 }
 
-/// `GET /api/log?since=NUMBER&limit=LINES`: lines from a number on, or the last ones; `next` is where to go on, `lost` counts lines that fell out before.
+/// `GET /api/log?since=NUMBER&limit=LINES`: returns lines starting at `since`, or the most recent
+/// ones. In the response, `next` is the `since` value for the following request, and `lost` counts
+/// requested lines that were already evicted.
 pub(crate) async fn tail(
     State(node): NodeState,
     parameters: QueryParams,
@@ -142,7 +148,7 @@ mod tests {
         assert_eq!(
             numbers(&lines, Some(1), 2),
             [11, 12],
-            "what is left of what was asked for"
+            "reading starts at the oldest buffered line"
         );
         assert_eq!(
             lines.read_since(Some(last), 5),

@@ -1,5 +1,8 @@
-//! How many logins were tried at a node. By source and user they are not counted: RabbitMQ has that off by default, because its memory has no bound, and then answers an
-//! empty list.
+//! Handlers for a node's counters of login attempts.
+//!
+//! Attempts are counted by protocol only. RabbitMQ can also count them by source address and user,
+//! but disables that by default because its memory use is unbounded, and then returns an empty
+//! list. Warren always returns the empty list.
 
 use crate::error::Error;
 use crate::extract::PathParams;
@@ -10,7 +13,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 
-/// Logins by protocol.
+/// Returns a node's login attempts by protocol.
 pub(crate) async fn attempts(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
@@ -29,7 +32,7 @@ pub(crate) async fn attempts(
     Ok(Json(rows.collect()))
 }
 
-/// Logins by address and user, which are not counted.
+/// Returns an empty list, because attempts are not counted by address and user.
 pub(crate) async fn attempts_by_source(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
@@ -38,7 +41,7 @@ pub(crate) async fn attempts_by_source(
     Ok(Json(json!([])))
 }
 
-/// Lets the node count anew, on either path, as in RabbitMQ.
+/// Resets a node's counters. Both paths do so, as in RabbitMQ.
 pub(crate) async fn reset(
     State(node): NodeState,
     PathParams(name): PathParams<String>,

@@ -1,6 +1,8 @@
-//! Health checks of majorities: whether the cluster and its queues have them, and would have them without this node.
+//! Quorum health checks: whether the metadata group and the shards have a quorum, and whether they
+//! would keep it without a given node. A shard is a Raft group that stores many durable queues.
 //!
-//! Only nodes that answer now count: the table takes a node that has just died for up for a while.
+//! Only nodes that respond during the check count as up, because the routing table lists a failed
+//! node as up until it is marked down.
 
 use crate::access::Access;
 use crate::checks::{failed, ok};
@@ -18,15 +20,16 @@ use warren_model::{NodeId, ShardId};
 use warren_node::{CriticalShards, Node, NodeInfo, NodeResponses};
 use warren_routing::{Pattern, QueueView};
 
-/// So many queues are named by a check that fails because of them.
+/// Maximum number of queues listed by a failed check.
 const LISTED_QUEUES_MAX: usize = 100;
 
-/// Whether the cluster, or any queue, would lose its majority if this node were stopped. A cluster of one node cannot lose what it does not have.
+/// Fails if stopping this node would cost the metadata group or any shard its quorum. Always passes
+/// in a single-node cluster, which has no redundancy to lose.
 pub(crate) async fn critical(
     State(node): NodeState,
     Extension(access): Extension<Access>,
 ) -> Result<Response, Error> {
-    // Both at once: each may wait for a node that hangs.
+    // Run both concurrently, because each may wait for an unresponsive node.
     let (reports, dependent_shards) = tokio::join!(
         node.admin().processes(PEER_TIMEOUT),
         node.placement().shards_depending_on(node.id())
@@ -41,9 +44,9 @@ pub(crate) async fn critical(
         return Ok(ok());
     }
     let reason = if is_needed {
-        "The cluster would lose its quorum if the target node is shut down: nothing could be declared, and no node would route"
+        "The cluster would lose its quorum if the target node is shut down: declarations and routing would stop on all nodes"
     } else {
-        "Queues would lose their quorum if the target node is shut down, those that are there and new ones: too few other replicas of their shards are up"
+        "Queues would lose their quorum if the target node is shut down: too few other replicas of their shards are up; this affects existing and new queues"
     };
     let queues = queues_in(&node, &vhosts, &at_risk, |_| true).await;
     Ok(failed(
@@ -52,7 +55,7 @@ pub(crate) async fn critical(
     ))
 }
 
-/// The nodes that would fail that check.
+/// Returns the nodes that would fail the quorum-critical check.
 pub(crate) async fn critical_nodes(node: &Arc<Node>) -> BTreeSet<NodeId> {
     let members = node.metadata().status().members;
     let ids = members.iter().filter(|m| m.up).map(|m| m.node);
@@ -71,17 +74,18 @@ pub(crate) async fn critical_nodes(node: &Arc<Node>) -> BTreeSet<NodeId> {
     critical.collect()
 }
 
-/// The majorities that would go with a node.
+/// The quorums that would be lost if a node stopped.
 #[derive(Default)]
 struct QuorumLoss {
-    /// That of the metadata group would.
+    /// Whether the metadata group would lose its quorum.
     loses_metadata_quorum: bool,
     at_risk: BTreeSet<ShardId>,
     voters_up: Vec<String>,
 }
 
 impl QuorumLoss {
-    /// The table says where replicas are to be, and `in_need`, the leaders' word, which are there.
+    /// Combines the intended replica placement from the routing table with `dependent_shards`, in
+    /// which the shard leaders report on the replicas that actually exist.
     fn without_node(
         node: &Node,
         stopped: NodeId,
@@ -118,9 +122,11 @@ impl QuorumLoss {
     }
 }
 
-/// Whether the quorum queues have leaders that answer: those of a virtual host or of all, all of
-/// them or those whose names fit a regular expression. Any caller learns how it is, as in RabbitMQ,
-/// and the names only of queues in virtual hosts that it may enter.
+/// Fails if a quorum queue has no responsive leader. The path may restrict the check to one virtual
+/// host and to names that match a regular expression.
+///
+/// As in RabbitMQ, every caller gets the result, but the response lists only queues in virtual
+/// hosts that the caller may access.
 pub(crate) async fn leaders(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -128,7 +134,9 @@ pub(crate) async fn leaders(
 ) -> Result<Response, Error> {
     let pattern = names.get("pattern").map_or("", String::as_str);
     let pattern = Pattern::new(pattern).map_err(|error| {
-        Error::bad_request(format!("pattern is no regular expression: {error}"))
+        Error::bad_request(format!(
+            "pattern is not a valid regular expression: {error}"
+        ))
     })?;
     let reports = node.admin().processes(PEER_TIMEOUT).await;
     let (leaderless, vhosts, accessible): (BTreeSet<ShardId>, _, _) = {
@@ -160,7 +168,8 @@ pub(crate) async fn leaders(
     Ok(failed(reason, json!({"queues": queues})))
 }
 
-/// Queues in some shards, by virtual host and name, as RabbitMQ's checks tell them: [`LISTED_QUEUES_MAX`] at most.
+/// Returns up to `LISTED_QUEUES_MAX` selected queues in `shards`, ordered by virtual host and name,
+/// in the format of RabbitMQ's health checks.
 async fn queues_in(
     node: &Node,
     vhosts: &[String],

@@ -1,10 +1,10 @@
-//! Nodes that leave, for a while or for good: drain, revive, forget.
+//! Handlers that take nodes out of service, temporarily or permanently: drain, revive and forget.
 //!
-//! A drained node stays up and serves its connections, but nothing is placed on it, and the
-//! replicas and leaderships that it has go to the other nodes, at the pace at which those take
-//! them. Queues that cannot move, because they live in the node's memory, are counted in the
-//! answers: they go when the node stops. A node is forgotten when it is down, so that it cannot
-//! come back by itself in the same moment.
+//! A drained node stays up and keeps its client connections, but receives no new placements. Its
+//! shard replicas and leaderships move to the other nodes as fast as those can take them. Queues
+//! that live in the node's memory cannot move and are lost when it stops; the responses count them.
+//!
+//! A node can be forgotten only while it is down, because a running node would rejoin immediately.
 
 use crate::error::Error;
 use crate::extract::{JsonBody, PathParams, QueryParams};
@@ -21,19 +21,21 @@ use warren_model::{Command, NodeId, ShardId};
 use warren_node::{Node, REPLICAS};
 use warren_routing::Table;
 
-/// How often the table is looked at for nodes that have died, or lead by now.
+/// Interval for polling the routing table while waiting for a node to be marked down or to become
+/// leader.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Within this a forgotten node has lost its vote, or the answer is that it has it still. Shorter than a request may take.
+/// How long to wait for a forgotten node to lose its vote before responding with an error. Shorter
+/// than the request timeout.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// A node's share of the cluster: to move, moved, or immovable.
+/// The shards and queues assigned to a node, which show the progress of a drain.
 pub(crate) struct NodeShare {
-    /// Shards that are to have a replica on it.
+    /// Number of shards that are assigned a replica on the node.
     placed: usize,
-    /// Shards that it leads.
+    /// Number of shards that the node leads.
     led: usize,
-    /// Shards of which it has a replica now, by its own word; none if it did not say.
+    /// Number of replicas that the node reports having, or `None` if it did not report.
     replicas: Option<u64>,
     exclusive_queues: usize,
     memory_queues: usize,
@@ -59,7 +61,7 @@ impl NodeShare {
         self.placed == 0 && self.led == 0 && self.replicas == Some(0)
     }
 
-    /// The share as fields of the member's entry.
+    /// Returns the JSON fields that describe this share in a member's entry.
     fn to_json(&self, draining: bool) -> Value {
         json!({
             "draining": draining,
@@ -73,7 +75,7 @@ impl NodeShare {
     }
 }
 
-/// Adds its share to a member's entry. It has so many `replicas` by its own word.
+/// Adds a node's share to its JSON entry. `replicas` is the replica count that the node reported.
 pub(crate) fn add_share_fields(
     entry: &mut Value,
     node: &Node,
@@ -87,13 +89,14 @@ pub(crate) fn add_share_fields(
     }
 }
 
-/// How many copies durable queues have that ask for no number of their own.
+/// The replica counts of durable queues that do not request a specific count, before and after a
+/// drain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct ReplicaCounts {
     before: usize,
-    /// Once the node is drained.
+    /// The count once the node is drained.
     after: usize,
-    /// If no node were drained.
+    /// The count if no node were drained.
     at_most: usize,
 }
 
@@ -113,13 +116,15 @@ impl ReplicaCounts {
         }
     }
 
-    /// Whether the next disk that fails would take messages along, and would not have before. That no other node is left at all is refused anyway.
+    /// Returns whether the drain leaves a single replica where there were more, so that one disk
+    /// failure would lose messages. Draining the last node is refused elsewhere.
     fn loses_redundancy(self) -> bool {
         self.before > 1 && self.after == 1
     }
 }
 
-/// Empties a node of replicas and leaderships. Answers at once; `GET /api/cluster` shows how far it is.
+/// Starts moving all replicas and leaderships off a node. Responds immediately; `GET /api/cluster`
+/// shows the progress.
 pub(crate) async fn drain(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
@@ -128,7 +133,7 @@ pub(crate) async fn drain(
     drain_node(&node, &name, parameters.is_true("force")).await
 }
 
-/// Gives a drained node its share again.
+/// Makes a drained node eligible for replicas and leaderships again.
 pub(crate) async fn revive(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
@@ -136,7 +141,8 @@ pub(crate) async fn revive(
     Ok(Json(set_draining(&node, &name, false).await?))
 }
 
-/// RabbitMQ's way to let a node have no replicas of quorum queues any more: it is drained, so that it does not get other ones instead.
+/// RabbitMQ's route for removing a node's quorum queue replicas. Drains the node, so that it is not
+/// assigned other replicas instead.
 pub(crate) async fn shrink(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
@@ -146,7 +152,8 @@ pub(crate) async fn shrink(
     moved.map(|_| StatusCode::NO_CONTENT)
 }
 
-/// RabbitMQ's way to let a node have replicas of quorum queues: a drained one gets its share again. Which queues these are is the ring's to say, and not the request's.
+/// RabbitMQ's route for adding quorum queue replicas to a node. Revives the node. The placement
+/// ring selects the queues, so the request must match all of them.
 pub(crate) async fn grow(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
@@ -160,7 +167,7 @@ pub(crate) async fn grow(
         let value = body.required_str(key)?;
         if value != all {
             return Err(Error::bad_request(format!(
-                "{key} must be '{all}', not '{value}': the ring decides which queues have replicas on the node"
+                "{key} must be '{all}', not '{value}': the placement ring decides which queues have replicas on the node"
             )));
         }
     }
@@ -168,12 +175,14 @@ pub(crate) async fn grow(
     moved.map(|_| StatusCode::NO_CONTENT)
 }
 
-/// Waits until the table says of nodes that have just died that they are down, as everybody else shows them already.
+/// Waits until the routing table has marked recently failed nodes down. Other routes already show
+/// them as down.
 pub(crate) async fn wait_for_failure_detection(node: &Arc<Node>) {
     wait_for_failure_detection_of(node, |_| true).await;
 }
 
-/// The same of some nodes. False if it takes too long: one of them is up by the table, and does not answer.
+/// Waits until every node selected by `filter` either responds or is marked down. Returns false on
+/// timeout, when one of them is still listed as up but is unresponsive.
 pub(crate) async fn wait_for_failure_detection_of(
     node: &Arc<Node>,
     filter: impl Fn(NodeId) -> bool,
@@ -196,7 +205,7 @@ pub(crate) async fn wait_for_failure_detection_of(
     false
 }
 
-/// Drains a node. Unless `force` is given, not if durable queues would be left with one copy.
+/// Drains a node. Without `force`, refuses if durable queues would be left with a single replica.
 async fn drain_node(node: &Arc<Node>, name: &str, force: bool) -> Result<Json<Value>, Error> {
     wait_for_failure_detection(node).await;
     let replica_counts = {
@@ -205,7 +214,7 @@ async fn drain_node(node: &Arc<Node>, name: &str, force: bool) -> Result<Json<Va
         let replica_counts = ReplicaCounts::for_drain(&table, id);
         if replica_counts.loses_redundancy() && !force {
             return Err(Error::bad_request(format!(
-                "node '{name}' is not drained: durable queues would have one copy left instead of {}, on {}, and be lost with that node's disk; add or revive another node first, or, if '{name}' is to leave the cluster, drain it by force (force=true)",
+                "cannot drain node '{name}': durable queues would have one replica instead of {}, on {}, and would be lost if that node's disk failed; add or revive another node first, or, if '{name}' is leaving the cluster, force the drain (force=true)",
                 replica_counts.before,
                 takeover_nodes(&table, id).join(", "),
             )));
@@ -219,15 +228,14 @@ async fn drain_node(node: &Arc<Node>, name: &str, force: bool) -> Result<Json<Va
     response["copies"] = json!(replica_counts.after);
     response["copies_before"] = json!(replica_counts.before);
     response["copies_at_most"] = json!(replica_counts.at_most);
-    response["kept"] =
-        json!("durable queues, with all that is in them: they move to the other nodes");
+    response["kept"] = json!("durable queues and their messages, which move to the other nodes");
     response["lost_when_it_stops"] = json!(describe_lost_queues(&NodeShare::for_node(
         node, &table, id, None
     )));
     Ok(Json(response))
 }
 
-/// The other nodes that take their share, by name.
+/// Returns the sorted names of the other nodes that can take over replicas.
 fn takeover_nodes(table: &Table, id: NodeId) -> Vec<&str> {
     let others = table
         .nodes()
@@ -246,15 +254,15 @@ async fn set_draining(node: &Node, name: &str, draining: bool) -> Result<Value, 
     Ok(response)
 }
 
-/// The queues that are lost when the node stops.
+/// Describes the queues that are lost when the node stops.
 fn describe_lost_queues(share: &NodeShare) -> String {
     format!(
-        "{} non-durable and {} exclusive queues, with all that is in them, which live in its memory; new ones are declared on the other nodes, exclusive ones with their connection",
+        "{} non-durable and {} exclusive queues and their messages, which are held in its memory; new non-durable queues are placed on other nodes, and exclusive queues on their connection's node",
         share.memory_queues, share.exclusive_queues
     )
 }
 
-/// Takes a node that is down out of the cluster for good.
+/// Permanently removes a node that is down from the cluster.
 pub(crate) async fn forget(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
@@ -267,12 +275,13 @@ pub(crate) async fn forget(
         let member = find_node(&table, &name)?;
         if member.up {
             return Err(Error::bad_request(format!(
-                "node '{name}' is up and would join again at once: drain it, wait until it is drained, and stop its process first"
+                "node '{name}' is up and would rejoin immediately; drain it, wait for the drain to finish, and stop its process first"
             )));
         }
         member.id
     };
-    // One that nobody leads may need it although it is placed elsewhere by now.
+    // A shard without a leader may still need this node, even if it has since been placed
+    // elsewhere.
     let mut at_risk = node
         .placement()
         .shards_depending_on(id)
@@ -286,11 +295,12 @@ pub(crate) async fn forget(
     let at_risk = at_risk.len();
     if at_risk > 0 && !parameters.is_true("force") {
         return Err(Error::bad_request(format!(
-            "{at_risk} shards have no majority up without node '{name}': what is in them is lost without the node; bring it, or other nodes that are down, back first, or forget it by force (force=true)"
+            "{at_risk} shards have no quorum without node '{name}', and their messages would be lost; restart this node or other nodes that are down first, or force the removal (force=true)"
         )));
     }
     propose_change(&node, Command::NodeForgotten { node: id }).await?;
-    // Until it has lost its vote, it counts for the majority: who believed that it is gone could stop one node too many.
+    // The node counts towards the quorum until it loses its vote. An operator who assumed that it
+    // was gone could stop one node too many.
     let has_vote = || {
         let members = node.metadata().status().members;
         members.iter().any(|member| member.node == id)
@@ -298,7 +308,7 @@ pub(crate) async fn forget(
     while has_vote() {
         if Instant::now() >= deadline {
             return Err(Error::unavailable(format!(
-                "node '{name}' is forgotten, and still counts for the majority, since the other nodes have not agreed yet; stop none of them and keep its data until it is no member any more"
+                "node '{name}' is forgotten but still counts towards the quorum, because the membership change is not committed yet; keep the other nodes running and keep its data until it is no longer a member"
             )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -308,8 +318,11 @@ pub(crate) async fn forget(
     ))
 }
 
-/// Shards with a replica on the node of which the other replicas that are up are no majority. Of one that has just died the table says for a while that it is up;
-/// `answers` may know better.
+/// Returns the shards with a replica on node `id` whose other running replicas do not form a
+/// majority.
+///
+/// The routing table lists a failed node as up until it is marked down, so `is_responsive` can
+/// exclude such nodes.
 pub(crate) fn shards_without_quorum(
     table: &Table,
     id: NodeId,
@@ -333,7 +346,8 @@ mod tests {
     use warren_model::command::{NodeUp, Placement};
     use warren_routing::ApplyOutput;
 
-    /// A cluster of so many nodes, its shards on these.
+    /// Builds the routing table of a cluster with `nodes` nodes and the given replicas for each
+    /// shard.
     fn table_with_placements<const N: usize>(nodes: u64, shards: [&[u64]; N]) -> Table {
         let up = |node| {
             Command::NodeUp(NodeUp {
@@ -387,12 +401,12 @@ mod tests {
         assert_eq!(
             drained(2, &[1]),
             ((1, 1, 2), false),
-            "it is drained already"
+            "the node is already drained"
         );
         assert_eq!(
             drained(2, &[2]),
             ((1, 0, 2), false),
-            "refused for another reason"
+            "draining the last node is refused elsewhere"
         );
     }
 
@@ -402,13 +416,13 @@ mod tests {
             let shards = shards_without_quorum(table, NodeId(id), |node| node != NodeId(dead));
             shards.map(|shard| shard.0).collect::<Vec<_>>()
         };
-        // Node 3 is drained: the others have two replicas of each shard, and none to spare.
+        // Node 3 is drained, so each shard has two replicas and needs both.
         let drained = table_with_placements(3, [&[1, 2], &[2, 1]]);
         assert_eq!(at_risk(&drained, 1, 0), [0, 1]);
         assert!(at_risk(&drained, 3, 0).is_empty());
         let five = table_with_placements(5, [&[1, 2, 3], &[2, 3, 4], &[3, 4, 5]]);
         assert!(at_risk(&five, 2, 0).is_empty());
-        assert_eq!(at_risk(&five, 2, 4), [1], "4 has just died");
+        assert_eq!(at_risk(&five, 2, 4), [1], "node 4 has just failed");
         assert!(at_risk(&five, 1, 4).is_empty());
     }
 }

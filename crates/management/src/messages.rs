@@ -1,9 +1,12 @@
-//! Messages: publishing one, getting some, purging a queue. For tests and for looking into things, not for traffic.
+//! Handlers that publish a message, get messages and purge a queue. They are meant for testing and
+//! inspection, not for production traffic.
 //!
-//! All of it is done as the user who asks, so it takes the tag `management` and AMQP's permissions.
-//! Gets and purges go through a session of that user (see [`crate::amqp`]).
-//! Messages are got with their settlement outstanding and settled together at the end: what is not answered goes back to the queue.
-//! Departs from RabbitMQ: a get ends early, with what it has, at [`FETCH_BYTES_MAX`] or when its time is over.
+//! All operations run as the calling user, who needs the `management` tag and the AMQP permissions.
+//! Gets and purges use an in-process AMQP session (`LocalClient`). Fetched messages stay
+//! unacknowledged and are settled together at the end, so a request that fails requeues them.
+//!
+//! Unlike in RabbitMQ, a get returns early with the messages fetched so far when it reaches
+//! `FETCH_BYTES_MAX` or runs out of time.
 
 use crate::access::HttpLogin;
 use crate::amqp::{FetchedMessage, LocalClient, SESSION_TIMEOUT, SettleMode};
@@ -21,12 +24,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use warren_node::{Node, OutgoingMessage, PublishError};
 
-/// After so many bytes of bodies, no more messages are got for one answer.
+/// A request stops fetching messages once their bodies total this many bytes.
 pub(crate) const FETCH_BYTES_MAX: usize = 16 << 20;
-/// The part of a session's time reserved for settling the messages got.
+/// The part of the session timeout that is reserved for settling the fetched messages.
 const SETTLE_TIME_RESERVE: Duration = Duration::from_secs(2);
 
-/// Publishes a message, and says whether it reached a queue.
+/// Publishes a message and reports whether it was routed to a queue.
 pub(crate) async fn publish(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
@@ -47,7 +50,7 @@ pub(crate) async fn publish(
     let payload = take_payload(&mut body)?;
     drop(body);
     let exchange = exchange_name(&exchange);
-    crate::check_name("name of the exchange", exchange)?;
+    crate::check_name("exchange name", exchange)?;
     crate::check_name("routing key", &key)?;
     let message = OutgoingMessage {
         exchange: exchange.as_bytes(),
@@ -59,8 +62,8 @@ pub(crate) async fn publish(
     Ok(Json(json!({"routed": routed})))
 }
 
-/// Publishes with a user's permissions, and waits until the queues have the message. False if it
-/// was routed to none.
+/// Publishes with the user's permissions and waits until the queues have confirmed the message.
+/// Returns false if it was unroutable.
 pub(crate) async fn publish_as(
     node: &Arc<Node>,
     login: &HttpLogin,
@@ -78,7 +81,7 @@ pub(crate) async fn publish_as(
     })
 }
 
-/// The message's body, taken out of the request's.
+/// Removes the payload from the request body and decodes it.
 fn take_payload(body: &mut JsonBody) -> Result<Vec<u8>, Error> {
     let encoding = body.required_str("payload_encoding")?.to_owned();
     body.required_str("payload")?;
@@ -96,7 +99,7 @@ fn take_payload(body: &mut JsonBody) -> Result<Vec<u8>, Error> {
     }
 }
 
-/// The options of a get.
+/// The options of a get request.
 #[derive(Debug, PartialEq, Eq)]
 struct GetOptions {
     count: u64,
@@ -142,7 +145,7 @@ impl GetOptions {
     }
 }
 
-/// A message as RabbitMQ's API shows it, with so many bytes of its body at most.
+/// Formats a message as RabbitMQ's API does, with at most `truncate` bytes of its body.
 pub(crate) fn message_json(
     fetched: FetchedMessage,
     base64: bool,
@@ -179,7 +182,7 @@ pub(crate) fn message_json(
     })
 }
 
-/// A number that may be given as text, too.
+/// Returns an optional non-negative integer field, which may also be given as a string.
 pub(crate) fn optional_u64(body: &JsonBody, key: &str) -> Result<Option<u64>, Error> {
     let number = match body.0.get(key) {
         None | Some(Value::Null) => return Ok(None),
@@ -190,12 +193,12 @@ pub(crate) fn optional_u64(body: &JsonBody, key: &str) -> Result<Option<u64>, Er
     match number {
         Some(number) => Ok(Some(number)),
         None => Err(Error::bad_request(format!(
-            "{key} must be a whole number, 0 or more"
+            "{key} must be a non-negative integer"
         ))),
     }
 }
 
-/// Gets messages, and says what they are.
+/// Fetches messages from a queue and settles them as `ackmode` specifies.
 pub(crate) async fn get(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
@@ -223,14 +226,14 @@ pub(crate) async fn get(
         let size = fetched.body.len();
         let permit = bounds.reserve_memory(size);
         if let (Err(error), true) = (&permit, rows.is_empty()) {
-            // It goes back to the queue with this session's end.
+            // Ending the session requeues the message.
             return Err(error.clone());
         }
         bytes += size;
         rows.push(options.format_message(fetched));
         match permit {
             Ok(permit) => memory.merge(permit),
-            // The messages got so far are answered; there is no room for more.
+            // The memory limit is reached, so respond with the messages fetched so far.
             Err(_) => break,
         }
     }
@@ -242,7 +245,7 @@ pub(crate) async fn get(
     Ok(Json(Value::Array(rows)))
 }
 
-/// Takes all messages that are ready out of a queue.
+/// Removes all ready messages from a queue.
 pub(crate) async fn purge(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,

@@ -1,8 +1,8 @@
-//! Routes for one HTTP method each, as axum's functions of these names make them, but with all
-//! handlers behind one type.
+//! Replacements for axum's `get`, `put`, `post` and `delete` that erase the handler's type, to
+//! reduce compile time.
 //!
-//! axum wraps each type of handler in a dozen others, and for each of those the compiler proves anew
-//! that all of a `Node` may be shared between threads. That took more than half of this crate's time.
+//! axum wraps each handler type in a dozen others, and for each of them the compiler proves again
+//! that all of `Node` is `Send` and `Sync`. That took more than half of this crate's compile time.
 
 use axum::extract::Request;
 use axum::handler::Handler;
@@ -14,7 +14,7 @@ use warren_node::Node;
 
 type ResponseFuture = BoxFuture<'static, Response>;
 
-/// Any handler.
+/// A type-erased handler.
 #[derive(Clone)]
 struct ErasedHandler(Arc<dyn Fn(Request, Arc<Node>) -> ResponseFuture + Send + Sync>);
 
@@ -34,7 +34,7 @@ impl Handler<ErasedHandler, Arc<Node>> for ErasedHandler {
     }
 }
 
-/// Answers GET, and HEAD.
+/// Routes GET and HEAD requests to `handler`.
 pub(crate) fn get<T>(handler: impl Handler<T, Arc<Node>>) -> MethodRouter<Arc<Node>> {
     on(MethodFilter::GET, ErasedHandler::new(handler))
 }

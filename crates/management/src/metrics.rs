@@ -1,8 +1,13 @@
-//! `/metrics` in Prometheus' text form: this node's numbers, under RabbitMQ's names where they mean the same, and under `warren_` where nothing there does.
+//! Prometheus metrics of this node. They use RabbitMQ's names where the meaning matches, and the
+//! prefix `warren_` otherwise.
 //!
-//! As in RabbitMQ they need no login, and a cluster's numbers are the sum over its nodes: each counts its own clients and the queues that it owns.
-//! `/metrics/per-object` tells queues apart. It is off unless the configuration says how many it may show, since each of them is a time series.
-//! Cost: one pass over this node's queues and connections for each scrape, and a look at the size of each file of its data.
+//! As in RabbitMQ, the routes need no authentication, and a cluster-wide value is the sum over all
+//! nodes: each node counts its own clients and the queues that it leads. `/metrics/per-object`
+//! reports each queue separately. Every queue adds time series, so that route is disabled until
+//! `http.metrics_objects_max` sets a limit.
+//!
+//! A scrape makes one pass over this node's queues and connections, and reads the size of each file
+//! in the data directory.
 
 mod links;
 mod storage;
@@ -23,7 +28,8 @@ use warren_node::{
 
 const PROTOCOL: (&str, &str) = ("protocol", "amqp091");
 
-/// Message counters: ours, RabbitMQ's since 3.9 without prefix and suffix, the one that its channels have, and what it is.
+/// Message counters: the internal name, the name of RabbitMQ's global counter (3.9 and later) and
+/// of its channel counter, both without prefix, and the help text.
 const MESSAGES: [(&str, &str, &str, &str); 11] = [
     (
         "publish",
@@ -41,49 +47,49 @@ const MESSAGES: [(&str, &str, &str, &str); 11] = [
         "return_unroutable",
         "messages_unroutable_returned_total",
         "channel_messages_unroutable_returned_total",
-        "Publishes given back because no queue took them",
+        "Unroutable messages returned to the publisher",
     ),
     (
         "drop_unroutable",
         "messages_unroutable_dropped_total",
         "channel_messages_unroutable_dropped_total",
-        "Publishes dropped because no queue took them",
+        "Unroutable messages dropped",
     ),
     (
         "deliver",
         "messages_delivered_consume_manual_ack_total",
         "channel_messages_delivered_ack_total",
-        "Messages delivered to consumers that acknowledge",
+        "Messages delivered to consumers with manual acknowledgement",
     ),
     (
         "deliver_no_ack",
         "messages_delivered_consume_auto_ack_total",
         "channel_messages_delivered_total",
-        "Messages delivered to consumers that do not acknowledge",
+        "Messages delivered to consumers with automatic acknowledgement",
     ),
     (
         "get",
         "messages_delivered_get_manual_ack_total",
         "channel_get_ack_total",
-        "Messages got, to be acknowledged",
+        "Messages fetched by basic.get with manual acknowledgement",
     ),
     (
         "get_no_ack",
         "messages_delivered_get_auto_ack_total",
         "channel_get_total",
-        "Messages got without acknowledgement",
+        "Messages fetched by basic.get with automatic acknowledgement",
     ),
     (
         "get_empty",
         "messages_get_empty_total",
         "channel_get_empty_total",
-        "Gets that found nothing",
+        "basic.get requests that found the queue empty",
     ),
     (
         "redeliver",
         "messages_redelivered_total",
         "channel_messages_redelivered_total",
-        "Messages delivered again",
+        "Messages redelivered",
     ),
     (
         "ack",
@@ -93,7 +99,7 @@ const MESSAGES: [(&str, &str, &str, &str); 11] = [
     ),
 ];
 
-/// Churn counters: our name, RabbitMQ's name without prefix and suffix, and the help text.
+/// Churn counters: the internal name, RabbitMQ's name without prefix and suffix, and the help text.
 const CHURN: [(&str, &str, &str); 7] = [
     (
         "connection_created",
@@ -110,21 +116,21 @@ const CHURN: [(&str, &str, &str); 7] = [
     (
         "queue_declared",
         "queues_declared",
-        "Declarations of queues, of new ones and of such as were there",
+        "Queue declarations, including redeclarations of existing queues",
     ),
     (
         "queue_created",
         "queues_created",
-        "Queues created, told by the metadata group's leader of the time",
+        "Queues created; counted by the metadata leader at the time",
     ),
     (
         "queue_deleted",
         "queues_deleted",
-        "Queues deleted, told by the metadata group's leader of the time",
+        "Queues deleted; counted by the metadata leader at the time",
     ),
 ];
 
-/// Name, help, and where the numbers of a family of series come from.
+/// A metric family: its name, its help text, and a function that extracts its value.
 type Family<T, N> = (&'static str, &'static str, fn(&T) -> N);
 
 pub(crate) async fn aggregated(State(node): NodeState) -> Response {
@@ -152,7 +158,7 @@ fn write_identity(out: &mut Exposition, node: &Node, endpoint: &str) {
         ("rabbitmq_endpoint", endpoint),
     ];
     let name = "rabbitmq_identity_info";
-    out.family(name, "untyped", "Node and cluster");
+    out.family(name, "untyped", "Node and cluster identity");
     out.sample(name, &labels, 1);
     let compatible = node.compatible_version();
     let labels = [
@@ -163,7 +169,7 @@ fn write_identity(out: &mut Exposition, node: &Node, endpoint: &str) {
     out.family(
         name,
         "untyped",
-        "Version of Warren, and of RabbitMQ whose behaviour it has",
+        "Warren version and the RabbitMQ version that it is compatible with",
     );
     out.sample(name, &labels, 1);
 }
@@ -191,11 +197,11 @@ async fn write_clients(out: &mut Exposition, node: &Arc<Node>) {
     out.gauge("rabbitmq_channels", "Open channels", channels.len());
     let consumers: u64 = channels.iter().map(|c| u64::from(c.consumers)).sum();
     let name = "rabbitmq_channel_consumers";
-    out.gauge(name, "Consumers of this node's channels", consumers);
+    out.gauge(name, "Consumers on this node's channels", consumers);
     write_global(
         out,
         "consumers",
-        "Consumers of this node's channels",
+        "Consumers on this node's channels",
         consumers,
     );
     let publishers = channels.iter().filter(|c| c.stats.contains_key("publish"));
@@ -207,10 +213,14 @@ async fn write_clients(out: &mut Exposition, node: &Arc<Node>) {
     );
     let unacked: u64 = channels.iter().map(|c| c.unacked).sum();
     let name = "rabbitmq_channel_messages_unacked";
-    out.gauge(name, "Messages that this node's channels hold", unacked);
+    out.gauge(
+        name,
+        "Unacknowledged messages on this node's channels",
+        unacked,
+    );
     let unconfirmed: u64 = channels.iter().map(|c| c.unconfirmed).sum();
     let name = "rabbitmq_channel_messages_unconfirmed";
-    out.gauge(name, "Publishes that wait for their confirm", unconfirmed);
+    out.gauge(name, "Published messages not yet confirmed", unconfirmed);
     let name = "rabbitmq_connection_incoming_bytes_total";
     out.counter(name, "Bytes received from clients", process.received_bytes);
     let name = "rabbitmq_connection_outgoing_bytes_total";
@@ -218,12 +228,12 @@ async fn write_clients(out: &mut Exposition, node: &Arc<Node>) {
     write_message_counters(out, &process.stats);
     write_publish_counters(out, &node.counters().publish_totals());
     let name = "warren_queue_writes_denied_total";
-    let help = "Queues that messages did not go to because their publishers may not write to them";
+    let help = "Destination queues skipped because the publisher lacks write permission on them";
     out.counter(name, help, node.queue_writes_denied());
     write_resources(out, node, &process);
 }
 
-/// The node's memory, disk and descriptors, and whether it has enough.
+/// Writes memory, disk and file descriptor usage, with their limits and alarms.
 fn write_resources(out: &mut Exposition, node: &Arc<Node>, process: &NodeInfo) {
     out.gauge(
         "rabbitmq_process_open_fds",
@@ -241,13 +251,13 @@ fn write_resources(out: &mut Exposition, node: &Arc<Node>, process: &NodeInfo) {
         process.memory_used,
     );
     let name = "rabbitmq_process_open_tcp_sockets";
-    out.gauge(name, "Open sockets of clients", process.connections);
+    out.gauge(name, "Open client sockets", process.connections);
     let name = "rabbitmq_process_max_tcp_sockets";
     out.gauge(name, "Open sockets limit", process.fd_total);
     let name = "rabbitmq_resident_memory_limit_bytes";
-    let help = "Size of the process at which its queues are full and publishers are blocked";
+    let help = "Resident memory in bytes at which queued messages reach their limit and publishers are blocked";
     out.gauge(name, help, crate::nodes::memory_limit(process));
-    let help = "Time since the process started, under the name that dashboards list nodes by";
+    let help = "Process uptime in seconds; RabbitMQ dashboards use this metric to list nodes";
     out.gauge(
         "rabbitmq_erlang_uptime_seconds",
         help,
@@ -267,13 +277,13 @@ fn write_resources(out: &mut Exposition, node: &Arc<Node>, process: &NodeInfo) {
     out.gauge(name, help, process.disk_free_limit);
     let low = node.alarms().low();
     let name = "rabbitmq_alarms_memory_used_watermark";
-    let help = "1 while messages take too much of this node's memory";
+    let help = "1 if this node's memory alarm is active";
     out.gauge(name, help, u8::from(low.memory));
     let name = "rabbitmq_alarms_free_disk_space_watermark";
-    let help = "1 while too little disk space is free on this node";
+    let help = "1 if this node's free disk space alarm is active";
     out.gauge(name, help, u8::from(low.disk));
     let name = "warren_publishers_blocked";
-    let help = "1 while publishers are blocked, for want of something on this node or another one";
+    let help = "1 if publishers are blocked by a resource alarm on any node";
     out.gauge(name, help, u8::from(process.alarm));
     let name = "warren_queued_bytes";
     out.gauge(
@@ -290,7 +300,7 @@ fn write_resources(out: &mut Exposition, node: &Arc<Node>, process: &NodeInfo) {
     let started = now.map_or(0.0, |now| now.as_secs_f64()) - process.uptime_ms as f64 / 1e3;
     out.gauge(
         "process_start_time_seconds",
-        "Start of the process, in seconds since 1970",
+        "Process start time in seconds since the Unix epoch",
         format_args!("{started:.3}"),
     );
 }
@@ -310,7 +320,7 @@ fn write_message_counters(out: &mut Exposition, stats: &MessageStats) {
     write_global(
         out,
         "messages_delivered_total",
-        "Messages delivered or got",
+        "Messages delivered to consumers or fetched by basic.get",
         sum,
     );
 }
@@ -323,10 +333,10 @@ fn write_publish_counters(out: &mut Exposition, intake: &PublishTotals) {
         help,
         intake.to_confirm,
     );
-    let help = "Messages routed, once for each queue";
+    let help = "Messages routed, counted once per destination queue";
     write_global(out, "messages_routed_total", help, intake.routed);
     let name = "rabbitmq_message_size_bytes";
-    out.family(name, "histogram", "Sizes of the bodies that were published");
+    out.family(name, "histogram", "Body sizes of published messages");
     let bounds = PublishTotals::SIZES.iter().map(|(_, label)| *label);
     let mut count = 0;
     for (bound, bucket_count) in bounds.chain(["+Inf"]).zip(intake.by_size) {
@@ -337,7 +347,7 @@ fn write_publish_counters(out: &mut Exposition, intake: &PublishTotals) {
     out.sample(&format!("{name}_count"), &[PROTOCOL], count);
 }
 
-/// One of RabbitMQ's numbers by protocol.
+/// Writes a `rabbitmq_global_` metric, which carries a protocol label.
 fn write_global(out: &mut Exposition, name: &str, help: &str, value: u64) {
     let name = format!("rabbitmq_global_{name}");
     out.family(&name, metric_type(&name), help);
@@ -366,22 +376,22 @@ fn write_queue_totals(
     for (name, help, value) in [
         (
             "rabbitmq_queue_messages_ready",
-            "Messages that wait for a consumer",
+            "Messages ready for delivery",
             sum(|c| c.ready),
         ),
         (
             "rabbitmq_queue_messages_unacked",
-            "Messages that consumers hold",
+            "Messages delivered and not yet acknowledged",
             sum(|c| c.unacked),
         ),
         (
             "rabbitmq_queue_messages",
-            "Messages that wait or are held",
+            "Sum of ready and unacknowledged messages",
             sum(|c| c.ready + c.unacked),
         ),
         (
             "rabbitmq_queue_messages_bytes",
-            "Bytes of messages",
+            "Size of queued messages in bytes",
             sum(|c| c.bytes),
         ),
         (
@@ -408,38 +418,39 @@ fn write_routing_table(out: &mut Exposition, node: &Node) {
         .filter(|id| *id == node.id());
     let owned = owned.count();
     let exchanges: usize = table.vhosts().map(|v| table.exchange_count_of(v)).sum();
-    // Each node has the whole table; only one of them says so, or the sum over the cluster would be a multiple.
+    // Every node has the whole table. Only the leader reports the count, so that the sum over the
+    // cluster is correct.
     let status = node.metadata().status();
     let leads = status.leader == Some(node.id());
     let if_leader = |n: usize| if leads { n } else { 0 };
     out.gauge(
         "rabbitmq_queues",
-        "Queues of the cluster, told by the metadata group's leader; 0 on the others",
+        "Queues in the cluster; reported by the metadata leader, 0 on other nodes",
         if_leader(table.queue_count()),
     );
     out.gauge(
         "warren_queues",
-        "Queues in this node's table",
+        "Queues in this node's routing table",
         table.queue_count(),
     );
     out.gauge(
         "warren_exchanges",
-        "Exchanges in this node's table",
+        "Exchanges in this node's routing table",
         exchanges,
     );
     out.gauge(
         "warren_bindings",
-        "Bindings in this node's table",
+        "Bindings in this node's routing table",
         table.binding_count(),
     );
     out.gauge(
         "warren_vhosts",
-        "Virtual hosts in this node's table",
+        "Virtual hosts in this node's routing table",
         table.vhosts().count(),
     );
     out.gauge(
         "warren_users",
-        "Users in this node's table",
+        "Users in this node's routing table",
         table.users().count(),
     );
     out.gauge(
@@ -450,18 +461,18 @@ fn write_routing_table(out: &mut Exposition, node: &Node) {
     let members = table.nodes().filter(|n| n.up).count();
     out.gauge(
         "warren_ring_members_up",
-        "Members of the ring that are up",
+        "Placement ring members that are up",
         members,
     );
-    out.gauge("warren_shards", "Shards of the cluster", ownership.shards());
-    out.gauge("warren_shards_owned", "Shards that this node owns", owned);
+    out.gauge("warren_shards", "Shards in the cluster", ownership.shards());
+    out.gauge("warren_shards_owned", "Shards led by this node", owned);
 }
 
 fn write_metadata_group(out: &mut Exposition, node: &Node) {
     let status = node.metadata().status();
     out.gauge(
         "warren_raft_term",
-        "Term of the metadata group",
+        "Current Raft term of the metadata group",
         status.term,
     );
     out.gauge(
@@ -479,36 +490,37 @@ fn write_metadata_group(out: &mut Exposition, node: &Node) {
     let leads = status.leader == Some(node.id());
     out.gauge(
         "warren_raft_is_leader",
-        "1 on the metadata group's leader",
+        "1 if this node is the metadata leader",
         u8::from(leads),
     );
     let has_leader = u8::from(status.leader.is_some());
     out.gauge(
         "warren_raft_has_leader",
-        "1 while a leader is known",
+        "1 if this node knows the metadata leader",
         has_leader,
     );
     let voters = status.members.iter().filter(|m| m.voter).count();
-    out.gauge("warren_raft_voters", "Voters of the metadata group", voters);
+    out.gauge("warren_raft_voters", "Voters in the metadata group", voters);
     let has_lease = u8::from(status.has_lease);
     out.gauge(
         "warren_lease_held",
-        "1 while this node may route",
+        "1 if this node holds a lease, which allows it to route messages",
         has_lease,
     );
 }
 
-/// How long commits take.
+/// Writes the commit latency histograms.
 fn write_commit_latency(out: &mut Exposition, node: &Node) {
     let name = "warren_commit_seconds";
-    let help = "From the proposal until it is committed and applied: of changes that clients asked of this node (metadata), until every node that may route has made them; of entries of the shards that this node leads (shards)";
+    let help = "Time from proposal to commit and apply. Group metadata: changes requested through this node, until every node with a lease has applied them. Group shards: entries of the shards that this node leads";
     out.family(name, "histogram", help);
     let (metadata, shards) = node.counters().commit_latency();
     out.histogram(name, ("group", "metadata"), &metadata);
     out.histogram(name, ("group", "shards"), &shards);
 }
 
-/// The groups of the shards that this node has replicas of, under the names that RabbitMQ has for the groups of quorum queues: sums over them.
+/// Writes sums over this node's shard replicas, under the names that RabbitMQ uses for the Raft
+/// groups of quorum queues.
 fn write_shard_replicas(out: &mut Exposition, node: &Node) {
     let all = {
         let table = node.metadata().table().read();
@@ -517,26 +529,34 @@ fn write_shard_replicas(out: &mut Exposition, node: &Node) {
     let of_shard = |shard| node.shard_status(ShardId(shard));
     let groups: Vec<ShardStatus> = (0..all).filter_map(of_shard).collect();
     let families: [Family<ShardStatus, u64>; 6] = [
-        ("rabbitmq_raft_term", "Terms", |s| s.term),
-        ("rabbitmq_raft_term_total", "Terms", |s| s.term),
+        (
+            "rabbitmq_raft_term",
+            "Sum of the Raft terms of this node's shard replicas",
+            |s| s.term,
+        ),
+        (
+            "rabbitmq_raft_term_total",
+            "Sum of the Raft terms of this node's shard replicas",
+            |s| s.term,
+        ),
         (
             "rabbitmq_raft_log_snapshot_index",
-            "Last index that a checkpoint covers",
+            "Last index covered by a checkpoint, summed over shard replicas",
             |s| s.checkpointed.unwrap_or(0),
         ),
         (
             "rabbitmq_raft_log_last_applied_index",
-            "Last index applied",
+            "Last applied index, summed over shard replicas",
             |s| s.applied.unwrap_or(0),
         ),
         (
             "rabbitmq_raft_log_commit_index",
-            "Last index that is known to be committed",
+            "Commit index, summed over shard replicas",
             |s| s.committed.unwrap_or(0),
         ),
         (
             "rabbitmq_raft_log_last_written_index",
-            "Last index written",
+            "Last written index, summed over shard replicas",
             |s| s.last_log.unwrap_or(0),
         ),
     ];
@@ -545,34 +565,38 @@ fn write_shard_replicas(out: &mut Exposition, node: &Node) {
         out.sample(name, &[], groups.iter().map(value_of).sum::<u64>());
     }
     let name = "warren_shard_groups";
-    out.gauge(name, "Shards that this node has a replica of", groups.len());
+    out.gauge(name, "Shard replicas on this node", groups.len());
     let failed = groups
         .iter()
         .filter(|group| group.failure.is_some())
         .count();
     let name = "warren_shard_groups_stopped";
-    out.gauge(name, "Those whose group has stopped on this node", failed);
+    out.gauge(
+        name,
+        "Shard replicas on this node whose Raft group has stopped",
+        failed,
+    );
     let leaderless = groups.iter().filter(|group| group.leader.is_none()).count();
     let name = "warren_shard_groups_without_leader";
     out.gauge(
         name,
-        "Those without a leader that this node knows of",
+        "Shard replicas on this node that know no leader",
         leaderless,
     );
 }
 
-/// This node's queues one by one, as many as the configuration allows.
+/// Reports this node's queues individually, up to the configured limit.
 pub(crate) async fn per_object(State(node): NodeState) -> Result<Response, Error> {
     let limit = node.config().settings.metrics_objects_max;
     if limit == 0 {
         return Err(Error::not_found(
-            "metrics of single queues are off: set http.metrics_objects_max to how many may be shown",
+            "per-object metrics are disabled; set http.metrics_objects_max to the maximum number of queues to report",
         ));
     }
     let queue_counts = node.admin().local_queue_counts().await;
     let unused = unused_queues(&node, |id| queue_counts.contains_key(id)).await;
     let mut named: Vec<(String, String, MessageCounts, QueueStats)> = Vec::new();
-    // Queues in use come first where not all may be shown.
+    // Queues in use take precedence if the limit is reached.
     let empty_counts = Default::default();
     let all = queue_counts
         .iter()
@@ -594,22 +618,24 @@ pub(crate) async fn per_object(State(node): NodeState) -> Result<Response, Error
     let gauges: [Family<MessageCounts, u64>; 5] = [
         (
             "rabbitmq_queue_messages_ready",
-            "Messages that wait for a consumer",
+            "Messages ready for delivery",
             |c| c.ready,
         ),
         (
             "rabbitmq_queue_messages_unacked",
-            "Messages that consumers hold",
+            "Messages delivered and not yet acknowledged",
             |c| c.unacked,
         ),
         (
             "rabbitmq_queue_messages",
-            "Messages that wait or are held",
+            "Sum of ready and unacknowledged messages",
             |c| c.ready + c.unacked,
         ),
-        ("rabbitmq_queue_messages_bytes", "Bytes of messages", |c| {
-            c.bytes
-        }),
+        (
+            "rabbitmq_queue_messages_bytes",
+            "Size of queued messages in bytes",
+            |c| c.bytes,
+        ),
         ("rabbitmq_queue_consumers", "Consumers", |c| {
             c.consumers.into()
         }),
@@ -633,12 +659,12 @@ pub(crate) async fn per_object(State(node): NodeState) -> Result<Response, Error
         (
             "deliver_get",
             "warren_queue_messages_delivered_total",
-            "Messages delivered or got",
+            "Messages delivered to consumers or fetched by basic.get",
         ),
         (
             "redeliver",
             "warren_queue_messages_redelivered_total",
-            "Messages delivered again",
+            "Messages redelivered",
         ),
         (
             "ack",
@@ -657,11 +683,16 @@ pub(crate) async fn per_object(State(node): NodeState) -> Result<Response, Error
     }
     let omitted = (queue_counts.len() + unused.len()).saturating_sub(limit);
     let name = "warren_metrics_objects_left_out";
-    out.gauge(name, "Queues beyond http.metrics_objects_max", omitted);
+    out.gauge(
+        name,
+        "Queues omitted because of http.metrics_objects_max",
+        omitted,
+    );
     Ok(out.into_response())
 }
 
-/// This node's queues of which its lanes know nothing, since nobody has used them.
+/// Returns the queues led by this node that have never been used, and so have no state in a queue
+/// worker.
 async fn unused_queues(node: &Node, is_used: impl Fn(&QueueId) -> bool + Sync) -> Vec<QueueId> {
     let (ownership, vhosts) = {
         let table = node.metadata().table().read();

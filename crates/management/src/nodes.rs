@@ -1,7 +1,7 @@
-//! Nodes in RabbitMQ's form: what the table knows of each, and what its process says of itself if it answers.
+//! Handlers for nodes, in RabbitMQ's format. Each entry combines the routing table's record of a
+//! node with the node's own process report, if it responds.
 //!
-//! RabbitMQ's fields on Erlang and Mnesia have no counterpart here and are left out, rather than
-//! made up.
+//! RabbitMQ's Erlang and Mnesia fields have no equivalent and are omitted rather than invented.
 
 use crate::error::Error;
 use crate::extract::{PathParams, QueryParams};
@@ -24,11 +24,11 @@ pub(crate) const EXCHANGE_TYPES: [&str; 6] = [
     "x-consistent-hash",
     "x-delayed-message",
 ];
-/// The mechanisms that clients may log in with, and their descriptions.
+/// The supported SASL mechanisms and their descriptions.
 const AUTH_MECHANISMS: [(&str, &str); 3] = [
     ("PLAIN", "User name and password"),
     ("AMQPLAIN", "User name and password in a field table"),
-    ("EXTERNAL", "The client's certificate, over TLS"),
+    ("EXTERNAL", "Client certificate over TLS"),
 ];
 
 pub(crate) fn exchange_types() -> Value {
@@ -68,7 +68,7 @@ pub(crate) async fn get(
     Ok(Json(node_json(member, &table, &reports)))
 }
 
-/// How much memory a node takes, as far as it is known what for.
+/// Returns a node's memory use, split into queued messages and everything else.
 pub(crate) async fn memory(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
@@ -89,7 +89,7 @@ pub(crate) async fn memory(
     ))
 }
 
-/// The same in percent of all of it.
+/// Returns a node's memory use by category, as percentages of the total.
 pub(crate) async fn relative_memory(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
@@ -97,7 +97,7 @@ pub(crate) async fn relative_memory(
     let process = fetch_process_info(&node, &name).await?;
     let memory = process.map(|process| {
         let percent = process.queued_bytes * 100 / process.memory_used.max(1);
-        // As in RabbitMQ, what is there is not told as nothing.
+        // As in RabbitMQ, a non-zero amount is never rounded down to 0.
         let min_percent = u64::from(process.queued_bytes > 0);
         let percent = percent.clamp(min_percent, 100);
         let mut memory = memory_breakdown(percent, 100 - percent);
@@ -109,8 +109,8 @@ pub(crate) async fn relative_memory(
     ))
 }
 
-/// RabbitMQ's memory categories beside `binary`, which is messages, and `other_system`. Tools want
-/// each of them.
+/// RabbitMQ's memory categories other than `binary` (messages) and `other_system`. They are
+/// reported as 0 because tools expect all of them.
 const UNUSED_MEMORY_CATEGORIES: [&str; 24] = [
     "connection_readers",
     "connection_writers",
@@ -138,7 +138,7 @@ const UNUSED_MEMORY_CATEGORIES: [&str; 24] = [
     "quorum_queue_dlx_procs",
 ];
 
-/// Memory by what it is for.
+/// Builds the JSON breakdown of memory by category.
 fn memory_breakdown(messages: u64, others: u64) -> Value {
     let mut memory =
         json!({"queued_messages": messages, "binary": messages, "other_system": others});
@@ -152,7 +152,7 @@ fn not_available() -> Value {
     json!("not_available")
 }
 
-/// A node's report on its process, if it answers.
+/// Fetches the named node's process report. Returns `None` if the node does not respond.
 async fn fetch_process_info(node: &Arc<Node>, name: &str) -> Result<Option<NodeInfo>, Error> {
     let reports = node.admin().processes(PEER_TIMEOUT).await;
     let id = find_node(&node.metadata().table().read(), name)?.id;
@@ -169,10 +169,10 @@ pub(crate) fn find_node_id(node: &Node, name: &str) -> Result<warren_model::Node
 }
 
 pub(crate) fn unresponsive_node_error(name: &str) -> Error {
-    Error::unavailable(format!("node '{name}' does not answer"))
+    Error::unavailable(format!("node '{name}' is not responding"))
 }
 
-/// Where a node's HTTP API is, as RabbitMQ tells it.
+/// Returns a node's HTTP listeners in the format of RabbitMQ's `contexts` field.
 pub(crate) fn contexts(member: Option<&NodeRecord>, process: &NodeInfo) -> Vec<Value> {
     let plain = member.map(|member| ("http", member.http.as_str()));
     let extra = process.listeners.iter();
@@ -192,7 +192,8 @@ pub(crate) fn contexts(member: Option<&NodeRecord>, process: &NodeInfo) -> Vec<V
     contexts.collect()
 }
 
-/// A node as the table knows it, and what it says of itself if it answers: one that does not is not running, whatever the table says.
+/// Formats a node's record and process report. A node that did not respond is shown as not running,
+/// even if the routing table lists it as up.
 fn node_json(member: &NodeRecord, table: &Table, reports: &NodeResponses<NodeInfo>) -> Value {
     let process = reports.get(member.id);
     let mut row = json!({
@@ -257,14 +258,14 @@ fn process_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value
     row
 }
 
-/// How large the process is when its queues are full and publishers are blocked: what its size is
-/// to be compared with.
+/// Returns the process size at which queued messages reach their limit and publishers are blocked.
+/// Monitoring tools compare the current size with it.
 pub(crate) fn memory_limit(process: &NodeInfo) -> u64 {
     let others = process.memory_used.saturating_sub(process.queued_bytes);
     others.saturating_add(process.queued_bytes_limit)
 }
 
-/// The links to other nodes, at whose addresses both ends listen.
+/// Formats a node's peer links. The address of each end is that node's listening address.
 fn peer_links_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Vec<Value> {
     let endpoint_of = |record: Option<&NodeRecord>| {
         let endpoint = record.and_then(|record| listener("", "clustering", &record.address));

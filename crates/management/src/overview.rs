@@ -1,4 +1,5 @@
-//! The cluster in RabbitMQ's form, with no field that would have to be made up.
+//! Handlers for the cluster overview and the cluster name, in RabbitMQ's format. Fields that have
+//! no equivalent in Warren are omitted.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -16,8 +17,8 @@ use warren_model::Command;
 use warren_node::{CLUSTER_NAME, MessageStats, NodeInfo, NodeResponses, add_stats};
 use warren_routing::{NodeRecord, Table};
 
-/// The cluster's overview, as far as the user may see it. Totals of messages are those of the
-/// owners that answered; the others are named.
+/// Returns the cluster overview, restricted to the objects that the user may see. Message totals
+/// cover the queue leaders that responded; `silent_nodes` lists the others.
 pub(crate) async fn overview(
     State(node): NodeState,
     Extension(growth): Extension<GrowthTracker>,
@@ -35,7 +36,7 @@ pub(crate) async fn overview(
     let unresponsive = counts.unresponsive;
     let mut counts = counts.queues.iter().peekable();
     while counts.peek().is_some() {
-        // Some at a time: whoever applies an entry waits for the table.
+        // Lock per chunk, because the lock delays applying log entries.
         let table = node.metadata().table().read();
         for (id, (count, queue_stats)) in counts.by_ref().take(CHUNK_SIZE) {
             let queue = table.queue_by_id(*id);
@@ -95,7 +96,7 @@ pub(crate) async fn overview(
     Json(overview)
 }
 
-/// Where the nodes listen that answer, and where their HTTP APIs are.
+/// Returns the listeners and the HTTP contexts of the nodes that responded.
 fn addresses(table: &Table, reports: &NodeResponses<NodeInfo>) -> (Vec<Value>, Vec<Value>) {
     let is_up = |member: &&NodeRecord| member.up && reports.has_responded(member.id);
     let mut all_listeners: Vec<Value> = table.nodes().filter(is_up).flat_map(listeners).collect();
@@ -122,7 +123,7 @@ pub(crate) fn listener(node: &str, protocol: &str, address: &str) -> Option<Valu
     )
 }
 
-/// The listeners of a node that the table knows.
+/// Returns the listeners stored in a node's routing table record.
 pub(crate) fn listeners(member: &NodeRecord) -> impl Iterator<Item = Value> + use<> {
     [
         listener(&member.name, "amqp", &member.amqp),
@@ -133,18 +134,18 @@ pub(crate) fn listeners(member: &NodeRecord) -> impl Iterator<Item = Value> + us
     .flatten()
 }
 
-/// The cluster's name.
+/// Returns the cluster name.
 pub(crate) async fn cluster_name(State(node): NodeState) -> Json<Value> {
     Json(json!({"name": node.cluster_name()}))
 }
 
-/// Gives the cluster another name, on all nodes.
+/// Renames the cluster.
 pub(crate) async fn rename_cluster(
     State(node): NodeState,
     body: JsonBody,
 ) -> Result<StatusCode, Error> {
     let name = body.required_str("name")?;
-    check_name("name of the cluster", name)?;
+    check_name("cluster name", name)?;
     let command = Command::PutGlobalParameter {
         name: CLUSTER_NAME.into(),
         value: json!(name).to_string(),

@@ -1,9 +1,11 @@
-//! Parameters of virtual hosts: JSON under a component and a name.
+//! Handlers for runtime parameters of virtual hosts: JSON values keyed by component and name.
 //!
-//! Two components are something of their own here, and stand in these lists, too, as in RabbitMQ:
-//! `operator_policy` and `vhost-limits`. All others are kept for whoever asks, and have no effect.
-//! Administrators and policymakers see and set them; those two are administrators'. The entries
-//! that [`vhosts`] keeps here are not shown.
+//! The components `operator_policy` and `vhost-limits` are stored as separate objects, but appear
+//! in these listings as in RabbitMQ. Parameters of all other components are stored and have no
+//! effect. The internal `vhost-metadata` parameters are hidden.
+//!
+//! Administrators and policymakers may read and set parameters. Only administrators may change
+//! operator policies and limits.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -19,11 +21,11 @@ use warren_model::command::ParameterKey;
 use warren_node::Node;
 use warren_routing::Table;
 
-/// Policies are parameters in RabbitMQ, and cannot be reached as such there.
+/// RabbitMQ stores policies as parameters of this component, but does not expose them as such.
 const POLICY_COMPONENT: &str = "policy";
 
 pub(crate) fn parameter_json((parameter, value): (&ParameterKey, &str)) -> Value {
-    // It was made from JSON.
+    // The stored text was serialized from JSON, so it parses.
     let value: Value = serde_json::from_str(value).unwrap_or_default();
     json!({
         "vhost": parameter.vhost,
@@ -33,7 +35,7 @@ pub(crate) fn parameter_json((parameter, value): (&ParameterKey, &str)) -> Value
     })
 }
 
-/// The commands that set the parameter that a row describes.
+/// Parses a parameter's body into the commands that set it.
 pub(crate) fn parse_parameter(
     parameter: ParameterKey,
     origin: PolicySource,
@@ -46,19 +48,21 @@ pub(crate) fn parse_parameter(
         component,
         name,
     } = &parameter;
-    check_name("component of the parameter", component)?;
-    check_name("name of the parameter", name)?;
+    check_name("parameter component", component)?;
+    check_name("parameter name", name)?;
     match component.as_str() {
         POLICY_COMPONENT => Err(Error::bad_request(
             "policies are set under /api/policies, not as parameters",
         )),
         vhosts::COMPONENT => Err(Error::bad_request(
-            "what is said of a virtual host is set under /api/vhosts, not as a parameter",
+            "virtual host metadata is set under /api/vhosts, not as a parameter",
         )),
         limits::COMPONENT => limits::parse_limits_parameter(vhost, value),
         policies::OPERATOR_COMPONENT => {
             let Value::Object(fields) = value else {
-                return Err(Error::bad_request("its value must be an object"));
+                return Err(Error::bad_request(
+                    "the value of an operator policy must be an object",
+                ));
             };
             let fields = JsonBody(fields.clone());
             let policy = policies::parse_policy(
@@ -77,7 +81,7 @@ pub(crate) fn parse_parameter(
     }
 }
 
-/// The commands that take a parameter away.
+/// Returns the commands that delete a parameter.
 fn delete_commands(parameter: ParameterKey) -> Result<Vec<Command>, Error> {
     match parameter.component.as_str() {
         limits::COMPONENT => {
@@ -92,7 +96,7 @@ fn delete_commands(parameter: ParameterKey) -> Result<Vec<Command>, Error> {
     }
 }
 
-/// All parameters of a virtual host.
+/// Returns all visible parameters of a virtual host as JSON.
 pub(crate) fn parameter_rows(table: &Table, vhost: &str) -> Vec<Value> {
     let operator = table.policies(vhost, true).map(policies::as_parameter);
     let others = table.parameters(vhost);
@@ -145,7 +149,7 @@ pub(crate) async fn list(
     list_parameters(&node, &access, Some(&component), Some(&vhost), &parameters)
 }
 
-/// The parameter of a path.
+/// Looks up a parameter and returns it as JSON.
 fn find_parameter(table: &Table, parameter: &ParameterKey) -> Option<Value> {
     parameter_rows(table, &parameter.vhost)
         .into_iter()
@@ -171,8 +175,8 @@ pub(crate) async fn get(
         .ok_or_else(|| parameter_not_found(&parameter))
 }
 
-/// Refuses policymakers what is administrators' under another path, and says whether the parameter
-/// is there.
+/// Requires an administrator for operator policies and limits, as their own routes do, and returns
+/// whether the parameter exists.
 fn authorize_and_check_exists(
     node: &Node,
     access: &Access,
@@ -185,7 +189,7 @@ fn authorize_and_check_exists(
     Ok(find_parameter(&table, parameter).is_some())
 }
 
-/// Sets a parameter: 201 if it is new, 204 if not.
+/// Sets a parameter. Responds with 201 if it is new, otherwise 204.
 pub(crate) async fn put(
     State(node): NodeState,
     Extension(access): Extension<Access>,

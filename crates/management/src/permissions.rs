@@ -1,4 +1,4 @@
-//! Permissions of users in virtual hosts.
+//! Handlers for users' configure, write and read permissions in virtual hosts.
 
 use crate::error::Error;
 use crate::extract::{JsonBody, PathParams, QueryParams};
@@ -110,7 +110,7 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The permission that a body describes.
+/// Parses a permission from a request body.
 pub(crate) fn parse_permission(
     user: String,
     vhost: String,
@@ -125,7 +125,7 @@ pub(crate) fn parse_permission(
     })
 }
 
-/// The permissions that a user's body gives it, by virtual host.
+/// Parses the optional `permissions` field of a user's body, which is keyed by virtual host.
 pub(crate) fn parse_user_permissions(
     node: &Node,
     user: &str,
@@ -155,7 +155,7 @@ fn permission_not_found(vhost: &str, user: &str) -> Error {
     ))
 }
 
-/// Refuses a virtual host or a user that does not exist.
+/// Fails with 404 if the given virtual host or user does not exist.
 pub(crate) fn check_vhost_and_user_exist(
     table: &Table,
     vhost: Option<&str>,
@@ -170,13 +170,14 @@ pub(crate) fn check_vhost_and_user_exist(
     }
 }
 
-/// A regular expression that must be there and be one. An empty one matches nothing.
+/// Returns a required field after checking that it is a valid regular expression. An empty pattern
+/// matches nothing.
 fn required_pattern(body: &JsonBody, key: &str) -> Result<String, Error> {
     let text = body.required_str(key)?;
     match Pattern::new(text) {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(Error::bad_request(format!(
-            "{key} is no regular expression: {error}"
+            "{key} is not a valid regular expression: {error}"
         ))),
     }
 }

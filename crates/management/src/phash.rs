@@ -1,19 +1,19 @@
-//! The number that RabbitMQ names a binding's arguments by: Erlang's `phash2` of the table as a
-//! list of `{Key, Type, Value}`.
+//! The hash of a binding's arguments that RabbitMQ uses in properties keys: Erlang's `phash2` of
+//! the field table as a list of `{Key, Type, Value}`.
 //!
-//! Erlang promises that this hash is the same on all machines and in all releases, and tools keep
-//! it in their state. It feeds a term, depth first, into Bob Jenkins' hash `lookup2`; each kind of
-//! term has a multiple of the golden ratio as its salt.
+//! Erlang guarantees that this hash is stable across machines and releases, and tools store it in
+//! their state. The algorithm feeds a term, depth first, into Bob Jenkins' `lookup2` hash. Each
+//! term type is salted with a multiple of the golden ratio.
 
 use warren_protocol::{Table, Value};
 
 const GOLDEN_RATIO: u32 = 0x9e37_79b9;
-/// Erlang hashes integers beyond this range as big ones.
+/// Erlang hashes integers outside this range as bignums.
 const SMALL: std::ops::Range<i128> = -(1 << 27)..1 << 27;
-/// Erlang's number for the type of the empty list.
+/// Erlang's type tag for the empty list.
 const NIL: u32 = 2;
 
-/// The hash of a table that is not empty, with its entries in the order given.
+/// Hashes a non-empty field table, taking its entries in their stored order.
 pub(crate) fn hash_table(table: Table<'_>) -> u32 {
     let mut hash = Phash2(0);
     hash.table(table);
@@ -82,7 +82,7 @@ impl Phash2 {
         }
     }
 
-    /// An atom counts as the PJW hash of its name.
+    /// Hashes an atom, which contributes the PJW hash of its name.
     fn atom(&mut self, name: &str) {
         let pjw = name.bytes().fold(0u32, |hash, byte| {
             let hash = (hash << 4).wrapping_add(byte.into());
@@ -93,7 +93,7 @@ impl Phash2 {
     }
 
     fn integer(&mut self, number: i128) {
-        // No field has more than 64 bits.
+        // No field type is wider than 64 bits.
         let magnitude = u64::try_from(number.unsigned_abs()).unwrap_or(u64::MAX);
         match (SMALL.contains(&number), number < 0) {
             (true, false) => self.feed(Term::Small, magnitude),
@@ -107,7 +107,7 @@ impl Phash2 {
     }
 
     fn float(&mut self, number: f64) {
-        // The addition makes one zero of both.
+        // Adding 0.0 normalizes -0.0 to 0.0.
         self.feed(Term::Float, (number + 0.0).to_bits().rotate_left(32));
     }
 
@@ -119,7 +119,7 @@ impl Phash2 {
         let (blocks, rest) = bytes.as_chunks::<12>();
         let start = [GOLDEN_RATIO, GOLDEN_RATIO, self.0];
         let mut state = blocks.iter().fold(start, |state, block| mix(state, block));
-        // The last word leaves its lowest byte to the length.
+        // The lowest byte of the last word is reserved for the length.
         let mut last = [0; 12];
         last[..rest.len()].copy_from_slice(rest);
         last[8..].rotate_right(1);
@@ -132,7 +132,7 @@ impl Phash2 {
     }
 }
 
-/// One round of `lookup2`, after up to three words are added to the state.
+/// Adds up to three words to the state and runs one round of `lookup2`.
 fn mix(mut state: [u32; 3], bytes: &[u8]) -> [u32; 3] {
     for (word, input) in state.iter_mut().zip(bytes.as_chunks::<4>().0) {
         *word = word.wrapping_add(u32::from_le_bytes(*input));

@@ -1,7 +1,8 @@
-//! Policies and operator policies.
+//! Handlers for policies and operator policies.
 //!
-//! Administrators make both; policymakers make policies in the virtual hosts that they have permissions in. Keys and values are checked here as RabbitMQ
-//! checks them, so that a mistake is told at once. Which of them have an effect is known in [`crate::effects`].
+//! Administrators manage both kinds. Policymakers manage ordinary policies in the virtual hosts
+//! where they have permissions. Keys and values are validated as in RabbitMQ, so that mistakes are
+//! reported immediately. [`crate::effects`] determines which keys have an effect.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -16,10 +17,10 @@ use warren_model::command::{ApplyTo, Policy};
 use warren_model::{Command, Definition};
 use warren_routing::{EffectivePolicy, Pattern, QUEUE_VERSION};
 
-/// The parameter component for operator policies in RabbitMQ's exports.
+/// The parameter component that holds operator policies in RabbitMQ's exports.
 pub(crate) const OPERATOR_COMPONENT: &str = "operator_policy";
 
-/// Which kind of policy a path is about.
+/// Whether a route manages policies or operator policies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PolicyKind {
     Policy,
@@ -39,36 +40,38 @@ impl PolicyKind {
     }
 }
 
-/// Where a policy comes from.
+/// The source of a policy, which determines how strictly it is validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PolicySource {
-    /// Somebody makes it now.
+    /// A direct API request.
     Request,
-    /// An export, which may have keys that only earlier releases of RabbitMQ know, or that belong to its plugins: they are kept and have no effect.
+    /// An imported export. It may contain keys of older RabbitMQ releases or of plugins, which are
+    /// stored but have no effect.
     Export,
 }
 
-/// The kind of value that a key takes.
+/// The type of value that a policy key accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ValueType {
-    /// A whole number, from one to another.
+    /// An integer in an inclusive range.
     Number(i64, i64),
     /// Any number from 1 to 1000.
     Factor,
-    /// The version of the store; in an export an earlier one, too.
+    /// The current queue version. Exports may also use version 1.
     QueueVersion,
-    /// A text.
+    /// Any string.
     Text,
-    /// One of these texts.
+    /// One of the listed strings.
     OneOf(&'static [&'static str]),
 }
 
-/// A whole number from this on.
+/// An integer greater than or equal to `min`.
 const fn at_least(min: i64) -> ValueType {
     ValueType::Number(min, i64::MAX)
 }
 
-/// All keys, up to those of RabbitMQ 4.3, and whether operators may set them.
+/// All policy keys up to RabbitMQ 4.3, with their value types and whether operator policies may set
+/// them.
 const KEYS: [(&str, ValueType, bool); 28] = [
     ("alternate-exchange", ValueType::Text, false),
     ("message-ttl", at_least(0), true),
@@ -77,7 +80,7 @@ const KEYS: [(&str, ValueType, bool); 28] = [
     ("max-length-bytes", at_least(0), true),
     ("max-in-memory-length", at_least(0), true),
     ("max-in-memory-bytes", at_least(0), true),
-    // Any negative one means that there is no limit.
+    // A negative value means unlimited.
     ("delivery-limit", at_least(i64::MIN), true),
     ("target-group-size", at_least(1), true),
     ("initial-cluster-size", at_least(0), false),
@@ -125,14 +128,14 @@ const KEYS: [(&str, ValueType, bool); 28] = [
     ),
 ];
 
-/// Keys of mirrored queues, which RabbitMQ had up to 3.13, of federation and of sharding begin so.
+/// Prefixes of the keys for mirrored queues (RabbitMQ 3.13 and earlier), federation and sharding.
 const UNSUPPORTED_KEY_PREFIXES: [&str; 4] = [
     "ha-",
     "federation-upstream",
     "shards-per-node",
     "routing-key",
 ];
-/// RabbitMQ's names of what policies apply to.
+/// RabbitMQ's names for the values of `apply-to`.
 const APPLY_TO: [(&str, ApplyTo); 6] = [
     ("all", ApplyTo::All),
     ("exchanges", ApplyTo::Exchanges),
@@ -158,7 +161,7 @@ pub(crate) fn policy_json(policy: &Policy) -> Value {
     })
 }
 
-/// As RabbitMQ exports operator policies.
+/// Formats an operator policy as a parameter, as RabbitMQ exports it.
 pub(crate) fn as_parameter(policy: &Policy) -> Value {
     json!({
         "vhost": policy.vhost,
@@ -173,7 +176,7 @@ pub(crate) fn as_parameter(policy: &Policy) -> Value {
     })
 }
 
-/// A row's fields on the policies that apply.
+/// The fields of a queue or exchange that describe the policies applied to it.
 #[derive(Serialize)]
 pub(crate) struct AppliedPolicies<'a> {
     policy: Option<&'a str>,
@@ -182,7 +185,7 @@ pub(crate) struct AppliedPolicies<'a> {
 }
 
 impl<'a> AppliedPolicies<'a> {
-    /// Nothing where none applies.
+    /// Returns `None` if no policy applies.
     pub(crate) fn from_effective(effective: &EffectivePolicy<'a>) -> Option<Self> {
         if effective.policy.is_none() && effective.operator_policy.is_none() {
             return None;
@@ -194,7 +197,7 @@ impl<'a> AppliedPolicies<'a> {
         })
     }
 
-    /// Says it in a row that is a value already.
+    /// Adds the fields to an existing JSON object.
     pub(crate) fn add_to(self, row: &mut Value) {
         row["policy"] = json!(self.policy);
         row["operator_policy"] = json!(self.operator_policy);
@@ -202,7 +205,7 @@ impl<'a> AppliedPolicies<'a> {
     }
 }
 
-/// The policy that a body describes.
+/// Parses and validates a policy from a request body.
 pub(crate) fn parse_policy(
     kind: PolicyKind,
     origin: PolicySource,
@@ -213,7 +216,7 @@ pub(crate) fn parse_policy(
     let pattern = body.required_str("pattern")?.to_owned();
     if let Err(error) = Pattern::new(&pattern) {
         return Err(Error::bad_request(format!(
-            "pattern is no regular expression: {error}"
+            "pattern is not a valid regular expression: {error}"
         )));
     }
     let requested = body.optional_str("apply-to")?.unwrap_or("all");
@@ -227,7 +230,7 @@ pub(crate) fn parse_policy(
     let priority = match body.0.get("priority") {
         None | Some(Value::Null) => 0,
         Some(number) => number.as_i64().ok_or_else(|| {
-            Error::bad_request(format!("priority must be a whole number, not {number}"))
+            Error::bad_request(format!("priority must be an integer, not {number}"))
         })?,
     };
     let definition = match body.0.get("definition") {
@@ -281,9 +284,9 @@ fn check_definition(
                     .as_i64()
                     .is_some_and(|number| (*min..=*max).contains(&number)),
                 match (*min, *max) {
-                    (i64::MIN, i64::MAX) => "a whole number".to_owned(),
-                    (_, i64::MAX) => format!("a whole number from {min} on"),
-                    _ => format!("a whole number from {min} to {max}"),
+                    (i64::MIN, i64::MAX) => "an integer".to_owned(),
+                    (_, i64::MAX) => format!("an integer of at least {min}"),
+                    _ => format!("an integer from {min} to {max}"),
                 },
             ),
             ValueType::Factor => (
@@ -294,7 +297,7 @@ fn check_definition(
                 *value == QUEUE_VERSION || origin == PolicySource::Export && *value == 1,
                 QUEUE_VERSION.to_string(),
             ),
-            ValueType::Text => (value.is_string(), "a text".to_owned()),
+            ValueType::Text => (value.is_string(), "a string".to_owned()),
             ValueType::OneOf(texts) => (
                 value.as_str().is_some_and(|text| texts.contains(&text)),
                 format!("one of {}", texts.join(", ")),
@@ -356,14 +359,15 @@ pub(crate) async fn get(
         .ok_or_else(|| policy_not_found(&vhost, &name))
 }
 
-/// Makes or replaces a policy: 201 if it is new, 204 if not. It applies from now on.
+/// Creates or replaces a policy, which takes effect immediately. Responds with 201 if it is new,
+/// otherwise 204.
 pub(crate) async fn put(
     State(node): NodeState,
     Extension(kind): Extension<PolicyKind>,
     PathParams((vhost, name)): PathParams<(String, String)>,
     body: JsonBody,
 ) -> Result<(StatusCode, HeaderMap), Error> {
-    check_name("name of the policy", &name)?;
+    check_name("policy name", &name)?;
     let existed = {
         let table = node.metadata().table().read();
         table.policy(&vhost, kind.is_operator(), &name).is_some()

@@ -1,18 +1,19 @@
-//! Message properties as JSON and back, under the names that RabbitMQ's API has for them.
+//! Converts message properties to and from JSON, using the field names of RabbitMQ's API.
 //!
-//! From JSON, unknown names are passed over and null stands for absent, as in RabbitMQ; headers get their types as arguments do (see [`arguments`]).
+//! When parsing JSON, unknown names are ignored and null means absent, as in RabbitMQ. Header
+//! values are typed like arguments (see [`arguments`]).
 
 use crate::arguments;
 use crate::error::Error;
 use serde_json::{Map, Value as Json};
 use warren_protocol::{Properties, ShortStr, Table};
 
-/// The property list of a JSON object.
+/// Encodes a JSON object as an AMQP property list.
 pub(crate) fn encode(fields: &Map<String, Json>) -> Result<Vec<u8>, Error> {
     let headers = encode_headers(fields)?;
     let headers = match &headers {
         Some(entries) => Some(Table::parse(entries).map_err(|error| {
-            Error::bad_request(format!("headers make no field table: {error}"))
+            Error::bad_request(format!("headers are not a valid field table: {error}"))
         })?),
         None => None,
     };
@@ -80,15 +81,15 @@ fn integer_field<T: TryFrom<u64>>(
     match value.as_u64().map(T::try_from) {
         Some(Ok(number)) => Ok(Some(number)),
         Some(Err(_)) | None => Err(Error::bad_request(format!(
-            "{name} must be a whole number that fits AMQP's field, not {value}"
+            "{name} must be an integer within the range of its AMQP field, not {value}"
         ))),
     }
 }
 
-/// A property list as a JSON object of those that are set.
+/// Decodes an AMQP property list into a JSON object of the properties that are set.
 pub(crate) fn to_json(list: &[u8]) -> Json {
     let mut fields = Map::new();
-    // Of a list that a session has let through, all can be read.
+    // The session validated the list when it was published, so this should not fail.
     let Ok(properties) = Properties::parse(list) else {
         return Json::Object(fields);
     };

@@ -1,5 +1,8 @@
-//! A queue's state beside its length: its rules, and its leader's details as fields, as metrics and
-//! as a health check.
+//! Reports queue state other than message counts: the effective settings, and details from the
+//! queue leader such as byte counts and delayed or parked messages. The details are exposed as JSON
+//! fields, metrics and a health check.
+//!
+//! A parked message is one that had to be dead-lettered but had no destination.
 
 use crate::access::Access;
 use crate::exposition::Exposition;
@@ -15,17 +18,17 @@ use warren_protocol::TableBuilder;
 use warren_queue::numbers::QueueGauges;
 use warren_routing::{QueueView, SettingSource, Table};
 
-/// A queue is idle after so long without traffic.
+/// Time without traffic after which a queue is reported as idle.
 const IDLE_MS: u64 = 5000;
-/// Queues that the health check names at most.
+/// Maximum number of queues listed by the health check.
 const LISTED_QUEUES_MAX: usize = 100;
 
-/// Body bytes of the messages that are ready or held.
+/// Returns the total body size of the ready and unacknowledged messages.
 fn message_bytes(details: &QueueGauges) -> u64 {
     details.ready_bytes + details.unacked_bytes
 }
 
-/// A queue's details, by RabbitMQ's names where it has them.
+/// Writes a queue's details, using RabbitMQ's field names where they exist.
 pub(crate) fn put_details(
     location: QueueLocation,
     details: &QueueGauges,
@@ -58,7 +61,7 @@ pub(crate) fn put_details(
     }
 }
 
-/// A time as RabbitMQ writes it.
+/// Formats a Unix time in milliseconds as RabbitMQ does.
 fn timestamp(ms: u64) -> String {
     let at = time::OffsetDateTime::UNIX_EPOCH
         .saturating_add(time::Duration::milliseconds(ms.cast_signed()));
@@ -69,7 +72,7 @@ fn timestamp(ms: u64) -> String {
     )
 }
 
-/// A queue's rules, and where each comes from.
+/// Returns a queue's effective settings, each with its source.
 pub(crate) fn settings_json(table: &Table, queue: &QueueView<'_>) -> Vec<Value> {
     let setting_json = |(key, value, source)| {
         let value = arguments::to_json(TableBuilder::new().put(key, &value).as_table().as_bytes());
@@ -87,39 +90,36 @@ pub(crate) fn settings_json(table: &Table, queue: &QueueView<'_>) -> Vec<Value> 
         .collect()
 }
 
-/// A gauge's name, its help, and its value for one queue.
+/// A gauge: its name, its help text, and a function that extracts its value for one queue.
 type Gauge = (&'static str, &'static str, fn(&QueueGauges) -> f64);
 
 const OLDEST: &str = "warren_queue_oldest_message_age_seconds";
 const GAUGES: [Gauge; 5] = [
-    (
-        OLDEST,
-        "How long the oldest ready message has waited",
-        |d| d.oldest_age_ms as f64 / 1000.0,
-    ),
+    (OLDEST, "Age of the oldest ready message", |d| {
+        d.oldest_age_ms as f64 / 1000.0
+    }),
     (
         "warren_queue_messages_delayed",
-        "Messages that wait for the end of a delay",
+        "Messages waiting for their delay to expire",
         |d| d.delayed as f64,
     ),
     (
         "warren_queue_messages_dead_lettering",
-        "Dead letters that their targets do not have yet",
+        "Dead-lettered messages not yet confirmed by their destination queues",
         |d| d.dead_lettering as f64,
     ),
     (
         "warren_queue_messages_parked",
-        "Messages that died and had nowhere to go",
+        "Messages parked because they could not be dead-lettered to any queue",
         |d| d.parked as f64,
     ),
-    (
-        "warren_queue_paused",
-        "Queues that an operator has paused",
-        |d| u8::from(d.paused).into(),
-    ),
+    ("warren_queue_paused", "Queues paused by an operator", |d| {
+        u8::from(d.paused).into()
+    }),
 ];
 
-/// The metrics of a node's queues together.
+/// Writes the gauges aggregated over a node's queues: the maximum for the message age, and the sum
+/// for all others.
 pub(crate) fn write_aggregated_metrics<'a>(
     out: &mut Exposition,
     queues: impl Iterator<Item = &'a QueueStats> + Clone,
@@ -141,7 +141,7 @@ pub(crate) fn write_aggregated_metrics<'a>(
     }
 }
 
-/// The metrics of each queue, by virtual host and name.
+/// Writes the gauges for each queue, labelled by virtual host and name.
 pub(crate) fn write_per_queue_metrics<'a>(
     out: &mut Exposition,
     queues: impl Iterator<Item = (&'a str, &'a str, &'a QueueStats)> + Clone,
@@ -158,7 +158,7 @@ pub(crate) fn write_per_queue_metrics<'a>(
     }
 }
 
-/// Fails while a queue that the user may know of has parked messages.
+/// Health check that fails if a queue visible to the user has parked messages.
 pub(crate) async fn check_parked(
     State(node): NodeState,
     Extension(access): Extension<Access>,

@@ -1,8 +1,11 @@
-//! Queues: definitions from this node's table, counts from the queues' owners.
+//! Handlers for queues. Definitions come from the local routing table, and counts from the queue
+//! leaders.
 //!
-//! Flow of a listing: queues are chosen by name, a chunk of the table at a time, and only for those that are shown are owners asked and rows written. Of all queues
-//! only what they are sorted by is asked for.
-//! A queue without an owner that answers is listed with state `down` and without counts.
+//! A listing first selects queues by name, reading the table a chunk at a time. It then fetches
+//! counts and writes rows only for the queues in the response. Counts of all selected queues are
+//! fetched only if sorting needs them.
+//!
+//! A queue whose leader does not respond is listed with state `down` and without counts.
 
 use crate::access::{Access, HttpLogin};
 use crate::amqp::LocalClient;
@@ -25,7 +28,7 @@ use warren_model::{Command, CommandOutcome, Definition, QueueId, SessionId, Shar
 use warren_node::{LeaderDirectory, Node, QueueCounts};
 use warren_routing::{NodeRecord, QueueView, Table};
 
-/// The fields of [`policy_routes::AppliedPolicies`].
+/// The JSON keys of `AppliedPolicies`.
 const POLICY_FIELDS: [&str; 3] = ["policy", "operator_policy", "effective_policy_definition"];
 
 pub(crate) async fn list_all(
@@ -76,7 +79,8 @@ async fn list_queues(
     Ok(listing.respond(queues, selection))
 }
 
-/// Looks at the queues of a virtual host in the order of their names.
+/// Calls `visit` for each queue of a virtual host in name order, releasing the table lock between
+/// chunks.
 pub(crate) async fn for_each(
     node: &Node,
     vhost: &str,
@@ -102,17 +106,18 @@ pub(crate) async fn for_each(
     }
 }
 
-/// How much is told of queues, by RabbitMQ's parameters `disable_stats` and `enable_queue_totals`.
+/// The statistics to report for queues, selected by RabbitMQ's `disable_stats` and
+/// `enable_queue_totals` parameters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum StatsDetail {
     All,
-    /// How many messages they have.
+    /// Message counts only.
     Totals,
-    /// Their declarations only: no owner is asked.
+    /// Definitions only, without contacting the queue leaders.
     Disabled,
 }
 
-/// Fields that no owner has to be asked for.
+/// Fields that are available without contacting the queue leaders.
 const LOCAL_FIELDS: [&str; 10] = [
     "name",
     "vhost",
@@ -135,7 +140,8 @@ impl StatsDetail {
         }
     }
 
-    /// As little as these fields need; none stand for all.
+    /// Returns `Disabled` if `fields` need no statistics, otherwise `self`. An empty slice means
+    /// all fields.
     fn required_for(self, fields: &[String]) -> Self {
         let is_local = |field: &String| LOCAL_FIELDS.contains(&field.as_str());
         if !fields.is_empty() && fields.iter().all(is_local) {
@@ -146,7 +152,7 @@ impl StatsDetail {
     }
 }
 
-/// Queues as they are listed, with what owners have said of them.
+/// Writes the rows of a queue listing, using the counts fetched from the queue leaders.
 struct QueueRows {
     node: Arc<Node>,
     detail: StatsDetail,
@@ -171,7 +177,7 @@ impl RowSource for QueueRows {
 }
 
 impl QueueRows {
-    /// Nobody has been asked yet.
+    /// Creates a row source that has not fetched any counts.
     fn without_counts(node: &Arc<Node>, growth: GrowthTracker) -> Self {
         Self {
             node: node.clone(),
@@ -182,9 +188,9 @@ impl QueueRows {
         }
     }
 
-    /// The same with counts of these queues, or more.
+    /// Fetches the counts of at least the queues in `ids`.
     async fn fetch_counts(self, ids: &[QueueId], detail: StatsDetail) -> Self {
-        // An owner names what it has faster than it is told what to name, if that is much.
+        // For many queues, requesting all counts is faster than sending the list of ids.
         let ids = (ids.len() <= CHUNK_SIZE).then(|| ids.to_vec());
         let counts = match detail {
             StatsDetail::All | StatsDetail::Totals => {
@@ -199,8 +205,8 @@ impl QueueRows {
         }
     }
 
-    /// A queue's fields, by RabbitMQ's names. Fields that are unknown or not asked for are left
-    /// out.
+    /// Writes a queue's fields under RabbitMQ's names, omitting those that are unknown or not
+    /// requested.
     fn put_queue(
         &self,
         queue: &QueueView<'_>,
@@ -260,7 +266,7 @@ impl QueueRows {
         }
     }
 
-    /// Where the queue's replicas are, and which of them run.
+    /// Writes the nodes that have a replica of the queue, and those of them that are running.
     fn put_replicas(&self, shard: ShardId, table: &Table, fields: &mut impl FieldSink) {
         let members = || {
             let placed = table.placement(shard).map(|placed| &placed.replicas[..]);
@@ -274,7 +280,7 @@ impl QueueRows {
     }
 
     fn put_counts(&self, queue: &QueueView<'_>, fields: &mut impl FieldSink) {
-        // Of a queue that has not been used, its owner knows nothing.
+        // The leader has no state for a queue that has never been used.
         let (counts, stats) = self
             .counts
             .queues
@@ -330,14 +336,14 @@ pub(crate) async fn get(
     Ok(raw_json_response(text.take()))
 }
 
-/// Declares a queue: 201 if it is new, 204 if it is there already as asked.
+/// Declares a queue. Responds with 201 if it is new and 204 if an equivalent one exists.
 pub(crate) async fn put(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams((vhost, name)): PathParams<(String, String)>,
     body: JsonBody,
 ) -> Result<(StatusCode, HeaderMap), Error> {
-    check_name("name of the queue", &name)?;
+    check_name("queue name", &name)?;
     if body.flag("exclusive")? {
         return Err(Error::bad_request(
             "an exclusive queue belongs to a connection: declare it over AMQP",
@@ -356,7 +362,7 @@ pub(crate) async fn put(
         server_named: false,
         arguments,
     };
-    // Where it lives does not matter.
+    // The location is a placeholder; these checks ignore it.
     let declared = queue.to_declaration(QueueLocation::Shard(ShardId(0)), node.own_session());
     let command = Command::DeclareQueue(declared.clone());
     node.access().check_change(&access.name, &command)?;
@@ -369,14 +375,14 @@ pub(crate) async fn put(
     Ok((put_status(!is_new), headers))
 }
 
-/// A queue to be declared by the node itself.
+/// A queue declaration made by the API rather than by an AMQP connection.
 #[derive(Clone, Debug)]
 pub(crate) struct NewQueue {
     pub(crate) vhost: String,
     pub(crate) name: String,
     pub(crate) durable: bool,
     pub(crate) auto_delete: bool,
-    /// Its name was made by a server once, so that its prefix `amq.` is allowed.
+    /// The name was originally generated by a server, so the `amq.` prefix is allowed.
     pub(crate) server_named: bool,
     pub(crate) arguments: Vec<u8>,
 }
@@ -397,7 +403,7 @@ impl NewQueue {
     }
 }
 
-/// Declares a queue. Says whether it is new.
+/// Chooses a location for the queue and declares it. Returns whether the queue is new.
 async fn declare_queue(node: &Arc<Node>, access: &Access, queue: &NewQueue) -> Result<bool, Error> {
     let NewQueue { vhost, name, .. } = queue;
     let mut declare = queue.to_declaration(QueueLocation::Shard(ShardId(0)), node.own_session());
@@ -409,17 +415,17 @@ async fn declare_queue(node: &Arc<Node>, access: &Access, queue: &NewQueue) -> R
         match propose_if_permitted(node, access, Command::DeclareQueue(declare.clone())).await? {
             CommandOutcome::Queue { created, .. } => return Ok(created),
             CommandOutcome::Done | CommandOutcome::Refused(_) => return Ok(false),
-            // The node that was chosen has gone down meanwhile, which the table shows by now.
+            // The chosen node has gone down. The table now reflects that, so choose again.
             CommandOutcome::Retry => {}
         }
     }
     Err(Error::unavailable(format!(
-        "no node is up that could take queue '{name}' in vhost '{vhost}'"
+        "failed to declare queue '{name}' in vhost '{vhost}': no running node can host it"
     )))
 }
 
-/// Deletes a queue. Its owner decides on `if-empty` and `if-unused`, asked by a session of the
-/// user's.
+/// Deletes a queue. A conditional delete (`if-empty`, `if-unused`) runs in an AMQP session of the
+/// user, so that the queue leader evaluates the condition.
 pub(crate) async fn delete(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -456,7 +462,8 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// RabbitMQ's actions on mirrored queues. Replicas here are always brought up to date by themselves, so that there is nothing to start or stop.
+/// Accepts RabbitMQ's sync actions for mirrored queues and does nothing. Warren's replicas always
+/// synchronize automatically.
 pub(crate) async fn run_action(
     State(node): NodeState,
     PathParams((vhost, name)): PathParams<(String, String)>,
@@ -472,7 +479,7 @@ pub(crate) async fn run_action(
     match body?.required_str("action")? {
         "sync" | "cancel_sync" => Ok(StatusCode::NO_CONTENT),
         other => Err(Error::bad_request(format!(
-            "unknown action '{other}': there are sync and cancel_sync"
+            "unknown action '{other}': use sync or cancel_sync"
         ))),
     }
 }

@@ -1,8 +1,8 @@
-//! Where a queue's replicas are, who leads them, and giving the leadership to another one.
+//! Handlers that show a queue's replicas and transfer or rebalance leadership.
 //!
-//! A durable queue lives in a shard, together with others; it is the shard that has replicas and a
-//! leader, so that what is said and done here holds for all queues of the shard. Only the leader
-//! tells each replica's index; other nodes ask it for their lags.
+//! A durable queue is stored in a shard, a Raft group that it shares with other queues. Replicas
+//! and leadership belong to the shard, so these operations apply to all of its queues. Only the
+//! leader reports each replica's log index; other nodes request the replication lag from it.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -19,10 +19,11 @@ use warren_model::{Command, CommandOutcome, NodeId, ShardId};
 use warren_node::Node;
 use warren_routing::Table;
 
-/// Within this a node has to lead what it was given, or the answer is that it does not yet. Shorter than a request may take.
+/// How long to wait for a leadership transfer before responding with an error. Shorter than the
+/// request timeout.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The shard of a queue that has replicas.
+/// Returns the shard of a queue, or an error if the queue is not replicated.
 fn shard_of(table: &Table, vhost: &str, name: &str) -> Result<ShardId, Error> {
     let queue = table
         .queue(vhost, name)
@@ -30,12 +31,12 @@ fn shard_of(table: &Table, vhost: &str, name: &str) -> Result<ShardId, Error> {
     match queue.place {
         QueueLocation::Shard(shard) => Ok(shard),
         QueueLocation::Node(..) => Err(Error::bad_request(format!(
-            "queue '{name}' in vhost '{vhost}' is not durable or exclusive: it lives in the memory of one node and has no replicas"
+            "queue '{name}' in vhost '{vhost}' has no replicas: it is non-durable or exclusive, and is held in one node's memory"
         ))),
     }
 }
 
-/// The known state of a queue's replicas.
+/// Returns the state of a queue's replicas as known to this node.
 pub(crate) async fn status(
     State(node): NodeState,
     PathParams((vhost, name)): PathParams<(String, String)>,
@@ -93,7 +94,8 @@ fn shard_status_json(node: &Node, table: &Table, shard: ShardId) -> Value {
     })
 }
 
-/// Gives the leadership of a queue's shard to one of its replicas. Answers when that replica leads; if it does not in time, that is no success.
+/// Transfers leadership of a queue's shard to one of its replicas. Responds once that replica
+/// leads, or with an error on timeout.
 pub(crate) async fn transfer_leader(
     State(node): NodeState,
     PathParams((vhost, name)): PathParams<(String, String)>,
@@ -101,7 +103,7 @@ pub(crate) async fn transfer_leader(
 ) -> Result<Json<Value>, Error> {
     let deadline = Instant::now() + TRANSFER_TIMEOUT;
     let to = body.required_str("node")?;
-    // One that has just died is up by the table for a while, and would be given what it cannot take.
+    // A node that has just failed is still listed as up, and must not be chosen as leader.
     let is_target = |id| {
         let table = node.metadata().table().read();
         table.node(id).is_some_and(|member| member.name == to)
@@ -124,21 +126,21 @@ pub(crate) async fn transfer_leader(
         }
         if table.is_draining(id) {
             return Err(Error::bad_request(format!(
-                "node '{to}' is drained and takes no leadership: revive it first"
+                "node '{to}' is drained and cannot become leader; revive it first"
             )));
         }
         (shard, id)
     };
     if !is_responsive {
         return Err(Error::unavailable(format!(
-            "node '{to}' does not answer: it is given nothing to lead"
+            "node '{to}' is not responding; leadership was not transferred"
         )));
     }
     if let CommandOutcome::Retry =
         propose_change(&node, Command::MoveShard { shard, to: id }).await?
     {
         return Err(Error::unavailable(format!(
-            "node '{to}' has just gone down: it is given nothing to lead"
+            "node '{to}' has just gone down; leadership was not transferred"
         )));
     }
     wait_for_leadership(&node, shard, id, deadline)
@@ -148,7 +150,8 @@ pub(crate) async fn transfer_leader(
     Ok(Json(shard_status_json(&node, &table, shard)))
 }
 
-/// Waits until a node leads a shard that it was given. The error says what has become of that instead.
+/// Waits until node `to` leads the shard. The error describes the outcome and is meant to follow
+/// the node's name.
 async fn wait_for_leadership(
     node: &Node,
     shard: ShardId,
@@ -164,24 +167,25 @@ async fn wait_for_leadership(
                 return Ok(());
             }
             if !table.node(to).is_some_and(|member| member.up) {
-                return Err("has gone down before it could lead the queue");
+                return Err("went down before it became the queue leader");
             }
             if ownership.preferred().nth(number) != Some(Some(to)) {
                 return Err(
-                    "is not to lead the queue any more: another decision was made meanwhile",
+                    "is no longer the preferred leader of the queue: a later change superseded this transfer",
                 );
             }
         }
         if Instant::now() >= deadline {
             return Err(
-                "is to lead the queue and does not do so yet: it takes over once it has caught up, which the queue's status shows",
+                "is not the queue leader yet; it takes over once it has caught up, so check the queue's status",
             );
         }
         tokio::time::sleep(membership::POLL_INTERVAL).await;
     }
 }
 
-/// Shards that were given to another node than the ring puts first: to whom, and who would lead them at home, if that one could.
+/// Returns the shards whose leadership was transferred away from the ring's first choice, as
+/// (shard, assigned node, first choice). Skips shards whose first choice is down or draining.
 pub(crate) fn leadership_overrides(
     table: &Table,
 ) -> impl Iterator<Item = (ShardId, NodeId, NodeId)> + '_ {
@@ -193,13 +197,13 @@ pub(crate) fn leadership_overrides(
     })
 }
 
-/// Lets the ring decide again who leads each shard: leaderships that were given to other nodes go home, if that node answers. Answers when that is decided, as RabbitMQ
-/// does; each moves when its node has caught up.
+/// Returns each transferred leadership to the ring's first choice, if that node responds. Like
+/// RabbitMQ, responds once the moves are decided; each completes when its new leader has caught up.
 pub(crate) async fn rebalance(
     State(node): NodeState,
     Extension(access): Extension<Access>,
 ) -> Result<StatusCode, Error> {
-    // One that has just died is up by the table for a while, and would be given what it cannot take.
+    // A node that has just failed is still listed as up, and must not be chosen as leader.
     let reports = node.admin().processes(PEER_TIMEOUT).await;
     let moves: Vec<(ShardId, NodeId)> = {
         let table = node.metadata().table().read();
@@ -211,10 +215,10 @@ pub(crate) async fn rebalance(
     tracing::info!(
         user = access.name,
         shards = moves.len(),
-        "leaderships are rebalanced"
+        "rebalancing shard leadership"
     );
     for (shard, to) in moves {
-        // One whose node has just gone down stays where it is.
+        // If the target node has just gone down, the shard keeps its leader.
         propose_change(&node, Command::MoveShard { shard, to }).await?;
     }
     Ok(StatusCode::NO_CONTENT)

@@ -1,17 +1,24 @@
-//! Access rights, as in RabbitMQ 4.3: every operation has a [`AccessRule`], which stands with it in
-//! [`operations`].
+//! Authorization, following RabbitMQ 4.3. The [`operations`] table assigns an `AccessRule` to every
+//! operation.
 //!
-//! Departs from RabbitMQ: whoever sees a virtual host or a policy in a list may ask for it by its
-//! name, too, where RabbitMQ wants another tag for that; and the routes for consumers and for
-//! leaders of queues do not tell everybody whether there is a virtual host.
+//! The router applies two middleware functions. `authorize_user` looks up the operation's rule,
+//! authenticates the request and checks the user's tags. `authorize_vhost` runs once the routing
+//! table is up to date, and checks the user's permissions in the virtual host named in the path.
+//! Handlers check only the things that the path does not determine: which user owns a connection,
+//! and which virtual hosts a cluster-wide listing covers.
 //!
-//! Flow: [`authorize_user`] finds the operation's right, asks for a login and looks at the user's tags;
-//! [`enter`], once the table is current, looks at the user's permissions in the virtual host that
-//! the path names. Handlers decide only what the path does not say: whose a connection is, and
-//! which virtual hosts a list is about that names none ([`Access::listed_vhosts`]).
-//! Invariants: what has no right is not answered, so that a new route is not open by mistake. A
-//! virtual host that the user may not know of is answered like one that does not exist; the audit
-//! log is told the difference.
+//! # Invariants
+//!
+//! - An operation without a rule is refused, so a new route cannot be left open by mistake.
+//! - A virtual host that the user may not access gets the response of one that does not exist. The
+//!   audit log records the real reason.
+//!
+//! # Differences from RabbitMQ
+//!
+//! - A user who sees a virtual host or policy in a listing may also request it by name. RabbitMQ
+//!   requires an additional tag for that.
+//! - The routes for consumers and queue leaders do not reveal to every user whether a virtual host
+//!   exists.
 
 use crate::access::{self, Access};
 use crate::error::Error;
@@ -25,60 +32,58 @@ use std::sync::Arc;
 use warren_node::Node;
 use warren_routing::Table;
 
-/// The users who may use an operation.
+/// Specifies which users may call an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AccessRule {
-    /// Everybody, without a login.
+    /// No authentication is required.
     Public,
-    /// Any user of the API: the answer's content is decided for each.
+    /// Any API user. The handler filters the response for each user.
     User,
-    /// Monitors and administrators.
+    /// Users tagged `monitoring` or `administrator`.
     Monitor,
-    /// Policymakers and administrators.
+    /// Users tagged `policymaker` or `administrator`.
     Policymaker,
-    /// Administrators.
+    /// Users tagged `administrator`.
     Administrator,
     /// Users with permissions in the virtual host, and administrators.
     Vhost,
-    /// The same, and monitors.
+    /// Users with permissions in the virtual host, monitoring users and administrators.
     VhostOrMonitor,
     /// Policymakers who have permissions in the virtual host, and administrators.
     PolicymakerInVhost,
-    /// The user whom it is about, monitors and administrators.
+    /// The user that the request refers to, monitoring users and administrators.
     SelfOrMonitor,
-    /// The user whom it is about, and administrators.
+    /// The user that the request refers to, and administrators.
     SelfOrAdministrator,
 }
 
 impl AccessRule {
-    /// For people.
+    /// Describes the rule for the OpenAPI document.
     pub(crate) fn description(self) -> &'static str {
         match self {
-            Self::Public => "For everybody, without a login.",
-            Self::User => "For all users with a tag that lets them use this API.",
-            Self::Monitor => "For users tagged monitoring or administrator.",
-            Self::Policymaker => "For users tagged policymaker or administrator.",
-            Self::Administrator => "For users tagged administrator.",
-            Self::Vhost => {
-                "For users with permissions in the virtual host, or tagged administrator."
-            }
+            Self::Public => "Requires no authentication.",
+            Self::User => "Requires the management, policymaker, monitoring or administrator tag.",
+            Self::Monitor => "Requires the monitoring or administrator tag.",
+            Self::Policymaker => "Requires the policymaker or administrator tag.",
+            Self::Administrator => "Requires the administrator tag.",
+            Self::Vhost => "Requires permissions in the virtual host, or the administrator tag.",
             Self::VhostOrMonitor => {
-                "For users with permissions in the virtual host, or tagged monitoring or administrator."
+                "Requires permissions in the virtual host, or the monitoring or administrator tag."
             }
             Self::PolicymakerInVhost => {
-                "For users tagged policymaker with permissions in the virtual host, or tagged administrator."
+                "Requires the policymaker tag and permissions in the virtual host, or the administrator tag."
             }
             Self::SelfOrMonitor => {
-                "For the user whom it is about, and users tagged monitoring or administrator."
+                "Requires the monitoring or administrator tag, unless the request refers to the calling user."
             }
             Self::SelfOrAdministrator => {
-                "For the user whom it is about, and users tagged administrator."
+                "Requires the administrator tag, unless the request refers to the calling user."
             }
         }
     }
 
-    /// Refuses those whose tags do not suffice. `user` is whom the path names; of a connection,
-    /// only its handler knows whose it is.
+    /// Fails if the caller's tags do not satisfy the rule. `user` is the user named in the path. It
+    /// is `None` for a connection, whose handler checks the ownership.
     fn check_tags(self, access: &Access, user: Option<&str>) -> Result<(), Error> {
         match (self, user) {
             (Self::Public | Self::User | Self::Vhost | Self::VhostOrMonitor, _) => Ok(()),
@@ -91,13 +96,15 @@ impl AccessRule {
         }
     }
 
-    /// Refuses those who may not know of a virtual host, and one that does not exist.
+    /// If the rule depends on the virtual host, fails if it does not exist or the user may not
+    /// access it.
     fn check_vhost(self, access: &Access, table: &Table, vhost: &str) -> Result<(), Error> {
         match self {
             Self::Vhost | Self::PolicymakerInVhost => access.require_vhost_access(table, vhost),
             Self::VhostOrMonitor if access.is_monitor() && table.vhost_exists(vhost) => Ok(()),
             Self::VhostOrMonitor => access.require_vhost_access(table, vhost),
-            // Where a virtual host is to be made, there is none yet.
+            // These rules must not require the virtual host to exist: the request may be creating
+            // it.
             Self::Public
             | Self::User
             | Self::Monitor
@@ -109,7 +116,7 @@ impl AccessRule {
     }
 }
 
-/// The names in a path, unless they are no UTF-8.
+/// The path parameters, or an error if they are not valid UTF-8.
 type RawParamsResult = Result<RawPathParams, RawPathParamsRejection>;
 
 fn path_param<'a>(params: &'a RawPathParams, wanted: &str) -> Option<&'a str> {
@@ -117,7 +124,8 @@ fn path_param<'a>(params: &'a RawPathParams, wanted: &str) -> Option<&'a str> {
     found.map(|(_, value)| value)
 }
 
-/// Lets those through who have logged in, if they need to, and whose tags suffice.
+/// Middleware that authenticates the request, unless the operation is public, and checks the user's
+/// tags.
 pub(crate) async fn authorize_user(
     State(node): State<Arc<Node>>,
     path: MatchedPath,
@@ -132,7 +140,7 @@ pub(crate) async fn authorize_user(
     if rule == AccessRule::Public {
         return next.run(request).await;
     }
-    // Names that cannot be read are refused further on.
+    // `authorize_vhost` rejects invalid path parameters later.
     let user = params
         .as_ref()
         .ok()
@@ -141,7 +149,7 @@ pub(crate) async fn authorize_user(
     access::authenticate_request(&node, authorize, request, next).await
 }
 
-/// Lets those through who may know of the virtual host that the path names, if it names one.
+/// Middleware that checks the user's access to the virtual host in the path, if there is one.
 pub(crate) async fn authorize_vhost(
     State(node): State<Arc<Node>>,
     Extension(rule): Extension<AccessRule>,

@@ -1,5 +1,9 @@
-//! Which path goes where, and what stands before all of them: size limit, login, deadline,
-//! rights, a table that is current.
+//! The route table and the middleware stack.
+//!
+//! A request passes through the body size limit, authentication, the request timeout, a read
+//! barrier on the routing table (for routes that read definitions), and the virtual host check.
+//! Every API route also needs an entry in the OpenAPI operations table, which holds its access
+//! rule.
 
 use crate::bounds::{self, ResourceLimits};
 use crate::columns;
@@ -24,12 +28,15 @@ use std::time::Duration;
 use warren_node::Node;
 
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// From the login of a request to the head of its answer.
+/// Maximum time from the end of authentication to the response headers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// The same for exports and imports, which may be large.
+/// Request timeout for exports and imports, which may be large.
 const DEFINITIONS_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The API of a node. The caller adds `ConnectInfo` of the peer to requests: without it, users who may only log in from loopback are refused.
+/// Builds the API router for a node.
+///
+/// The caller must add the peer's `ConnectInfo` to each request. Without it, users who may log in
+/// only from loopback are refused.
 pub fn router(node: Arc<Node>) -> Router {
     let bounds = ResourceLimits::new();
     let shared = metadata_routes()
@@ -72,16 +79,16 @@ pub fn router(node: Arc<Node>) -> Router {
         .with_state(node)
 }
 
-/// The state that an answer needs.
+/// The consistency that a route requires of the routing table.
 enum ReadConsistency {
-    /// Nothing: the answer is given in any state of the node.
+    /// The route responds in any state of the node.
     Local,
-    /// A table that shows everything that was answered to anybody before.
+    /// The table must include every change that any node has acknowledged.
     Linearizable,
 }
 
-/// Routes behind their rights. The login is not part of their time: a right password gets in however
-/// long it has to wait.
+/// Wraps routes in authentication, authorization and a timeout. The timeout excludes
+/// authentication, so a correct password succeeds however long it waits for hashing.
 fn with_middleware(
     node: &Arc<Node>,
     routes: Router<Arc<Node>>,
@@ -100,7 +107,7 @@ fn with_middleware(
         .route_layer(from_fn_with_state(node.clone(), rights::authorize_user))
 }
 
-/// Routes that tell of the node itself.
+/// Routes that report on the node and the cluster, and work without an up-to-date routing table.
 fn status_routes() -> Router<Arc<Node>> {
     Router::new()
         .route("/api/health", get(status::health))
@@ -149,7 +156,7 @@ fn status_routes() -> Router<Arc<Node>> {
         .merge(health_check_routes())
 }
 
-/// Exports and imports, which may be large.
+/// Routes for exports and imports, whose bodies may be large.
 fn export_import_routes() -> Router<Arc<Node>> {
     Router::new()
         .route(
@@ -220,7 +227,7 @@ fn health_check_routes() -> Router<Arc<Node>> {
     Router::new().nest("/api/health/checks", checks)
 }
 
-/// Client connections, and logins.
+/// Routes for client connections and login attempts.
 fn client_routes() -> Router<Arc<Node>> {
     Router::new()
         .route(
@@ -265,7 +272,7 @@ fn client_routes() -> Router<Arc<Node>> {
         )
 }
 
-/// Routes that work in a session of the user's own.
+/// Routes that operate on messages as the calling user, and count towards the session limit.
 fn message_routes(node: &Node, bounds: &ResourceLimits) -> Router<Arc<Node>> {
     let body_max =
         bounds::publish_body_max(node.config().settings.limits.message_max, BODY_BYTES_MAX);
@@ -311,7 +318,7 @@ fn message_routes(node: &Node, bounds: &ResourceLimits) -> Router<Arc<Node>> {
     publish.merge(others)
 }
 
-/// Policies and parameters.
+/// Routes for policies and parameters.
 fn policy_routes() -> Router<Arc<Node>> {
     let of_kind = |kind: policies::PolicyKind| {
         let path = kind.path();
@@ -344,7 +351,7 @@ fn policy_routes() -> Router<Arc<Node>> {
         .merge(parameters)
 }
 
-/// Routes for the state that all nodes share.
+/// Routes for cluster-wide metadata: membership, virtual hosts, users, permissions and limits.
 fn metadata_routes() -> Router<Arc<Node>> {
     Router::new()
         .route("/api/cluster/drain/{node}", post(membership::drain))
@@ -453,8 +460,8 @@ fn metadata_routes() -> Router<Arc<Node>> {
         )
 }
 
-/// Exchanges, queues and bindings: who may enter a virtual host sees them, and changes what its
-/// permissions allow.
+/// Routes for exchanges, queues and bindings. A user with access to a virtual host may see them;
+/// changes also require the AMQP permissions.
 fn topology_routes() -> Router<Arc<Node>> {
     Router::new()
         .route("/api/exchanges", get(exchanges::list_all))
@@ -502,13 +509,14 @@ fn topology_routes() -> Router<Arc<Node>> {
         )
 }
 
-/// Lets a request through when the table shows everything that was answered to anybody before.
+/// Middleware that waits until the routing table includes every change acknowledged so far, or
+/// responds with 503.
 async fn read_barrier(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
     match node.metadata().barrier(PEER_TIMEOUT).await {
         Ok(_) => next.run(request).await,
         Err(error) => {
             let reason = format!(
-                "this node's definitions may be outdated: {error}; ask another node, or GET /api/cluster for what this one sees"
+                "this node's definitions may be stale: {error}; try another node, or check this node's view with GET /api/cluster"
             );
             Error::unavailable(reason).into_response()
         }
@@ -525,7 +533,7 @@ async fn enforce_timeout(
         Err(_) => Error::new(
             StatusCode::REQUEST_TIMEOUT,
             "timeout",
-            format!("the request took longer than {} s", deadline.as_secs()),
+            format!("request timed out after {} s", deadline.as_secs()),
         )
         .into_response(),
     }

@@ -1,10 +1,12 @@
-//! The HTTP listener: bounded in connections, in what one may hold, and in how long.
+//! The HTTP listener. It limits the number of connections, their buffer size and their lifetime.
 //!
-//! A client that sends its request slowly or not at all is dropped after [`HEADER_TIMEOUT`], one
-//! that reads its answer slowly after [`CONNECTION_LIFETIME`]. A client that waits for a login is counted
-//! apart, so that a flood of wrong passwords keeps nobody out. Input that is not HTTP is answered
-//! with 400 and closed. Empty parts of a path are passed over, as RabbitMQ does it and some of its
-//! tools rely on.
+//! A client that sends its request headers slowly or not at all is disconnected after
+//! `HEADER_TIMEOUT`. One that reads its response slowly is disconnected after `CONNECTION_LIFETIME`
+//! and a grace period. Connections waiting for a password check are counted separately, so that a
+//! flood of wrong passwords cannot lock out other clients. Input that is not HTTP gets a 400 and
+//! the connection is closed.
+//!
+//! Empty path segments are ignored, as in RabbitMQ, because some of its tools rely on that.
 
 use crate::router;
 use axum::Router;
@@ -28,19 +30,20 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use warren_node::Node;
 
-/// Connections at a time; more wait to be accepted.
+/// Maximum number of concurrent connections. Further connections wait to be accepted.
 const CONNECTIONS_MAX: usize = 512;
-/// Connections that wait for a login, beside the others; any more of them count among those.
+/// Maximum number of additional connections that wait for a password check. Beyond this, waiting
+/// connections count towards `CONNECTIONS_MAX`.
 const LOGINS_MAX: usize = 4096;
-/// For the head of a request, and between requests of one connection.
+/// Timeout for reading request headers, and for idling between requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
-/// After this, the request under way is the connection's last.
+/// After this time, the connection is closed once its in-flight request completes.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(600);
-/// For that last request.
+/// Grace period for a connection's final request.
 const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
-/// A connection's place among those that are served at a time.
+/// A connection's slot within the limit on concurrent connections.
 #[derive(Clone)]
 pub(crate) struct ConnectionSlot {
     connection_slots: Arc<Semaphore>,
@@ -49,7 +52,8 @@ pub(crate) struct ConnectionSlot {
 }
 
 impl ConnectionSlot {
-    /// Leaves the place to others until a login is decided.
+    /// Releases the slot while `login` runs and reacquires it afterwards. Keeps the slot if too
+    /// many logins are already waiting.
     pub(crate) async fn release_during<T>(&self, login: impl Future<Output = T>) -> T {
         let Ok(_login_permit) = self.login_slots.try_acquire() else {
             return login.await;
@@ -62,12 +66,13 @@ impl ConnectionSlot {
     }
 }
 
-/// Serves the API of a node until it is dropped, which closes all its connections.
+/// Serves a node's API on `listener`. Dropping the future closes all connections.
 pub async fn serve(node: Arc<Node>, listener: TcpListener) {
     serve_with(node, listener, |stream| std::future::ready(Ok(stream))).await;
 }
 
-/// The same over what a handshake makes of each connection; it ends in its own time.
+/// Like [`serve`], but first runs `handshake` (such as TLS) on each connection. The handshake must
+/// enforce its own timeout.
 pub async fn serve_with<S, F>(
     node: Arc<Node>,
     listener: TcpListener,
@@ -76,7 +81,7 @@ pub async fn serve_with<S, F>(
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     F: Future<Output = std::io::Result<S>> + Send + 'static,
 {
-    // The set ends its task when the listener is dropped.
+    // The set aborts the recording task when this future is dropped.
     let mut recorder = JoinSet::new();
     let recorded = node.clone();
     recorder.spawn(async move { recorded.admin().record_history().await });
@@ -91,9 +96,9 @@ pub async fn serve_with<S, F>(
         while connections.try_join_next().is_some() {}
         match listener.accept().await {
             Ok((stream, peer)) => {
-                // Answers go out whole: there is nothing to gain from waiting for more.
+                // Responses are written whole, so Nagle's algorithm would only add latency.
                 if let Err(error) = stream.set_nodelay(true) {
-                    tracing::debug!(%peer, %error, "TCP_NODELAY could not be set");
+                    tracing::debug!(%peer, %error, "failed to set TCP_NODELAY");
                 }
                 let (api, handshaking) = (api.clone(), handshake(stream));
                 let slot = ConnectionSlot {
@@ -105,14 +110,15 @@ pub async fn serve_with<S, F>(
                     match handshaking.await {
                         Ok(stream) => serve_connection(api, stream, peer, slot).await,
                         Err(error) => {
-                            tracing::debug!(%peer, %error, "a handshake with the HTTP API failed");
+                            tracing::debug!(%peer, %error, "HTTP API handshake failed");
                         }
                     }
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection to the HTTP API could not be accepted");
-                // Out of file descriptors, most likely: accepting at once would only fail again.
+                tracing::warn!(%error, "failed to accept an HTTP API connection");
+                // The likely cause is running out of file descriptors, so an immediate retry would
+                // fail too.
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -146,21 +152,21 @@ async fn serve_connection(
             match tokio::time::timeout(LAST_REQUEST_TIMEOUT, connection).await {
                 Ok(result) => result,
                 Err(_) => {
-                    return tracing::info!(%peer, "a connection to the HTTP API was dropped: its client reads too slowly");
+                    return tracing::info!(%peer, "closing HTTP API connection: the client is reading too slowly");
                 }
             }
         }
     };
     if let Err(error) = result {
-        tracing::debug!(%peer, %error, "a connection to the HTTP API ended badly");
+        tracing::debug!(%peer, %error, "HTTP API connection closed with an error");
     }
 }
 
-/// The prefix of paths that name an exchange next, after its virtual host.
+/// The prefix of paths that continue with a virtual host and an exchange name.
 const EXCHANGES: &str = "/api/exchanges/";
 
-/// The path without an empty name in the place of an exchange's: the default exchange's, which the
-/// routes know as `amq.default`.
+/// Replaces an empty exchange name in a path with `amq.default`, the routes' name for the default
+/// exchange.
 fn with_default_exchange(path: &str) -> Cow<'_, str> {
     let parts = path.strip_prefix(EXCHANGES);
     match parts.and_then(|parts| parts.split_once("//")) {
@@ -171,7 +177,8 @@ fn with_default_exchange(path: &str) -> Cow<'_, str> {
     }
 }
 
-/// The address without empty parts of its path, if it has any: `/api/queues//` is `/api/queues`.
+/// Removes empty path segments, so that `/api/queues//` becomes `/api/queues`. Returns `None` if
+/// there are none.
 fn without_empty_segments(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
     let has_empty = path.contains("//") || (path.ends_with('/') && path.len() > 1);
@@ -204,9 +211,17 @@ mod tests {
         };
         let free = || async { connection_slots.available_permits() };
         assert_eq!(slot.release_during(free()).await, 1);
-        assert_eq!(connection_slots.available_permits(), 0, "it is taken again");
+        assert_eq!(
+            connection_slots.available_permits(),
+            0,
+            "the slot is reacquired"
+        );
         let _others = login_slots.try_acquire().unwrap();
-        assert_eq!(slot.release_during(free()).await, 0, "too many wait");
+        assert_eq!(
+            slot.release_during(free()).await,
+            0,
+            "the slot is kept if too many logins are waiting"
+        );
     }
 
     #[test]

@@ -1,10 +1,13 @@
-//! A queue's ready and parked messages: looking at them without taking them, moving them, sending
-//! dead letters home, and pausing the queue.
+//! Handlers that browse a queue's ready and parked messages without consuming them, move them,
+//! return dead letters to their source queues, and pause the queue. A parked message is one that
+//! had to be dead-lettered but had no destination.
 //!
-//! Each takes AMQP's permissions: `read` on the queue, `configure` to pause it, and for a message
-//! that goes to another queue what a publish by that queue's name takes. A request works for
-//! [`WORK_TIME_MAX`] at most, and says `more` if it has not come to the end: then its answer's `from`,
-//! as the query parameter of the next request, makes that go on there.
+//! The AMQP permissions apply: `read` on the queue, and `configure` to pause it. Sending a message
+//! to another queue requires the permissions for publishing to that queue through the default
+//! exchange.
+//!
+//! A request works for at most `WORK_TIME_MAX`. If messages remain, the response has `more` set and
+//! a bookmark in `from`. Passing that bookmark as the `from` query parameter resumes the operation.
 
 use crate::access::HttpLogin;
 use crate::amqp::FetchedMessage;
@@ -34,9 +37,9 @@ use warren_queue::death::DeathOrigin;
 use warren_queue::headers::rewrite_for_delivery;
 use warren_queue::mark::DeathReason;
 
-/// How long one request moves or deletes messages.
+/// Maximum time that one request spends moving or deleting messages.
 const WORK_TIME_MAX: Duration = Duration::from_secs(8);
-/// Messages that one look shows at most.
+/// Maximum number of messages returned by one browse request.
 const BROWSE_COUNT_MAX: u32 = 1000;
 
 impl From<QueueOperationError> for Error {
@@ -50,12 +53,12 @@ impl From<QueueOperationError> for Error {
     }
 }
 
-/// These routes are about parked messages; others about ready ones.
+/// Makes `routes` operate on parked messages instead of ready ones.
 pub(crate) fn for_parked_messages(routes: MethodRouter<Arc<Node>>) -> MethodRouter<Arc<Node>> {
     routes.layer(Extension(MessageSet::Parked))
 }
 
-/// One request's work on a queue.
+/// The state of one request's pass over a queue's messages.
 struct QueueScan {
     node: Arc<Node>,
     login: HttpLogin,
@@ -64,13 +67,14 @@ struct QueueScan {
     walk: QueueBrowser,
     deadline: Instant,
     messages: u64,
-    /// The place from which the next request is to go on, if the time is over.
+    /// The bookmark at which the next request should resume, set if the deadline has passed.
     resume_from: Option<String>,
-    /// Its name in the audit log, once it changes anything.
+    /// The action name for the audit log. Set only for operations that modify the queue.
     action: Option<&'static str>,
 }
 
-/// Work that has failed, or whose client has left, may have changed the queue all the same.
+/// Writes the audit record on drop, because a request that failed or was cancelled may still have
+/// changed the queue.
 impl Drop for QueueScan {
     fn drop(&mut self) {
         if let Some(action) = self.action {
@@ -97,7 +101,9 @@ impl QueueScan {
         let from = parameters
             .get("from")
             .map_or(Some(Bookmark::START), Bookmark::parse)
-            .ok_or_else(|| Error::bad_request("from must be that of an earlier answer"))?;
+            .ok_or_else(|| {
+                Error::bad_request("from must be a bookmark returned by an earlier response")
+            })?;
         let queue = shelves::find(&node, &login.audit_actor(), &vhost, &name, false)?;
         Ok(Self {
             walk: QueueBrowser::new(
@@ -117,7 +123,8 @@ impl QueueScan {
         })
     }
 
-    /// The next messages, until `limit` are dealt with, none is left, or the time is over.
+    /// Returns the next batch of messages, or `None` once `limit` messages are processed, none
+    /// remain, or the deadline has passed.
     async fn next_batch(
         &mut self,
         limit: Option<u64>,
@@ -133,7 +140,8 @@ impl QueueScan {
         Ok(Some(found).filter(|found| !found.is_empty() && self.resume_from.is_none()))
     }
 
-    /// A queue that the user may send messages to. None if there is none of that name.
+    /// Resolves a destination queue after checking that the user may publish to it. Returns `None`
+    /// if the queue does not exist.
     fn resolve_destination(&self, name: &str) -> Result<Option<QueueRef>, Error> {
         let (table, user) = (
             self.node.metadata().table().read(),
@@ -167,7 +175,7 @@ impl QueueScan {
     }
 }
 
-/// Pauses a queue (PUT), or lets it deliver again.
+/// Pauses a queue's deliveries (PUT) or resumes them (DELETE).
 pub(crate) async fn pause(
     State(node): NodeState,
     method: Method,
@@ -190,7 +198,7 @@ pub(crate) async fn pause(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Shows the first messages. They stay as they are.
+/// Returns the first messages of a queue without changing them.
 pub(crate) async fn browse(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
@@ -204,8 +212,7 @@ pub(crate) async fn browse(
         let parsed = parameters
             .get(name)
             .map(|text| text.parse().ok().filter(|n| *n <= max));
-        let invalid =
-            || Error::bad_request(format!("{name} must be a whole number from 0 to {max}"));
+        let invalid = || Error::bad_request(format!("{name} must be an integer from 0 to {max}"));
         parsed
             .map(|number: Option<u32>| number.ok_or_else(invalid))
             .transpose()
@@ -239,7 +246,7 @@ fn browsed_message_json(found: &BrowsedMessage, truncate: Option<usize>) -> Opti
         properties: Bytes::copy_from_slice(message.properties),
         body: message.body.to_vec(),
     };
-    // A text that is cut within a character would be shown as base64.
+    // Truncate at a character boundary; otherwise the text would be shown as base64.
     let text = std::str::from_utf8(message.body).ok();
     let truncate = truncate.map(|bytes| text.map_or(bytes, |text| text.floor_char_boundary(bytes)));
     let mut row = message_json(fetched, false, truncate);
@@ -254,7 +261,7 @@ fn browsed_message_json(found: &BrowsedMessage, truncate: Option<usize>) -> Opti
     Some(row)
 }
 
-/// Deletes the parked messages (DELETE), or makes them ready again.
+/// Deletes the parked messages (DELETE) or makes them ready again (POST).
 pub(crate) async fn unpark(
     State(node): NodeState,
     method: Method,
@@ -311,8 +318,9 @@ pub(crate) async fn move_to(
     Ok(scan.finish())
 }
 
-/// A record for another queue: as a consumer would get it, so that it is not delayed again, and as
-/// it was addressed where it came from. Its history goes on.
+/// Prepares a record for another queue. It takes the form that a consumer would receive, so that it
+/// is not delayed again. If `origin` is given, the original exchange and routing key are restored.
+/// The dead-letter history is preserved.
 fn record_for_resend(record: &[u8], origin: Option<DeathOrigin<'_>>) -> Option<Bytes> {
     let (as_delivered, mut resent) = (rewrite_for_delivery(record, None), Vec::new());
     let mut message = Message::read(as_delivered.as_deref().unwrap_or(record), 0).ok()?;
@@ -328,12 +336,13 @@ fn record_for_resend(record: &[u8], origin: Option<DeathOrigin<'_>>) -> Option<B
     Some(resent.into())
 }
 
-/// The dead letters that are to go home.
+/// Selects the dead letters to return to their source queues.
 struct DeadLetterFilter {
     reason: Option<String>,
     age_ms: std::ops::RangeInclusive<u64>,
     headers: Map<String, Value>,
-    /// Also messages whose history Warren did not write. A publisher can name any queue in it.
+    /// Also selects messages whose `x-death` header Warren did not write. A publisher can name any
+    /// queue in that header.
     foreign: bool,
 }
 
@@ -362,7 +371,7 @@ impl DeadLetterFilter {
         })
     }
 
-    /// Where a message came from, if it is a dead letter that is to go there.
+    /// Returns the origin of a message if it is a dead letter that matches the filter.
     fn matching_origin<'a>(&self, found: &'a BrowsedMessage) -> Option<DeathOrigin<'a>> {
         if !self.foreign && !RecordFlags::of(&found.record).has(RecordFlags::DEAD_LETTER) {
             return None;
@@ -387,7 +396,8 @@ impl DeadLetterFilter {
     }
 }
 
-/// Sends dead letters back to the queues that they last died in. Those whose queue is gone stay.
+/// Returns dead letters to the queues from which they were last dead-lettered. Messages whose
+/// source queue no longer exists stay in place.
 pub(crate) async fn return_dead_letters(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,

@@ -1,4 +1,4 @@
-//! A span for each request, where traces are exported.
+//! Middleware that creates a tracing span for each request if trace export is enabled.
 
 use axum::extract::{MatchedPath, Request};
 use axum::middleware::Next;
@@ -7,7 +7,7 @@ use tracing::Instrument as _;
 use tracing::field::Empty;
 use warren_node::spans::{self, TARGET};
 
-/// Puts a request into a span of its own; what it changes is below that.
+/// Runs a request in its own root span. The spans of its changes become children of that span.
 pub(crate) async fn trace_request(request: Request, next: Next) -> Response {
     if !spans::is_enabled() {
         return next.run(request).await;

@@ -1,12 +1,13 @@
-//! RabbitMQ's form of counters with rates: `"publish": 3, "publish_details": {"rate": 0.2}`.
+//! Formats counters and their rates as RabbitMQ does:
+//! `"publish": 3, "publish_details": {"rate": 0.2}`.
 
 use serde_json::{Map, Value, json};
 use warren_node::{CountAndRate, MessageStats};
 
-/// Deliveries and gets: the sum that RabbitMQ calls `deliver_get`.
+/// The delivery and get counters whose sum RabbitMQ calls `deliver_get`.
 const DELIVERED: [&str; 4] = ["deliver", "deliver_no_ack", "get", "get_no_ack"];
 
-/// `message_stats`: only what has ever happened, as in RabbitMQ.
+/// Formats `message_stats`. As in RabbitMQ, counters for events that never occurred are omitted.
 pub(crate) fn message_stats_json(stats: &MessageStats) -> Value {
     let mut fields = Map::new();
     for (name, rated) in stats {
@@ -26,7 +27,7 @@ fn sum_deliveries(stats: &MessageStats) -> Option<CountAndRate> {
     })
 }
 
-/// A counter and its rate.
+/// Inserts a counter and its rate.
 pub(crate) fn put_counter(fields: &mut Map<String, Value>, name: &str, rated: CountAndRate) {
     fields.insert(name.to_owned(), json!(rated.total));
     fields.insert(format!("{name}_details"), json!({"rate": rated.rate}));

@@ -1,5 +1,8 @@
-//! Warren's routes beyond RabbitMQ's: health, the table's digest, explanations, the ring and the
-//! metadata group.
+//! Warren's own status routes: node health, the routing table's digest, routing explanations, the
+//! placement ring and the metadata Raft group.
+//!
+//! The placement ring assigns each shard (a Raft group that stores many durable queues) its
+//! replicas and preferred leader.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -19,42 +22,47 @@ use warren_node::{LeaderDirectory, Node, NodeInfo, NodeResponses, RollbackStatus
 use warren_protocol::{OwnedTable, Properties, Table as FieldTable, reply_name};
 use warren_routing::{BindingExplanation, Publish, ReachedVia, RouteError, RouteStep, Table};
 
-/// Whether this node serves: for load balancers and for those who wait for it. Needs no login.
+/// Reports whether this node is serving clients, for load balancers and readiness checks. Requires
+/// no authentication.
 pub(crate) async fn health(State(node): NodeState) -> Response {
     let failure = node.storage_failure();
     if node.metadata().may_route() && !node.is_stopping() && failure.is_none() {
         return Json(json!({"status": "ok"})).into_response();
     }
     let reason = match failure {
-        Some(failure) => format!("{failure}; the node starts again when there is room"),
+        Some(failure) => format!("{failure}; the node restarts once enough disk space is free"),
         None => not_ready_reason(&node),
     };
     let body = json!({"status": "unavailable", "reason": reason});
     (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
 }
 
+/// Explains why this node is not serving clients.
 pub(crate) fn not_ready_reason(node: &Node) -> String {
     let (status, rollback_status) = (node.metadata().status(), node.metadata().rollback_status());
     let awaited = node.metadata().awaited_peers().join(", ");
     let reason = if node.is_stopping() {
         "this node is stopping"
     } else if let RollbackStatus::RolledBack { .. } = rollback_status {
-        "this node's data is older than it was, as if a copy of it had been put back: it takes part in nothing until the others have everything, and is then given all of it anew"
+        "data rollback detected (restored backup?); this node is not voting and will resync once its peers are up to date"
     } else if !awaited.is_empty() {
-        &format!("this node's data may be a copy, so it waits for all other nodes: start {awaited}")
+        &format!(
+            "this node's data may be a restored backup, so it is waiting for all other nodes; start {awaited}"
+        )
     } else if status.cluster.is_none() {
-        "this node has not founded or joined a cluster yet"
+        "this node has not bootstrapped or joined a cluster yet"
     } else if status.leader.is_none() || rollback_status == RollbackStatus::Pending {
-        "no leader of the metadata group is known: a majority of the nodes cannot be reached"
+        "the metadata group has no known leader: a majority of the nodes is unreachable"
     } else if node.metadata().is_marked_down() {
-        "the cluster has marked this node down; it is coming back under a new incarnation"
+        "the cluster has marked this node down; it is rejoining under a new incarnation"
     } else {
-        "this node has no lease: it is catching up with the cluster, or cut off"
+        "this node has no lease: it is catching up with the cluster or is partitioned from it"
     };
     reason.to_owned()
 }
 
-/// The table's digest with the index that it belongs to: equal indices must have equal digests.
+/// Returns the routing table's digest and applied index. Nodes at equal indexes must have equal
+/// digests.
 pub(crate) async fn digest(State(node): NodeState) -> Json<Value> {
     let table = node.metadata().table().read();
     Json(
@@ -62,9 +70,11 @@ pub(crate) async fn digest(State(node): NodeState) -> Json<Value> {
     )
 }
 
-/// The ring's members, where each shard's replicas are, who leads it and who should, as this node
-/// has heard. A member is up if the table says so and it answers. A shard has a leader only while
-/// that and most of its replicas are up: nobody announces that it has none.
+/// Returns the ring's members and each shard's replicas, leader and preferred leader, as known to
+/// this node.
+///
+/// A member is up if the routing table says so and it responds. A leader is shown only while it and
+/// a majority of the shard's replicas are up, because the loss of a leader is never announced.
 pub(crate) async fn ring(State(node): NodeState) -> Result<Json<Value>, Error> {
     let reports = node.admin().processes(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
@@ -126,7 +136,7 @@ pub(crate) async fn ring(State(node): NodeState) -> Result<Json<Value>, Error> {
     })))
 }
 
-/// The moves that are to come.
+/// Returns the pending replica and leadership moves.
 pub(crate) async fn plan(State(node): NodeState) -> Result<Json<Value>, Error> {
     let reports = node.admin().processes(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
@@ -136,14 +146,15 @@ pub(crate) async fn plan(State(node): NodeState) -> Result<Json<Value>, Error> {
     ))
 }
 
-/// Replicas that are on their way, by their shards' leaders; and leadership that is to go home, which it does when its node has caught up.
+/// Lists the replica moves in progress, as reported by the shard leaders, and the leaderships that
+/// will move to their preferred node once it has caught up.
 fn pending_moves(
     table: &Table,
     ownership: &LeaderDirectory,
     reports: &NodeResponses<NodeInfo>,
 ) -> Vec<Value> {
     let row = |shard: u16, kind: &str, from: Option<NodeId>, to: Option<NodeId>| {
-        // One that has been forgotten has no name any more.
+        // A forgotten node has no name, so show its id.
         let name = |id: NodeId| {
             let record = table.node(id);
             record.map_or_else(|| id.to_string(), |node| node.name.clone())
@@ -170,7 +181,8 @@ fn pending_moves(
     replicas.chain(leaderships).collect()
 }
 
-/// The metadata group as this node sees it. A member is up if the table says so and it answers.
+/// Returns this node's view of the metadata group. A member is up if the routing table says so and
+/// it responds.
 pub(crate) async fn cluster(
     State(node): NodeState,
     parameters: QueryParams,
@@ -181,7 +193,7 @@ pub(crate) async fn cluster(
             false => None,
         }
     };
-    // Both at once: each may wait for a node that hangs.
+    // Run both concurrently, because each may wait for an unresponsive node.
     let (reports, critical) = tokio::join!(node.admin().processes(PEER_TIMEOUT), critical);
     let status = node.metadata().status();
     let table = node.metadata().table().read();
@@ -228,7 +240,7 @@ pub(crate) async fn cluster(
     })))
 }
 
-/// A member's health by its own word, for those who can ask this node only.
+/// Formats a member's self-reported health, for clients that can reach only this node.
 fn member_health_json(process: &NodeInfo, is_critical: bool) -> Value {
     let alarms = [(process.alarm, "memory"), (process.low_on_disk, "disk")];
     let alarms = alarms
@@ -244,8 +256,9 @@ fn member_health_json(process: &NodeInfo, is_critical: bool) -> Value {
     })
 }
 
-/// Where others reach a member's listener. One that listens at any address is at the host of the
-/// member's link: dialling 0.0.0.0 leads to the caller's own machine.
+/// Returns the address at which other hosts can reach a member's listener. A wildcard address is
+/// replaced by the host of the member's peer link, because connecting to 0.0.0.0 would reach the
+/// caller's own machine.
 pub(crate) fn reachable_address(listener: &str, link: &str) -> String {
     match (listener.parse::<SocketAddr>(), link.rsplit_once(':')) {
         (Ok(any), Some((host, _))) if any.ip().is_unspecified() => format!("{host}:{}", any.port()),
@@ -253,7 +266,7 @@ pub(crate) fn reachable_address(listener: &str, link: &str) -> String {
     }
 }
 
-/// Where a message would go, and why.
+/// Explains to which queues a message would be routed, and why.
 pub(crate) async fn explain(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -271,7 +284,7 @@ pub(crate) async fn explain(
         let (name, value) = header
             .split_once('=')
             .ok_or_else(|| Error::bad_request(format!("header '{header}' is not NAME=VALUE")))?;
-        crate::check_name("name of a header", name)?;
+        crate::check_name("header name", name)?;
         headers.put(name, arguments::from_text(value));
     }
     let headers = headers.to_bytes();
@@ -345,12 +358,13 @@ pub(crate) async fn explain(
     })))
 }
 
-/// Why a message that nothing forbids reaches no queue: what there is at each exchange that it came to and did not leave.
+/// Explains why a permitted message reaches no queue, with one reason for each exchange at which no
+/// binding matched.
 fn unroutable_reason(vhost: &str, key: &str, steps: &[RouteStep]) -> String {
     let is_dead_end = |step: &&RouteStep| !step.bindings.iter().any(|binding| binding.matched);
     let reason = |step: &RouteStep| match (step.exchange.as_str(), step.bindings.is_empty()) {
         ("", _) => format!("there is no queue '{key}' in vhost '{vhost}'"),
-        (exchange, true) => format!("nothing is bound from exchange '{exchange}'"),
+        (exchange, true) => format!("exchange '{exchange}' has no bindings"),
         (exchange, false) => format!("no binding of exchange '{exchange}' matches"),
     };
     let reasons: Vec<String> = steps.iter().filter(is_dead_end).map(reason).collect();

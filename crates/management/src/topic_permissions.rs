@@ -1,4 +1,5 @@
-//! Topic permissions of users: which routing keys they may use with topic exchanges.
+//! Handlers for topic permissions, which restrict the routing keys that a user may use with a topic
+//! exchange.
 
 use crate::error::Error;
 use crate::extract::{JsonBody, PathParams, QueryParams};
@@ -24,14 +25,14 @@ pub(crate) fn topic_permission_json(permission: &TopicPermission) -> Value {
     json!({"user": user, "vhost": vhost, "exchange": exchange, "write": write, "read": read})
 }
 
-/// The topic permission that a body describes.
+/// Parses a topic permission from a request body.
 pub(crate) fn parse_topic_permission(
     user: String,
     vhost: String,
     body: &JsonBody,
 ) -> Result<TopicPermission, Error> {
     let exchange = exchange_name(body.required_str("exchange")?);
-    check_name("name of the exchange", exchange)?;
+    check_name("exchange name", exchange)?;
     Ok(TopicPermission {
         user,
         vhost,
@@ -41,14 +42,15 @@ pub(crate) fn parse_topic_permission(
     })
 }
 
-/// A regular expression once `{username}` and `{vhost}` stand for names. An empty one matches nothing but the empty key.
+/// Returns a required field after checking that it is a valid regular expression once `{username}`
+/// and `{vhost}` are expanded. An empty pattern matches only the empty routing key.
 fn required_pattern(body: &JsonBody, key: &str) -> Result<String, Error> {
     let text = body.required_str(key)?;
     let expanded = text.replace("{username}", "u").replace("{vhost}", "v");
     match Pattern::new(&expanded) {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(Error::bad_request(format!(
-            "{key} is no regular expression: {error}"
+            "{key} is not a valid regular expression: {error}"
         ))),
     }
 }
@@ -92,7 +94,7 @@ pub(crate) async fn list_by_vhost(
     list_topic_permissions(&node, &parameters, Some(&vhost), None)
 }
 
-/// Those of a user in a virtual host, of all exchanges.
+/// Lists a user's topic permissions for all exchanges in a virtual host.
 pub(crate) async fn get(
     State(node): NodeState,
     PathParams((vhost, user)): PathParams<(String, String)>,
@@ -101,7 +103,7 @@ pub(crate) async fn get(
     list_topic_permissions(&node, &parameters, Some(&vhost), Some(&user))
 }
 
-/// Sets what a user may do with one exchange, which the body names.
+/// Sets a user's topic permission for the exchange named in the body.
 pub(crate) async fn put(
     State(node): NodeState,
     PathParams((vhost, user)): PathParams<(String, String)>,
@@ -123,7 +125,8 @@ pub(crate) async fn put(
     Ok(put_status(existed))
 }
 
-/// Takes those of a user in a virtual host away: of all exchanges, or of the one that the parameter `exchange` names.
+/// Clears a user's topic permissions in a virtual host: for the exchange in the `exchange` query
+/// parameter, or else for all exchanges.
 pub(crate) async fn delete(
     State(node): NodeState,
     PathParams((vhost, user)): PathParams<(String, String)>,
@@ -142,7 +145,7 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Takes those of a user in a virtual host away that are about one exchange.
+/// Clears a user's topic permission for the exchange named in the path.
 pub(crate) async fn delete_one(
     State(node): NodeState,
     PathParams((vhost, user, exchange)): PathParams<(String, String, String)>,

@@ -1,4 +1,4 @@
-//! Users.
+//! Handlers for users, and parsing of tags and password hashes for both requests and imports.
 
 use crate::access::Access;
 use crate::administrators::{self, is_administrator};
@@ -22,7 +22,7 @@ const SHA256: &str = "rabbit_password_hashing_sha256";
 const SHA512: &str = "rabbit_password_hashing_sha512";
 const ARGON2ID: &str = "argon2id";
 const SALT_BYTES: usize = 4;
-/// The tag of users that are changed by imports of definitions alone.
+/// The tag of users who can be changed only by a definitions import.
 const PROTECTED: &str = "protected";
 
 pub(crate) fn user_json(table: &Table, user: &User) -> Value {
@@ -30,7 +30,7 @@ pub(crate) fn user_json(table: &Table, user: &User) -> Value {
     let (hashing, hash) = match user.hashing {
         PasswordHashing::SaltedSha256 => (SHA256, encoded()),
         PasswordHashing::SaltedSha512 => (SHA512, encoded()),
-        // It is a text already.
+        // An Argon2id hash is already stored as text.
         PasswordHashing::Argon2id => (
             ARGON2ID,
             String::from_utf8_lossy(&user.password_hash).into_owned(),
@@ -48,17 +48,17 @@ fn is_protected(table: &Table, name: &str) -> bool {
     user.is_some_and(|user| user.tags.iter().any(|tag| tag == PROTECTED))
 }
 
-/// Refuses to change a protected user.
+/// Fails if the user is protected.
 fn check_unprotected(table: &Table, name: &str) -> Result<(), Error> {
     if is_protected(table, name) {
         return Err(Error::bad_request(format!(
-            "Protected users cannot be modified via the HTTP API; an import of definitions can give '{name}' other tags"
+            "Protected users cannot be modified via the HTTP API; import definitions to change the tags of '{name}'"
         )));
     }
     Ok(())
 }
 
-/// The user who has logged in.
+/// Returns the authenticated user.
 pub(crate) async fn whoami(Extension(access): Extension<Access>) -> Json<Value> {
     Json(json!({"name": access.name, "tags": access.tags}))
 }
@@ -83,16 +83,17 @@ pub(crate) async fn get(
         .ok_or_else(|| no_user(&name))
 }
 
-/// Makes or replaces a user; `limits` and `permissions` set what they name. Without a password or
-/// its hash it cannot log in with one, whether it could before or not, as in RabbitMQ: that is how
-/// tools lock a user out.
+/// Creates or replaces a user, and sets any `limits` and `permissions` in the body.
+///
+/// As in RabbitMQ, omitting both the password and its hash removes any existing password. Tools
+/// rely on this to lock a user out.
 pub(crate) async fn put(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
     parameters: QueryParams,
     body: JsonBody,
 ) -> Result<StatusCode, Error> {
-    check_name("name of the user", &name)?;
+    check_name("user name", &name)?;
     let existed = {
         let table = node.metadata().table().read();
         check_unprotected(&table, &name)?;
@@ -114,7 +115,8 @@ pub(crate) async fn put(
     Ok(put_status(existed))
 }
 
-/// The user that a body describes, and the password that it is to be given with [`Node::set_password`], if the body has one.
+/// Parses a user from a request body. Also returns the plaintext password, if any, which the caller
+/// must hash and set.
 pub(crate) fn parse_user(
     node: &Arc<Node>,
     name: String,
@@ -126,7 +128,7 @@ pub(crate) fn parse_user(
         body.optional_str("password_hash")?,
     ) {
         (Some(_), Some(_)) => Err(Error::bad_request(
-            "give password or password_hash, not both",
+            "specify either password or password_hash, not both",
         )),
         (Some(password), None) => Ok((
             node.access().new_user(&name, tags),
@@ -162,7 +164,7 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Users who may do nothing in any virtual host.
+/// Lists the users who have no permissions in any virtual host.
 pub(crate) async fn without_permissions(
     State(node): NodeState,
     parameters: QueryParams,
@@ -174,8 +176,7 @@ pub(crate) async fn without_permissions(
     })
 }
 
-/// Deletes the users that the body names, as far as they are there and not protected, as in
-/// RabbitMQ.
+/// Deletes the users listed in the body. Missing and protected users are skipped, as in RabbitMQ.
 pub(crate) async fn bulk_delete(
     State(node): NodeState,
     parameters: QueryParams,
@@ -204,7 +205,7 @@ pub(crate) async fn bulk_delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Tags as a list or in one text, divided by commas.
+/// Parses `tags`, given as a list or as a comma-separated string.
 pub(crate) fn parse_tags(body: &JsonBody) -> Result<Vec<String>, Error> {
     let bad = |other: &Value| Error::bad_request(format!("tags must be strings, not {other}"));
     let texts: Vec<&str> = match body.0.get("tags") {
@@ -224,8 +225,8 @@ pub(crate) fn parse_tags(body: &JsonBody) -> Result<Vec<String>, Error> {
         .collect())
 }
 
-/// A hash and how it was made: RabbitMQ's in base64, Argon2id's as it is. A hash that begins like
-/// Argon2id's needs no name of its algorithm.
+/// Parses a password hash and its algorithm. RabbitMQ's hashes are base64, and Argon2id hashes are
+/// stored verbatim. The algorithm may be omitted for a hash that starts with `$argon2`.
 fn parse_password_hash(
     hash: &str,
     algorithm: Option<&str>,
@@ -240,12 +241,13 @@ fn parse_password_hash(
         }
         None | Some(SHA256) => Ok((PasswordHashing::SaltedSha256, decode_salted_hash(hash, 32)?)),
         Some(other) => Err(Error::bad_request(format!(
-            "hashing_algorithm {other} is not known; use {ARGON2ID}, {SHA256} or {SHA512}"
+            "unknown hashing_algorithm {other}; use {ARGON2ID}, {SHA256} or {SHA512}"
         ))),
     }
 }
 
-/// A salted hash; empty for a user who cannot log in with a password.
+/// Decodes a salted hash whose digest has `length` bytes. An empty hash means that the user cannot
+/// log in with a password.
 fn decode_salted_hash(encoded: &str, length: usize) -> Result<Vec<u8>, Error> {
     let hash = STANDARD
         .decode(encoded)
@@ -254,7 +256,7 @@ fn decode_salted_hash(encoded: &str, length: usize) -> Result<Vec<u8>, Error> {
         return Ok(hash);
     }
     Err(Error::bad_request(format!(
-        "password_hash has {} bytes; {SALT_BYTES} of salt and {length} of hash are needed",
+        "password_hash has {} bytes; expected {SALT_BYTES} bytes of salt and {length} bytes of hash",
         hash.len()
     )))
 }

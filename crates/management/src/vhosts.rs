@@ -1,4 +1,4 @@
-//! Virtual hosts.
+//! Handlers for virtual hosts, their metadata and their deletion protection.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -18,15 +18,15 @@ use warren_model::command::{ParameterKey, Permission, VhostDetails};
 use warren_node::{Node, NodeResponses, VhostTotals};
 use warren_routing::{Table, queue_types};
 
-/// The type of queues where no other is the default.
+/// The queue type used if a virtual host sets no default.
 const DEFAULT_QUEUE_TYPE: &str = "classic";
-/// The name in RabbitMQ's older releases for a default queue type that is not set.
+/// The value that older RabbitMQ releases use for an unset default queue type.
 pub(crate) const UNSET: &str = "undefined";
 
-/// Whether a virtual host is protected from deletion is kept as a parameter of this component,
-/// which nodes of older releases can keep, too.
+/// The parameter component that stores a virtual host's deletion protection. A parameter is used
+/// because nodes running older releases can store it too.
 pub(crate) const COMPONENT: &str = "vhost-metadata";
-/// That parameter's name, and the field that says it.
+/// The name of the deletion protection parameter and of its JSON field.
 const PROTECTED: &str = "protected_from_deletion";
 
 fn protection_key(vhost: &str) -> ParameterKey {
@@ -37,7 +37,7 @@ fn protection_key(vhost: &str) -> ParameterKey {
     }
 }
 
-/// The command that protects a virtual host from deletion, or lets it be deleted again.
+/// Returns the command that enables or disables a virtual host's deletion protection.
 pub(crate) fn set_protection(vhost: &str, is_protected: bool) -> Command {
     Command::PutParameter {
         parameter: protection_key(vhost),
@@ -49,8 +49,7 @@ fn is_protected(table: &Table, vhost: &str) -> bool {
     table.parameter(&protection_key(vhost)) == Some("true")
 }
 
-/// Whether a body wants a virtual host to be protected from deletion; nothing if it does not speak
-/// of it.
+/// Returns the deletion protection requested in `body`, or `None` if the field is absent.
 pub(crate) fn parse_protection(body: &JsonBody) -> Result<Option<bool>, Error> {
     match body.0.get(PROTECTED) {
         None | Some(Value::Null) => Ok(None),
@@ -80,7 +79,7 @@ fn vhost_json(table: &Table, name: &str) -> Value {
     row
 }
 
-/// The contents of the virtual hosts, on nodes that answer.
+/// Per-virtual-host totals, collected from the nodes that responded.
 struct VhostStats {
     totals: BTreeMap<String, VhostTotals>,
     reports: NodeResponses<()>,
@@ -97,7 +96,7 @@ impl VhostStats {
         }
     }
 
-    /// A virtual host with what is in it. Each node that runs has all of them.
+    /// Formats a virtual host with its totals. Every running node runs every virtual host.
     fn vhost_with_totals_json(&self, table: &Table, name: &str) -> Value {
         let mut row = vhost_json(table, name);
         let totals = self.totals.get(name).cloned().unwrap_or_default();
@@ -132,7 +131,7 @@ impl VhostStats {
     }
 }
 
-/// The virtual host in an export, with what is said of it, if anything is.
+/// Formats a virtual host for an export, including its metadata if any is set.
 pub(crate) fn export_json(table: &Table, name: &str) -> Value {
     let mut row = json!({"name": name});
     let metadata_fields = table.vhost_details(name).cloned().unwrap_or_default();
@@ -148,7 +147,7 @@ pub(crate) fn export_json(table: &Table, name: &str) -> Value {
     if let (Some(row), Some(metadata_fields)) = (row.as_object_mut(), metadata.as_object()) {
         row.extend(metadata_fields.clone());
     }
-    // RabbitMQ looks for it there alone.
+    // RabbitMQ reads the flag only from `metadata`.
     if is_protected {
         metadata[PROTECTED] = true.into();
     }
@@ -156,7 +155,7 @@ pub(crate) fn export_json(table: &Table, name: &str) -> Value {
     row
 }
 
-/// A virtual host's details from a body, on top of `before`; nothing if the body has none.
+/// Applies the metadata fields in `body` to `before`. Returns `None` if the body has none of them.
 pub(crate) fn parse_details(
     body: &JsonBody,
     before: VhostDetails,
@@ -181,7 +180,7 @@ pub(crate) fn parse_details(
         Some(other) => {
             let supported: Vec<&str> = queue_types().collect();
             return Err(Error::bad_request(format!(
-                "unsupported default queue type '{other}'; there are {}",
+                "unsupported default queue type '{other}'; supported types are {}",
                 supported.join(" and ")
             )));
         }
@@ -218,7 +217,8 @@ pub(crate) async fn get(
     Ok(Json(vhost_stats.vhost_with_totals_json(&table, &name)))
 }
 
-/// A virtual host runs wherever its node does, so there is nothing to start where the node does not run.
+/// Accepts RabbitMQ's request to start a virtual host on a node. Virtual hosts run whenever their
+/// node does, so this only checks that the node is up.
 pub(crate) async fn start(
     State(node): NodeState,
     PathParams((vhost, name)): PathParams<(String, String)>,
@@ -233,18 +233,19 @@ pub(crate) async fn start(
         return Ok(StatusCode::NO_CONTENT);
     }
     Err(Error::unavailable(format!(
-        "node '{name}' is down: its virtual hosts run as soon as it does"
+        "node '{name}' is down; its virtual hosts start when the node starts"
     )))
 }
 
-/// Makes a virtual host, in which whoever makes it may do everything, as in RabbitMQ. Of one that is there, it changes what the body names.
+/// Creates a virtual host and grants the calling user full permissions in it, as in RabbitMQ. For
+/// an existing virtual host, updates the fields present in the body.
 pub(crate) async fn put(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(name): PathParams<String>,
     body: JsonBody,
 ) -> Result<StatusCode, Error> {
-    check_name("name of the virtual host", &name)?;
+    check_name("virtual host name", &name)?;
     let (existed, metadata_fields) = {
         let table = node.metadata().table().read();
         let before = table.vhost_details(&name).cloned();

@@ -1,4 +1,4 @@
-//! The limits of a node's memory and disk alarms, changed while it runs.
+//! Handler that changes a node's memory and disk alarm thresholds at runtime.
 
 use crate::access::current_actor;
 use crate::error::Error;
@@ -16,8 +16,7 @@ pub(crate) async fn set(
 ) -> Result<StatusCode, Error> {
     let new = parse_watermarks(body).ok_or_else(|| {
         Error::bad_request(
-            "give memory, disk_free or both, each as {\"bytes\": N} or {\"of_memory\": X}; \
-             none is negative, and memory's of_memory is 1 at most",
+            "specify memory, disk_free or both, each as {\"bytes\": N} or {\"of_memory\": X}; values must not be negative, and of_memory must be at most 1 for memory",
         )
     })?;
     let id = find_node_id(&node, &name)?;

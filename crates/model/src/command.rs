@@ -1,46 +1,50 @@
-//! Commands: every change of the replicated table. They are the entries of the metadata log, so their archived form is a stored format.
+//! Commands that change the replicated routing table. They are the entries of the metadata log, so
+//! their rkyv layout is a stored format.
 //!
-//! `arguments` are the raw bytes of an AMQP field table's entries (without its length), as the client sent them, already checked for form.
-//! Names are UTF-8 of at most 255 bytes; routing and binding keys are any bytes, at most 255.
+//! `arguments` fields hold the raw entries of an AMQP field table, without the length prefix, as
+//! the client sent them. They have already been checked to be well formed. Names are UTF-8, and
+//! routing and binding keys are arbitrary bytes; both are at most 255 bytes long.
 
 use crate::definition::Definition;
 use crate::ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Queues that one import may declare. The objects that an entry of the log creates are numbered
-/// with 16 bits; other commands of the entry need numbers, too.
+/// Maximum queues that one import may declare. Objects created by a log entry are numbered with 16
+/// bits, and the entry's other commands need numbers too.
 pub const IMPORTED_QUEUES_MAX: usize = 50_000;
 
-/// A change of the replicated table.
+/// A change to the replicated routing table.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub enum Command {
-    /// First command of a cluster: its identity and its fixed number of shards. A second one is refused.
+    /// The first command of a cluster, which fixes its identity and shard count. A second one is
+    /// refused.
     BootstrapCluster {
-        /// Identity of the cluster, drawn by its founder.
+        /// The cluster's identity, chosen at random by the bootstrap member.
         cluster: u128,
         /// Number of shards, at least 1; never changes.
         shards: u16,
     },
-    /// A node is up under an incarnation: new nodes are added, a known one gets its new address and incarnation.
+    /// Marks a node as up. Adds a new node, or updates the address and incarnation of a known one.
     NodeUp(NodeUp),
-    /// A node's incarnation has ended (its lease ran out and it was not renewed): its exclusive and non-durable queues are deleted.
+    /// Ends a node's incarnation after its lease has expired, and deletes its exclusive and
+    /// non-durable queues.
     NodeDown {
         /// The node.
         node: NodeId,
-        /// The incarnation that ended: ignored if the node is up under a later one.
+        /// The incarnation that ended. The command is ignored if the node is up under a later one.
         incarnation: Incarnation,
     },
-    /// A node left for good, or was replaced.
+    /// Removes a node that has left permanently or was replaced.
     NodeForgotten {
         /// The node.
         node: NodeId,
     },
-    /// Creates a virtual host with its pre-declared exchanges. An existing one is fine.
+    /// Creates a virtual host with its pre-declared exchanges. Succeeds if it already exists.
     PutVhost {
         /// Name.
         name: String,
     },
-    /// Deletes a virtual host and all that is in it.
+    /// Deletes a virtual host and all of its contents.
     DeleteVhost {
         /// Name.
         name: String,
@@ -52,65 +56,67 @@ pub enum Command {
         /// Name.
         name: String,
     },
-    /// Creates or replaces what a user may do in a virtual host.
+    /// Creates or replaces a user's permissions in a virtual host.
     SetPermission(Permission),
-    /// Takes all permissions of a user in a virtual host away.
+    /// Removes a user's permissions in a virtual host.
     ClearPermission {
         /// The user.
         user: String,
         /// The virtual host.
         vhost: String,
     },
-    /// exchange.declare that is not passive.
+    /// A non-passive `exchange.declare`.
     DeclareExchange(DeclareExchange),
-    /// exchange.delete.
+    /// `exchange.delete`.
     DeleteExchange {
         /// Virtual host.
         vhost: String,
         /// Name.
         name: String,
-        /// Refuse (406) while it is the source of a binding.
+        /// Refuse with 406 if the exchange is the source of a binding.
         if_unused: bool,
     },
-    /// queue.declare that is not passive.
+    /// A non-passive `queue.declare`.
     DeclareQueue(DeclareQueue),
-    /// queue.delete by name. The conditions `if-unused` and `if-empty` are checked with the queue's
-    /// owner before this is proposed.
+    /// `queue.delete` by name. The queue leader checks `if-unused` and `if-empty` before this is
+    /// proposed.
     DeleteQueue {
         /// Virtual host.
         vhost: String,
         /// Name.
         name: String,
-        /// When given, only this life of the queue is meant; another one is left alone (outcome as for a missing queue).
+        /// If set, deletes the queue only if it has this id. Otherwise the outcome is that for a
+        /// missing queue.
         only: Option<QueueId>,
-        /// The session that asks: an exclusive queue of another session is refused (405).
+        /// The requesting session. Another session's exclusive queue is refused with 405.
         session: SessionId,
     },
-    /// queue.bind and exchange.bind.
+    /// `queue.bind` or `exchange.bind`.
     Bind(Binding),
-    /// queue.unbind and exchange.unbind.
+    /// `queue.unbind` or `exchange.unbind`.
     Unbind(Binding),
-    /// A session has ended: its exclusive queues are deleted.
+    /// Deletes the exclusive queues of a session that has ended.
     SessionClosed {
         /// The session.
         session: SessionId,
     },
-    /// A shard's owner changes (leadership handed over).
+    /// Transfers the leadership of a shard.
     MoveShard {
         /// The shard.
         shard: ShardId,
-        /// Its new owner; must be up.
+        /// The new leader, which must be up.
         to: NodeId,
     },
-    /// Says which nodes are to hold replicas of shards. The first placement of a shard founds its group.
+    /// Assigns the replicas of shards to nodes. A shard's first placement bootstraps its Raft
+    /// group.
     PlaceShards {
-        /// The placements that change; other shards stay as they are.
+        /// The changed placements. Other shards are unaffected.
         placements: Vec<Placement>,
     },
-    /// Creates or replaces a policy or an operator policy. The queues and exchanges that it applies
-    /// to follow at once.
+    /// Creates or replaces a policy or an operator policy. It takes effect immediately on matching
+    /// queues and exchanges.
     PutPolicy(Policy),
-    /// Takes a policy away. One that is not there is fine.
+    /// Deletes a policy. Succeeds if it does not exist.
     DeletePolicy {
         /// Virtual host.
         vhost: String,
@@ -123,89 +129,91 @@ pub enum Command {
     PutGlobalParameter {
         /// Name.
         name: String,
-        /// JSON.
+        /// The value, as JSON.
         value: String,
     },
-    /// Takes a global parameter away. One that is not there is fine.
+    /// Deletes a global parameter. Succeeds if it does not exist.
     DeleteGlobalParameter {
         /// Name.
         name: String,
     },
-    /// Creates or replaces what routing keys a user may use with a topic exchange.
+    /// Creates or replaces a user's permissions on a topic exchange.
     SetTopicPermission(TopicPermission),
-    /// Takes topic permissions of a user in a virtual host away.
+    /// Removes a user's topic permissions in a virtual host.
     ClearTopicPermissions {
         /// The user.
         user: String,
         /// The virtual host.
         vhost: String,
-        /// Of this exchange; of all if none is named.
+        /// The exchange, or `None` for all exchanges.
         exchange: Option<String>,
     },
-    /// Says whether a node is to be emptied: nothing more is placed on it, and the replicas and leaderships that it has go to the others.
+    /// Starts or stops draining a node. A draining node gets no new placements, and its replicas
+    /// and leaderships move to other nodes.
     DrainNode {
         /// The node.
         node: NodeId,
-        /// Whether it is drained from now on, or takes its share again.
+        /// True to drain the node, false to return it to service.
         draining: bool,
     },
-    /// Replaces what is said of a virtual host.
+    /// Replaces the details of a virtual host.
     SetVhostDetails {
         /// The virtual host.
         vhost: String,
-        /// Its details from now on.
+        /// The new details.
         details: VhostDetails,
     },
     /// Creates or replaces a parameter of a virtual host.
     PutParameter {
-        /// Which one.
+        /// The parameter's key.
         parameter: ParameterKey,
-        /// JSON.
+        /// The value, as JSON.
         value: String,
     },
-    /// Takes a parameter away. One that is not there is fine.
+    /// Deletes a parameter. Succeeds if it does not exist.
     DeleteParameter(ParameterKey),
-    /// Sets a limit of a virtual host, or takes it away. It holds for what comes from then on.
+    /// Sets or clears a virtual host limit. Existing connections and queues are unaffected.
     SetVhostLimit {
         /// The virtual host.
         vhost: String,
-        /// Which limit.
+        /// The kind of limit.
         limit: VhostLimit,
-        /// How many; a negative number sets no bound.
+        /// The maximum. A negative number means unlimited, and `None` clears the limit.
         value: Option<i64>,
     },
-    /// Sets a limit of a user, or takes it away. It holds for what comes from then on.
+    /// Sets or clears a user limit. Existing connections and channels are unaffected.
     SetUserLimit {
         /// The user.
         user: String,
-        /// Which limit.
+        /// The kind of limit.
         limit: UserLimit,
-        /// How many; a negative number sets no bound.
+        /// The maximum. A negative number means unlimited, and `None` clears the limit.
         value: Option<i64>,
     },
-    /// Defines many things in their order: all of them, or, if one is refused, none.
+    /// Applies definitions in order and atomically: if one is refused, none takes effect.
     Import {
-        /// At most [`IMPORTED_QUEUES_MAX`] queues are among them.
+        /// The definitions, which may include at most [`IMPORTED_QUEUES_MAX`] queues.
         definitions: Vec<Definition>,
     },
-    /// All nodes know this level: what it has brought may be written from now on. One that is not beyond the cluster's changes nothing.
+    /// Raises the cluster's feature level once all nodes support it, which enables its formats. Has
+    /// no effect unless the level is higher than the current one.
     RaiseLevel {
-        /// A [`Level`](crate::Level).
+        /// A [`FeatureLevel`](crate::FeatureLevel).
         level: u8,
     },
-    /// Changes nothing. Like any command it is answered when every node that routes has applied it,
-    /// and so all that its proposer knew.
+    /// Changes nothing. Like any command, it completes once every routing node has applied it, and
+    /// therefore also all entries that its proposer had seen.
     Barrier,
 }
 
 /// The descriptive details of a virtual host.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct VhostDetails {
-    /// Its purpose.
+    /// A free-form description.
     pub description: String,
-    /// Tags, for people.
+    /// Free-form tags.
     pub tags: Vec<String>,
-    /// The type of queues whose declaration names none, where such a queue can be of that type.
+    /// The type of queues declared without one, provided that the queue can have that type.
     pub default_queue_type: Option<String>,
 }
 
@@ -214,7 +222,7 @@ pub struct VhostDetails {
 pub struct ParameterKey {
     /// The virtual host.
     pub vhost: String,
-    /// The component that it belongs to: a plugin, a tool.
+    /// The component that owns the parameter, such as a plugin or tool.
     pub component: String,
     /// Name.
     pub name: String,
@@ -234,21 +242,22 @@ pub enum VhostLimit {
 pub enum UserLimit {
     /// Client connections.
     MaxConnections,
-    /// Channels of all their connections.
+    /// Channels across all of the user's connections.
     MaxChannels,
 }
 
-/// Where a shard's replicas are to be.
+/// The nodes assigned to a shard.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Placement {
     /// The shard.
     pub shard: ShardId,
-    /// Nodes that are to hold replicas, the preferred leader first.
+    /// The nodes that should hold replicas, with the preferred leader first.
     pub replicas: Vec<NodeId>,
 }
 
-/// The routing keys that a user may use with one topic exchange; without such a record, any.
-/// Patterns are regular expressions in which `{username}` and `{vhost}` stand for what they say.
+/// The routing keys that a user may use with one topic exchange. Without such a record, all keys
+/// are allowed. The patterns are regular expressions in which `{username}` and `{vhost}` are
+/// substituted.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct TopicPermission {
     /// The user.
@@ -257,18 +266,19 @@ pub struct TopicPermission {
     pub vhost: String,
     /// The exchange, which need not exist.
     pub exchange: String,
-    /// Routing keys that may be published with.
+    /// Pattern of the routing keys allowed for publishing.
     pub write: String,
-    /// Binding keys that may be bound with.
+    /// Pattern of the keys allowed for binding.
     pub read: String,
 }
 
-/// A policy: arguments for all queues and exchanges of a virtual host whose names match. Its name is unique among those of its kind in the virtual host.
+/// A policy: arguments for all queues and exchanges of a virtual host whose names match a pattern.
+/// Its name is unique per virtual host and kind of policy.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Policy {
     /// Virtual host.
     pub vhost: String,
-    /// Whether it is an operator policy, which bounds what policies may set.
+    /// Whether it is an operator policy, which limits the values that policies may set.
     pub operator: bool,
     /// Name.
     pub name: String,
@@ -276,7 +286,7 @@ pub struct Policy {
     pub pattern: String,
     /// The kinds of objects that it applies to.
     pub apply_to: ApplyTo,
-    /// Of several that match the one with the greatest priority applies.
+    /// If several policies match, the one with the highest priority applies.
     pub priority: i64,
     /// Raw field table entries.
     pub definition: Vec<u8>,
@@ -299,18 +309,18 @@ pub enum ApplyTo {
     Streams,
 }
 
-/// A node's incarnation comes into service.
+/// Announces that an incarnation of a node is in service.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct NodeUp {
-    /// Identity.
+    /// The node's id.
     pub node: NodeId,
-    /// Name from its configuration, unique in the cluster among nodes that are not forgotten.
+    /// The configured name, which is unique among the cluster's current members.
     pub name: String,
     /// QUIC address, `host:port`.
     pub address: String,
-    /// AMQP address to show to people, `host:port`.
+    /// AMQP address for display, `host:port`.
     pub amqp: String,
-    /// HTTP address to show to people, `host:port`.
+    /// HTTP address for display, `host:port`.
     pub http: String,
     /// The incarnation.
     pub incarnation: Incarnation,
@@ -321,27 +331,29 @@ pub struct NodeUp {
 pub struct User {
     /// Name.
     pub name: String,
-    /// The password's hash in the form that `hashing` names; empty: no password login.
+    /// The password hash, in the format given by `hashing`. If empty, password login is disabled.
     pub password_hash: Vec<u8>,
-    /// How `password_hash` was made.
+    /// The algorithm of `password_hash`.
     pub hashing: PasswordHashing,
     /// Tags (`administrator`, `management`, …).
     pub tags: Vec<String>,
 }
 
-/// How a password hash was made.
+/// A password hashing algorithm.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PasswordHashing {
-    /// RabbitMQ's `rabbit_password_hashing_sha256`: 4 bytes of salt, then SHA-256 of salt and password.
+    /// RabbitMQ's `rabbit_password_hashing_sha256`: 4 bytes of salt, then SHA-256 of salt and
+    /// password.
     SaltedSha256,
-    /// RabbitMQ's `rabbit_password_hashing_sha512`: 4 bytes of salt, then SHA-512 of salt and password.
+    /// RabbitMQ's `rabbit_password_hashing_sha512`: 4 bytes of salt, then SHA-512 of salt and
+    /// password.
     SaltedSha512,
     /// Argon2id, as a PHC string (`$argon2id$v=19$m=…`) with its parameters and its salt.
     Argon2id,
 }
 
-/// A user's permissions in a virtual host: three regular expressions over resource names,
-/// RabbitMQ's form.
+/// A user's permissions in a virtual host: three regular expressions over resource names, as in
+/// RabbitMQ.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Permission {
     /// The user.
@@ -356,7 +368,7 @@ pub struct Permission {
     pub read: String,
 }
 
-/// exchange.declare.
+/// The arguments of `exchange.declare`.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct DeclareExchange {
     /// Virtual host.
@@ -367,7 +379,7 @@ pub struct DeclareExchange {
     pub kind: String,
     /// Survives a restart of the whole cluster.
     pub durable: bool,
-    /// Deleted when its last binding as a source goes.
+    /// Deleted when the last binding that has it as its source is removed.
     pub auto_delete: bool,
     /// Cannot be published to by clients.
     pub internal: bool,
@@ -375,41 +387,42 @@ pub struct DeclareExchange {
     pub arguments: Vec<u8>,
 }
 
-/// queue.declare.
+/// The arguments of `queue.declare`.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct DeclareQueue {
     /// Virtual host.
     pub vhost: String,
-    /// Name; never empty (the session makes the `amq.gen-` names).
+    /// The name, which is never empty: the session generates `amq.gen-` names beforehand.
     pub name: String,
     /// Survives a restart of the whole cluster.
     pub durable: bool,
-    /// Belongs to `session` alone and goes with it.
+    /// Accessible only to `session`, and deleted when that session ends.
     pub exclusive: bool,
-    /// Deleted when its last consumer goes.
+    /// Deleted when its last consumer is removed.
     pub auto_delete: bool,
-    /// The name was made by the server, so its `amq.` prefix is allowed.
+    /// The server generated the name, so the `amq.` prefix is allowed.
     pub server_named: bool,
     /// Raw field table entries.
     pub arguments: Vec<u8>,
-    /// The session that declares.
+    /// The declaring session.
     pub session: SessionId,
-    /// Where its contents are to live, chosen by the proposing node. A place on a node incarnation that is not up is refused as [`crate::CommandOutcome::Retry`].
+    /// Where the queue's messages are stored, chosen by the proposing node. A location on a node
+    /// incarnation that is not up results in [`crate::CommandOutcome::Retry`].
     pub location: QueueLocation,
 }
 
-/// Where a queue's contents live.
+/// Where a queue's messages are stored.
 #[derive(
     Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug,
 )]
 pub enum QueueLocation {
-    /// With the owner of a shard, whoever that is at the time.
+    /// In a replicated shard, served by its current leader.
     Shard(ShardId),
-    /// In the memory of one incarnation of one node; gone with it.
+    /// In the memory of one incarnation of one node, and lost when that incarnation ends.
     Node(NodeId, Incarnation),
 }
 
-/// A binding, by all that identifies it.
+/// The fields that identify a binding, and the session that adds or removes it.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Binding {
     /// Virtual host.
@@ -422,7 +435,7 @@ pub struct Binding {
     pub key: Vec<u8>,
     /// Raw field table entries.
     pub arguments: Vec<u8>,
-    /// The session that asks: an exclusive queue of another session is refused (405).
+    /// The requesting session. Another session's exclusive queue is refused with 405.
     pub session: SessionId,
 }
 

@@ -1,89 +1,94 @@
-//! The messages between a session and a queue's owner about a consumer.
+//! Consumer types shared by sessions and queue leaders: ids, subscription options, settlements and
+//! flow-control credit.
 
 use crate::command::QueueLocation;
 use crate::ids::{QueueId, SessionId};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// A consumer: a number that its session gives it and never uses again. A session's gets from a queue count as a consumer, too.
+/// Identifies a consumer by its session and a number that the session never reuses. A session's
+/// gets from a queue also use a consumer id.
 #[derive(
     Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug,
 )]
 pub struct ConsumerId {
     /// The session.
     pub session: SessionId,
-    /// Its number within the session.
+    /// The consumer's number within the session.
     pub number: u32,
 }
 
-/// A queue as a session addresses it.
+/// The address that a session uses to reach a queue.
 #[derive(
     Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug,
 )]
 pub struct QueueRef {
-    /// This life of the queue.
+    /// The queue's id, which changes if the queue is deleted and redeclared.
     pub id: QueueId,
-    /// Where its contents live.
+    /// Where the queue's messages are stored.
     pub location: QueueLocation,
 }
 
-/// How a consumer is to be served.
+/// The delivery mode and prefetch limit of a consumer.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Subscription {
     /// Messages need no acknowledgement.
     pub no_ack: bool,
-    /// Nobody else may consume.
+    /// No other consumer may use the queue.
     pub exclusive: bool,
-    /// At most so many unacknowledged messages; 0: no limit. Not applied without acknowledgement.
+    /// Maximum unacked messages; 0 means unlimited. Ignored with `no_ack`.
     pub prefetch: u32,
-    /// Each delivery needs leave: the channel has a limit shared by its consumers.
+    /// Each delivery needs a permit, because the channel has a prefetch limit shared by its
+    /// consumers.
     pub needs_permits: bool,
 }
 
-/// A consumer's arguments. They are no part of [`Subscription`], whose form is older than level 3.
+/// A consumer's arguments. They are separate from [`Subscription`], whose wire format predates
+/// feature level 3.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ConsumerOptions {
     /// Consumers of a higher priority are served first.
     pub priority: i32,
-    /// How long it may hold a message, in place of what its queue allows.
+    /// How long a message may stay unacked. Overrides the queue's consumer timeout.
     pub timeout_ms: Option<u64>,
-    /// Its client does not acknowledge, whether or not its session does so for it.
+    /// The client does not acknowledge, even if its session settles messages on its behalf.
     pub no_ack: bool,
 }
 
-/// The ways in which a consumer settles messages that it holds.
+/// How a consumer settles unacked messages.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Settlement {
-    /// Done with: they are gone.
+    /// Acknowledged by the client and removed.
     Accept,
-    /// Gone as well, since its client does not acknowledge: nobody has accepted it.
+    /// Removed by the session on behalf of a no-ack consumer. Not counted as an acknowledgement.
     AutoAck,
-    /// The same, of a get that is answered when it is known to be gone: it must not wait.
+    /// Like `AutoAck`, for a no-ack get. The client's response waits for the removal, so it is
+    /// logged without delay.
     AutoAckGet,
-    /// Not wanted: gone (dead-lettered where the queue says so).
+    /// Rejected: dropped, or dead-lettered if the queue is configured for it.
     Discard,
-    /// Back to their places, marked as redelivered.
+    /// Requeued at the original position and flagged as redelivered.
     Requeue,
-    /// The same, and the delivery counts as failed. From level 3 on.
+    /// Like `Requeue`, but the delivery counts as failed. Requires feature level 3.
     Fail,
 }
 
-/// How much more a session can take for one consumer before it has written out what it has.
+/// Flow-control credit: how many more bytes a session can buffer for one consumer.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Credit {
-    /// Bytes of records, each counted with [`Credit::OVERHEAD`].
+    /// Record bytes, plus [`Credit::OVERHEAD`] per message.
     pub bytes: u32,
 }
 
 impl Credit {
-    /// The cost of a message besides its record.
+    /// The credit charged per message in addition to its record.
     pub const OVERHEAD: u32 = 64;
-    /// A consumer's initial credit: enough to keep a socket busy while credit comes back, little
-    /// enough that a client which does not read costs little.
+    /// A consumer's initial credit. It is large enough to keep a socket busy while credit is
+    /// returned, and small enough that a client that does not read uses little memory.
     pub const WINDOW: Credit = Credit {
         bytes: 2 * 1024 * 1024,
     };
 
-    /// The cost of one record of `len` bytes.
+    /// Returns the credit charged for a record of `len` bytes.
     #[inline]
     pub fn cost(len: u32) -> i64 {
         i64::from(len) + i64::from(Self::OVERHEAD)

@@ -1,4 +1,5 @@
-//! Definitions: what a command can import, many at once and all or none of them. Archived with [`crate::Command`], so their form is a stored format, too.
+//! Definitions of the objects that an import creates atomically. They are archived within a
+//! [`crate::Command`], so their rkyv layout is a stored format.
 
 use crate::command::{
     Binding, Command, DeclareExchange, DeclareQueue, Destination, ParameterKey, Permission, Policy,
@@ -7,7 +8,7 @@ use crate::command::{
 use rkyv::{Archive, Deserialize, Serialize};
 use std::fmt;
 
-/// One thing that is defined; each does what the command of its name does.
+/// One imported object. Each variant has the same effect as the corresponding command.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub enum Definition {
     /// A virtual host.
@@ -19,7 +20,7 @@ pub enum Definition {
     VhostDetails {
         /// The virtual host.
         vhost: String,
-        /// Its details from now on.
+        /// The new details.
         details: VhostDetails,
     },
     /// A user.
@@ -40,37 +41,38 @@ pub enum Definition {
     GlobalParameter {
         /// Name.
         name: String,
-        /// JSON.
+        /// The value, as JSON.
         value: String,
     },
     /// A parameter of a virtual host.
     Parameter {
-        /// Which one.
+        /// The parameter's key.
         parameter: ParameterKey,
-        /// JSON.
+        /// The value, as JSON.
         value: String,
     },
-    /// A limit of a virtual host, or that it has none.
+    /// Sets or clears a virtual host limit.
     VhostLimit {
         /// The virtual host.
         vhost: String,
-        /// Which limit.
+        /// The kind of limit.
         limit: VhostLimit,
-        /// How many; a negative number sets no bound.
+        /// The maximum. A negative number means unlimited, and `None` clears the limit.
         value: Option<i64>,
     },
-    /// A limit of a user, or that it has none.
+    /// Sets or clears a user limit.
     UserLimit {
         /// The user.
         user: String,
-        /// Which limit.
+        /// The kind of limit.
         limit: UserLimit,
-        /// How many; a negative number sets no bound.
+        /// The maximum. A negative number means unlimited, and `None` clears the limit.
         value: Option<i64>,
     },
 }
 
-/// The definition that does what a command does. A command that defines nothing is given back.
+/// Converts a command to the equivalent definition. A command that defines nothing is returned as
+/// the error.
 impl TryFrom<Command> for Definition {
     type Error = Box<Command>;
 
@@ -122,7 +124,7 @@ impl TryFrom<Command> for Definition {
     }
 }
 
-/// Names the defined object, for people.
+/// Describes the defined object for use in error messages.
 impl fmt::Display for Definition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

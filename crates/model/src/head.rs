@@ -1,41 +1,45 @@
-//! The little that a queue reads of a message's record: its size, flags, priority and times.
+//! The metadata that a queue reads from a message record: body size, flags, priority, TTL and
+//! delay.
 //!
-//! The publisher's node finds these in the properties once, and writes them into a long head:
-//! `which (1) [priority (1)] [time to live (8)] [delay (8)]`, with a bit of `which` for each, the
-//! lowest first. Further bytes are a later level's. Only of a record from before level 4 does a
-//! queue read the properties.
+//! The publisher's node parses these from the AMQP properties once and writes them into the
+//! record's header extension: `present (1) [priority (1)] [TTL (8)] [delay (8)]`. `present` has one
+//! bit per field, lowest bit first. Further bytes are reserved for later feature levels. For a
+//! record without an extension, such as one written before feature level 4, the properties are
+//! parsed instead.
 
 use crate::message::{FLAGS_AT, Message, extension, insert_extension};
 use warren_protocol::{Properties, Table, Value, priority_and_expiration};
 
-/// The header that delays a publish to an exchange of the type `x-delayed-message`.
+/// The header that delays a message published to an `x-delayed-message` exchange.
 pub const EXCHANGE_DELAY: &str = "x-delay";
 /// The header that delays any publish.
 pub const DELIVERY_DELAY: &str = "x-delivery-delay";
 
-/// Flags of a record. Releases before level 3 pass over them, and never set one.
+/// The flags of a record. Releases before feature level 3 ignore them and never set them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RecordFlags(u8);
 
 impl RecordFlags {
-    /// The broker wrote the header `x-death`. One that a client sent means nothing.
+    /// The broker wrote the `x-death` header. One sent by a client is not trusted.
     pub const DEAD_LETTER: Self = Self(1 << 1);
-    /// The header `BCC` is kept for dead-lettering, and no consumer may see it.
+    /// The record has a `BCC` header, which is kept for dead-lettering and must be hidden from
+    /// consumers.
     pub const HAS_BCC: Self = Self(1 << 2);
-    /// The header [`EXCHANGE_DELAY`] counts.
+    /// The [`EXCHANGE_DELAY`] header is in effect.
     pub const EXCHANGE_DELAY: Self = Self(1 << 3);
-    /// The header [`DELIVERY_DELAY`] counts.
+    /// The [`DELIVERY_DELAY`] header is in effect.
     pub const DELIVERY_DELAY: Self = Self(1 << 4);
-    /// A dead-letter routing key has replaced all keys: the header `CC` is only shown.
+    /// A dead-letter routing key has replaced all keys, so the `CC` header is no longer used for
+    /// routing.
     pub const KEYS_REPLACED: Self = Self(1 << 5);
 
-    /// The flags of the record at the start of these bytes.
+    /// Reads the flags of the record at the start of `record`.
     #[inline]
     pub fn of(record: &[u8]) -> Self {
         Self(record.get(FLAGS_AT).copied().unwrap_or(0))
     }
 
-    /// Sets these flags in the record at the start of these bytes.
+    /// Sets these flags in the record at the start of `record`.
     #[inline]
     pub fn set_in(self, record: &mut [u8]) {
         if let Some(flags) = record.get_mut(FLAGS_AT) {
@@ -43,19 +47,19 @@ impl RecordFlags {
         }
     }
 
-    /// Whether any of those flags is set.
+    /// Whether any flag in `any` is set.
     #[inline]
     pub fn has(self, any: Self) -> bool {
         self.0 & any.0 != 0
     }
 
-    /// These flags, but for those.
+    /// Returns these flags with those in `other` cleared.
     #[must_use]
     pub fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// The header that delays the message, if one does.
+    /// Returns the name of the header that delays the message, if any.
     #[inline]
     pub fn delay_header(self) -> Option<&'static str> {
         if self.has(Self::DELIVERY_DELAY) {
@@ -65,8 +69,8 @@ impl RecordFlags {
         }
     }
 
-    /// The flags of a publish with these headers. `delaying`: its way leads through an exchange of
-    /// the type `x-delayed-message`.
+    /// Computes the flags for a publish with these headers. `delaying` is true if the message is
+    /// routed through an `x-delayed-message` exchange.
     pub fn for_publish(headers: Table<'_>, delaying: bool) -> Self {
         let flag = |(name, value): (warren_protocol::ShortStr<'_>, Value<'_>)| {
             let delays =
@@ -96,22 +100,23 @@ impl std::ops::BitOr for RecordFlags {
 /// The fields of a record that a queue reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RecordMetadata {
-    /// Bytes of the body.
+    /// The size of the body in bytes.
     pub body_bytes: u32,
     /// The record's flags.
     pub flags: RecordFlags,
-    /// The property `priority`.
+    /// The `priority` property.
     pub priority: Option<u8>,
-    /// The property `expiration`.
+    /// The `expiration` property.
     pub ttl_ms: Option<u64>,
     /// How long after its arrival the message becomes ready.
     pub delay_ms: u64,
 }
 
 impl RecordMetadata {
-    /// Reads a record. One that is malformed has nothing special: its consumer's session reports
-    /// it.
-    // A head that is returned through memory is written by fields and read whole, which stalls.
+    /// Reads the metadata of a record. A malformed record yields the defaults; the consumer's
+    /// session reports the error.
+    // Inlined because a value returned through memory is written by field and read whole, which
+    // stalls the CPU.
     #[inline(always)]
     pub fn of(record: &[u8]) -> Self {
         let Ok(message) = Message::read(record, 0) else {
@@ -142,7 +147,7 @@ impl RecordMetadata {
         }
     }
 
-    /// The priority and times of a message with these properties and flags.
+    /// Parses the priority, TTL and delay from encoded AMQP properties.
     #[inline(always)]
     pub fn from_properties(properties: &[u8], flags: RecordFlags) -> Self {
         let (priority, expiration) = priority_and_expiration(properties);
@@ -161,13 +166,13 @@ impl RecordMetadata {
         headers.get(header).map(|value| delay_ms(&value))
     }
 
-    /// Whether there is anything for a long head to say.
+    /// Whether there is a priority, TTL or delay to store in a header extension.
     #[inline]
     pub fn needs_extension(&self) -> bool {
         self.priority.is_some() || self.ttl_ms.is_some() || self.delay_ms > 0
     }
 
-    /// Writes priority and times into the record at `start`, the last of its block.
+    /// Writes the header extension into the record at `start`, which must be the last in `block`.
     pub fn write(&self, block: &mut Vec<u8>, start: usize) {
         let (mut bytes, mut end) = ([0; 2 + 1 + 8 + 8], 2);
         let delay_ms = Some(self.delay_ms).filter(|ms| *ms > 0);
@@ -188,7 +193,8 @@ impl RecordMetadata {
     }
 }
 
-/// The delay that a header's value asks for: an integer, a float or a number as text.
+/// Parses a delay header, which may be an integer, a float or a numeric string. Invalid and
+/// negative values yield 0.
 pub fn delay_ms(value: &Value<'_>) -> u64 {
     let requested = if let Value::LongStr(text) = value {
         number(text).map(i128::from)

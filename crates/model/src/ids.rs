@@ -1,9 +1,11 @@
-//! Ids: small copyable newtypes, so that a node's number is never taken for a queue's.
+//! Small copyable id types. They are newtypes, so that one kind of id cannot be mistaken for
+//! another.
 
 use rkyv::{Archive, Deserialize, Serialize};
 use std::fmt;
 
-/// Identity of a node: drawn at random when its data folder is created, so that a node whose data is lost comes back as another one.
+/// The identity of a node. It is chosen at random when the data directory is created, so a node
+/// that loses its data rejoins as a different node.
 #[derive(
     Archive,
     Serialize,
@@ -21,7 +23,8 @@ use std::fmt;
 #[rkyv(derive(Debug, PartialEq, Eq))]
 pub struct NodeId(pub u64);
 
-/// Counts the starts of one node's process: first start 1. Stored in the node's data folder before anything else is done.
+/// Counts the starts of a node, beginning at 1. It is persisted in the data directory before the
+/// node does anything else.
 #[derive(
     Archive,
     Serialize,
@@ -39,9 +42,12 @@ pub struct NodeId(pub u64);
 #[rkyv(derive(Debug, PartialEq, Eq))]
 pub struct Incarnation(pub u64);
 
-/// Identity of one life of a queue, never used again: a queue that is deleted and declared anew has another id, so that
-/// publishes, acknowledgements and clean-ups meant for the old one never touch the new one.
-/// Value: the log index of the entry that created it, shifted left by 16, plus the number of the command within that entry.
+/// The identity of a queue, which is never reused. A queue that is deleted and redeclared gets a
+/// new id, so that publishes, acknowledgements and cleanups for the old queue cannot affect the new
+/// one.
+///
+/// The value is the index of the log entry that created the queue, shifted left by 16, plus the
+/// command's number within that entry.
 #[derive(
     Archive,
     Serialize,
@@ -60,18 +66,19 @@ pub struct Incarnation(pub u64);
 pub struct QueueId(pub u64);
 
 impl QueueId {
-    /// The id of the queue that command number `position` of log entry `index` creates.
+    /// Returns the id of the queue created by command number `position` of log entry `index`.
     pub fn new(index: u64, position: u16) -> Self {
         Self(index << 16 | u64::from(position))
     }
 
-    /// The log index at which this queue was created: a table applied to less cannot know it.
+    /// Returns the log index at which the queue was created. A routing table that has not applied
+    /// this index cannot contain the queue.
     pub fn created_at(self) -> u64 {
         self.0 >> 16
     }
 }
 
-/// Number of a shard, from 0 up to the cluster's number of shards.
+/// The number of a shard, from 0 to one less than the cluster's shard count.
 #[derive(
     Archive,
     Serialize,
@@ -89,7 +96,7 @@ impl QueueId {
 #[rkyv(derive(Debug, PartialEq, Eq))]
 pub struct ShardId(pub u16);
 
-/// One client connection: the node that serves it, that node's incarnation, and a number counted within the incarnation.
+/// Identifies a client connection by its node, that node's incarnation, and a sequence number.
 #[derive(
     Archive,
     Serialize,
@@ -110,7 +117,7 @@ pub struct SessionId {
     pub node: NodeId,
     /// The incarnation of that node in which the connection was opened.
     pub incarnation: Incarnation,
-    /// Counted from 1 within the incarnation; 0 stands for the node itself (HTTP API, housekeeping).
+    /// Starts at 1 in each incarnation. 0 denotes the node itself (HTTP API, housekeeping).
     pub number: u64,
 }
 

@@ -1,70 +1,73 @@
-//! Levels: what nodes of different releases may write and say to each other while a cluster is upgraded node by node.
+//! Feature levels, which determine the formats that nodes may store and send during a rolling
+//! upgrade.
 //!
-//! A release knows all levels up to [`Level::NEWEST`]. A cluster has one, too, which is part of the
-//! table: it rises when all nodes know more, and never falls. The forms that a level has brought
-//! are written and sent only once the cluster has come to it, so that a node of an older release
-//! never meets what it cannot read; a node that knows less than its cluster's level is not let in
-//! any more.
+//! A release supports all levels up to [`FeatureLevel::NEWEST`]. The cluster's level is stored in
+//! the routing table. It rises once all nodes support a higher level, and never falls. A format is
+//! used only after the cluster has reached its level, so an older node never sees data that it
+//! cannot read. A node that does not support the cluster's level cannot join.
 //!
-//! The levels have brought:
-//! 1. what every release knows
-//! 2. [`Command::Import`] and [`Command::RaiseLevel`]; a node asks whether the cluster has gone on
-//!    without a break before it comes up
-//! 3. two nodes that both know it tell each other which editions of their data there are; the
-//!    patterns of policies may look around; a policy passes over queues whose type lacks one of its
-//!    keys; direct replies; queues obey their rules
-//! 4. [`Command::Barrier`]; calls between lanes say their version; records with a long head;
-//!    entries say why messages left or came back; the times of unused queues and held messages
-//!    outlive a leader; the patterns of policies are read as PCRE reads them
-//! 5. a queue's index stores its marks by pages
-//! 6. a node whose data may be a copy asks the others how far they have come in each group
+//! Each level adds:
 //!
-//! A new command or request gets the next level, in the release that brings it. A form that is
-//! there never changes: `golden` tests hold it to its bytes.
+//! 1. The baseline that every release supports.
+//! 2. [`Command::Import`] and [`Command::RaiseLevel`]. Before it comes up, a node checks whether
+//!    the cluster has been running without interruption.
+//! 3. Exchange of data generations between two nodes that both support it; lookaround in policy
+//!    patterns; policies skip queues whose type does not support one of their keys; direct
+//!    reply-to; enforcement of queue settings.
+//! 4. [`Command::Barrier`]; versioned messages between queue workers; records with a header
+//!    extension; logged causes for removals and requeues; idle times and unacked ages that survive
+//!    a leader change; PCRE semantics for policy patterns.
+//! 5. Paged storage of delivery states in a queue's index.
+//! 6. A node whose data may be a restored copy queries its peers' positions in each Raft group.
+//!
+//! A new command or request gets the next level, in the release that introduces it. Released
+//! formats are immutable, which the golden tests enforce.
 
 use crate::command::Command;
 use crate::{QueueId, SessionId};
 
-/// A level.
+/// A version of the cluster-wide formats and protocols.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct FeatureLevel(pub u8);
 
 impl FeatureLevel {
-    /// The level that every release knows.
+    /// The level that every release supports.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
-    /// The newest that this release knows.
+    /// The highest level that this release supports.
     pub const NEWEST: FeatureLevel = FeatureLevel(6);
-    /// From here on [`Command::Import`] may be proposed.
+    /// Enables [`Command::Import`].
     pub const IMPORTS: FeatureLevel = FeatureLevel(2);
-    /// From here on a node asks before it comes up.
+    /// Enables the check, before a node comes up, of whether the cluster has run without
+    /// interruption.
     pub const CONTINUITY: FeatureLevel = FeatureLevel(2);
-    /// From here on nodes send each other direct replies.
+    /// Enables direct reply-to between nodes.
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
-    /// From here on [`Command::Barrier`] may be proposed.
+    /// Enables [`Command::Barrier`].
     pub const BARRIERS: FeatureLevel = FeatureLevel(4);
-    /// From here on nodes answer inquiries for the page's history and the lag of replicas.
+    /// Enables admin requests for the management UI's history and for replica lag.
     pub const HISTORY: FeatureLevel = FeatureLevel(3);
-    /// From here on a node knows what the edition of a node's data is.
+    /// Enables data generations, by which peers detect rolled-back data.
     pub const DATA_GENERATIONS: FeatureLevel = FeatureLevel(3);
-    /// From here on queues obey their [`crate::QueueSettings`], and shards' entries carry times and marks.
+    /// Enables [`crate::QueueSettings`], and arrival times and delivery states in shard log
+    /// entries.
     pub const QUEUE_SETTINGS: FeatureLevel = FeatureLevel(3);
-    /// From here on the patterns of policies may look around.
+    /// Enables lookaround in policy patterns.
     pub const PATTERN_LOOKAROUND: FeatureLevel = FeatureLevel(3);
-    /// From here on a policy passes over queues whose type lacks one of its keys.
+    /// Makes a policy skip queues whose type does not support one of its keys.
     pub const KEYS_BY_TYPE: FeatureLevel = FeatureLevel(3);
-    /// From here on calls between lanes say the level that they are written for.
+    /// Makes messages between queue workers carry the feature level that they are encoded for.
     pub const VERSIONED_CALLS: FeatureLevel = FeatureLevel(4);
-    /// From here on a record has its priority and times in its head.
+    /// Enables the record header extension, which holds the priority, TTL and delay.
     pub const HEADER_EXTENSIONS: FeatureLevel = FeatureLevel(4);
-    /// From here on shards' entries say why messages left or came back.
+    /// Makes shard log entries record why messages were removed or requeued.
     pub const CAUSES: FeatureLevel = FeatureLevel(4);
-    /// From here on a new leader is told how long queues were unused and messages held.
+    /// Passes queue idle times and unacked ages on to a new leader.
     pub const AGES: FeatureLevel = FeatureLevel(4);
-    /// From here on the patterns of policies are read as PCRE reads them.
+    /// Makes policy patterns follow PCRE semantics.
     pub const PCRE_PATTERNS: FeatureLevel = FeatureLevel(4);
-    /// From here on a queue's index stores its marks by pages.
+    /// Makes queue indexes store delivery states in pages.
     pub const PAGED_DELIVERY_STATES: FeatureLevel = FeatureLevel(5);
-    /// From here on a node says how far it has come in each group, when it is asked.
+    /// Enables requests for a node's position in each Raft group.
     pub const RAFT_POSITIONS: FeatureLevel = FeatureLevel(6);
 }
 
@@ -81,7 +84,7 @@ impl std::fmt::Display for FeatureLevel {
 }
 
 impl Command {
-    /// The least level at which all nodes can read it.
+    /// Returns the lowest feature level at which all nodes can decode this command.
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         match self {
@@ -122,8 +125,8 @@ impl Command {
         }
     }
 
-    /// [`Command::Barrier`] in the form that a cluster of this level reads. Before it was a command
-    /// of its own, it was the deletion of a queue that cannot be there.
+    /// Returns a barrier that a cluster at `level` can decode. Before [`Command::Barrier`] existed,
+    /// a barrier was the deletion of a queue that cannot exist.
     #[must_use]
     pub fn barrier_at(level: FeatureLevel, vhost: &str, session: SessionId) -> Self {
         if level >= FeatureLevel::BARRIERS {

@@ -1,11 +1,17 @@
-//! Names, ids, commands and records that the state machines and the wire share; no behaviour beyond encoding.
+//! Data types shared by Warren's state machines and wire formats: ids, commands, queue settings and
+//! message records. The crate has no behaviour beyond encoding and simple accessors.
 //!
-//! Flow: a session turns a client's request into a [`Command`]; the metadata group orders commands; every node applies them to its
-//! routing table and gets the same [`CommandOutcome`]. Published messages travel as [`message`] records in batches, unchanged from the
-//! session that decoded them to the queue that keeps them and the session that delivers them.
-//! Invariant: nothing here reads a clock, draws randomness or iterates a randomly ordered map.
+//! A session (one client connection) turns a client's request into a [`Command`]. The metadata Raft
+//! group orders the commands, and every node applies them to its routing table and gets the same
+//! [`CommandOutcome`]. Published messages travel in batches as [`message`] records, unchanged from
+//! the publishing session through the queue to the delivering session. `FeatureLevel` determines
+//! which formats a cluster may use during a rolling upgrade.
+//!
+//! Invariant: no code here reads a clock, uses randomness or iterates over a randomly ordered map.
+//!
+//! Within the workspace, this crate may depend only on `warren-protocol`.
 
-// rkyv's derive makes public archived twins that cannot be given docs.
+// rkyv's derive generates public archived types that cannot be documented.
 #![allow(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

@@ -1,24 +1,29 @@
-//! Message records: how a published message lies in a batch, in a queue's memory, on the wire between nodes and later in the log.
+//! Message records: the encoding of a published message in batches, in queue memory, between nodes
+//! and in the shard's log.
 //!
-//! A record is written once, by the session that decoded the publish, and only referred to afterwards. Layout, little endian:
-//! `body_len u32, properties_len u32, exchange_len u8, key_len u8, flags u8, version u8`, then exchange, routing key, properties (the content
-//! header's payload from its flags word on), body.
-//! Version 2 has a long head: behind the version stand a length (1) and so many bytes with the
-//! message's priority and times, see [`crate::head`]. A message without any stays at version 1.
-//! Cost: reading a view is five bounds checks; nothing is copied.
+//! The session that decodes a publish writes the record once, and later stages only refer to it.
+//! The little-endian header is `body_len u32, properties_len u32, exchange_len u8, key_len u8,
+//! flags u8, version u8`. It is followed by the exchange, the routing key, the properties (the
+//! content header's payload from the property flags on) and the body.
+//!
+//! In version 2 the header is followed by an extension: a length byte and that many bytes with the
+//! message's priority, TTL and delay; see [`crate::head`]. A message with none of these stays at
+//! version 1.
+//!
+//! Cost: reading a record takes five bounds checks and copies nothing.
 
-/// Bytes of a record before its variable part.
+/// The size of a record's fixed header.
 pub const RECORD_HEADER: usize = 12;
 const VERSION_AT: usize = 11;
 const VERSION_BASIC: u8 = 1;
-/// From level 4 on.
+/// The version with a header extension. Requires feature level 4.
 const VERSION_EXTENDED: u8 = 2;
-/// Where its flags stand; all but the next one are [`crate::head::RecordFlags`].
+/// Offset of the flags byte. All bits except `PERSISTENT` are [`crate::head::RecordFlags`].
 pub(crate) const FLAGS_AT: usize = 10;
-/// Flag: delivery mode 2.
+/// The flag for delivery mode 2.
 const PERSISTENT: u8 = 1;
 
-/// A published message, borrowed from wherever its record lies.
+/// A published message, borrowed from its record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Message<'a> {
     /// Exchange it was published to, at most 255 bytes.
@@ -33,16 +38,16 @@ pub struct Message<'a> {
     pub persistent: bool,
 }
 
-/// A record that is not one: cut short, or of a version this build does not know.
+/// The error for a record that is truncated or has an unknown version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("malformed message record at offset {offset}")]
 pub struct MalformedRecord {
-    /// Where in its block the record should start.
+    /// The record's offset in its block.
     pub offset: u32,
 }
 
 impl<'a> Message<'a> {
-    /// Bytes of this message's record, without its [`extension`].
+    /// Returns the size of this message's record, excluding its [`extension`].
     #[inline]
     pub fn record_len(&self) -> usize {
         RECORD_HEADER
@@ -52,7 +57,8 @@ impl<'a> Message<'a> {
             + self.body.len()
     }
 
-    /// Appends the record. Exchange and key must be at most 255 bytes, properties and body less than 4 GiB (AMQP's frames and our limits see to it).
+    /// Appends the record to `out`. The exchange and key must be at most 255 bytes, and the
+    /// properties and body less than 4 GiB. AMQP framing and the broker's limits ensure this.
     #[inline]
     pub fn append(&self, out: &mut Vec<u8>) {
         out.reserve(self.record_len());
@@ -67,7 +73,7 @@ impl<'a> Message<'a> {
         out.extend_from_slice(self.body);
     }
 
-    /// The record at `offset` of `block`.
+    /// Decodes the record at `offset` in `block`.
     #[inline]
     pub fn read(block: &'a [u8], offset: u32) -> Result<Self, MalformedRecord> {
         let bad = MalformedRecord { offset };
@@ -94,15 +100,15 @@ impl<'a> Message<'a> {
     }
 }
 
-/// Brings the heads of records into the processor's cache, each given as its block and offset.
-/// Whoever works through records one by one would wait for memory at each; here the waits overlap.
+/// Loads record headers, each given as block and offset, into the CPU cache. The cache misses
+/// overlap here, whereas processing the records one by one would stall on each.
 #[inline]
 pub fn preload<'a>(records: impl Iterator<Item = (&'a [u8], u32)>) {
     let first_bytes = records.filter_map(|(block, offset)| block.get(offset as usize));
     std::hint::black_box(first_bytes.fold(0, |all, byte| all ^ byte));
 }
 
-/// The bytes by which a record's head is long, their length included.
+/// Returns a record's header extension, including its length byte, or an empty slice.
 #[inline]
 pub fn extension(record: &[u8]) -> &[u8] {
     match record.get(VERSION_AT..) {
@@ -113,7 +119,8 @@ pub fn extension(record: &[u8]) -> &[u8] {
     }
 }
 
-/// Gives the record at `start`, the last of its block, a long head unless it has one.
+/// Inserts a header extension into the record at `start`, which must be the last in `block`. Does
+/// nothing if it already has one.
 pub(crate) fn insert_extension(block: &mut Vec<u8>, start: usize, extension: &[u8]) {
     if let Some(version @ &mut VERSION_BASIC) = block.get_mut(start + VERSION_AT) {
         *version = VERSION_EXTENDED;
@@ -122,7 +129,8 @@ pub(crate) fn insert_extension(block: &mut Vec<u8>, start: usize, extension: &[u
     }
 }
 
-/// Appends a record up to its body, which the caller appends itself as it arrives: exactly `body_len` bytes of it.
+/// Appends a record without its body. The caller must then append exactly `body_len` bytes as they
+/// arrive.
 #[inline]
 pub fn append_head(
     out: &mut Vec<u8>,

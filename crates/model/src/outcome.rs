@@ -1,40 +1,43 @@
-//! Outcomes: what applying a command answers. Computed in `apply`, so every node agrees on it.
+//! The result of applying a command to the routing table. It is computed deterministically during
+//! apply, so every node agrees on it.
 
 use crate::command::QueueLocation;
 use crate::ids::QueueId;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The answer to one command.
+/// The result of one command.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub enum CommandOutcome {
-    /// Done, or nothing to do.
+    /// The command succeeded or had nothing to do.
     Done,
-    /// The queue as it now is.
+    /// A queue was declared.
     Queue {
-        /// Its id.
+        /// The queue's id.
         id: QueueId,
-        /// Where its contents live.
+        /// Where the queue's messages are stored.
         location: QueueLocation,
-        /// It did not exist before.
+        /// Whether the command created the queue.
         created: bool,
     },
-    /// Refused; nothing changed.
+    /// The command was refused and changed nothing.
     Refused(Refusal),
-    /// The proposer chose by an outdated view (a node that is no longer up); it must choose anew and propose again. Nothing changed.
+    /// The proposer chose a node that is no longer up, and must choose again and repropose. Nothing
+    /// changed.
     Retry,
 }
 
-/// Why a command is refused, in AMQP's terms.
+/// An AMQP reply code and text that explain why a command was refused.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Refusal {
-    /// AMQP reply code: 403, 404, 405, 406 close the channel; 503, 530, 540 and the like close the connection.
+    /// AMQP reply code: 403, 404, 405, 406 close the channel; 503, 530, 540 and the like close the
+    /// connection.
     pub code: u16,
     /// The text after `NAME - `, for example `no queue 'q' in vhost '/'`.
     pub text: String,
 }
 
 impl Refusal {
-    /// A refusal with `code` and `text`.
+    /// Creates a refusal with `code` and `text`.
     pub fn new(code: u16, text: impl Into<String>) -> Self {
         Self {
             code,
@@ -42,27 +45,28 @@ impl Refusal {
         }
     }
 
-    /// 404.
+    /// Creates a 404 `NOT_FOUND` refusal.
     pub fn not_found(text: impl Into<String>) -> Self {
         Self::new(404, text)
     }
 
-    /// 404 for a request whose queue was deleted before its owner could answer.
+    /// Creates the 404 refusal for a request whose queue was deleted before its leader could
+    /// respond.
     pub fn queue_deleted() -> Self {
         Self::not_found("the queue was deleted meanwhile")
     }
 
-    /// 403.
+    /// Creates a 403 `ACCESS_REFUSED` refusal.
     pub fn access_refused(text: impl Into<String>) -> Self {
         Self::new(403, text)
     }
 
-    /// 405.
+    /// Creates a 405 `RESOURCE_LOCKED` refusal.
     pub fn resource_locked(text: impl Into<String>) -> Self {
         Self::new(405, text)
     }
 
-    /// 406.
+    /// Creates a 406 `PRECONDITION_FAILED` refusal.
     pub fn precondition_failed(text: impl Into<String>) -> Self {
         Self::new(406, text)
     }

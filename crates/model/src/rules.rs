@@ -1,98 +1,100 @@
-//! A queue's rules: its arguments, its policy and its operator policy as one typed value.
+//! A queue's effective settings: its arguments, policy and operator policy merged into one typed
+//! value.
 //!
-//! The routing table merges them; the queue's leader obeys them. The default is a queue without
-//! any.
+//! The routing table computes the settings and the queue's leader enforces them. The default value
+//! describes a queue without arguments or policies.
 
 /// How a queue treats its messages and consumers.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct QueueSettings {
-    /// A quorum queue shows delivery counts in headers, and always has priorities.
+    /// Whether this is a quorum queue, which adds delivery count headers and always has priorities.
     pub quorum: bool,
-    /// How long a message may wait.
+    /// How long a message may wait before it expires.
     pub message_ttl_ms: Option<u64>,
-    /// A message expires on time anywhere in the queue, and not only at its head.
+    /// Whether messages expire anywhere in the queue, rather than only at its head.
     pub exact_expiry: bool,
     /// How long the queue may be unused before it is deleted.
     pub expires_ms: Option<u64>,
-    /// Ready messages at most.
+    /// Maximum number of ready messages.
     pub length_max: Option<u64>,
-    /// Body bytes of ready messages at most.
+    /// Maximum body bytes of ready messages.
     pub bytes_max: Option<u64>,
-    /// The queue's behaviour at those two limits.
+    /// The behaviour when `length_max` or `bytes_max` is reached.
     pub overflow: Overflow,
-    /// Ready messages at most that a replicated queue keeps in memory as they arrive.
+    /// Maximum number of ready messages that a replicated queue keeps in memory on arrival.
     pub memory_length_max: Option<u64>,
-    /// The same in body bytes.
+    /// Maximum body bytes of ready messages that a replicated queue keeps in memory on arrival.
     pub memory_bytes_max: Option<u64>,
-    /// Where messages go that die.
+    /// The dead-letter exchange, if any.
     pub dead_letters: Option<DeadLetterTarget>,
-    /// The highest priority of a classic queue that has priorities.
+    /// The highest priority of a classic priority queue.
     pub priority_max: Option<u8>,
-    /// Failed deliveries that a message survives.
+    /// The number of failed deliveries that a message may have before it is dead-lettered.
     pub delivery_limit: Option<u32>,
-    /// The pause before a message that was given back is ready again.
+    /// The delay before a requeued message becomes ready again.
     pub retry: Option<DelayedRetry>,
-    /// How long a consumer may hold a message.
+    /// How long a message may stay unacked.
     pub consumer_timeout_ms: Option<u64>,
-    /// How long the messages of a consumer wait whose node is out of reach.
+    /// How long a consumer's messages are delayed after its node becomes unreachable.
     pub disconnected_timeout_ms: Option<u64>,
-    /// One consumer at a time gets messages.
+    /// Whether only one consumer at a time receives messages.
     pub single_active_consumer: bool,
 }
 
 /// The behaviour of a full queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Overflow {
-    /// The message that would be delivered next dies.
+    /// Drop or dead-letter the message that would be delivered next.
     #[default]
     DropHead,
-    /// The publish is refused.
+    /// Refuse the publish.
     RejectPublish,
-    /// The publish is refused, and its message dies.
+    /// Refuse the publish and dead-letter its message.
     RejectPublishDlx,
 }
 
-/// Where a queue's dead letters go.
+/// Where and how a queue's dead letters are published.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DeadLetterTarget {
     /// The exchange; empty for the default exchange.
     pub exchange: Vec<u8>,
-    /// The routing key, in place of the message's own.
+    /// A routing key that replaces the message's own.
     pub routing_key: Option<Vec<u8>>,
-    /// The strategy, if one is named. Without one, dead letters arrive at least once.
+    /// The configured strategy. Without one, dead letters arrive at least once.
     pub strategy: Option<DeadLetterStrategy>,
 }
 
-/// The treatment of dead letters that their targets do not take.
+/// How to handle dead letters that their targets do not accept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DeadLetterStrategy {
-    /// They are dropped.
+    /// Drop them.
     AtMostOnce,
-    /// They wait, and count for the length of a queue that rejects publishes.
+    /// Keep them. They count towards the length of a queue that rejects publishes.
     AtLeastOnce,
 }
 
-/// Delayed retry.
+/// Delayed retry settings: how long a requeued message waits before it becomes ready.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DelayedRetry {
-    /// A message pauses after a delivery that failed.
+    /// Whether to delay a message after a failed delivery.
     pub after_failure: bool,
-    /// A message pauses after it was given back in any other way.
+    /// Whether to delay a message that was requeued in any other way.
     pub after_return: bool,
-    /// The first pause.
+    /// The first delay.
     pub min_ms: u64,
-    /// The longest pause.
+    /// The maximum delay.
     pub max_ms: u64,
-    /// Each pause in thousandths of the one before. Without it, pauses grow by `min_ms`.
+    /// The factor between successive delays, in thousandths. Without it, delays grow by `min_ms`.
     pub multiplier_thousandths: Option<u32>,
 }
 
-/// The priority in a quorum queue of a message that has none.
+/// The default message priority in a quorum queue.
 const QUORUM_DEFAULT_PRIORITY: u8 = 4;
 const QUORUM_PRIORITY_MAX: u8 = 31;
 
 impl QueueSettings {
-    /// Whether a message may stay in memory that arrives behind so many ready ones.
+    /// Whether a message may stay in memory if it arrives after `length` ready messages with
+    /// `bytes` body bytes.
     #[inline]
     #[must_use]
     pub fn fits_in_memory(&self, length: u64, bytes: u64) -> bool {
@@ -100,9 +102,9 @@ impl QueueSettings {
             && self.memory_bytes_max.is_none_or(|max| bytes < max)
     }
 
-    /// The priority that a message with this property has in the queue, counted from that of one
-    /// without it. So messages that came before the queue had its rules stay in line with later
-    /// ones.
+    /// Maps a `priority` property to the queue's priority, relative to a message without the
+    /// property. Messages that arrived before the settings took effect therefore stay in order with
+    /// later ones.
     #[inline]
     pub fn priority(&self, property: Option<u8>) -> i16 {
         match (self.quorum, self.priority_max) {
@@ -114,7 +116,7 @@ impl QueueSettings {
         }
     }
 
-    /// Whether so many ready messages of so many body bytes are too much.
+    /// Whether `length` ready messages with `bytes` body bytes exceed a length limit.
     #[inline]
     pub fn exceeds_limits(&self, length: u64, bytes: u64) -> bool {
         self.length_max.is_some_and(|max| length > max)
@@ -128,14 +130,15 @@ impl QueueSettings {
             && (self.length_max.is_some() || self.bytes_max.is_some())
     }
 
-    /// The dead-letter strategy, if one is named.
+    /// Returns the dead-letter strategy, if one is configured.
     pub fn strategy(&self) -> Option<DeadLetterStrategy> {
         self.dead_letters.as_ref()?.strategy
     }
 }
 
 impl DelayedRetry {
-    /// The pause of a message that has come back `returns` times, `failures` of them as failed.
+    /// Returns the delay of a message that has been requeued `returns` times, of which `failures`
+    /// were failed deliveries.
     pub fn delay_ms(&self, failures: u32, returns: u32) -> u64 {
         let delay = match self.multiplier_thousandths {
             None => self.min_ms.saturating_mul(u64::from(failures.max(1))),

@@ -1,4 +1,4 @@
-//! A node's configuration.
+//! Node configuration, which the server binary or the simulator passes to `Node::start`.
 
 use crate::sessions::alarms::FreeDiskProbe;
 use serde::{Deserialize, Serialize};
@@ -9,89 +9,93 @@ use warren_model::command::PasswordHashing;
 use warren_session::Limits;
 use warren_transport::{PeerAddress, Tls};
 
-/// A node's configuration; files and defaults are the server binary's business.
+/// Configuration of a node. The server binary handles configuration files and defaults.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Name, unique in the cluster.
+    /// Node name, unique within the cluster.
     pub name: String,
-    /// Name of the cluster, to show to clients until it is given another one.
+    /// Cluster name reported to clients, unless the `cluster_name` global parameter overrides it.
     pub cluster_name: String,
-    /// Local UDP address of the links between nodes.
+    /// Local UDP address for peer links.
     pub bind: SocketAddr,
-    /// `host:port` at which the other nodes reach that.
+    /// `host:port` at which peers reach `bind`.
     pub address: String,
-    /// `host:port` of AMQP, to show to people.
+    /// `host:port` of the AMQP listener, for display only.
     pub amqp: String,
-    /// `host:port` of HTTP, to show to people.
+    /// `host:port` of the HTTP listener, for display only.
     pub http: String,
-    /// Listeners beside those two, to show to people: protocol (`amqp/ssl`, `https`) and `host:port`.
+    /// Additional listeners, for display only: protocol (`amqp/ssl`, `https`) and `host:port`.
     pub listeners: Vec<(String, String)>,
-    /// The files that the process reads and writes, to show to people.
+    /// Paths that the process reads and writes, for display only.
     pub files: ProcessFiles,
-    /// The nodes that the cluster is founded with, this one among them.
+    /// The cluster's bootstrap members, including this node.
     pub peers: Vec<PeerAddress>,
-    /// This node has belonged to a cluster and lost its data: it joins one again, under a new identity, and founds none.
+    /// Whether this node was a cluster member and lost its data. If so, it joins under a new
+    /// identity and never bootstraps a cluster.
     pub rejoins: bool,
-    /// Its data may be a copy of an earlier moment: it takes part only once all other nodes have
-    /// said how far they have come.
+    /// Whether the data may have been restored from a backup. If so, the node participates in Raft
+    /// only after every peer has reported its progress.
     pub may_be_restored: bool,
-    /// Shards of a cluster that this node founds.
+    /// Number of shards, if this node bootstraps the cluster.
     pub shards: u16,
-    /// The newest level that this node knows: [`Level::NEWEST`], unless it plays an older release in a simulation.
+    /// Highest feature level that this node supports. This is [`Level::NEWEST`] except when
+    /// simulating an older release.
     pub max_feature_level: FeatureLevel,
-    /// Certificates for the links between nodes.
+    /// Certificates for peer links.
     pub tls: Tls,
-    /// Where randomness comes from; `None`: the system. Given in simulation.
+    /// Random seed, set in simulations. `None` uses the operating system's entropy.
     pub seed: Option<u64>,
-    /// Free space where the data lies; `None`: never low.
+    /// Reports the free space on the data volume. `None` disables the disk alarm.
     pub free_disk: Option<FreeDiskProbe>,
-    /// The settings that bound clients.
+    /// Limits and timeouts that apply to clients.
     pub settings: Settings,
-    /// A user that the founder makes, with all permissions in vhost `/`: name and password.
+    /// Name and password of a user that is created at bootstrap with full permissions on vhost `/`.
     pub first_user: Option<(String, String)>,
 }
 
-/// Files of a node's process, by their whole paths.
+/// Absolute paths of the files that a node's process uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProcessFiles {
-    /// The folder of its data, if that lies in one.
+    /// The data directory, if the storage uses one.
     pub data_dir: Option<String>,
-    /// The configuration files that it has read.
+    /// The configuration files that were loaded.
     pub config: Vec<String>,
-    /// Where it logs to; `<stderr>` stands for standard error.
+    /// Log destinations; `<stderr>` means standard error.
     pub log: Vec<String>,
 }
 
-/// Limits and waits.
+/// Tunable limits and timeouts of a node.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The limits offered to clients.
+    /// Protocol limits offered to clients.
     pub limits: Limits,
-    /// How long a publish waits on a node that may not route before it is nacked, or its connection closed.
+    /// How long a publish waits on a node that cannot route before it is nacked or its connection
+    /// is closed.
     pub unroutable_wait: Duration,
-    /// Memory that the process may take.
+    /// Memory available to the process, in bytes.
     pub memory_bytes: u64,
-    /// Record bytes that this node's queues may hold before publishers are blocked.
+    /// Message bytes that this node's queues may hold in memory before publishers are blocked.
     pub memory_limit_bytes: u64,
-    /// Bytes that must be free where the data lies, else publishers are blocked.
+    /// Minimum free bytes on the data volume. Below this, publishers are blocked.
     pub disk_free_limit_bytes: u64,
     /// Users that may log in from loopback addresses only.
     pub loopback_users: Vec<String>,
-    /// How passwords are hashed that are set from now on. The default is quick, for simulations and tests: servers take Argon2id.
+    /// Hash algorithm for new passwords. The default is fast, for simulations and tests; servers
+    /// use Argon2id.
     pub password_hashing: PasswordHashing,
-    /// How many wrong logins a minute, from one address or as one user, are answered at once; later
-    /// ones are answered late. 0: any number.
+    /// Failed logins per minute, from one address or for one user, that are rejected immediately.
+    /// Further failures are rejected after a delay. 0 means unlimited.
     pub login_failures_per_minute: u32,
-    /// A user who publishes to an exchange needs write permission on each queue that a message goes
-    /// to as well: queues without are left out.
+    /// Whether publishers also need write permission on each destination queue. Queues without that
+    /// permission are skipped.
     pub queue_write_checks: bool,
-    /// Queues that `/metrics/per-object` may show; 0: it shows none.
+    /// Maximum number of queues that `/metrics/per-object` reports; 0 reports none.
     pub metrics_objects_max: usize,
-    /// How much of the shards' logs is kept.
+    /// Retention limits for shard logs.
     pub logs: ShardLogLimits,
-    /// Milliseconds since the Unix epoch, by which messages expire: the system's, or a
-    /// simulation's.
+    /// Returns milliseconds since the Unix epoch, for message expiry. Simulations replace the
+    /// system clock here.
     pub wall_clock_ms: fn() -> u64,
 }
 
@@ -100,19 +104,21 @@ fn system_clock_ms() -> u64 {
     since_epoch.as_millis() as u64
 }
 
-/// How much of a shard's log is kept. The usual sizes suit disks; a simulation takes smaller ones, so that checkpoints, purges and transfers of whole states
-/// happen within its short time.
+/// Retention limits for a shard's Raft log.
+///
+/// The defaults suit real disks. Simulations use smaller values so that checkpoints, log purges and
+/// snapshot transfers occur during a short run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ShardLogLimits {
-    /// Bytes of entries between checkpoints: what a restart has to apply again.
+    /// Bytes of log entries between checkpoints, which is the amount that a restart replays.
     pub checkpoint_bytes: u64,
-    /// Bytes of entries that a shard's log may have before old messages move to the store.
+    /// Log size in bytes above which the oldest messages move to the state store.
     pub log_bytes_max: u64,
 }
 
 impl ShardLogLimits {
-    /// The sizes that suit a disk of so many bytes: the logs of all shards take a third of it at
-    /// most, and no more than is usual.
+    /// Returns limits for a disk of size `bytes`. All shard logs together use at most a third of
+    /// the disk, and no limit exceeds its default.
     pub fn for_disk(bytes: u64, shards: u16) -> Self {
         let (defaults, share) = (Self::default(), bytes / u64::from(shards.max(1)));
         Self {

@@ -1,15 +1,27 @@
-//! A whole node as a library: the server binary and the simulator run the same code.
+//! A complete broker node as a library. The server binary and the simulator run this same code.
 //!
-//! Flow: [`Node::start`] opens the storage's identity, the metadata group and the links;
-//! [`Node::serve`] runs one client connection. A publish goes from its session ([`sessions`]) to
-//! the lane of its queue's owner ([`workers`]) and from there to the consumer's session. Imports go
-//! one way: [`admin`] → [`shards`] → [`workers`] → [`sessions`] → [`access`]. [`node`] holds
-//! their state and counters, and carries messages between them by its directory of owners. A room
-//! adds no methods to [`Node`]: it has a type of its own, such as [`Admin`].
-//! Seams: the storage, the UDP network and the byte stream of a client are given by the caller;
-//! time is tokio's, randomness comes from one seed.
-//! Invariants: a node routes only while it holds its lease; a session's traffic to one queue is
-//! never reordered; memory a connection is bounded.
+//! [`Node::start`] loads the node's identity from storage, opens the metadata group and connects to
+//! peers. [`Node::serve`] runs one client connection. A published message travels from its session
+//! ([`sessions`]) to a queue worker on the queue leader ([`workers`]), and from there to the
+//! consumer's session.
+//!
+//! # Structure
+//!
+//! Subsystems import each other in one direction: [`admin`] → [`shards`] → [`workers`] →
+//! [`sessions`] → [`access`]. [`node`] holds their state and counters, and passes messages between
+//! them using its directory of queue leaders. A subsystem adds no methods to [`Node`]; it exposes a
+//! handle of its own: [`Admin`], [`PlacementView`], [`Alarms`] or [`AccessControl`].
+//!
+//! The crate may depend on the protocol, model, session, routing, queue, placement, storage,
+//! transport and consensus crates. The caller supplies the storage engine, the UDP network and each
+//! client's byte stream. Time comes from tokio and randomness from one seed, so that a node can be
+//! simulated.
+//!
+//! # Invariants
+//!
+//! - A node routes only while it holds its lease.
+//! - A session's traffic to one queue is never reordered.
+//! - Memory per connection is bounded.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

@@ -1,9 +1,12 @@
-//! A whole node: metadata group, links, lanes of queues and client sessions, wired together.
+//! [`Node`], which connects the metadata group, peer links, queue workers and client sessions.
 //!
-//! A publish: session → [`crate::sessions::publisher`] (routes, batches) → lane of the owner, here
-//! or over a link → for a replicated queue: the log of its shard, and back → session of the
-//! consumer. A declare: session → [`crate::sessions::client`] → `Metadata::propose` → applied on
-//! every node that may route → reply.
+//! A publish passes from the session through [`crate::sessions::publisher`], which routes and
+//! batches it, to a worker on the queue leader, locally or over a peer link. For a replicated
+//! queue, the worker first commits it to the shard's log. The worker then sends it to the
+//! consumer's session.
+//!
+//! A declare passes from the session through [`crate::sessions::client`] to `Metadata::propose`.
+//! The client gets its reply once every node that may route has applied it.
 
 pub(crate) mod counters;
 pub(crate) mod directory;
@@ -55,32 +58,33 @@ use warren_session::ServerIdentity;
 use warren_storage::{Storage, StorageError, StorageStats};
 use warren_transport::{StartError, Transport};
 
-/// Version of RabbitMQ whose behaviour clients may count on.
+/// The RabbitMQ version whose behaviour clients can rely on.
 const COMPATIBLE_VERSION: &str = "4.3.0";
-/// The global parameter that names the cluster.
+/// Name of the global parameter that holds the cluster name.
 pub const CLUSTER_NAME: &str = "cluster_name";
-/// Why connections of an incarnation that is over are closed.
+/// Close reason for connections that belong to an ended incarnation.
 const CUT_OFF_REASON: &str = "the node was cut off from the cluster; reconnect";
+/// How long a shutdown or reset waits for sessions to end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a node cannot start.
+/// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The data folder cannot be used.
+    /// The data directory is unusable.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The data folder's record of the node makes no sense.
+    /// The node's stored identity or incarnation is corrupt.
     #[error(
-        "the node's record {what} in its data folder is damaged; restore the folder, or wipe it and let the node join anew"
+        "failed to read the node's {what} record: the data directory is corrupt; restore it, or wipe it and let the node rejoin"
     )]
     Identity {
-        /// Which record.
+        /// Key of the corrupt record.
         what: &'static str,
     },
-    /// The metadata group cannot be opened.
+    /// The metadata group failed to open.
     #[error(transparent)]
     Metadata(#[from] OpenError),
-    /// Links cannot be made.
+    /// The peer transport failed to start.
     #[error(transparent)]
     Transport(#[from] StartError),
 }
@@ -95,7 +99,7 @@ pub struct Node {
     transport: OnceLock<Transport>,
     shards: Shards,
     leaders: ShardLeaders,
-    /// Nodes that are linked now.
+    /// Peers that currently have a link to this node.
     linked_peers: RwLock<BTreeSet<NodeId>>,
     pub(crate) placer_inbox: PlacerInbox,
     assignment: OnceLock<AssignmentCache>,
@@ -105,7 +109,7 @@ pub struct Node {
     random: Mutex<StdRng>,
     pub(crate) watermarks: Watermarks,
     pub(crate) alarm_state: AlarmState,
-    /// Client connections, for operators.
+    /// Open client connections, for the admin API.
     registry: Registry,
     recipients: Recipients,
     counters: Counters,
@@ -113,11 +117,11 @@ pub struct Node {
     pub(crate) access: AccessState,
     certificates: RwLock<Vec<Certificate>>,
     started: Instant,
-    /// A reset after having been counted out is under way.
+    /// Set while the node starts a new incarnation after being marked down.
     resetting: AtomicBool,
     incarnations: Mutex<IncarnationTracker>,
     stopping: AtomicBool,
-    /// Where lanes and sessions run.
+    /// The runtime for queue workers and sessions.
     runtime: Handle,
 }
 
@@ -136,7 +140,7 @@ impl Node {
         self.serve_from(stream, origin).await;
     }
 
-    /// The same for a client whose connection can be told more of.
+    /// Like [`Node::serve`], but also records the connection's local address and TLS details.
     pub async fn serve_from<S: AsyncRead + AsyncWrite + Unpin>(
         self: Arc<Self>,
         stream: S,
@@ -145,7 +149,8 @@ impl Node {
         crate::sessions::connection::serve(self, stream, origin).await;
     }
 
-    /// Stops in good order: clients are told, leadership is handed over, the storage is synced.
+    /// Shuts down gracefully: hands over shard leadership, closes client connections and syncs
+    /// storage.
     pub fn shutdown(self: &Arc<Self>) -> BoxFuture<'_, ()> {
         self.unboxed_shutdown().boxed()
     }
@@ -162,77 +167,77 @@ impl Node {
         while !self.sessions.read().is_empty() && tokio::time::Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        // Marks this node down.
+        // This also marks the node down in the routing table.
         self.metadata().shutdown().await;
         self.shards.shutdown().await;
         if let Some(transport) = self.transport.get() {
             transport.shutdown().await;
         }
         if let Err(error) = self.storage.close() {
-            tracing::error!(%error, "the storage did not close well");
+            tracing::error!(%error, "failed to close storage cleanly");
         }
         tracing::info!(node = %self.id, "node stopped");
     }
 
-    /// Its logins, tickets and permissions.
+    /// Returns the handle for logins, tickets and permissions.
     pub fn access(self: &Arc<Self>) -> AccessControl<'_> {
         AccessControl { node: self }
     }
 
-    /// Its answers to operators.
+    /// Returns the handle for admin queries about this node and its cluster.
     pub fn admin(self: &Arc<Self>) -> Admin<'_> {
         Admin { node: self }
     }
 
-    /// Its view of where replicas are.
+    /// Returns the handle for queries about replica placement.
     pub fn placement(self: &Arc<Self>) -> PlacementView<'_> {
         PlacementView { node: self }
     }
 
-    /// Its alarms.
+    /// Returns the handle for resource alarms.
     pub fn alarms(self: &Arc<Self>) -> Alarms<'_> {
         Alarms { node: self }
     }
 
-    /// Whether the node has begun to stop.
+    /// Returns whether shutdown has begun.
     pub fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Identity of the node.
+    /// Returns the node's id.
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// Its name.
+    /// Returns the node's name.
     pub fn name(&self) -> &str {
         &self.config.name
     }
 
-    /// Its configuration.
+    /// Returns the node's configuration.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// The metadata group, with the routing table.
+    /// Returns the metadata group, which holds the routing table.
     pub fn metadata(&self) -> &Metadata {
         match self.metadata.get() {
             Some(metadata) => metadata,
-            None => unreachable!("nothing runs before the metadata group is open"),
+            None => unreachable!("metadata group accessed before it was opened"),
         }
     }
 
-    /// Client connections.
+    /// Returns the number of registered sessions.
     pub fn session_count(&self) -> usize {
         self.sessions.read().len()
     }
 
-    /// The certificates that the node shows, as they were told by [`Node::set_certificates`].
+    /// Returns the certificates last passed to [`Node::set_certificates`].
     pub fn certificates(&self) -> Vec<Certificate> {
         self.certificates.read().clone()
     }
 
-    /// Tells the node what certificates it shows; they replace those told before.
+    /// Records the certificates that this node presents, replacing the previous list.
     pub fn set_certificates(&self, certificates: Vec<Certificate>) {
         *self.certificates.write() = certificates;
     }
@@ -249,12 +254,12 @@ impl Node {
         self.started
     }
 
-    /// Its counts since its start.
+    /// Returns the node's counters since startup.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// The session that stands for the node itself in commands.
+    /// Returns the session id that represents the node itself in commands.
     pub fn own_session(&self) -> SessionId {
         SessionId {
             node: self.id,
@@ -263,13 +268,14 @@ impl Node {
         }
     }
 
-    /// A name of 22 characters that nobody else makes.
+    /// Generates a random, globally unique name of 22 characters.
     pub fn unique_name(&self) -> String {
         base64::engine::general_purpose::URL_SAFE_NO_PAD
             .encode(random_bytes::<16>(&mut self.random.lock()))
     }
 
-    /// How often a message did not go to a queue because its publisher may not write to that, since the node was started.
+    /// Returns how often since startup a message skipped a queue because its publisher lacked write
+    /// permission on that queue.
     pub fn queue_writes_denied(&self) -> u64 {
         self.access.denials.total()
     }
@@ -282,12 +288,13 @@ impl Node {
         Incarnation(self.incarnation.load(Ordering::Acquire))
     }
 
-    /// The settings that an operator may tune.
+    /// Returns the tunable settings.
     pub fn settings(&self) -> &Settings {
         &self.config.settings
     }
 
-    /// The cluster's name: the global parameter `cluster_name`, as in RabbitMQ, and what this node's configuration calls it where there is no such text.
+    /// Returns the cluster name: the global parameter `cluster_name`, as in RabbitMQ, or the
+    /// configured name if that parameter is not set to a string.
     pub fn cluster_name(&self) -> String {
         let parameter = {
             let table = self.metadata().table().read();
@@ -297,7 +304,7 @@ impl Node {
         parameter.unwrap_or_else(|| self.config.cluster_name.clone())
     }
 
-    /// The version of RabbitMQ whose behaviour clients may count on.
+    /// Returns the RabbitMQ version whose behaviour clients can rely on.
     pub fn compatible_version(&self) -> String {
         self.identity().compatible_version
     }
@@ -319,23 +326,25 @@ impl Node {
         &self.leaders
     }
 
-    /// The failure since which the storage takes no more writes, if there was one: the node takes part in nothing until it is started again.
+    /// Returns the failure that made storage stop accepting writes, if any. After such a failure
+    /// the node does not participate in Raft until it is restarted.
     pub fn storage_failure(&self) -> Option<StorageError> {
         self.storage.failure()
     }
 
-    /// The first damage that a read of the storage has found, if there was some. It was not served.
+    /// Returns the first corruption that a storage read detected, if any. Corrupt data is never
+    /// served.
     pub fn storage_corruption(&self) -> Option<StorageError> {
         self.storage.corruption()
     }
 
-    /// If this node's data is older than it was, since a copy of it was put back: what is to be
-    /// done about it, once that is known. It takes part in nothing until then.
+    /// Returns the action required after a data rollback (a restored backup), once it has been
+    /// decided. The node does not participate in Raft until the action is taken.
     pub fn recovery_action(&self) -> Option<RecoveryAction> {
         self.placer_inbox.recovery_action.get().copied()
     }
 
-    /// The storage's counters since it was opened.
+    /// Returns storage statistics since the storage was opened.
     pub fn storage_stats(&self) -> StorageStats {
         self.storage.stats()
     }
@@ -344,10 +353,11 @@ impl Node {
         &*self.storage
     }
 
-    /// Runs something that blocks on the disk where it holds up nobody.
+    /// Runs blocking work, such as disk I/O, off the async worker threads.
     pub(crate) fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
         if self.config.seed.is_some() {
-            // A simulation has one thread. Other things happen meanwhile all the same.
+            // A simulation has one thread. The delay lets other tasks interleave, as they would in
+            // production.
             drop(self.runtime.spawn(async {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 work();
@@ -357,25 +367,25 @@ impl Node {
         }
     }
 
-    /// Nodes that are linked now.
+    /// Returns the peers that currently have a link to this node.
     pub(crate) fn linked_peers(&self) -> Vec<NodeId> {
         self.linked_peers.read().iter().copied().collect()
     }
 
-    /// This node has begun to lead a shard.
+    /// Called when this node becomes the leader of a shard.
     pub(crate) fn on_elected(&self, shard: ShardId) {
         self.placer_inbox.clear_leadership_request(shard);
     }
 
-    /// This node no longer leads a shard.
+    /// Called when this node stops leading a shard.
     pub(crate) fn on_resigned(&self, shard: ShardId, term: u64) {
         let node = self.id;
         self.leaders.clear(shard, AnnouncedLeader { term, node });
         self.placer_inbox.wake();
     }
 
-    /// A shard's replica cannot go on: it takes part no more while this process runs. Its
-    /// acknowledgements and votes stay, since the others count on them.
+    /// Stops a failed shard replica until the process restarts. Its log and votes are kept, because
+    /// the other replicas rely on what it has acknowledged.
     pub(crate) fn stop_shard(self: Arc<Self>, shard: ShardId) {
         let node = self.clone();
         self.runtime
@@ -390,10 +400,10 @@ impl Node {
         let number = self.last_session.fetch_add(1, Ordering::Relaxed) + 1;
         self.sessions.write().insert(number, inbox.clone());
         if self.stopping.load(Ordering::Acquire) {
-            // It has just been opened: its task will find this first.
+            // The inbox is new, so this is the first message that the session receives.
             let _ = inbox.send(InboxMessage::Close("the node is shutting down".into()));
         } else if self.resetting.load(Ordering::Acquire) {
-            // It belongs to the incarnation that is over: nothing would ever be answered to it.
+            // The session belongs to the ended incarnation and would never get a response.
             let _ = inbox.send(InboxMessage::Close(CUT_OFF_REASON.into()));
         }
         SessionId {
@@ -407,7 +417,7 @@ impl Node {
         self.sessions.write().remove(&session.number);
     }
 
-    /// Tasks that wait for a thread where lanes and sessions run.
+    /// Returns the number of tasks waiting for a thread on the runtime of workers and sessions.
     pub(crate) fn run_queue_depth(&self) -> usize {
         self.runtime.metrics().global_queue_depth()
     }
@@ -438,17 +448,18 @@ impl Node {
         }
     }
 
-    /// The cluster has counted this node out while it could not be reached: all that belonged to its incarnation is gone. Starts another.
+    /// Starts a new incarnation after the cluster marked this node down while it was unreachable.
+    /// All sessions and in-memory queues of the old incarnation are discarded.
     async fn reset(self: Arc<Self>) {
-        tracing::warn!(node = %self.id, "this node was cut off and has been marked down: its connections are closed, and it comes back as a new incarnation");
+        tracing::warn!(node = %self.id, "this node was marked down while unreachable; closing its connections and rejoining as a new incarnation");
         self.broadcast_to_sessions(|| InboxMessage::Close(CUT_OFF_REASON.into()));
         let until = tokio::time::Instant::now() + SHUTDOWN_TIMEOUT;
         while !self.sessions.read().is_empty() && tokio::time::Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         self.broadcast_to_workers(|| WorkerMessage::Reset(self.incarnation()));
-        // The table may know a later one, if this node's data is older than it was and nobody was
-        // there who would have said so.
+        // The routing table may record a later incarnation, if this node's data was rolled back and
+        // no peer was available to detect it.
         let recorded = {
             let table = self.metadata().table().read();
             table.node(self.id).map(|record| record.incarnation)
@@ -460,29 +471,29 @@ impl Node {
                 self.metadata().renew_incarnation(next);
             }
             Err(error) => {
-                tracing::error!(%error, "the new incarnation cannot be stored: the node stays down; mend its disk and restart it")
+                tracing::error!(%error, "failed to persist the new incarnation; node stays down; fix the disk and restart")
             }
         }
         self.resetting.store(false, Ordering::Release);
     }
 }
 
-/// Counts what is under way.
+/// Counts in-flight operations.
 #[derive(Debug, Default)]
 pub(crate) struct InFlightCounter(AtomicU64);
 
-/// One of what is under way, until it is dropped.
+/// Counts as one in-flight operation until dropped.
 #[derive(Debug)]
 pub(crate) struct InFlightGuard(Arc<InFlightCounter>);
 
 impl InFlightCounter {
-    /// Counts one more.
+    /// Registers an operation, which ends when the guard is dropped.
     pub(crate) fn enter(counter: &Arc<Self>) -> InFlightGuard {
         counter.0.fetch_add(1, Ordering::AcqRel);
         InFlightGuard(counter.clone())
     }
 
-    /// Whether anything is under way.
+    /// Returns whether any operation is in flight.
     pub(crate) fn any(&self) -> bool {
         self.0.load(Ordering::Acquire) > 0
     }

@@ -1,25 +1,26 @@
-//! Spans of what is done for clients, for whoever collects traces: changes of definitions and connections here, requests in the HTTP API.
+//! Tracing spans for trace export. This crate creates spans for definition changes and AMQP
+//! connections; the HTTP API adds spans for its requests.
 //!
-//! They have a target of their own, which nothing listens to unless traces are exported. Then a span is not even made, and costs a look at a flag; there
-//! is none for a message.
+//! The spans use a dedicated target that has a subscriber only when traces are exported. Without
+//! one, a span costs a flag check. Messages never get spans.
 
 use tracing::Span;
 use tracing::field::Empty;
 
-/// The target of the spans.
+/// The tracing target of all exported spans.
 pub const TARGET: &str = "warren_span";
 
-/// Whether anybody listens.
+/// Returns whether a subscriber collects these spans.
 pub fn is_enabled() -> bool {
     tracing::span_enabled!(target: TARGET, tracing::Level::INFO)
 }
 
-/// A change of definitions, from the proposal to the answer.
+/// Creates the span of a definition change, from proposal to result.
 pub(crate) fn change(action: &str, vhost: &str, object: &str) -> Span {
     tracing::info_span!(target: TARGET, "metadata.change", action, vhost, object, outcome = Empty)
 }
 
-/// A client's connection, from its opening to its end.
+/// Creates the span of a client connection, from open to close.
 pub(crate) fn connection(user: &str, vhost: &str, peer: &str) -> Span {
     tracing::info_span!(target: TARGET, parent: None, "amqp.connection", user, vhost, peer, reason = Empty)
 }

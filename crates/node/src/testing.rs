@@ -1,4 +1,4 @@
-//! A node in this process and a client of it, for tests.
+//! Test support: an in-process single-node cluster and a minimal AMQP client.
 
 use crate::config::{Config, ProcessFiles, Settings};
 use crate::node::Node;
@@ -44,12 +44,12 @@ fn tls() -> Tls {
     .unwrap()
 }
 
-/// A node that is alone in its cluster, leads its shard and knows guest.
+/// Starts a single-node cluster and waits until the node leads its shard and has the user `guest`.
 pub(crate) async fn start() -> Arc<Node> {
     start_at_level(FeatureLevel::NEWEST).await
 }
 
-/// The same, of a release that knows this level.
+/// Like [`start`], for a release that supports feature levels up to `max_level`.
 pub(crate) async fn start_at_level(max_level: FeatureLevel) -> Arc<Node> {
     let address = "127.0.0.1:1".to_owned();
     let config = Config {
@@ -91,13 +91,16 @@ pub(crate) async fn start_at_level(max_level: FeatureLevel) -> Arc<Node> {
     };
     let until = Instant::now() + TEST_TIMEOUT;
     while !is_ready() {
-        assert!(Instant::now() < until, "the node is ready");
+        assert!(
+            Instant::now() < until,
+            "timed out waiting for the node to become ready"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     node
 }
 
-/// A client on channel 1.
+/// A minimal AMQP client that uses channel 1.
 pub(crate) struct TestClient {
     stream: DuplexStream,
     incoming: BytesMut,
@@ -142,7 +145,7 @@ impl TestClient {
 
     pub(crate) async fn write(&mut self, bytes: &[u8]) {
         let written = timeout(TEST_TIMEOUT, self.stream.write_all(bytes)).await;
-        written.expect("the node reads").unwrap();
+        written.expect("timed out writing to the node").unwrap();
     }
 
     pub(crate) async fn send<'a>(&mut self, channel: u16, method: impl Into<Method<'a>>) {
@@ -161,7 +164,7 @@ impl TestClient {
         self.wait_for("queue.declare-ok").await;
     }
 
-    /// Publishes so many messages of 10 kB, each of which begins with its number.
+    /// Publishes `count` messages of 10 kB. Each body starts with the message's number.
     pub(crate) async fn publish(&mut self, queue: &str, count: u32) {
         let publish = BasicPublish {
             routing_key: ShortStr::truncated(queue),
@@ -184,7 +187,7 @@ impl TestClient {
         self.send(1, consume).await;
     }
 
-    /// Reads up to this method.
+    /// Reads frames until the method `name` arrives.
     pub(crate) async fn wait_for(&mut self, name: &str) {
         while self.next_method().await != name {}
     }
@@ -192,13 +195,13 @@ impl TestClient {
     pub(crate) async fn next_method(&mut self) -> &'static str {
         loop {
             let found = self.frame(method_name).await;
-            if let Some(name) = found.expect("an open connection") {
+            if let Some(name) = found.expect("connection closed unexpectedly") {
                 return name;
             }
         }
     }
 
-    /// Whether the queue had a message.
+    /// Sends `basic.get` and returns whether the queue had a message.
     pub(crate) async fn get(&mut self, queue: &str) -> bool {
         let get = BasicGet {
             queue: ShortStr::truncated(queue),
@@ -212,7 +215,8 @@ impl TestClient {
         }
     }
 
-    /// The next frame, as `read` decodes it; none if the node closes the connection.
+    /// Reads the next frame and decodes it with `read`. Returns `None` if the node closed the
+    /// connection.
     pub(crate) async fn frame<T>(&mut self, read: impl Fn(&RawFrame<'_>) -> T) -> Option<T> {
         loop {
             if let Some(frame) = parse_frame(&self.incoming, 0).unwrap() {
@@ -221,13 +225,13 @@ impl TestClient {
                 return Some(found);
             }
             let more = timeout(TEST_TIMEOUT, self.stream.read_buf(&mut self.incoming)).await;
-            if more.expect("the node writes").unwrap() == 0 {
+            if more.expect("timed out reading from the node").unwrap() == 0 {
                 return None;
             }
         }
     }
 
-    /// Numbers of the next messages that are delivered.
+    /// Returns the numbers of the next `count` delivered messages.
     pub(crate) async fn delivered(&mut self, count: usize) -> Vec<u32> {
         let number = |frame: &RawFrame<'_>| {
             let first = frame.payload.first_chunk().copied();
@@ -235,7 +239,10 @@ impl TestClient {
         };
         let mut numbers = Vec::new();
         while numbers.len() < count {
-            let found = self.frame(number).await.expect("an open connection");
+            let found = self
+                .frame(number)
+                .await
+                .expect("connection closed unexpectedly");
             numbers.extend(found.map(u32::from_be_bytes));
         }
         numbers

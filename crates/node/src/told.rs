@@ -1,16 +1,19 @@
-//! What a node tells all linked nodes of itself, where the last word that a peer hears counts.
+//! Broadcasts node state, such as alarms or connection counts, to linked peers. The last update
+//! that a peer receives wins.
 //!
-//! A change and a new link come on different threads. Each reads and sends under one lock here: else
-//! a peer could hear the older word last, and keep it until the next change.
+//! State changes and new links occur on different threads. Both read and send the state under one
+//! lock. Otherwise a peer could receive the older value last and keep it until the next change.
 
 use parking_lot::Mutex;
 
-/// What was told last. A peer that has heard nothing assumes the default.
+/// Holds the state that was last broadcast. A peer that has received nothing assumes the default
+/// value.
 #[derive(Debug, Default)]
 pub(crate) struct StateBroadcaster<T>(Mutex<T>);
 
 impl<T: Default + PartialEq> StateBroadcaster<T> {
-    /// Tells all what is so `now`, if that is news. `to_all` must look up the links itself.
+    /// Reads the state with `current` and broadcasts it if it has changed. `to_all` must look up
+    /// the linked peers itself, so that this happens under the lock.
     pub(crate) fn update(&self, current: impl FnOnce() -> T, to_all: impl FnOnce(&T)) {
         let mut last_sent = self.0.lock();
         let state = current();
@@ -20,7 +23,7 @@ impl<T: Default + PartialEq> StateBroadcaster<T> {
         }
     }
 
-    /// Tells a peer, which is among the links by now, what the others were told.
+    /// Sends the last broadcast state to a new peer. The peer must already be registered as linked.
     pub(crate) fn resend(&self, to_peer: impl FnOnce(&T)) {
         let last_sent = self.0.lock();
         if *last_sent != T::default() {

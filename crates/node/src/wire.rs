@@ -1,16 +1,19 @@
-//! Frames between nodes: the calls of sessions and queues ([`warren_queue::calls`]), and what nodes
-//! say as such.
+//! Wire format of messages between nodes: traffic between sessions and queues
+//! ([`warren_queue::calls`]) and node-level messages.
 //!
-//! Between nodes a message is an rkyv archive in a frame's head; records lie in its bulk, untouched. Both are checked when received: a peer's
-//! bytes cannot make a node panic or take memory beyond what arrived.
+//! A message is an rkyv archive in the frame's head. Message records travel unchanged in the
+//! frame's bulk. Both parts are validated on receipt, so a peer cannot make this node panic or
+//! allocate more memory than it sent.
 //!
 //! ```text
-//! to a lane      [253 version] lane archive
+//! to a worker    [253 version] worker archive
 //! to a node      [253 version] 255 archive
 //! to a session   archive [version]
 //! ```
-//! The version is the cluster's level as the sender knows it, from level 4 on. A form that gets
-//! another field is decoded by that version, and a newer one than this release knows is refused.
+//!
+//! The version is the cluster's feature level as known to the sender, and is present from level 4.
+//! A format that gains a field is decoded according to this version. Versions newer than this
+//! release supports are rejected.
 
 use bytes::Bytes;
 use rkyv::rancor;
@@ -19,45 +22,48 @@ use warren_model::{FeatureLevel, Incarnation, SessionId, ShardId};
 pub(crate) use warren_queue::calls::*;
 use warren_transport::Frame;
 
-/// From node to node, of no session.
+/// A node-level message that belongs to no session.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum NodeMessage {
-    /// The sending node leads a shard.
+    /// The sender has become the leader of a shard.
     LeaderElected { shard: ShardId, term: u64 },
-    /// All of the sending node's sessions have attached their consumers to the leader of this term.
+    /// All of the sender's sessions have reattached their consumers to the leader of this term.
     Reattached { shard: ShardId, term: u64 },
-    /// The resources that the sending node is low on.
+    /// The sender's resource alarms.
     Alarms { memory: bool, disk: bool },
-    /// The sending node should lead a shard, and is ready to: it is linked with every node that is up.
+    /// The sender is the shard's preferred leader and is ready to take over: it is linked to every
+    /// node that is up.
     LeadershipRequest { shard: ShardId },
-    /// The sending node has a replica of a shard that is not placed there, and asks the leader whether it is still a member.
+    /// The sender has a replica of a shard that is placed elsewhere, and queries the leader for its
+    /// membership.
     MembershipQuery {
         shard: ShardId,
         last_log: LastLogIndex,
     },
-    /// The leader's answer to that: it is not, and its replica may go, if its log has not grown since.
+    /// The leader's response to `MembershipQuery`: the recipient is not a member, and may delete
+    /// its replica if its log has not grown since the query.
     ReplicaRemoved {
         shard: ShardId,
         last_log: LastLogIndex,
     },
-    /// How many connections and channels the sending node has, of those whose number is limited.
+    /// The sender's connection and channel counts for vhosts and users that have limits.
     Usage(Usage),
 }
 
-/// Connections and channels of one node, as far as they are limited.
+/// One node's connection and channel counts, for vhosts and users that have limits.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Usage {
-    /// Connections by virtual host, in order.
+    /// Connections per virtual host, sorted by name.
     pub(crate) vhosts: Vec<(String, u64)>,
-    /// Connections and channels by user, in order.
+    /// Connections and channels per user, sorted by name.
     pub(crate) users: Vec<(String, u64, u64)>,
 }
 
-/// The index of the last entry of a replica's log, if it has any.
+/// Index of the last entry in a replica's log; `None` if the log is empty.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LastLogIndex(pub(crate) Option<u64>);
 
-/// Everything that one turn of a lane has for one session of another node.
+/// All events that one worker iteration produced for one session on another node.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub(crate) struct SessionEnvelope {
     pub(crate) incarnation: Incarnation,
@@ -65,7 +71,7 @@ pub(crate) struct SessionEnvelope {
     pub(crate) events: Vec<ToSession>,
 }
 
-/// A frame that does not decode.
+/// A frame from a peer failed to decode, or a message failed to encode.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed message between nodes: {0}")]
 pub(crate) struct MalformedFrame(String);
@@ -76,9 +82,9 @@ impl From<rancor::Error> for MalformedFrame {
     }
 }
 
-/// Where another byte would be the lane: a message to the node itself.
+/// Value of the worker byte that addresses the node itself.
 const TO_NODE: u8 = u8::MAX;
-/// In the same place: the version follows, and then the lane.
+/// Value of the first byte indicating that a version byte and the worker byte follow.
 const VERSIONED: u8 = 253;
 
 fn encode_head(worker: u8, level: FeatureLevel, archive: &[u8]) -> Vec<u8> {
@@ -93,21 +99,21 @@ fn check_version(version: u8) -> Result<(), MalformedFrame> {
     let newest = FeatureLevel::NEWEST;
     if FeatureLevel(version) > newest {
         return Err(MalformedFrame(format!(
-            "version {version}, and this release knows {newest} at most"
+            "unsupported version {version}; this release supports up to {newest}"
         )));
     }
     Ok(())
 }
 
-/// A frame from another node in the traffic class publish.
+/// A decoded frame of the publish traffic class.
 #[derive(Debug)]
 pub(crate) enum PeerMessage {
-    /// For a lane of this node.
+    /// A message for the local worker with this index.
     Worker(u8, ToQueueLeader),
     Node(NodeMessage),
 }
 
-/// Puts a message to an owner's lane into a frame.
+/// Encodes a message to a worker on the queue leader.
 pub(crate) fn encode_to_worker(
     worker: u8,
     message: &ToQueueLeader,
@@ -170,14 +176,15 @@ pub(crate) fn decode_from_peer(frame: Frame) -> Result<PeerMessage, MalformedFra
         .find(|i| i.offset as usize + i.len as usize > block.len())
     {
         return Err(MalformedFrame(format!(
-            "item {bad:?} lies outside of its block of {} bytes",
+            "item {bad:?} is outside its block of {} bytes",
             block.len()
         )));
     }
     Ok(PeerMessage::Worker(worker, message))
 }
 
-/// Puts a turn's events for one session into a frame: the records that they refer to are laid side by side in its bulk.
+/// Encodes one iteration's events for a session. The records that the events refer to are
+/// concatenated in the frame's bulk.
 pub(crate) fn encode_to_session(
     session: SessionId,
     mut events: Vec<ToSession>,
@@ -193,7 +200,7 @@ pub(crate) fn encode_to_session(
                     .ok_or_else(|| MalformedFrame("delivery without its block".into()))?;
                 let start = item.offset as usize;
                 item.offset = u32::try_from(bulk.len()).map_err(|_| {
-                    MalformedFrame("more than 4 GiB of deliveries in one turn".into())
+                    MalformedFrame("more than 4 GiB of deliveries in one frame".into())
                 })?;
                 item.block = 0;
                 bulk.extend_from_slice(&block[start..start + item.len as usize]);
@@ -214,7 +221,8 @@ pub(crate) fn encode_to_session(
 }
 
 pub(crate) fn decode_to_session(frame: Frame) -> Result<SessionEnvelope, MalformedFrame> {
-    // An archive may begin with any byte, but ends with the highest of its count of events: 0.
+    // An archive can start with any byte, but its last byte is the high byte of its event count,
+    // which is 0. A non-zero last byte is therefore a version.
     let archive = match &frame.head[..] {
         [archive @ .., version @ 1..=u8::MAX] => check_version(*version).map(|()| archive)?,
         archive => archive,
@@ -229,7 +237,7 @@ pub(crate) fn decode_to_session(frame: Frame) -> Result<SessionEnvelope, Malform
                 .find(|i| i.block != 0 || i.offset as usize + i.len as usize > frame.bulk.len())
             {
                 return Err(MalformedFrame(format!(
-                    "delivery {bad:?} lies outside of its block of {} bytes",
+                    "delivery {bad:?} is outside its block of {} bytes",
                     frame.bulk.len()
                 )));
             }

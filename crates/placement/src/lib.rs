@@ -1,17 +1,26 @@
-//! Placement: which node owns what, as a pure function of the cluster's members.
+//! Assigns shards and non-replicated queues to nodes, as a pure function of the cluster's members.
 //!
-//! Members stand on a consistent-hash ring, each with [`VNODES`] virtual nodes at positions made from its *name*, so that a replaced node takes
-//! its predecessor's place. A shard (or a non-replicated queue) has a position too; it belongs to the members met from there on clockwise.
+//! The main type is [`Ring`], a consistent-hash ring. Each member has [`VNODES`] virtual nodes on
+//! it, at positions derived from the member's *name*, so a replacement node inherits its
+//! predecessor's positions. A shard or non-replicated queue also has a position, and is assigned to
+//! the first members clockwise from it.
 //!
-//! Flow: the routing table's members make a [`Ring`] for each epoch; the node asks it for replicas, preferred owners, present owners and the
-//! place of a new non-replicated queue; the admin CLI asks [`Ring::plan`] what a change would move, before it is made.
+//! A ring is built from the routing table's members for each epoch. The node queries it for a
+//! shard's replicas, preferred leader and current leader, and for the location of a new
+//! non-replicated queue. The admin CLI uses [`Ring::plan`] to preview the moves that a membership
+//! change would cause.
 //!
-//! Invariants:
-//! - Equal members, whatever their order, make equal rings, on every node and in every release: [`hash`] never changes.
-//! - A member marked down stays on the ring: its share goes to the next members up, everything else stays, and when it comes back exactly its
-//!   share returns. A member that joins takes about its fair share and nothing else moves.
+//! The crate may depend only on `model`, and uses no clock, randomness or I/O.
 //!
-//! Cost: a ring of n members takes n × 128 × 16 bytes; a look-up is a binary search and a short walk.
+//! # Invariants
+//! - Equal sets of members produce equal rings, in any order, on every node and in every release:
+//!   [`hash`] never changes.
+//! - A member that is marked down stays on the ring. Only its share moves, to the next members that
+//!   are up, and exactly that share returns when it recovers.
+//! - A joining member takes about its fair share, and nothing else moves.
+//!
+//! # Cost
+//! A ring of n members takes n × 128 × 16 bytes. A lookup is a binary search and a short walk.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -21,8 +30,9 @@ pub use ring::{Member, Move, REPLICAS, Ring, VNODES, Vnode};
 
 use warren_model::ShardId;
 
-/// The stable hash of placement: 64-bit FNV-1a over the parts, each followed by its length (u64, little endian), then the finalizer of
-/// splitmix64. Changing it would move shards between nodes and queues between shards.
+/// The stable placement hash: 64-bit FNV-1a over the parts, each followed by its length (`u64`,
+/// little-endian), and then the splitmix64 finalizer. Changing it would move shards between nodes
+/// and queues between shards.
 pub fn hash(parts: &[&[u8]]) -> u64 {
     let mut state: u64 = 0xcbf2_9ce4_8422_2325;
     let mut write = |bytes: &[u8]| {
@@ -41,25 +51,25 @@ pub fn hash(parts: &[&[u8]]) -> u64 {
     state ^ (state >> 31)
 }
 
-/// The shard of a queue that asks for none in particular. A queue keeps the shard that it got when it was declared.
+/// Returns the default shard for a queue. A queue keeps the shard it was assigned at declaration.
 ///
 /// # Panics
-/// If `shards` is 0: a cluster has at least one.
+/// Panics if `shards` is 0. A cluster has at least one shard.
 pub fn shard_of(vhost: &str, name: &str, shards: u16) -> ShardId {
     assert!(shards > 0, "a cluster has at least one shard");
     ShardId(spread("queue", vhost, name, shards.into()) as u16)
 }
 
-/// One of several, each as likely as another, by a queue's name. Choices of different `what` do
-/// not depend on each other.
+/// Picks one of `candidates` uniformly by hashing a queue's name. Choices with different `domain`
+/// strings are independent.
 pub fn choose<T: Copy>(domain: &str, vhost: &str, name: &str, candidates: &[T]) -> Option<T> {
     candidates
         .get(spread(domain, vhost, name, candidates.len()))
         .copied()
 }
 
-/// The upper half of a 128-bit product spreads a hash over `0..count` without the bias of a
-/// remainder.
+/// Hashes a queue's name to `0..count`. Taking the upper half of a 128-bit product avoids modulo
+/// bias.
 fn spread(domain: &str, vhost: &str, name: &str, count: usize) -> usize {
     let hash = hash(&[domain, vhost, name].map(str::as_bytes));
     ((u128::from(hash) * count as u128) >> 64) as usize

@@ -1,22 +1,24 @@
-//! The ring of members.
+//! The consistent-hash ring that maps shards and non-replicated queues to nodes.
 
 use crate::hash;
 use warren_model::{NodeId, ShardId};
 
-/// Virtual nodes of a member. 128 keep every member's share of many shards within about a quarter of the fair one.
+/// Number of virtual nodes per member. With many shards, 128 keeps each member within about 25% of
+/// its fair share.
 pub const VNODES: u16 = 128;
 
-/// Members that hold a shard.
+/// Number of replicas per shard.
 pub const REPLICAS: usize = 3;
 
-/// A member of the cluster, as the ring sees it.
+/// A cluster member, as input to the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member<'a> {
-    /// Identity.
+    /// The node's id.
     pub node: NodeId,
-    /// Name: positions on the ring are made from it, so a node that replaces another one under its name takes its place.
+    /// The node's name. Ring positions are derived from it, so a replacement with this name
+    /// inherits them.
     pub name: &'a str,
-    /// Whether it can own anything at present.
+    /// Whether the node is up and can therefore lead shards and host queues.
     pub up: bool,
 }
 
@@ -25,33 +27,33 @@ pub struct Member<'a> {
 pub struct Vnode {
     /// Position on the ring.
     pub position: u64,
-    /// The member that it stands for.
+    /// The member that this virtual node belongs to.
     pub node: NodeId,
     /// Whether that member is up.
     pub up: bool,
 }
 
-/// The effect of a change of the ring on one shard.
+/// The effect of a ring change on one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
     /// The shard.
     pub shard: ShardId,
-    /// Its owner before.
+    /// The shard's leader before the change.
     pub from: Option<NodeId>,
-    /// Its owner afterwards; equal to `from` if only its replicas change.
+    /// The shard's leader after the change. Equal to `from` if only the replicas change.
     pub to: Option<NodeId>,
-    /// Nodes that become replicas, in the order of preference.
+    /// Nodes that become replicas, in order of preference.
     pub added: Vec<NodeId>,
-    /// Nodes that are replicas no longer, in the order of preference.
+    /// Nodes that stop being replicas, in order of preference.
     pub removed: Vec<NodeId>,
 }
 
-/// Members on a consistent-hash ring.
+/// A consistent-hash ring of cluster members.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Ring {
-    /// By name, so that equal memberships are equal whatever order they came in.
+    /// Sorted by name, so that rings of equal members compare equal regardless of input order.
     members: Vec<RingMember>,
-    /// By position; the member's place in `members`.
+    /// Ring positions in ascending order, each with an index into `members`.
     points: Vec<(u64, u16)>,
 }
 
@@ -63,7 +65,8 @@ struct RingMember {
 }
 
 impl Ring {
-    /// Makes the ring of these members. Their names are distinct; of equal ones, the one with the lowest id that is up counts.
+    /// Builds the ring of `members`. Names should be distinct. Among duplicates, a member that is
+    /// up wins, then the lowest id.
     pub fn new<'a>(members: impl Iterator<Item = Member<'a>>) -> Self {
         let mut members: Vec<RingMember> = members
             .map(|member| RingMember {
@@ -85,19 +88,21 @@ impl Ring {
         Self { members, points }
     }
 
-    /// The shard's first member, up or not: the one that it goes back to.
+    /// Returns the shard's preferred leader: its first member, whether up or not. Leadership
+    /// returns to it after a failover.
     pub fn preferred(&self, shard: ShardId) -> Option<NodeId> {
         self.clockwise(position_of(shard))
             .next()
             .map(|member| member.node)
     }
 
-    /// The shard's first member that is up.
+    /// Returns the node that should lead the shard now: its first member that is up.
     pub fn leader(&self, shard: ShardId) -> Option<NodeId> {
         self.first_up(position_of(shard))
     }
 
-    /// The shard's first `n` members, up or not, preferred first; fewer if there are fewer.
+    /// Returns the shard's first `n` members, whether up or not, in order of preference. Returns
+    /// fewer if the ring is smaller.
     pub fn replicas(&self, shard: ShardId, n: usize) -> Vec<NodeId> {
         let n = n.min(self.members.len());
         let mut replicas = Vec::with_capacity(n);
@@ -112,12 +117,13 @@ impl Ring {
         replicas
     }
 
-    /// Where a non-replicated queue that is declared now lives: with the first member up from the queue's position on.
+    /// Returns the node for a newly declared non-replicated queue: the first member that is up,
+    /// clockwise from the queue's position.
     pub fn queue_node(&self, vhost: &str, name: &str) -> Option<NodeId> {
         self.first_up(hash(&[b"queue", vhost.as_bytes(), name.as_bytes()]))
     }
 
-    /// All virtual nodes in ring order.
+    /// Returns all virtual nodes in ring order.
     pub fn vnodes(&self) -> impl Iterator<Item = Vnode> + '_ {
         self.points.iter().map(|(position, number)| {
             let member = &self.members[usize::from(*number)];
@@ -129,7 +135,8 @@ impl Ring {
         })
     }
 
-    /// Each member's share of the shards that it would own at present, in the order of names: node, name, up, shards owned.
+    /// Returns each member's id, name, up status and the number of shards it should lead now,
+    /// ordered by name.
     pub fn shares(&self, shards: u16) -> Vec<(NodeId, &str, bool, u32)> {
         let mut shares: Vec<_> = self
             .members
@@ -145,8 +152,8 @@ impl Ring {
         shares
     }
 
-    /// The changes from this ring to `other`, shard by shard: the owner, and which [`REPLICAS`]
-    /// members hold it.
+    /// Returns the shards whose leader or [`REPLICAS`] replicas differ between this ring and
+    /// `other`.
     pub fn plan(&self, other: &Ring, shards: u16) -> Vec<Move> {
         let moves = (0..shards).map(ShardId).map(|shard| {
             let (before, after) = (
@@ -182,7 +189,8 @@ impl Ring {
             .map(|member| member.node)
     }
 
-    /// The members of the virtual nodes from a position on, once around.
+    /// Iterates over the members of all virtual nodes, clockwise from `position`, once around the
+    /// ring.
     fn clockwise(&self, position: u64) -> impl Iterator<Item = &RingMember> {
         let start = self.points.partition_point(|(point, _)| *point < position);
         let (before, from) = self.points.split_at(start);
@@ -233,7 +241,11 @@ mod tests {
             (None, None, None)
         );
         assert!(none.replicas(ShardId(0), 3).is_empty());
-        assert_eq!(ring(&[(1, false)]).leader(ShardId(0)), None, "nobody is up");
+        assert_eq!(
+            ring(&[(1, false)]).leader(ShardId(0)),
+            None,
+            "no node is up"
+        );
         assert_eq!(ring(&[(1, false)]).preferred(ShardId(0)), Some(NodeId(1)));
     }
 
@@ -241,7 +253,7 @@ mod tests {
     fn ring_depends_only_on_names_and_matches_golden_values() {
         let abc = ring(&[(1, true), (2, true), (3, true)]);
         assert_eq!(abc, ring(&[(3, true), (1, true), (2, true)]));
-        // A node of another identity under the same name takes its place.
+        // A node with a new id and an existing name inherits that name's positions.
         let replaced = Ring::new(
             [(1, "node-1"), (9, "node-2"), (3, "node-3")]
                 .into_iter()
@@ -291,15 +303,19 @@ mod tests {
             } else {
                 assert_eq!(
                     before, during,
-                    "shard {shard} did not belong to the node that went"
+                    "shard {shard} moved although its leader stayed up"
                 );
             }
             let shard = ShardId(shard as u16);
-            assert_eq!(down.preferred(shard), *before, "the preferred owner stays");
+            assert_eq!(
+                down.preferred(shard),
+                *before,
+                "the preferred leader is unchanged"
+            );
             assert_eq!(
                 down.replicas(shard, 3),
                 up.replicas(shard, 3),
-                "replicas stay"
+                "the replicas are unchanged"
             );
         }
         assert_eq!(
@@ -332,7 +348,7 @@ mod tests {
             let mut gained = 0;
             for (was, is) in leaders(&before).into_iter().zip(leaders(&after)) {
                 if was != is {
-                    assert_eq!(is, Some(NodeId(n + 1)), "what moves, moves to the new node");
+                    assert_eq!(is, Some(NodeId(n + 1)), "shards move only to the new node");
                     gained += 1;
                 }
             }

@@ -1,4 +1,5 @@
-//! Numbers that the specification fixes: class ids and reply codes, with the names that reply texts open with.
+//! Class ids and reply codes from the specification, and the code names that reply texts begin
+//! with.
 
 /// Class `connection`.
 pub const CLASS_CONNECTION: u16 = 10;
@@ -29,7 +30,7 @@ pub const NO_CONSUMERS: u16 = 313;
 pub const CONNECTION_FORCED: u16 = 320;
 /// The virtual host is unknown.
 pub const INVALID_PATH: u16 = 402;
-/// The user may not do this.
+/// The user lacks the required permission.
 pub const ACCESS_REFUSED: u16 = 403;
 /// The entity does not exist.
 pub const NOT_FOUND: u16 = 404;
@@ -41,7 +42,7 @@ pub const PRECONDITION_FAILED: u16 = 406;
 pub const FRAME_ERROR: u16 = 501;
 /// A frame with illegal field values.
 pub const SYNTAX_ERROR: u16 = 502;
-/// A method that cannot be, or not now.
+/// A method that is invalid, or invalid in the current state.
 pub const COMMAND_INVALID: u16 = 503;
 /// A method on a channel that is not open, or an invalid channel number.
 pub const CHANNEL_ERROR: u16 = 504;
@@ -56,7 +57,8 @@ pub const NOT_IMPLEMENTED: u16 = 540;
 /// The server failed.
 pub const INTERNAL_ERROR: u16 = 541;
 
-/// The name of a reply code, as reply texts begin with it (`NOT_FOUND - no queue …`). An unknown code counts as an internal error.
+/// Returns the name of a reply code as used at the start of reply texts (`NOT_FOUND - no queue …`).
+/// Unknown codes map to `INTERNAL_ERROR`.
 #[must_use]
 pub const fn reply_name(code: u16) -> &'static str {
     match code {
@@ -82,7 +84,8 @@ pub const fn reply_name(code: u16) -> &'static str {
     }
 }
 
-/// Whether a reply code closes the whole connection (the specification's hard errors) rather than one channel.
+/// Whether a reply code closes the whole connection (the specification's hard errors) rather than
+/// one channel.
 #[must_use]
 pub const fn is_connection_error(code: u16) -> bool {
     !matches!(

@@ -1,25 +1,26 @@
-//! Why bytes could not be decoded, and with which reply code the connection that sent them is to be closed.
+//! Decoding errors, and the reply codes with which they close the sender's connection.
 
 use crate::constants::{COMMAND_INVALID, FRAME_ERROR, SYNTAX_ERROR, UNEXPECTED_FRAME};
 
-/// A payload that is not what the protocol says it should be. Always the sender's fault; always closes its connection.
+/// A payload that violates the protocol. The sender is always at fault, and its connection is
+/// closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The payload ends before the named field does.
-    #[error("cannot decode {what}: the payload ends inside it")]
+    #[error("failed to decode {what}: payload is truncated")]
     Truncated {
         /// The field that was being read.
         what: &'static str,
     },
     /// Bytes are left after the last field.
-    #[error("cannot decode {what}: {count} unexpected bytes follow its last field")]
+    #[error("failed to decode {what}: {count} unexpected bytes after the last field")]
     TrailingBytes {
         /// The item that was decoded.
         what: &'static str,
         /// How many bytes are left over.
         count: usize,
     },
-    /// No such method is known.
+    /// The class and method ids do not identify a known method.
     #[error("unknown method {method} of class {class}")]
     UnknownMethod {
         /// The class id.
@@ -27,7 +28,7 @@ pub enum DecodeError {
         /// The method id.
         method: u16,
     },
-    /// A field table or array holds a value of a type that the dialect does not have.
+    /// A field table or array contains a type octet that RabbitMQ does not define.
     #[error("unknown field type {tag:#04x} in a field table")]
     UnknownFieldType {
         /// The type octet.
@@ -48,11 +49,12 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// The reply code to close the connection with.
+    /// Returns the reply code with which to close the connection.
     ///
-    /// RabbitMQ answers payloads that do not fit a method's fields with 501 and headers of non-zero weight with 505; on an unknown
-    /// method, field type or runaway nesting its reader process dies without a close. There the specification's codes are used:
-    /// 503 for a method that cannot be, 502 for an illegal field value.
+    /// RabbitMQ uses 501 for a payload that does not match the method's fields, and 505 for a
+    /// header with non-zero weight. On an unknown method, an unknown field type or excessive
+    /// nesting, its reader process crashes without sending a close. For those cases Warren uses the
+    /// specification's codes: 503 for an invalid method and 502 for an illegal field value.
     #[must_use]
     pub const fn reply_code(&self) -> u16 {
         match self {

@@ -1,7 +1,8 @@
-//! Frames: cutting them out of a receive buffer, and appending them to a send buffer.
+//! Parses frames from a receive buffer and appends frames to a send buffer.
 //!
-//! Flow: the connection's reader calls [`parse_frame`] until it gets `None`, and advances by [`RawFrame::wire_len`]. The writer appends
-//! whole frames to one buffer per connection and flushes that.
+//! A connection's reader calls [`parse_frame`] until it returns `None`, advancing by
+//! [`RawFrame::wire_len`] after each frame. The writer appends complete frames to one buffer per
+//! connection and flushes that buffer.
 //!
 //! A frame is `type:u8 channel:u16 size:u32 payload[size] 0xCE` (specification, section 4.2.3).
 
@@ -23,7 +24,8 @@ pub const FRAME_END: u8 = 0xCE;
 pub const FRAME_OVERHEAD: usize = 8;
 /// The smallest `frame_max` that may be negotiated, and the limit before negotiation.
 pub const FRAME_MIN_SIZE: u32 = 4096;
-/// The eight bytes that a 0-9-1 client opens with, and the answer to any others.
+/// The header that an AMQP 0-9-1 client sends first. The server also sends it in response to an
+/// unsupported header.
 pub const PROTOCOL_HEADER: [u8; 8] = *b"AMQP\0\0\x09\x01";
 
 /// The kind of a frame's payload.
@@ -36,7 +38,7 @@ pub enum FrameKind {
     Header = FRAME_HEADER,
     /// A piece of a content body.
     Body = FRAME_BODY,
-    /// Nothing: a sign of life.
+    /// A heartbeat, which has no payload.
     Heartbeat = FRAME_HEARTBEAT,
 }
 
@@ -60,7 +62,8 @@ impl RawFrame<'_> {
     }
 }
 
-/// Bytes that are no frame. The connection cannot be read any further: there is no telling where the next frame would begin.
+/// A framing error. The connection cannot be read any further, because the next frame boundary is
+/// unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The frame announces more bytes than were negotiated.
@@ -74,10 +77,10 @@ pub enum FrameError {
     /// The octet after the payload is not the frame-end octet.
     #[error("frame ends with octet {found:#04x}, expected 0xce")]
     BadEnd {
-        /// The octet that is there.
+        /// The octet that was received.
         found: u8,
     },
-    /// No frame type has this number.
+    /// The frame type octet is not defined.
     #[error("unknown frame type {0}")]
     UnknownType(u8),
 }
@@ -90,19 +93,21 @@ impl FrameError {
     }
 }
 
-/// The frame at the front of `buf`, or `None` if not all of it is there yet.
+/// Parses the frame at the start of `buf`. Returns `None` if the frame is incomplete.
 ///
-/// `limit` is the negotiated `frame_max`. 0 means no limit at all, so a server that negotiated "no limit" passes its own cap on what it
-/// is willing to buffer. As in RabbitMQ, a frame may exceed the limit by its eight bytes of overhead.
+/// `limit` is the negotiated `frame_max`, and 0 disables the check. A server that negotiated no
+/// limit should therefore pass the largest size that it is willing to buffer. As in RabbitMQ, a
+/// frame may exceed the limit by its eight bytes of overhead.
 ///
 /// # Errors
-/// A wrong type or an excessive size is reported as soon as the frame's header shows it, before the payload has arrived.
+/// An unknown type or an excessive size is reported as soon as the frame header reveals it, without
+/// waiting for the payload.
 #[inline]
 pub fn parse_frame(buf: &[u8], limit: u32) -> Result<Option<RawFrame<'_>>, FrameError> {
     let Some((&[kind, channel_high, channel_low, s0, s1, s2, s3], rest)) =
         buf.split_first_chunk::<7>()
     else {
-        // Junk is refused from its first byte on; it may never grow to a header.
+        // Reject an invalid type at the first byte, since the rest of the header may never arrive.
         return match buf.first() {
             Some(first) => frame_kind(*first).map(|_| None),
             None => Ok(None),
@@ -148,7 +153,8 @@ pub struct ContentHeader<'a> {
     pub class: u16,
     /// The size of the whole body, over all its frames, in bytes.
     pub body_size: u64,
-    /// The property list from its flags on, not validated: see [`crate::Properties::parse`] and [`crate::validate_properties`].
+    /// The unvalidated property list, starting at the flags word. See [`crate::Properties::parse`]
+    /// and [`crate::validate_properties`].
     pub properties: &'a [u8],
 }
 
@@ -183,10 +189,12 @@ pub fn write_heartbeat(out: &mut Vec<u8>) {
     out.extend_from_slice(&[FRAME_HEARTBEAT, 0, 0, 0, 0, 0, 0, FRAME_END]);
 }
 
-/// Appends a content: a header frame and the body, cut to frames of at most `frame_max` bytes (0: uncut). An empty body has no frame.
+/// Appends a content header frame and the body, split into frames of at most `frame_max` bytes (0
+/// means unlimited). An empty body has no frame.
 ///
-/// `properties` are the bytes of the property list from its flags on. The header frame cannot be cut, so a property list beyond
-/// `frame_max` makes a frame beyond it: callers that mind check first ([`header_frame_len`]).
+/// `properties` is the encoded property list, starting at the flags word. A header frame cannot be
+/// split, so a large property list produces a frame larger than `frame_max`. Callers can check for
+/// that with [`header_frame_len`].
 #[inline]
 pub fn write_content(
     out: &mut Vec<u8>,
@@ -200,10 +208,10 @@ pub fn write_content(
     put_content(out, channel, frame_max, class, properties, body);
 }
 
-/// Appends one delivery: `basic.deliver` and its content. The path that every consumed message takes, so it grows the buffer once and
-/// copies each part straight to its place.
+/// Appends `basic.deliver` and its content. Every consumed message takes this path, so it grows the
+/// buffer once and copies each part directly into it.
 ///
-/// The strings are short strings: at most 255 bytes each.
+/// `consumer_tag`, `exchange` and `routing_key` must be at most 255 bytes each.
 #[inline]
 #[expect(
     clippy::too_many_arguments,
@@ -266,7 +274,7 @@ pub fn write_deliver(
     put_content(out, channel, frame_max, CLASS_BASIC, properties, body);
 }
 
-/// The size on the wire of a content header frame with that many bytes of properties.
+/// Returns the encoded size of a content header frame with `properties_len` bytes of properties.
 #[inline]
 #[must_use]
 pub const fn header_frame_len(properties_len: usize) -> usize {
@@ -281,7 +289,8 @@ fn content_len(frame_max: u32, properties_len: usize, body_len: usize) -> usize 
     header_frame_len(properties_len) + body_len + frames * FRAME_OVERHEAD
 }
 
-/// How much of a body fits one frame. At least one byte, so that not even a nonsensical limit can stall the writer.
+/// Returns the number of body bytes that fit into one frame. The result is at least 1, so that an
+/// invalid limit cannot stall the writer.
 #[inline(always)]
 const fn body_chunk(frame_max: u32) -> usize {
     match frame_max {

@@ -1,19 +1,30 @@
-//! AMQP 0-9-1 on the wire: frames, methods, content headers, basic properties and field tables. Bytes in, bytes out.
+//! The AMQP 0-9-1 wire format: frames, methods, content headers, basic properties and field tables.
 //!
-//! Flow: a connection's reader cuts its buffer with [`parse_frame`], hands method payloads to [`Method::decode`] and header
-//! payloads to [`parse_content_header`]; its writer appends with [`Method::write`], [`write_content`] and [`write_deliver`].
+//! The main types are [`RawFrame`], [`Method`], [`Properties`] and [`Table`]. This crate depends on
+//! no other Warren crate.
 //!
-//! Invariants:
-//! - No I/O, no clock, no allocation while decoding, no panic whatever the input: a decoded value borrows the bytes that it was
-//!   decoded from, hostile lengths are compared with what is there before they are used, and nesting is bounded
-//!   ([`MAX_NESTING`]).
-//! - A client's input can be sent on byte for byte: tables and property lists keep their raw bytes,
-//!   so no field type, order, duplicate key or odd boolean is lost by passing through.
+//! To read, split the receive buffer with [`parse_frame`], then pass method payloads to
+//! [`Method::decode`] and header payloads to [`parse_content_header`]. To write, append to a send
+//! buffer with [`Method::write`], [`write_content`] and [`write_deliver`].
 //!
-//! Cost: decoding is linear in the payload; tables inside methods are validated once, when they are decoded, and never again.
+//! # Invariants
 //!
-//! Sources: the AMQP 0-9-1 specification (section 4.2 for the wire format), RabbitMQ's errata for the field types, and RabbitMQ's
-//! extensions (`exchange.bind`, `basic.nack`, `confirm`, `connection.blocked`, `connection.update-secret`).
+//! - The crate performs no I/O and reads no clock.
+//! - Decoding never allocates or panics. Decoded values borrow from the input, every length is
+//!   checked against the available bytes, and nesting is limited to [`MAX_NESTING`].
+//! - Client input can be forwarded byte for byte. Tables and property lists keep their raw bytes,
+//!   which preserves field types, order, duplicate keys and non-canonical booleans.
+//!
+//! # Cost
+//!
+//! Decoding is linear in the size of the payload. A table in a method is validated only once, when
+//! the method is decoded.
+//!
+//! # Sources
+//!
+//! The AMQP 0-9-1 specification (section 4.2 for the wire format), RabbitMQ's errata for the field
+//! types, and RabbitMQ's extensions (`exchange.bind`, `basic.nack`, `confirm`,
+//! `connection.blocked`, `connection.update-secret`).
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

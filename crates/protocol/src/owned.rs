@@ -1,11 +1,13 @@
-//! Tables that own their values: for what the server itself says (server properties, dead-letter headers) and for tests.
+//! Owned field tables and values, for tables that the server creates (server properties,
+//! dead-letter headers) and for tests.
 //!
-//! Building is the only place of this crate that allocates besides the output buffer.
+//! Apart from growing output buffers, building tables is the only operation in this crate that
+//! allocates.
 
 use crate::table::Table;
 use crate::wire::{put_long, put_short};
 
-/// A field value that owns its bytes: the twin of [`crate::Value`], variant by variant.
+/// The owned counterpart of [`crate::Value`], with identical variants.
 #[derive(Clone, PartialEq, Debug)]
 pub enum OwnedValue {
     /// `t`
@@ -95,7 +97,7 @@ fn put(out: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// A value whose length is known only once it has been written.
+/// Appends a type octet and a length-prefixed value, filling in the length after `write` has run.
 fn put_sized(out: &mut Vec<u8>, tag: u8, write: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(&[tag, 0, 0, 0, 0]);
     let start = out.len();
@@ -112,7 +114,7 @@ pub struct OwnedTable {
 }
 
 impl OwnedTable {
-    /// No entries.
+    /// Creates an empty table.
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -135,7 +137,8 @@ impl OwnedTable {
             .map(|(_, value)| value)
     }
 
-    /// Appends the entries without the four bytes of length: the form that [`Table::parse`] reads.
+    /// Appends the entries without the four-byte length prefix, in the format that [`Table::parse`]
+    /// reads.
     pub fn encode_entries(&self, out: &mut Vec<u8>) {
         for (key, value) in &self.entries {
             put_short(out, key);
@@ -143,7 +146,7 @@ impl OwnedTable {
         }
     }
 
-    /// The entries' bytes without the four bytes of length.
+    /// Returns the encoded entries without the four-byte length prefix.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -169,13 +172,13 @@ pub struct TableBuilder {
 }
 
 impl TableBuilder {
-    /// No entries.
+    /// Creates an empty builder.
     #[must_use]
     pub const fn new() -> Self {
         Self { bytes: Vec::new() }
     }
 
-    /// No entries, and room for so many bytes of them.
+    /// Creates an empty builder with capacity for `bytes` bytes of entries.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
         Self {
@@ -183,7 +186,7 @@ impl TableBuilder {
         }
     }
 
-    /// Goes on after the entries of `table`.
+    /// Creates a builder that starts with the entries of `table`.
     #[must_use]
     pub fn extending(table: Table<'_>) -> Self {
         Self {
@@ -198,20 +201,20 @@ impl TableBuilder {
         self
     }
 
-    /// Appends an entry with a value that is already at hand in its borrowed form.
+    /// Appends an entry with a borrowed value.
     pub fn put_value(&mut self, key: &[u8], value: &crate::table::Value<'_>) -> &mut Self {
         put_short(&mut self.bytes, key);
         value.encode(&mut self.bytes);
         self
     }
 
-    /// The table so far.
+    /// Returns the table built so far.
     #[must_use]
     pub fn as_table(&self) -> Table<'_> {
         Table::from_encoded(&self.bytes)
     }
 
-    /// The entries' bytes, without the four bytes of length.
+    /// Returns the encoded entries without the four-byte length prefix.
     #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes

@@ -1,19 +1,23 @@
-//! Basic properties: the list in a content header, from its flags on (specification, section 4.2.6.1).
+//! Basic properties: the property list of a content header, starting at its flags word
+//! (specification, section 4.2.6.1).
 //!
-//! The broker keeps the list as the bytes that came and looks at as little of it as it can: [`property_flags`] says in constant time what
-//! is there, [`delivery_mode`] skips to the one field that every durable publish needs, [`Properties::parse`] reads all.
+//! The broker stores the list as received and decodes as little of it as possible.
+//! [`property_flags`] reports in constant time which properties are present. [`delivery_mode`]
+//! skips to the one field that every durable publish needs. [`Properties::parse`] decodes the
+//! complete list.
 
 use crate::error::DecodeError;
 use crate::shortstr::ShortStr;
 use crate::table::Table;
 use crate::wire::{Reader, put_long, put_short};
 
-/// More flag words follow this one.
+/// The bit indicating that another flags word follows.
 const CONTINUATION: u16 = 1;
-/// The one bit of the first word that stands for no property.
+/// The only bit of the first flags word to which no property is assigned.
 const UNASSIGNED: u16 = 1 << 1;
 
-/// Which of the fourteen properties a list has: the first flag word as it is on the wire.
+/// The first flags word of a property list, which indicates which of the fourteen properties are
+/// present.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PropertyFlags(pub u16);
 
@@ -24,7 +28,7 @@ macro_rules! flags {
                 #[doc = concat!("The bit of `", $name, "`.")]
                 pub const $bit: u16 = 1 << $shift;
 
-                #[doc = concat!("Whether `", $name, "` is there.")]
+                #[doc = concat!("Whether `", $name, "` is present.")]
                 #[inline]
                 #[must_use]
                 pub const fn $has(self) -> bool {
@@ -52,16 +56,17 @@ flags! {
     has_cluster_id CLUSTER_ID 2 "cluster-id";
 }
 
-/// The first flag word of a property list.
+/// Returns the first flags word of a property list.
 ///
 /// # Errors
-/// If the list is shorter than that.
+/// Fails if the list is shorter than two bytes.
 #[inline]
 pub fn property_flags(raw: &[u8]) -> Result<PropertyFlags, DecodeError> {
     Reader::new(raw).u16("property flags").map(PropertyFlags)
 }
 
-/// The delivery mode, if the list has one and is well-formed up to there. 2 is persistent, anything else transient.
+/// Returns the delivery mode, if it is present and the list is well-formed up to that field. 2
+/// means persistent, and any other value transient.
 #[inline]
 #[must_use]
 pub fn delivery_mode(raw: &[u8]) -> Option<u8> {
@@ -72,7 +77,8 @@ pub fn delivery_mode(raw: &[u8]) -> Option<u8> {
     reader_after_headers(raw, flags)?.u8("").ok()
 }
 
-/// The priority and the expiration, as far as the list has them and is well-formed up to there.
+/// Returns the priority and the expiration, each if it is present and the list is well-formed up to
+/// that field.
 #[inline]
 #[must_use]
 pub fn priority_and_expiration(raw: &[u8]) -> (Option<u8>, Option<ShortStr<'_>>) {
@@ -95,7 +101,7 @@ pub fn priority_and_expiration(raw: &[u8]) -> (Option<u8>, Option<ShortStr<'_>>)
     (priority, expiration)
 }
 
-/// A reader that has skipped the headers and all before them.
+/// Returns a reader positioned after the `headers` property.
 #[inline]
 fn reader_after_headers(raw: &[u8], flags: PropertyFlags) -> Option<Reader<'_>> {
     let mut reader = Reader::new(raw);
@@ -112,15 +118,17 @@ fn reader_after_headers(raw: &[u8], flags: PropertyFlags) -> Option<Reader<'_>> 
     Some(reader)
 }
 
-/// Whether a whole property list is well-formed: its fields fit, its table is valid, nothing is left over.
+/// Checks that a property list is well-formed: no field is truncated, the headers table is valid,
+/// and there are no trailing bytes.
 ///
 /// # Errors
-/// As [`Properties::parse`].
+/// See [`Properties::parse`].
 pub fn validate_properties(raw: &[u8]) -> Result<(), DecodeError> {
     Properties::parse(raw).map(drop)
 }
 
-/// The first word, and whether the list may hold properties that this dialect does not know.
+/// Reads all flags words. Returns the first one, and whether any flag announces an unknown
+/// property.
 #[inline]
 fn skip_flag_words(reader: &mut Reader<'_>) -> Result<(PropertyFlags, bool), DecodeError> {
     let first = reader.u16("property flags")?;
@@ -146,9 +154,9 @@ pub struct Properties<'a> {
     pub delivery_mode: Option<u8>,
     /// Priority for queues that have priorities.
     pub priority: Option<u8>,
-    /// Which request this answers.
+    /// Identifies the request that this message replies to.
     pub correlation_id: Option<ShortStr<'a>>,
-    /// Where to send the answer.
+    /// The address to send a reply to.
     pub reply_to: Option<ShortStr<'a>>,
     /// Time to live in milliseconds, as text.
     pub expiration: Option<ShortStr<'a>>,
@@ -167,7 +175,7 @@ pub struct Properties<'a> {
 }
 
 impl<'a> Properties<'a> {
-    /// The encoded list without a header, if it has that.
+    /// Returns the encoded property list with `header` removed, or `None` if that header is absent.
     #[must_use]
     pub fn without_header(&self, header: &str) -> Option<Vec<u8>> {
         let headers = self.headers.filter(|all| all.get(header).is_some())?;
@@ -183,13 +191,14 @@ impl<'a> Properties<'a> {
         Some(rewritten)
     }
 
-    /// Reads a property list.
+    /// Parses a property list.
     ///
-    /// Further flag words are skipped. If they (or the first word's spare bit) announce properties, those come after the known ones and
-    /// have unknown types, so whatever follows is ignored; otherwise nothing may follow.
+    /// Additional flags words are skipped. If they or the unassigned bit of the first word announce
+    /// properties, those have unknown types and follow the known ones, so trailing bytes are
+    /// ignored. Otherwise trailing bytes are an error.
     ///
     /// # Errors
-    /// If a field does not fit or the headers are no table.
+    /// Fails if a field is truncated or the headers are not a valid table.
     pub fn parse(raw: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(raw);
         let (flags, unknown) = skip_flag_words(&mut reader)?;
@@ -202,7 +211,7 @@ impl<'a> Properties<'a> {
             0 => Ok(None),
             _ => reader.u8(what).map(Some),
         };
-        // Struct fields are evaluated in the order written: the wire's.
+        // Struct fields are evaluated in source order, which must match the wire order.
         let properties = Self {
             content_type: short(reader, PropertyFlags::CONTENT_TYPE, "content-type")?,
             content_encoding: short(reader, PropertyFlags::CONTENT_ENCODING, "content-encoding")?,
@@ -231,7 +240,7 @@ impl<'a> Properties<'a> {
         Ok(properties)
     }
 
-    /// The flag word that stands for what is set.
+    /// Returns the flags word for the properties that are set.
     #[must_use]
     pub fn flags(&self) -> PropertyFlags {
         let set = |present: bool, bit: u16| if present { bit } else { 0 };

@@ -1,4 +1,5 @@
-//! The two SASL responses that carry a password. Both borrow from the response; neither checks the password.
+//! Parsers for the SASL responses `PLAIN` and `AMQPLAIN`. They borrow from the response and do not
+//! verify the password.
 
 use memchr::memchr;
 
@@ -6,7 +7,8 @@ use crate::table::{Table, Value};
 
 /// User and password of a `PLAIN` response (RFC 4616): `NUL user NUL password`.
 ///
-/// As in RabbitMQ the authorization identity before the first NUL must be empty, and the password has no NUL.
+/// As in RabbitMQ the authorization identity before the first NUL must be empty, and the password
+/// has no NUL.
 #[must_use]
 pub fn parse_plain(response: &[u8]) -> Option<(&[u8], &[u8])> {
     let rest = response.strip_prefix(b"\0")?;
@@ -18,7 +20,8 @@ pub fn parse_plain(response: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((user, password))
 }
 
-/// User and password of an `AMQPLAIN` response: the entries of a field table, without its length, with `LOGIN` and `PASSWORD`.
+/// User and password of an `AMQPLAIN` response: the entries of a field table, without its length,
+/// with `LOGIN` and `PASSWORD`.
 #[must_use]
 pub fn parse_amqplain(response: &[u8]) -> Option<(&[u8], &[u8])> {
     let table = Table::parse(response).ok()?;

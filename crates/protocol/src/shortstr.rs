@@ -1,11 +1,13 @@
-//! Short strings: at most 255 bytes behind a one-byte length. Names, keys and tags on the wire.
+//! AMQP short strings: up to 255 bytes with a one-byte length prefix, used for names, keys and
+//! tags.
 
 use std::fmt;
 
 use crate::error::DecodeError;
 
-/// A borrowed short string. Any bytes: the protocol asks for UTF-8, but routing keys of other bytes exist, and only who needs text
-/// pays for the check ([`ShortStr::as_str`]).
+/// A borrowed short string, which may contain arbitrary bytes. The protocol requires UTF-8, but
+/// other routing keys occur in practice, so only callers that need text pay for validation
+/// ([`ShortStr::as_str`]).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct ShortStr<'a>(&'a [u8]);
 
@@ -25,20 +27,23 @@ impl<'a> ShortStr<'a> {
         Some(Self(bytes))
     }
 
-    /// As much of `text` as fits, cut between characters. For texts whose tail may go, such as reply texts.
+    /// Returns the longest prefix of `text` that fits and ends on a character boundary. Use it
+    /// where truncation is harmless, as in reply texts.
     #[must_use]
     pub fn truncated(text: &'a str) -> Self {
         Self(&text.as_bytes()[..text.floor_char_boundary(Self::MAX)])
     }
 
-    /// From a literal; one that is too long is a bug that debug builds stop at, and is cut in release builds.
+    /// Wraps a literal. A literal that is too long panics in debug builds and is truncated in
+    /// release builds.
     #[must_use]
     pub fn from_static(text: &'static str) -> ShortStr<'static> {
         debug_assert!(text.len() <= Self::MAX, "short string literal too long");
         ShortStr::truncated(text)
     }
 
-    /// For bytes that a one-byte length has just measured, or that this crate has cut.
+    /// Wraps bytes that are known to fit, because they were read with a one-byte length or
+    /// truncated by this crate.
     #[inline]
     pub(crate) const fn new_unchecked(bytes: &'a [u8]) -> Self {
         Self(bytes)
@@ -59,7 +64,8 @@ impl<'a> ShortStr<'a> {
         std::str::from_utf8(self.0).map_err(|_| DecodeError::BadUtf8)
     }
 
-    /// Whether it is UTF-8. Quicker than [`Self::as_str`] for the names of each publish.
+    /// Returns whether the bytes are valid UTF-8. It is faster than [`Self::as_str`] for ASCII,
+    /// which matters on the publish path.
     #[inline]
     #[must_use]
     pub fn is_utf8(&self) -> bool {

@@ -1,13 +1,15 @@
-//! Field tables and arrays in the RabbitMQ dialect, read in place.
+//! Zero-copy field tables and arrays, with RabbitMQ's field types.
 //!
-//! A [`Table`] or [`Array`] is validated once, when it is parsed, and is from then on just its bytes: iterating walks them, sending it on
-//! copies them. Nothing is normalised, so a table passes through the broker with the same types, order and duplicates.
+//! A [`Table`] or [`Array`] is validated once, when it is parsed, and then only wraps its encoded
+//! bytes. Iteration decodes them on the fly and forwarding copies them. Nothing is normalised, so
+//! types, order and duplicate keys pass through the broker unchanged.
 //!
-//! Invariant: every `Table` and `Array` holds well-formed entries, to the innermost one. Iterators still check each step (they stop
-//! rather than panic), because a check that never fails costs next to nothing.
+//! Invariant: every `Table` and `Array` is well-formed at every depth. Iterators still check each
+//! step, and stop instead of panicking, because a check that never fails is almost free.
 //!
-//! Types follow RabbitMQ where it departs from the specification (its errata, section 3): `s` is a signed 16-bit integer, both `l` and
-//! `L` are signed 64-bit integers, `x` is a byte array, and unsigned `B`, `u`, `i` exist.
+//! Types follow RabbitMQ where it departs from the specification (its errata, section 3): `s` is a
+//! signed 16-bit integer, both `l` and `L` are signed 64-bit integers, `x` is a byte array, and the
+//! unsigned types `B`, `u` and `i` exist.
 
 use std::fmt;
 
@@ -16,14 +18,17 @@ use crate::owned::{OwnedTable, OwnedValue};
 use crate::shortstr::ShortStr;
 use crate::wire::Reader;
 
-/// How deep tables and arrays may nest, the outermost one counted. Bounds the stack of whoever walks them.
+/// Maximum nesting depth of tables and arrays, including the outermost one. It bounds the stack
+/// usage of recursive traversals.
 pub const MAX_NESTING: usize = 64;
 
-/// A field table: its entries' bytes, without the four bytes of length, known to be well-formed. Equal if the bytes are.
+/// A validated field table: its encoded entries without the four-byte length prefix. Equality
+/// compares the bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Table<'a>(&'a [u8]);
 
-/// A field array: its values' bytes, without the four bytes of length, known to be well-formed. Equal if the bytes are.
+/// A validated field array: its encoded values without the four-byte length prefix. Equality
+/// compares the bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Array<'a>(&'a [u8]);
 
@@ -74,19 +79,19 @@ pub enum Value<'a> {
 }
 
 impl<'a> Table<'a> {
-    /// No entries.
+    /// The empty table.
     pub const EMPTY: Table<'static> = Table(b"");
 
-    /// Validates a table's entries, given without their length.
+    /// Validates encoded entries, given without the length prefix.
     ///
     /// # Errors
-    /// If an entry does not fit, has an unknown type, or nests deeper than [`MAX_NESTING`].
+    /// Fails if an entry is truncated, has an unknown type, or nests deeper than [`MAX_NESTING`].
     pub fn parse(entries: &'a [u8]) -> Result<Self, DecodeError> {
         validate_table(entries, 1)?;
         Ok(Self(entries))
     }
 
-    /// For bytes that this crate has encoded itself.
+    /// Wraps entries that this crate has encoded, without validating them.
     pub(crate) const fn from_encoded(entries: &'a [u8]) -> Self {
         Self(entries)
     }
@@ -112,7 +117,7 @@ impl<'a> Table<'a> {
         TableIter(Reader::new(self.0))
     }
 
-    /// The first value under `key`. Keys are compared byte for byte. Walks the table.
+    /// Returns the first value for `key`, comparing keys byte for byte. Takes linear time.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<Value<'a>> {
         self.iter()
@@ -130,7 +135,7 @@ impl<'a> Table<'a> {
 }
 
 impl<'a> Array<'a> {
-    /// No values.
+    /// The empty array.
     pub const EMPTY: Array<'static> = Array(b"");
 
     /// Validates an array's values, given without their length in bytes.
@@ -220,8 +225,8 @@ impl fmt::Debug for Array<'_> {
 }
 
 impl Value<'_> {
-    /// The value as a number, if its type is one of the eight integer types, which arguments treat as one class. Timestamps, decimals
-    /// and floats are not integers.
+    /// Returns the value if it has one of the eight integer types, which are interchangeable in
+    /// arguments. Timestamps, decimals and floats are not integers.
     #[must_use]
     pub fn as_integer(&self) -> Option<i128> {
         match *self {
@@ -245,7 +250,8 @@ impl Value<'_> {
         }
     }
 
-    /// The type's name as RabbitMQ's error texts have it (`received the value '1' of type 'long'`).
+    /// Returns the type's name as used in RabbitMQ's error texts
+    /// (`received the value '1' of type 'long'`).
     #[must_use]
     pub const fn type_name(&self) -> &'static str {
         match self {
@@ -314,7 +320,8 @@ fn validate_array(values: &[u8], depth: usize) -> Result<(), DecodeError> {
     Ok(())
 }
 
-/// Validates the value at the front; `depth` is that of the table or array it stands in. Recursion ends at [`MAX_NESTING`].
+/// Validates the next value. `depth` is the depth of the enclosing table or array. Recursion stops
+/// at [`MAX_NESTING`].
 fn validate_value(reader: &mut Reader<'_>, depth: usize) -> Result<(), DecodeError> {
     match read_value(reader)? {
         Value::Table(_) | Value::Array(_) if depth >= MAX_NESTING => {
@@ -341,7 +348,8 @@ fn validate_value(reader: &mut Reader<'_>, depth: usize) -> Result<(), DecodeErr
     }
 }
 
-/// Reads the value at the front. A table or array in it is only measured: the caller validates it, or knows that it was.
+/// Reads the next value. The contents of a nested table or array are not validated: the caller must
+/// do so unless they already were.
 #[inline]
 fn read_value<'a>(reader: &mut Reader<'a>) -> Result<Value<'a>, DecodeError> {
     const WHAT: &str = "a field table's value";

@@ -1,12 +1,14 @@
-//! The specification's data types (section 4.2.5) over a byte slice and a byte vector: big-endian integers, packed bits, strings.
+//! Reads and writes the specification's primitive types (section 4.2.5): big-endian integers,
+//! packed bits and strings. The method, table and property codecs are built on it.
 //!
-//! Both ends know how bits pack: consecutive bits share an octet, lowest first, and any other field starts a new octet. The position
-//! is a constant after inlining, so a method's decoder compiles to straight loads.
+//! Consecutive bit fields share an octet, lowest bit first, and any other field starts a new octet.
+//! The bit position is a constant after inlining, so a method's decoder compiles to plain loads.
 
 use crate::error::DecodeError;
 use crate::shortstr::ShortStr;
 
-/// Takes fields off the front of a payload.
+/// Reads fields from the front of a payload. Each `what` argument names the field for error
+/// messages.
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -149,7 +151,8 @@ impl<'o> Writer<'o> {
     }
 }
 
-/// The part of `bytes` that a short string can hold, and its length octet. Callers keep their names short; a longer one is their bug.
+/// Returns the length octet and the bytes of a short string, truncated to 255 bytes. Passing a
+/// longer string is a bug in the caller.
 #[inline(always)]
 #[expect(clippy::cast_possible_truncation, reason = "cut to 255 just before")]
 pub(crate) fn clip_short(bytes: &[u8]) -> (u8, &[u8]) {
@@ -171,8 +174,8 @@ pub(crate) fn put_long(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// A length as the wire's 32 bits. Values encoded here are bounded far below 4 GiB (bodies by the
-/// message limit, tables by the frame they came in).
+/// Converts a length to its 32-bit wire type. Encoded values are far below 4 GiB: bodies are
+/// bounded by the message size limit, and tables by the frame in which they arrived.
 #[inline(always)]
 pub(crate) fn length_u32(len: usize) -> u32 {
     debug_assert!(u32::try_from(len).is_ok(), "length beyond 32 bits");

@@ -1,10 +1,12 @@
-//! Calls between sessions and a queue's leader, on one node and between nodes.
+//! Messages between sessions (client connections) and queue leaders, within a node and between
+//! nodes. Sessions send `ToQueueLeader` and receive `ToSession`.
 //!
-//! Between nodes these are rkyv archives, which nodes of earlier releases read by their layout. So
-//! no struct gets another field, and a new variant comes last, is no larger than the largest there
-//! is (else it is boxed), and is sent only from its level on. The golden tests hold them to that.
+//! Between nodes these types travel as rkyv archives, which earlier releases read by layout. A
+//! struct must therefore never gain a field. A new variant must come last, must be no larger than
+//! the largest existing one (box it otherwise), and may be sent only once the cluster has reached
+//! its feature level. The golden tests check the layouts.
 
-// rkyv's derive makes public archived twins that cannot be given docs.
+// rkyv's derive generates public archived types that cannot be documented.
 #![allow(missing_docs)]
 
 use crate::mark::DeathReason;
@@ -15,7 +17,8 @@ use warren_model::{
     ConsumerId, ConsumerOptions, QueueId, SessionId, Settlement, ShardId, Subscription, planted,
 };
 
-/// From a session to a queue owner's lane. Everything a session sends to one lane arrives in order.
+/// A message from a session to the queue worker that leads a queue. Messages from one session to
+/// one worker arrive in order.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub enum ToQueueLeader {
     Publish(PublishBatch),
@@ -23,12 +26,12 @@ pub enum ToQueueLeader {
     Settle(SettlementBatch),
     Consumer(ConsumerControl),
     Request(QueueRequest),
-    /// The session is over.
+    /// The session has ended.
     SessionGone(SessionId),
 }
 
 impl ToQueueLeader {
-    /// The session that it comes from.
+    /// Returns the sending session.
     pub fn session(&self) -> SessionId {
         match self {
             Self::Publish(PublishBatch { session, .. })
@@ -40,7 +43,8 @@ impl ToQueueLeader {
         }
     }
 
-    /// The newest of the queues that the routing table must know for it.
+    /// Returns the most recently created queue that the message refers to. The receiver's routing
+    /// table must have caught up with it before the message is handled.
     pub fn newest_queue(&self) -> Option<QueueId> {
         let of_items = |items: &[PublishItem]| items.iter().map(|item| item.queue).max();
         match self {
@@ -55,14 +59,14 @@ impl ToQueueLeader {
     }
 }
 
-/// Publishes of one session for queues of one lane that are not replicated.
+/// A session's publishes to the unreplicated queues of one queue worker.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct PublishBatch {
     pub session: SessionId,
-    /// Number of the batch within the session; its outcome names it.
+    /// The batch's number within the session, echoed in [`ToSession::Published`].
     pub number: u64,
     pub items: Vec<PublishItem>,
-    /// The records.
+    /// The message records that the items point into.
     #[rkyv(with = Skip)]
     pub block: Bytes,
 }
@@ -72,16 +76,17 @@ pub struct PublishBatch {
 pub struct ShardBatch {
     pub shard: ShardId,
     pub session: SessionId,
-    /// Counts the session's batches for this shard, from 1 on, without gaps: so a leader knows what it has, and what it lacks.
+    /// Sequence number among the session's batches for this shard. It starts at 1 and has no gaps,
+    /// so a leader can detect duplicate and missing batches.
     pub number: u64,
     pub items: Vec<PublishItem>,
     pub settled: Vec<SettlementItem>,
-    /// The records.
+    /// The message records that the items point into.
     #[rkyv(with = Skip)]
     pub block: Bytes,
 }
 
-/// One message for one queue.
+/// One publish to one queue: the location of its record in the batch's block.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
 pub struct PublishItem {
     pub queue: QueueId,
@@ -89,12 +94,14 @@ pub struct PublishItem {
     pub len: u32,
 }
 
+/// A session's settlements for the unreplicated queues of one queue worker.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct SettlementBatch {
     pub session: SessionId,
     pub items: Vec<SettlementItem>,
 }
 
+/// The settlement of one delivered message.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
 pub struct SettlementItem {
     pub queue: QueueId,
@@ -103,7 +110,7 @@ pub struct SettlementItem {
     pub settlement: Settlement,
 }
 
-/// Something about a consumer that needs no answer.
+/// A flow-control or release message for one consumer. It has no response.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
 pub struct ConsumerControl {
     pub consumer: ConsumerId,
@@ -111,15 +118,20 @@ pub struct ConsumerControl {
     pub action: ControlAction,
 }
 
+/// The action of a [`ConsumerControl`].
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ControlAction {
+    /// Returns this many bytes to the consumer's credit window.
     Credit(u32),
+    /// Grants this many permits under a channel-wide prefetch limit.
     GrantPermits(u32),
+    /// Sets whether each delivery needs a prefetch permit.
     SetNeedsPermits(bool),
+    /// Removes the consumer and requeues its unacked messages, because its channel has closed.
     Release,
 }
 
-/// A request that is answered with [`ToSession::Response`].
+/// A request to a queue's leader, which replies with [`ToSession::Response`] and the same `id`.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct QueueRequest {
     pub session: SessionId,
@@ -128,6 +140,7 @@ pub struct QueueRequest {
     pub kind: QueueRequestKind,
 }
 
+/// The operation of a [`QueueRequest`].
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub enum QueueRequestKind {
     Count,
@@ -136,7 +149,9 @@ pub enum QueueRequestKind {
         subscription: Subscription,
         tag: Vec<u8>,
     },
-    /// A consumer (or, without subscription, what stands for a channel's gets) that another leader or link has served comes back, with what it holds.
+    /// Reattaches a consumer after a leader change or a link failure, and lists its unacked
+    /// messages. Without a subscription it reattaches a getter, the pseudo-consumer for a channel's
+    /// gets.
     Reattach {
         consumer: u32,
         subscription: Option<Subscription>,
@@ -150,32 +165,35 @@ pub enum QueueRequestKind {
         no_ack: bool,
     },
     Purge,
-    /// The queue's owner checks the conditions and sees to the deletion, also when the session ends meanwhile. Nothing slips in before it is applied.
+    /// Deletes the queue. The leader checks the conditions and completes the deletion even if the
+    /// session ends meanwhile. No publish is accepted between the check and the deletion.
     Delete {
         if_unused: bool,
         if_empty: bool,
-        /// The user who asks for it, and from where, for the audit log.
+        /// The requesting user, recorded in the audit log together with the `peer` address.
         user: String,
         peer: String,
     },
-    /// Answered when all that the session sent before is dealt with, and the deletions that it led to are done. Of no queue.
+    /// Completes once all earlier messages of the session have been processed and the deletions
+    /// they triggered have finished. It addresses no particular queue.
     Fence,
-    /// The terms of the consumer that the session asks for next. Nobody awaits its answer. From
-    /// level 3 on.
+    /// Sets the options of the consumer that the session attaches next. It has no response.
+    /// Requires feature level 3.
     ConsumerOptions {
         consumer: u32,
         options: ConsumerOptions,
     },
-    /// From level 3 on.
+    /// An administrative operation. Requires feature level 3.
     Admin(Box<QueueOperation>),
-    /// Follows [`Ask::Reattach`]. Nobody awaits its answer. From level 4 on.
+    /// Follows [`QueueRequestKind::Reattach`] and reports how long each message has been unacked.
+    /// It has no response. Requires feature level 4.
     UnackedAges {
         consumer: u32,
         ages: Vec<UnackedAge>,
     },
 }
 
-/// The time for which a consumer has held a message.
+/// How long a delivered message has been unacked.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UnackedAge {
     pub position: u64,
@@ -183,12 +201,13 @@ pub struct UnackedAge {
 }
 
 impl QueueRequestKind {
-    /// Whether it keeps a queue from expiring.
+    /// Whether the request resets the queue's `x-expires` timer.
     pub fn resets_idle_timer(&self) -> bool {
         if planted!(UsesForgotten) {
             return false;
         }
-        // Else a queue that stayed only for its parked messages would take them along.
+        // Unparking counts as use. Otherwise a queue that survived only because of its parked
+        // messages would expire at once and delete them.
         if let QueueRequestKind::Admin(operation) = self {
             return matches!(**operation, QueueOperation::Unpark { .. });
         }
@@ -204,7 +223,7 @@ impl QueueRequestKind {
         )
     }
 
-    /// The consumer or getter that it attaches to the queue.
+    /// Returns the consumer or getter that the request attaches to the queue.
     pub fn consumer(&self) -> Option<u32> {
         match self {
             QueueRequestKind::Consume { consumer, .. }
@@ -221,14 +240,15 @@ impl QueueRequestKind {
         }
     }
 
-    /// The answer if its queue is not in the routing table any more.
+    /// Returns the response for a queue that is no longer in the routing table.
     pub fn response_for_deleted_queue(&self) -> QueueResponse {
         match self {
             QueueRequestKind::Cancel { .. }
             | QueueRequestKind::Fence
             | QueueRequestKind::ConsumerOptions { .. }
             | QueueRequestKind::UnackedAges { .. } => QueueResponse::Done,
-            // Other nodes may route to it yet: the session asks the log.
+            // Other nodes may still route to the queue, so the session must go through the metadata
+            // log.
             QueueRequestKind::Delete { .. } => QueueResponse::NotLeader,
             QueueRequestKind::Count
             | QueueRequestKind::Consume { .. }
@@ -242,7 +262,7 @@ impl QueueRequestKind {
         }
     }
 
-    /// Whether the answer depends on who consumes from the queue and holds its messages.
+    /// Whether the response depends on the queue's consumers and their unacked messages.
     pub fn depends_on_consumers(&self, auto_delete: bool) -> bool {
         match self {
             QueueRequestKind::Count
@@ -263,8 +283,8 @@ impl QueueRequestKind {
         }
     }
 
-    /// Whether it must not take effect after its requester has had an answer and gone on. A
-    /// deletion without conditions has left nothing to delete by then.
+    /// Whether the request must not take effect after the requester has received a response and
+    /// moved on. An unconditional deletion is harmless, because the queue is already gone by then.
     pub fn is_harmful_if_late(&self) -> bool {
         matches!(
             self,
@@ -278,8 +298,8 @@ impl QueueRequestKind {
         )
     }
 
-    /// Whether the requester is told so when nobody answers in time. A session that comes back or
-    /// ends something waits for as long as the queue is there.
+    /// Whether the request fails when no response arrives in time. Other requests, such as
+    /// reattaching or cancelling, wait for as long as the queue exists.
     pub fn can_time_out(&self) -> bool {
         match self {
             QueueRequestKind::Count
@@ -297,13 +317,13 @@ impl QueueRequestKind {
     }
 }
 
-/// From a lane to a session.
+/// An event from a queue worker to a session.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub enum ToSession {
     Deliveries(Deliveries),
-    /// A batch is dealt with; the numbered items were refused.
+    /// A batch has been processed. `refused` lists the indexes of the items that were refused.
     Published {
-        /// Of the batches for this shard; `None`: of those for lanes.
+        /// The shard whose batch sequence `number` belongs to, or `None` for unreplicated queues.
         shard: Option<ShardId>,
         number: u64,
         refused: Vec<u32>,
@@ -312,10 +332,11 @@ pub enum ToSession {
         id: u64,
         response: QueueResponse,
     },
-    /// A consumer that needs leave has messages.
+    /// Messages are ready for a consumer that needs prefetch permits.
     RequestPermits {
         consumer: u32,
     },
+    /// Returns unused prefetch permits to the channel.
     ReturnPermits {
         consumer: u32,
         unused: u32,
@@ -323,12 +344,14 @@ pub enum ToSession {
     Cancelled {
         consumer: u32,
     },
-    /// A consumer is its queue's single active one, or waits to be. From level 3 on.
+    /// The consumer has become the queue's single active consumer, or is on standby. Requires
+    /// feature level 3.
     Activity {
         consumer: u32,
         active: bool,
     },
-    /// A consumer is cancelled, and does not hold these positions any more. From level 3 on.
+    /// The consumer timed out: it is cancelled and the messages at these positions are requeued.
+    /// Requires feature level 3.
     TimedOut {
         consumer: u32,
         positions: Vec<u64>,
@@ -338,10 +361,10 @@ pub enum ToSession {
 
 #[derive(Archive, Serialize, Deserialize, Clone, Default, Debug)]
 pub struct Deliveries {
-    /// Term in which the shard's leader sends them; 0 from queues that are not replicated.
+    /// The Raft term of the sending shard leader, or 0 for unreplicated queues.
     pub term: u64,
     pub items: Vec<DeliveryItem>,
-    /// The blocks that the items' block numbers stand for.
+    /// The record blocks, indexed by each item's `block`.
     #[rkyv(with = Skip)]
     pub blocks: Vec<Bytes>,
 }
@@ -356,6 +379,7 @@ pub struct DeliveryItem {
     pub redelivered: bool,
 }
 
+/// The response to a [`QueueRequest`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub enum QueueResponse {
     Done,
@@ -363,6 +387,7 @@ pub enum QueueResponse {
         messages: u64,
         consumers: u32,
     },
+    /// The number of messages that the request affected.
     MessageCount(u64),
     Empty,
     GetOk {
@@ -373,50 +398,53 @@ pub enum QueueResponse {
         code: u16,
         text: String,
     },
-    /// The queue is not with this node (any more): resolve its owner anew.
+    /// This node does not serve the queue. The session must look up the queue leader again.
     NotLeader,
-    /// A consumer is attached again, and does not hold these positions, though it says so. It comes
-    /// a second time if the consumer has claimed more in vain; earlier releases pass that over.
+    /// The consumer is reattached, but its claims to the `lost` positions were rejected. The
+    /// response is sent a second time if more claims are rejected later; earlier releases ignore
+    /// the second one.
     Attached {
         lost: Vec<u64>,
     },
-    /// Messages, and the position that the queue's next one will get. From level 3 on.
+    /// Browsed messages, and the position that the queue's next message will get. Requires feature
+    /// level 3.
     Browsed {
         messages: Vec<BrowsedMessage>,
         next: u64,
     },
 }
 
-/// An operator's request to a queue. From level 3 on.
+/// An administrative operation on a queue. Requires feature level 3.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub enum QueueOperation {
-    /// Deliveries wait, or go on. Answer: [`Answer::Done`].
+    /// Pauses or resumes deliveries. Response: [`QueueResponse::Done`].
     Pause(bool),
-    /// Copies of messages `before` a position, fewer than `count` if they are large.
-    /// Answer: [`Answer::Browsed`].
+    /// Copies up to `count` messages that follow the cursor `after` and precede the position
+    /// `before`; fewer if they are large. Response: [`QueueResponse::Browsed`].
     Browse {
         set: MessageSet,
         after: Option<BrowseCursor>,
         before: u64,
         count: u32,
     },
-    /// Messages go, as far as they are still on the shelf. Answer: [`Answer::MessageCount`].
+    /// Removes those of the messages that are still in the set. Response:
+    /// [`QueueResponse::MessageCount`].
     Remove {
         set: MessageSet,
         positions: Vec<u64>,
     },
-    /// Parked messages become ready. Answer: [`Answer::MessageCount`].
+    /// Makes parked messages ready again. Response: [`QueueResponse::MessageCount`].
     Unpark { positions: Vec<u64> },
 }
 
-/// The messages of a queue that an operator means.
+/// Selects the ready or the parked messages of a queue.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MessageSet {
     Ready,
     Parked,
 }
 
-/// A message's place in the order of its shelf.
+/// A message's sort key within its [`MessageSet`], used to resume browsing.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BrowseCursor {
     pub rank: i16,
@@ -424,14 +452,14 @@ pub struct BrowseCursor {
     pub position: u64,
 }
 
-/// A message that a look has found.
+/// A copy of a message, returned by [`QueueOperation::Browse`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct BrowsedMessage {
     pub cursor: BrowseCursor,
     pub redelivered: bool,
-    /// How long it has been on its shelf.
+    /// How long the message has been ready or parked.
     pub age_ms: u64,
-    /// Why it is parked, if it is.
+    /// Why the message was parked, or `None` if it is ready.
     pub reason: Option<DeathReason>,
     pub record: Vec<u8>,
 }

@@ -1,51 +1,51 @@
-//! The causes for which a message leaves its queue or changes its state there.
+//! The causes for which a message leaves its queue or changes state within it.
 //!
-//! A shard's log has one for each change, from level 4 on, so any replica can tell what became of
-//! a message.
+//! From feature level 4, the shard's log records a cause with each change, so every replica can
+//! trace a message's history. The variant names appear in the `warren::messages` trace log.
 
 use crate::mark::DeathReason;
 
-/// A cause.
+/// Why a message was removed or changed state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeCause {
-    /// A consumer acknowledged it.
+    /// A consumer acknowledged the message.
     Accepted,
-    /// It went to a consumer that does not acknowledge.
+    /// The message was delivered in no-ack mode.
     Taken,
-    /// Its queue was purged.
+    /// The queue was purged.
     Purged,
-    /// An operator moved or deleted it.
+    /// An operator moved or deleted the message.
     ByOperator,
-    /// It was rejected without requeueing.
+    /// A consumer rejected the message without requeueing it.
     Rejected,
-    /// Its time to live was over.
+    /// The message's TTL expired.
     Expired,
-    /// The queue was full.
+    /// The queue exceeded a length limit.
     Maxlen,
-    /// Too many of its deliveries failed.
+    /// The message exceeded the delivery limit.
     DeliveryLimit,
-    /// The targets of its dead letter have it.
+    /// The dead-letter targets confirmed the message.
     Forwarded,
-    /// Its dead letter had nowhere to go.
+    /// The dead letter could not be routed.
     Unroutable,
-    /// An operator made it ready again.
+    /// An operator made the parked message ready again.
     Unparked,
-    /// It came back by basic.nack or basic.recover.
+    /// The message was requeued by `basic.nack` or `basic.recover`.
     Returned,
-    /// It came back by basic.reject.
+    /// The message was requeued by `basic.reject`.
     Failed,
-    /// Its consumer held it for too long.
+    /// The consumer timeout expired.
     TimedOut,
-    /// Its consumer's channel has ended.
+    /// The consumer's channel closed.
     ChannelLost,
-    /// Its consumer's node is out of reach.
+    /// The consumer's node is unreachable.
     NodeLost,
-    /// It was lost with a link, and no client has seen it.
+    /// The delivery was lost when a peer link failed, before any client saw it.
     LinkLost,
 }
 
 impl ChangeCause {
-    /// All causes, in the order of their stored numbers.
+    /// All causes, indexed by their stored codes.
     pub(crate) const ALL: [Self; 17] = [
         Self::Accepted,
         Self::Taken,
@@ -66,7 +66,7 @@ impl ChangeCause {
         Self::LinkLost,
     ];
 
-    /// Whether a delivery that ends so counts for the delivery limit.
+    /// Whether a delivery that ends with this cause counts towards the delivery limit.
     pub(crate) fn is_failure(self) -> bool {
         matches!(self, Self::Failed | Self::ChannelLost)
     }

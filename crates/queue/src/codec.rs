@@ -1,4 +1,4 @@
-//! Little-endian numbers and ids, as the stored forms of this crate have them.
+//! Little-endian encoding of integers and ids, shared by this crate's stored formats.
 
 use warren_model::{ConsumerId, Incarnation, NodeId, SessionId};
 
@@ -21,7 +21,8 @@ pub(crate) fn put_consumer(bytes: &mut Vec<u8>, consumer: ConsumerId) {
     put_u32(bytes, consumer.number);
 }
 
-/// Reads from the front; each call answers None where the bytes end too early.
+/// Decodes values from the front of a byte slice. Each method returns `None` if the input is
+/// truncated or invalid.
 pub(crate) struct ByteReader<'a>(pub(crate) &'a [u8]);
 
 impl ByteReader<'_> {

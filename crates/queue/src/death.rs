@@ -1,7 +1,9 @@
-//! A dead letter's history in its header `x-death`, as RabbitMQ 4 writes it, and the cycle rule.
+//! Builds dead letters: updates the `x-death` header as RabbitMQ 4 does, chooses the routing keys
+//! and detects cycles. Queue workers call this before they republish a message.
 //!
-//! The header has one entry for each pair of queue and reason, the latest death first. Only a
-//! header that the broker wrote counts ([`RecordFlags::DEAD_LETTER`]): a client's own is replaced.
+//! The header has one entry for each pair of queue and reason, most recent first. Only a header
+//! written by the broker ([`RecordFlags::DEAD_LETTER`]) is trusted; one sent by a client is
+//! replaced.
 
 use crate::headers::{HEADER_BYTES, copy_headers, encode_record};
 use crate::mark::DeathReason;
@@ -22,30 +24,31 @@ const LAST_DEATH_HEADERS: [&str; 3] = [
     "x-last-death-reason",
 ];
 
-/// One death of a message.
+/// One dead-lettering event of a message.
 #[derive(Clone, Copy, Debug)]
 pub struct Death<'a> {
-    /// The queue that it dies in.
+    /// The queue that dead-letters the message.
     pub queue: &'a str,
-    /// Why.
+    /// Why the message is dead-lettered.
     pub reason: DeathReason,
-    /// When, in seconds since the Unix epoch.
+    /// The time of the event, in seconds since the Unix epoch.
     pub time_s: u64,
 }
 
-/// A message on its way to a dead-letter exchange.
+/// A message that is ready to be published to a dead-letter exchange.
 #[derive(Clone, Debug)]
 pub struct DeadLetterPublish {
-    /// Its record, with the exchange and its new history.
+    /// The record, with the dead-letter exchange and the updated headers.
     pub record: Vec<u8>,
-    /// The keys that it is routed by.
+    /// The routing keys.
     pub keys: Vec<Vec<u8>>,
-    /// Queues that get no copy, since it would go round in a circle without a rejection.
+    /// Queues that must not receive the message, because that would form a cycle without a
+    /// rejection.
     pub excluded_queues: Vec<Vec<u8>>,
 }
 
 impl Death<'_> {
-    /// The dead letter of a record. None if the record is malformed.
+    /// Builds the dead letter for `record`. Returns `None` if the record is malformed.
     pub fn dead_letter(
         &self,
         record: &[u8],
@@ -119,7 +122,8 @@ impl Death<'_> {
         })
     }
 
-    /// The elements of the header `x-death`. `first` makes the entry of a first such death.
+    /// Encodes the elements of the `x-death` array. `first` builds the entry if none exists yet for
+    /// this queue and reason.
     fn updated_history(
         &self,
         before: &[Table<'_>],
@@ -141,7 +145,8 @@ impl Death<'_> {
         ))
     }
 
-    /// `open_keys` are those that consumers may know: all but the keys of `BCC`.
+    /// Builds a new `x-death` entry. `visible_keys` are the routing keys that consumers may see:
+    /// all except those from `BCC`.
     fn entry(
         &self,
         exchange: &[u8],
@@ -177,7 +182,7 @@ impl Death<'_> {
         }
     }
 
-    /// The queues that the message has died in since it was last rejected.
+    /// Returns the queues that have dead-lettered the message since it was last rejected.
     fn cycle_queues(&self, before: &[Table<'_>]) -> Vec<Vec<u8>> {
         let earlier = before
             .iter()
@@ -190,21 +195,21 @@ impl Death<'_> {
     }
 }
 
-/// Where a dead letter came from: its latest death.
+/// The origin of a dead letter, taken from its most recent `x-death` entry.
 #[derive(Clone, Copy, Debug)]
 pub struct DeathOrigin<'a> {
-    /// The queue.
+    /// The queue that dead-lettered the message.
     pub queue: &'a [u8],
-    /// The reason's name.
+    /// The `reason` field of the entry.
     pub reason: &'a [u8],
-    /// The exchange that it had been published to.
+    /// The exchange that the message had been published to.
     pub exchange: &'a [u8],
-    /// The key that it had been published with.
+    /// The routing key that the message had been published with.
     pub routing_key: &'a [u8],
 }
 
 impl<'a> DeathOrigin<'a> {
-    /// The origin that a message's headers name, whoever wrote them.
+    /// Reads the origin from `headers`, without checking that the broker wrote them.
     pub fn from_headers(headers: Table<'a>) -> Option<Self> {
         let latest = entries(headers).next()?;
         let origin = Self {
@@ -245,7 +250,7 @@ fn entries(headers: Table<'_>) -> impl Iterator<Item = Table<'_>> {
     })
 }
 
-/// The elements of an array that could be routing keys.
+/// Returns the elements of the array `name` that are valid routing keys.
 fn routing_keys<'a>(table: Table<'a>, name: &'static str) -> impl Iterator<Item = &'a [u8]> {
     let strings = elements(table, name).filter_map(as_text);
     strings.filter(|text| text.len() <= usize::from(u8::MAX))

@@ -1,36 +1,43 @@
-//! Entries of a shard's log: what one turn of its leader has for all of its queues, in one piece of bytes.
+//! The format of a shard's log entries. The leader collects the changes to all queues of the shard
+//! in an `EntryBuilder`, and every replica decodes the entry with an [`EntryReader`].
+//!
+//! Integers are little endian, and field sizes in bytes are given in parentheses.
 //!
 //! ```text
-//! entry    version (1) op*
-//! batch    1 session (24) number (8) runs (4) items (4) removals (4) block bytes (4)
-//!            run*     queue (8) items (4)                     runs of items of one queue, in the order of arrival
-//!            item*    offset (4) record bytes (4)             where in the block its record lies
-//!            removal* queue (8) position (8) count (4)
-//!            block    records, see `warren_model::message`
-//! removed  2 queue (8) position (8) count (4)                 messages are gone for good
-//! returned 3 queue (8) position (8)                           delivered, and put back
-//! dropped  4 queue (8)                                        the queue was deleted
-//! gone     5 session (24)                                     the session publishes no more
-//! ended    6 node (8) incarnation (8)                         sessions of this and earlier incarnations publish no more
-//! delivered 7 queue (8) position (8)                          those before it may have been
-//!                                                             delivered; all to come: 2^64 - 1
+//! entry        version (1) op*
 //!
-//! from level 3 on:
-//! time     8 milliseconds (8)                                 arrival of the batches behind it,
-//!                                                             since the Unix epoch
-//! marked   9 queue (8) position (8) count (4) mark (18)       see `crate::mark`
-//! refused 10 session (24) batch (8) runs (4) run*             items of the next batch that full
-//!                                                             queues refused: `crate::refusals`
-//! paused  11 queue (8) paused (1)
-//! active  12 queue (8) session (24) consumer (4)              the single active consumer
+//! batch      1 session (24) number (8) runs (4) items (4) removals (4) block bytes (4)
+//!              run*     queue (8) items (4)          consecutive items of one queue
+//!              item*    offset (4) record bytes (4)  location of a record in the block
+//!              removal* queue (8) position (8) count (4)
+//!              block    records, see `warren_model::message`
+//! removed    2 queue (8) position (8) count (4)      messages were removed permanently
+//! returned   3 queue (8) position (8)                a delivered message was requeued
+//! dropped    4 queue (8)                             the queue was deleted
+//! gone       5 session (24)                          the session has ended
+//! ended      6 node (8) incarnation (8)              all sessions of this and earlier
+//!                                                    incarnations have ended
+//! delivered  7 queue (8) position (8)                earlier positions may have been delivered;
+//!                                                    2^64 - 1 includes all future messages
 //!
-//! from level 4 on:
-//! cause   13 cause (1)                                        of `removed` and `marked` behind it
-//! unused  14 queue (8) milliseconds (8)                       for so long at least
+//! from feature level 3:
+//! time       8 milliseconds (8)                      Unix time at which later batches arrived
+//! state      9 queue (8) position (8) count (4) delivery state (18)
+//! refused   10 session (24) batch (8) runs (4) run*  items of the next batch that were refused
+//! paused    11 queue (8) paused (1)
+//! active    12 queue (8) session (24) consumer (4)   the single active consumer
+//!
+//! from feature level 4:
+//! cause     13 cause (1)                             applies to later `removed` and `state` ops
+//! unused    14 queue (8) milliseconds (8)            lower bound of the queue's idle time
 //! ```
-//! Numbers are little endian. A message is written once, however many queues of the shard it goes to, and stays where it is: a queue's index names the
-//! entry, the run's first item and the block.
-//! Invariant: [`EntryReader`] checks every length, so that a damaged entry is an error and never a panic.
+//!
+//! Runs are in arrival order. A record is written once, however many queues of the shard receive
+//! it, and is not copied out: each queue's index points to the entry, the run's first item and the
+//! block.
+//!
+//! Invariant: [`EntryReader`] checks every length, so a corrupt entry causes an error and never a
+//! panic.
 
 use crate::cause::ChangeCause;
 use crate::codec::{ByteReader, put_consumer, put_session, put_u32, put_u64};
@@ -39,7 +46,7 @@ use crate::refusals::RefusedItems;
 use bytes::Bytes;
 use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId};
 
-/// The only version there is so far.
+/// The entry format version.
 const VERSION: u8 = 1;
 const BATCH: u8 = 1;
 const REMOVED: u8 = 2;
@@ -55,75 +62,75 @@ const PAUSED: u8 = 11;
 const ACTIVE: u8 = 12;
 const CAUSE: u8 = 13;
 const UNUSED: u8 = 14;
-/// Bytes of a batch's head behind its kind.
+/// Size of a batch header, excluding the op code.
 const BATCH_HEADER_BYTES: usize = 24 + 8 + 4 * 4;
 const RUN_BYTES: usize = 12;
 const ITEM_BYTES: usize = 8;
 const SPAN_BYTES: usize = 20;
 
-/// Neighbouring messages of one queue.
+/// Consecutive positions in one queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MessageSpan {
     /// The queue.
     pub queue: QueueId,
-    /// Position of the first one.
+    /// The first position.
     pub position: u64,
-    /// How many.
+    /// The number of positions.
     pub count: u32,
 }
 
-/// Where a run of messages lies in its entry.
+/// The location of consecutive messages of one queue within an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MessageRun {
-    /// Their queue.
+    /// The queue that receives the messages.
     pub queue: QueueId,
-    /// How many.
+    /// The number of messages.
     pub count: u32,
-    /// Where the first one's item starts in the entry.
+    /// Offset in the entry of the first message's item.
     pub items_at: u32,
-    /// Where the block that their offsets count from starts in the entry.
+    /// Offset in the entry of the block that the items' offsets are relative to.
     pub block_at: u32,
 }
 
-/// One change of a shard.
+/// One operation of a log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum EntryOp<'a> {
     /// A session's publishes and settlements.
     Batch(EntryBatch<'a>),
-    /// Messages are gone for good.
+    /// Messages were removed permanently.
     Removed(MessageSpan),
-    /// A message was delivered and put back.
+    /// A delivered message was requeued.
     Returned(QueueId, u64),
     /// The queue was deleted.
     Dropped(QueueId),
-    /// The session publishes no more.
+    /// The session has ended.
     SessionEnded(SessionId),
-    /// Sessions of these incarnations publish no more.
+    /// All sessions of this and earlier incarnations of the node have ended.
     IncarnationEnded(NodeId, Incarnation),
     /// Messages before this position may have been delivered.
     DeliveredTo(QueueId, u64),
-    /// The batches behind this arrived at that time.
+    /// Sets the arrival time of the following batches, in milliseconds since the Unix epoch.
     Time(u64),
-    /// Messages get a mark.
+    /// Sets the delivery state of messages.
     StateSet(MessageSpan, DeliveryState),
     /// Full queues refused items of a session's next batch.
     Refused(SessionId, RefusedItems),
-    /// An operator pauses a queue, or lets it go on.
+    /// An operator paused or resumed the queue.
     Paused(QueueId, bool),
-    /// A queue has another single active consumer.
+    /// The queue has a new single active consumer.
     Active(QueueId, ConsumerId),
-    /// The removals and marks behind this have that cause.
+    /// Sets the cause of the following removals and state changes.
     Cause(ChangeCause),
-    /// A queue has been unused for so many milliseconds.
+    /// The queue has been unused for at least this many milliseconds.
     Unused(QueueId, u64),
 }
 
-/// A batch as it lies in its entry.
+/// A borrowed view of a batch within an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EntryBatch<'a> {
-    /// The session that published.
+    /// The publishing session.
     pub session: SessionId,
-    /// Counts the session's batches for this shard, from 1 on.
+    /// Sequence number among the session's batches for this shard, starting at 1.
     pub number: u64,
     runs: &'a [u8],
     removals: &'a [u8],
@@ -132,7 +139,7 @@ pub struct EntryBatch<'a> {
 }
 
 impl EntryBatch<'_> {
-    /// The runs, in order of arrival.
+    /// Returns the runs in arrival order.
     pub fn runs(&self) -> impl Iterator<Item = MessageRun> + '_ {
         let (mut items_at, block_at) = (self.items_at, self.block_at);
         self.runs.chunks_exact(RUN_BYTES).map(move |run| {
@@ -148,7 +155,7 @@ impl EntryBatch<'_> {
         })
     }
 
-    /// The spans of removed messages.
+    /// Returns the spans of removed messages.
     pub fn removals(&self) -> impl Iterator<Item = MessageSpan> + '_ {
         self.removals.chunks_exact(SPAN_BYTES).map(span_of)
     }
@@ -162,31 +169,31 @@ fn span_of(bytes: &[u8]) -> MessageSpan {
     }
 }
 
-/// An entry that is not one.
+/// The error for an entry that cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("malformed entry of a shard's log at byte {at}")]
+#[error("malformed shard log entry at byte {at}")]
 pub struct MalformedEntry {
-    /// Where it stops making sense.
+    /// The byte offset at which decoding failed.
     pub at: usize,
 }
 
-/// Gathers operations for one entry.
+/// Encodes operations into one log entry.
 #[derive(Debug, Default)]
 pub struct EntryBuilder {
     bytes: Vec<u8>,
-    /// The time that the entry has said last.
+    /// The time last written to the entry, kept to avoid repeating it.
     time_ms: u64,
-    /// And the cause.
+    /// The cause last written to the entry, kept to avoid repeating it.
     cause: Option<ChangeCause>,
 }
 
 impl EntryBuilder {
-    /// Whether nothing has been gathered.
+    /// Whether no operation has been added.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// Bytes so far.
+    /// Returns the encoded size in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -199,7 +206,7 @@ impl EntryBuilder {
         &mut self.bytes
     }
 
-    /// Adds a batch: items as queue, offset and length of a record in `block`, and removals.
+    /// Adds a batch. Each item is a queue with the offset and length of a record in `block`.
     pub fn batch(
         &mut self,
         session: SessionId,
@@ -236,7 +243,7 @@ impl EntryBuilder {
         for span in removals {
             put_span(bytes, span);
         }
-        // A batch without items has no use for a block.
+        // A batch without items does not need its block.
         let block = if item_count == 0 { &[][..] } else { block };
         for (i, n) in [runs, item_count, removals.len() as u32, block.len() as u32]
             .into_iter()
@@ -247,92 +254,92 @@ impl EntryBuilder {
         bytes.extend_from_slice(block);
     }
 
-    /// Messages are gone for good.
+    /// Records that messages were removed permanently.
     pub fn removed(&mut self, span: &MessageSpan) {
         put_span(self.op(REMOVED), span);
     }
 
-    /// A message was delivered and put back.
+    /// Records that a delivered message was requeued.
     pub fn returned(&mut self, queue: QueueId, position: u64) {
         let bytes = self.op(RETURNED);
         put_u64(bytes, queue.0);
         put_u64(bytes, position);
     }
 
-    /// A queue was deleted.
+    /// Records that a queue was deleted.
     pub fn dropped(&mut self, queue: QueueId) {
         put_u64(self.op(DROPPED), queue.0);
     }
 
-    /// A session publishes no more.
+    /// Records that a session has ended.
     pub fn session_ended(&mut self, session: SessionId) {
         put_session(self.op(GONE), session);
     }
 
-    /// Sessions of a node's incarnations up to this one publish no more.
+    /// Records that all sessions of this and earlier incarnations of a node have ended.
     pub fn incarnation_ended(&mut self, node: NodeId, incarnation: Incarnation) {
         let bytes = self.op(ENDED);
         put_u64(bytes, node.0);
         put_u64(bytes, incarnation.0);
     }
 
-    /// Messages of a queue before this position may have been delivered.
+    /// Records that messages before `position` may have been delivered.
     pub fn delivered_to(&mut self, queue: QueueId, position: u64) {
         let bytes = self.op(DELIVERED_TO);
         put_u64(bytes, queue.0);
         put_u64(bytes, position);
     }
 
-    /// The batches that follow arrive at this time.
+    /// Sets the arrival time of the following batches.
     pub fn time(&mut self, now_ms: u64) {
         if std::mem::replace(&mut self.time_ms, now_ms) != now_ms {
             put_u64(self.op(TIME), now_ms);
         }
     }
 
-    /// Messages get a mark.
+    /// Records the delivery state of the messages in `span`.
     pub fn set_state(&mut self, span: &MessageSpan, state: &DeliveryState) {
         let bytes = self.op(STATE_SET);
         put_span(bytes, span);
         state.encode(bytes);
     }
 
-    /// Full queues refused items of a session's next batch.
+    /// Records the items of a session's next batch that full queues refused.
     pub fn refused(&mut self, session: SessionId, refused: &RefusedItems) {
         let bytes = self.op(REFUSED);
         put_session(bytes, session);
         refused.encode(bytes);
     }
 
-    /// An operator pauses a queue, or lets it go on.
+    /// Records that an operator paused or resumed a queue.
     pub fn paused(&mut self, queue: QueueId, paused: bool) {
         let bytes = self.op(PAUSED);
         put_u64(bytes, queue.0);
         bytes.push(u8::from(paused));
     }
 
-    /// A queue has another single active consumer.
+    /// Records a queue's new single active consumer.
     pub fn active(&mut self, queue: QueueId, consumer: ConsumerId) {
         let bytes = self.op(ACTIVE);
         put_u64(bytes, queue.0);
         put_consumer(bytes, consumer);
     }
 
-    /// The removals and marks that follow have this cause.
+    /// Sets the cause of the following removals and state changes.
     pub fn cause(&mut self, cause: ChangeCause) {
         if self.cause.replace(cause) != Some(cause) {
             self.op(CAUSE).push(cause as u8);
         }
     }
 
-    /// A queue has been unused for so long.
+    /// Records how long a queue has been unused.
     pub fn unused(&mut self, queue: QueueId, unused_ms: u64) {
         let bytes = self.op(UNUSED);
         put_u64(bytes, queue.0);
         put_u64(bytes, unused_ms);
     }
 
-    /// The entry; the builder is empty afterwards.
+    /// Returns the encoded entry and resets the builder.
     pub fn take(&mut self) -> Bytes {
         std::mem::take(self).bytes.into()
     }
@@ -366,7 +373,7 @@ fn session_at(bytes: &[u8], at: usize) -> SessionId {
     }
 }
 
-/// Reads an entry's operations in order. An empty entry has none.
+/// Iterates over the operations of an entry. An empty entry has none.
 #[derive(Debug)]
 pub struct EntryReader<'a> {
     entry: &'a [u8],
@@ -374,7 +381,7 @@ pub struct EntryReader<'a> {
 }
 
 impl<'a> EntryReader<'a> {
-    /// Reads from the start.
+    /// Creates a reader at the start of `entry`.
     pub fn new(entry: &'a [u8]) -> Self {
         Self { entry, at: 0 }
     }
@@ -501,7 +508,8 @@ impl<'a> Iterator for EntryReader<'a> {
     }
 }
 
-/// Offset and length, in the entry, of the record of the `n`th message of a run. None if the entry is too short for it.
+/// Returns the offset and length, within the entry, of a run's `n`th record, or `None` if the entry
+/// is too short.
 #[inline]
 pub fn record_at(entry: &[u8], items_at: u32, block_at: u32, n: u32) -> Option<(u32, u32)> {
     let at = items_at as usize + n as usize * ITEM_BYTES;

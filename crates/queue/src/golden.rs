@@ -1,5 +1,5 @@
-//! Holds the stored forms and those between nodes to their bytes: a form that is released never
-//! changes. `golden.txt` has one line for each; a new form gets a new line.
+//! Golden tests for the stored and inter-node formats, which must never change once released.
+//! `golden.txt` has one line for each format; add a line for each new one.
 
 use crate::calls::*;
 use crate::cause::ChangeCause;
@@ -202,7 +202,7 @@ fn wire_messages() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// The other variants of calls and events, as short as they can be made.
+/// Minimal examples of the remaining message and event variants.
 fn remaining_wire_messages() -> Vec<(&'static str, Vec<u8>)> {
     let (session, queue, consumer) = (SESSION, QUEUE, 4);
     let to_consumer = |call| {
@@ -402,7 +402,7 @@ fn formats_match_golden_bytes() {
         .collect();
     assert!(
         actual == include_str!("golden.txt"),
-        "they are now:\n{actual}"
+        "encoded bytes differ from golden.txt; actual:\n{actual}"
     );
 }
 

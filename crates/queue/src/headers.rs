@@ -1,5 +1,5 @@
-//! A message as a consumer sees it, where that differs from how it is stored: with its delivery
-//! counts, without its blind copies, and with the sign of its delay turned.
+//! Rewrites a stored record for delivery: adds the delivery count headers, removes `BCC`, and
+//! negates the delay header. Most records need no change and are delivered without a copy.
 
 use crate::mark::DeliveryState;
 use bytes::Bytes;
@@ -7,12 +7,13 @@ use warren_model::head::{RecordFlags, delay_ms};
 use warren_model::message::Message;
 use warren_protocol::{OwnedValue, Properties, Table, TableBuilder};
 
-/// Room for the usual headers of a dead letter, so that they are written without growing.
+/// Initial buffer capacity, enough for the usual headers of a dead letter.
 pub(crate) const HEADER_BYTES: usize = 512;
 const DELIVERY_COUNT: &str = "x-delivery-count";
 const ACQUIRED_COUNT: &str = "x-acquired-count";
 
-/// The record for a consumer, if it is not the stored one. `counts`: those that it is to show.
+/// Returns the record to deliver, or `None` if the stored one can be used unchanged. `counts`
+/// supplies the delivery counts to add as headers.
 #[inline]
 pub fn rewrite_for_delivery(record: &[u8], counts: Option<&DeliveryState>) -> Option<Bytes> {
     let flags = RecordFlags::of(record);
@@ -43,8 +44,8 @@ fn rewrite_record(
     Some(encode_record(message, properties, &headers).into())
 }
 
-/// A message's headers but those that are left out. A delay gets a minus, so that the message is
-/// not delayed again when it is published with these headers.
+/// Copies all headers except those that `is_excluded` selects. The delay is negated, so that
+/// republishing the message with these headers does not delay it again.
 pub(crate) fn copy_headers(
     headers: Option<Table<'_>>,
     flags: RecordFlags,
@@ -67,7 +68,7 @@ pub(crate) fn copy_headers(
     kept
 }
 
-/// The record of a message with other properties and headers, and without flags.
+/// Encodes `message` as a record with the given properties and headers, and no flags.
 pub(crate) fn encode_record(
     message: Message<'_>,
     properties: Properties<'_>,

@@ -1,14 +1,21 @@
-//! Queues as pure state machines: no I/O, no clock.
+//! Queues as pure state machines, without I/O or a clock.
 //!
-//! - [`shard`] is what every replica keeps: an [`index`] for each queue, changed by the [`entry`]s
-//!   of the shard's log. It knows nothing of rules or consumers.
-//! - `queue` is one queue as its leader serves it: which message goes to whom, and what its rules
-//!   do to it. It works on positions, and reads a record only when it needs one.
-//! - [`leader`] serves all queues of a shard, or a lane's queues that are not replicated. It turns
-//!   what sessions say ([`wire_messages`]) into entries, deliveries and answers.
+//! A *shard* is a Raft group that stores many durable queues. A *session* is the state of one
+//! client connection. Each message has a *position*, its sequence number within its queue, and a
+//! *record*, its encoded contents.
 //!
-//! Invariant: the leader decides, and the log has the result. A follower never looks at a clock or
-//! a policy, so replicas cannot disagree about either.
+//! - [`shard`] holds the state that every replica keeps: an [`index`] for each queue, updated by
+//!   each [`entry`] of the shard's log. It is independent of queue settings and consumers.
+//! - `queue` holds the leader's state of one queue. It assigns messages to consumers and enforces
+//!   the queue's settings. It works on positions and reads a record only when it needs one.
+//! - [`leader`] contains `QueueLeader`, which serves all queues of a shard, or all unreplicated
+//!   queues of one queue worker. It turns messages from sessions ([`wire_messages`]) into log
+//!   entries, deliveries and responses.
+//!
+//! Invariant: the leader makes every decision and writes the result to the log. Followers never
+//! consult a clock or a policy, so replicas cannot diverge because of either.
+//!
+//! Within the workspace, this crate may depend only on `warren-model` and `warren-protocol`.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

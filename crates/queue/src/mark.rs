@@ -1,31 +1,32 @@
-//! A message's mark: its delivery counts, and why it is not simply waiting in its place.
+//! Replicated per-message state: delivery counts, and whether the message is delayed,
+//! dead-lettering or parked.
 //!
-//! Most messages never get one. A mark is written to the shard's log whole, so every replica
-//! knows it without knowing the queue's rules.
+//! Most messages never get a delivery state. The leader writes the complete value to the shard's
+//! log, so replicas can store it without knowing the queue's settings.
 //!
 //! ```text
-//! Ready ──given back with a pause, or published with a delay──▶ Delayed ──its time──▶ ready
-//!   └──rejected, expired, too many, failed too often──▶ Dying ──▶ gone, or Parked ──▶ Ready
+//! Ready ──requeued with a retry delay, or published with a delay──▶ Delayed ──due──▶ ready
+//!   └──rejected, expired or over a limit──▶ DeadLettering ──▶ removed, or Parked ──▶ Ready
 //! ```
 
 use crate::codec::ByteReader;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Why a message dies.
+/// Why a message is dead-lettered.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DeathReason {
-    /// A consumer rejected it without requeueing it.
+    /// A consumer rejected the message without requeueing it.
     Rejected,
-    /// Its time to live was over.
+    /// The message's TTL expired.
     Expired,
-    /// The queue was full.
+    /// The queue exceeded a length limit.
     Maxlen,
-    /// Too many of its deliveries failed.
+    /// The message exceeded the delivery limit.
     DeliveryLimit,
 }
 
 impl DeathReason {
-    /// All reasons, in the order of their stored numbers.
+    /// All reasons, indexed by their stored codes.
     pub const ALL: [Self; 4] = [
         Self::Rejected,
         Self::Expired,
@@ -33,7 +34,7 @@ impl DeathReason {
         Self::DeliveryLimit,
     ];
 
-    /// Its name in the header `x-death`.
+    /// Returns the name used in the `x-death` header.
     pub fn name(self) -> &'static str {
         match self {
             Self::Rejected => "rejected",
@@ -44,35 +45,37 @@ impl DeathReason {
     }
 }
 
-/// Where a marked message stands. It says what [`DeliveryState::at`] means.
+/// The phase of a message's life cycle. It determines the meaning of [`DeliveryState::at`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum DeliveryPhase {
-    /// In its place. `at`: when an operator returned it, from which its time to live counts; or 0.
+    /// Deliverable in its normal order. `at` is the time at which an operator unparked the message,
+    /// which restarts its TTL, or else 0.
     #[default]
     Ready,
-    /// Ready from the time `at` on.
+    /// Not deliverable before the time `at`. The phase stays unchanged after that time.
     Delayed,
-    /// On its way to the dead-letter exchange. `at` counts the queue's deaths, for their order.
+    /// Waiting for the dead-letter targets to confirm. `at` is a per-queue sequence number that
+    /// keeps dead letters in order.
     DeadLettering(DeathReason),
-    /// Out of the way of consumers since the time `at`.
+    /// Hidden from consumers since the time `at`, until an operator handles the message.
     Parked(DeathReason),
 }
 
-/// A mark.
+/// Replicated state of one message: its delivery counts and its phase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DeliveryState {
-    /// Where the message stands.
+    /// The current phase.
     pub phase: DeliveryPhase,
-    /// See [`State`].
+    /// A timestamp or sequence number; see [`DeliveryPhase`].
     pub at: u64,
-    /// How often it was delivered and came back: `x-acquired-count`.
+    /// How often the message was delivered and requeued (`x-acquired-count`).
     pub returns: u32,
-    /// How many of those deliveries failed: `x-delivery-count`.
+    /// How many of those deliveries failed (`x-delivery-count`).
     pub failures: u32,
 }
 
-/// The first millisecond at which `span_ms` have passed since any moment of the millisecond
-/// `from_ms`.
+/// Returns the first timestamp at which `span_ms` has certainly elapsed since `from_ms`. Timestamps
+/// are truncated to milliseconds, so a non-zero span is rounded up by one.
 pub(crate) fn deadline_after(from_ms: u64, span_ms: u64) -> u64 {
     from_ms
         .saturating_add(span_ms)
@@ -80,23 +83,23 @@ pub(crate) fn deadline_after(from_ms: u64, span_ms: u64) -> u64 {
 }
 
 impl DeliveryState {
-    /// The same counts, of a message that waits for so long.
+    /// Returns this state, delayed by `delay_ms` from `from_ms`. The counts are kept.
     pub(crate) fn delayed(self, from_ms: u64, delay_ms: u64) -> Self {
         self.with_phase(DeliveryPhase::Delayed, deadline_after(from_ms, delay_ms))
     }
 
-    /// The end of the message's delay, if it has or had one.
+    /// Returns the end of the message's delay, if it has or had one.
     #[inline]
     pub(crate) fn due_ms(self) -> Option<u64> {
         (self.phase == DeliveryPhase::Delayed).then_some(self.at)
     }
 
-    /// The same counts in another state.
+    /// Returns this state in another phase. The counts are kept.
     pub(crate) fn with_phase(self, phase: DeliveryPhase, at: u64) -> Self {
         Self { phase, at, ..self }
     }
 
-    /// Appends the stored form: state (1), reason (1), `at` (8), returns (4), failures (4).
+    /// Appends the stored format: phase (1), reason (1), `at` (8), returns (4), failures (4).
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&match self.phase {
             DeliveryPhase::Ready => [0, 0],

@@ -1,59 +1,60 @@
-//! The numbers that a queue shows to clients and operators.
+//! Queue statistics for clients and operators: current counts, and cumulative counters from which
+//! the management API derives rates.
 
 use rkyv::{Archive, Deserialize, Serialize};
 use std::time::Duration;
 
-/// Between two moments of which a [`FlowMeter`] remembers the flow.
+/// The minimum interval between two samples of a [`FlowMeter`].
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Numbers that declare-ok and listings show.
+/// The counts shown in `queue.declare-ok` and in queue listings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MessageCounts {
-    /// Messages that wait for a consumer.
+    /// Messages that are ready for delivery.
     pub ready: u64,
-    /// Messages that consumers hold.
+    /// Messages that are delivered but not yet settled.
     pub unacked: u64,
-    /// Record bytes of all its messages.
+    /// Total record bytes of the queue's messages.
     pub bytes: u64,
-    /// Consumers.
+    /// The number of consumers.
     pub consumers: u32,
 }
 
-/// Further numbers, for operators.
+/// Additional current values of a queue, for operators.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct QueueGauges {
-    /// Messages that wait for the end of a delay.
+    /// Messages that are waiting for a delay to end.
     pub delayed: u64,
-    /// Messages on their way to the dead-letter exchange.
+    /// Messages that are waiting for their dead-letter targets to confirm.
     pub dead_lettering: u64,
-    /// Messages that are parked.
+    /// Parked messages.
     pub parked: u64,
     /// Body bytes of ready messages.
     pub ready_bytes: u64,
-    /// Body bytes of messages that consumers hold.
+    /// Body bytes of unacked messages.
     pub unacked_bytes: u64,
-    /// Bytes in its leader's memory.
+    /// Bytes used in the leader's memory.
     pub memory_bytes: u64,
     /// How long the oldest ready message has waited.
     pub oldest_age_ms: u64,
-    /// When a client last did something with it, or its leader began to serve it.
+    /// Unix time of the last client activity, or at which the leader opened the queue.
     pub active_ms: u64,
-    /// An operator has paused it.
+    /// Whether an operator has paused the queue.
     pub paused: bool,
-    /// A consumer could take a message at once.
+    /// Whether a consumer could take a message immediately.
     pub has_capacity: bool,
 }
 
 macro_rules! flow {
     ($($name:ident $what:literal,)+) => {
-        /// How many messages went through a queue, by the names of `message_stats`.
+        /// Cumulative message counters of a queue, named as in `message_stats`.
         #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
         pub struct Flow {
             $(#[doc = $what] pub $name: u64,)+
         }
 
         impl Flow {
-            /// Each count with its name.
+            /// Returns each counter with its name.
             pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
                 [$((stringify!($name), self.$name),)+].into_iter()
             }
@@ -66,39 +67,41 @@ macro_rules! flow {
 }
 
 flow! {
-    publish "Messages that arrived.",
-    deliver "Deliveries to consumers that acknowledge.",
-    deliver_no_ack "Deliveries to consumers that do not.",
-    get "Gets that are to be acknowledged.",
-    get_no_ack "Gets that are not.",
-    get_empty "Gets that found nothing.",
-    redeliver "Deliveries and gets that were not a message's first.",
+    publish "Messages published to the queue.",
+    deliver "Deliveries that require an acknowledgement.",
+    deliver_no_ack "Deliveries in no-ack mode.",
+    get "Gets that require an acknowledgement.",
+    get_no_ack "Gets in no-ack mode.",
+    get_empty "Gets that found the queue empty.",
+    redeliver "Deliveries and gets flagged as redelivered.",
     ack "Acknowledgements.",
-    dead_letter "Dead letters that their targets took.",
-    drop "Messages that died and went nowhere.",
+    dead_letter "Dead letters confirmed by their targets.",
+    drop "Messages discarded without being dead-lettered.",
 }
 
 impl Flow {
-    /// Deliveries and gets of all kinds.
+    /// Returns the total of all deliveries and gets.
     pub fn deliver_get(&self) -> u64 {
         self.deliver + self.deliver_no_ack + self.get + self.get_no_ack
     }
 }
 
-/// A queue's flow at its present leader, and its details.
+/// A queue's counters and gauges, as measured by its current leader.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FlowStats {
-    /// Since the leader began to serve it.
+    /// Counters since the leader opened the queue.
     pub total: Flow,
-    /// In the last `over_ms`.
+    /// Counters over the last `over_ms`.
     pub recent: Flow,
-    /// 5 to 10 seconds, while somebody looks or messages flow.
+    /// The length of the `recent` window: 5 to 10 seconds while the queue is active or being
+    /// polled.
     pub over_ms: u64,
-    /// How it is now.
+    /// Current values.
     pub details: QueueGauges,
 }
 
-/// Remembers the flow of two earlier moments, so that nothing ticks for an idle queue.
+/// Keeps the two latest samples of a queue's counters. Samples are taken on demand, so an idle
+/// queue needs no timer.
 #[derive(Debug)]
 pub(crate) struct FlowMeter {
     last: (Duration, Flow),

@@ -1,7 +1,7 @@
-//! The publishes that full queues have refused, by session and batch.
+//! Publishes that full queues have refused, by session and batch.
 //!
-//! Every replica keeps them: a batch whose outcome was lost with a leader comes again, and the
-//! next leader must not turn a nack into an ack.
+//! Every replica stores them. A session resends a batch whose outcome was lost in a leader change,
+//! and the new leader must not turn a nack into an ack. The stored format is:
 //!
 //! ```text
 //! version (1) { session (24) batch (8) runs (4) { first item (4) items (4) }* }*
@@ -12,21 +12,21 @@ use std::collections::{BTreeMap, VecDeque};
 use warren_model::SessionId;
 
 const VERSION: u8 = 1;
-/// Batches with refusals that are remembered of one session. Sessions do not say which outcomes
-/// they have heard, and hardly ever have so many under way.
+/// Maximum batches with refusals remembered per session. Sessions do not acknowledge outcomes, so
+/// the limit is chosen to exceed the number of batches that they have in flight in practice.
 const BATCHES_MAX: usize = 4096;
 
 /// The refused items of one batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RefusedItems {
-    /// The batch's number.
+    /// The batch's sequence number.
     pub batch: u64,
-    /// First item and number of items, in order.
+    /// Sorted ranges of refused items, each as first index and length.
     runs: Vec<(u32, u32)>,
 }
 
 impl RefusedItems {
-    /// These items, in order, of a batch.
+    /// Creates the set from the sorted item indexes of batch number `batch`.
     pub fn new(batch: u64, items: &[u32]) -> Self {
         let runs = items.chunk_by(|a, b| a + 1 == *b);
         let runs = runs.map(|run| (run[0], run.len() as u32)).collect();
@@ -56,12 +56,12 @@ impl RefusedItems {
     }
 }
 
-/// A shard's refusals.
+/// The recent refusals of all sessions in one shard.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Refusals(BTreeMap<SessionId, VecDeque<RefusedItems>>);
 
 impl Refusals {
-    /// Whether none is remembered.
+    /// Whether no refusal is stored.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -78,8 +78,8 @@ impl Refusals {
         self.0.remove(&session);
     }
 
-    /// Whether an item was refused. A batch that may have been forgotten counts as refused: its
-    /// publisher may send it twice, but does not lose it.
+    /// Whether an item was refused. A batch that may have been evicted counts as refused: the
+    /// publisher may then duplicate a message, but never loses one.
     pub(crate) fn is_refused(&self, session: SessionId, batch: u64, item: u32) -> bool {
         let Some(batches) = self.0.get(&session) else {
             return false;
@@ -90,7 +90,7 @@ impl Refusals {
         }
     }
 
-    /// The stored form.
+    /// Returns the stored format.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
         for (session, batches) in &self.0 {
@@ -102,7 +102,7 @@ impl Refusals {
         out
     }
 
-    /// Reads the stored form. None if it is damaged.
+    /// Decodes the stored format. Returns `None` if it is corrupt.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut read = ByteReader(bytes.strip_prefix(&[VERSION])?);
         let mut refusals = Self::default();

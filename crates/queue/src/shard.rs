@@ -1,11 +1,13 @@
-//! A shard's replicated state: its queues' indexes, and up to which batch each session has published.
+//! The Raft state machine of a shard: an index for each queue, and the last applied batch of each
+//! session.
 //!
-//! Flow: every replica calls [`ShardState::apply`] with each committed entry, in order; what the entry
-//! led to comes back as [`ApplyEffect`]s, of which only the leader makes use. Equal entries make equal
-//! states on all replicas, except for where a message lies ([`crate::index::ExtentLocation`]), which is
-//! each one's own matter.
-//! Invariant: a batch is applied once, however often it is in the log: its number follows the
-//! session's last one, or it is passed over.
+//! Every replica calls [`ShardState::apply`] with each committed entry, in order. The resulting
+//! [`ApplyEffect`]s drive the leader's queues. The same entries produce the same state on all
+//! replicas, except for the storage location of messages ([`crate::index::ExtentLocation`]), which
+//! is local to each replica.
+//!
+//! Invariant: a batch is applied once, however often it appears in the log. It is skipped unless
+//! its number directly follows the session's last one.
 
 use crate::cause::ChangeCause;
 use crate::entry::{EntryOp, EntryReader, MalformedEntry, MessageRun, MessageSpan, record_at};
@@ -20,45 +22,45 @@ use warren_model::{Incarnation, NodeId, QueueId, SessionId};
 /// An effect of applying an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ApplyEffect {
-    /// Messages of a run have arrived at a queue.
+    /// A run of messages was appended to a queue.
     Arrived {
-        /// Where they lie in the entry.
+        /// The location of the messages in the entry.
         run: MessageRun,
-        /// The first one's position.
+        /// The position of the first message.
         position: u64,
-        /// When; 0 before level 3.
+        /// Arrival time in Unix milliseconds, or 0 before feature level 3.
         at_ms: u64,
     },
-    /// Messages are removed.
+    /// Messages were removed.
     Removed(MessageSpan),
-    /// Messages have got a mark.
+    /// The delivery state of messages was set.
     StateSet(MessageSpan, DeliveryState),
-    /// The cause for which messages are removed or marked.
+    /// The cause of a removal or state change.
     Caused(MessageSpan, ChangeCause),
-    /// A session's batch of this number is applied.
+    /// The session's batch with this number was applied.
     Applied(SessionId, u64),
-    /// A session's batches are not counted any more.
+    /// The session's batch numbers are no longer tracked.
     SessionEnded(SessionId),
     /// Messages of a queue before this position may have been delivered.
     DeliveredTo(QueueId, u64),
 }
 
-/// The state.
+/// The replicated state of one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardState {
     queues: BTreeMap<QueueId, QueueIndex>,
     sessions: BTreeMap<SessionId, u64>,
     refusals: Refusals,
     applied: u64,
-    /// Queues that are gone since [`ShardState::take_dropped`].
+    /// Queues deleted since the last call to [`ShardState::take_dropped`].
     dropped: Vec<QueueId>,
-    /// Record bytes of messages that were removed since [`ShardState::take_removed_bytes`].
+    /// Record bytes removed since the last call to [`ShardState::take_removed_bytes`].
     removed_bytes: u64,
 }
 
 impl ShardState {
-    /// A state that was kept: queues, sessions' last batches and refusals, and the entry applied
-    /// last.
+    /// Rebuilds the state from stored queue indexes, last batch numbers, refusals and the index of
+    /// the last applied entry.
     pub fn restore(
         queues: impl IntoIterator<Item = (QueueId, QueueIndex)>,
         sessions: impl IntoIterator<Item = (SessionId, u64)>,
@@ -75,42 +77,43 @@ impl ShardState {
         }
     }
 
-    /// Index of the entry applied last.
+    /// Returns the index of the last applied entry.
     pub fn applied(&self) -> u64 {
         self.applied
     }
 
-    /// A queue's index, if anything has ever been published to it.
+    /// Returns a queue's index, or `None` if no entry has created one.
     pub fn queue(&self, id: QueueId) -> Option<&QueueIndex> {
         self.queues.get(&id)
     }
 
-    /// All queues that have an index, in the order of their ids.
+    /// Returns all queues that have an index, ordered by id.
     pub fn queues(&self) -> impl Iterator<Item = (QueueId, &QueueIndex)> {
         self.queues.iter().map(|(id, index)| (*id, index))
     }
 
-    /// The same, to be changed: only in what is each replica's own matter.
+    /// Returns all indexes for modification. Callers may change only replica-local state, such as
+    /// storage locations.
     pub fn queues_mut(&mut self) -> impl Iterator<Item = (QueueId, &mut QueueIndex)> {
         self.queues.iter_mut().map(|(id, index)| (*id, index))
     }
 
-    /// The number of a session's last batch, 0 if there was none.
+    /// Returns the number of a session's last applied batch, or 0 if there is none.
     pub fn last_batch(&self, session: SessionId) -> u64 {
         self.sessions.get(&session).copied().unwrap_or(0)
     }
 
-    /// Sessions and the numbers of their last batches.
+    /// Returns each session with the number of its last applied batch.
     pub fn sessions(&self) -> impl Iterator<Item = (SessionId, u64)> {
         self.sessions.iter().map(|(id, number)| (*id, *number))
     }
 
-    /// The publishes that full queues have refused.
+    /// Returns the publishes that full queues have refused.
     pub fn refusals(&self) -> &Refusals {
         &self.refusals
     }
 
-    /// Oldest entry of the log that a message lies in.
+    /// Returns the index of the oldest log entry that still holds a message.
     pub fn oldest_entry(&self) -> Option<u64> {
         self.queues
             .values()
@@ -118,17 +121,18 @@ impl ShardState {
             .min()
     }
 
-    /// Queues that are gone since this was last asked.
+    /// Returns the queues deleted since the last call.
     pub fn take_dropped(&mut self) -> Vec<QueueId> {
         std::mem::take(&mut self.dropped)
     }
 
-    /// Record bytes that were removed since this was last asked, which a checkpoint would free.
+    /// Returns the record bytes removed since the last call, which a checkpoint could reclaim.
     pub fn take_removed_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.removed_bytes)
     }
 
-    /// Applies the entry of this index. An error means a damaged entry, of which nothing further can be applied.
+    /// Applies the entry at log index `index`. An error means that the entry is corrupt; its
+    /// remaining operations are not applied.
     pub fn apply(
         &mut self,
         index: u64,
@@ -217,7 +221,7 @@ impl ShardState {
         Ok(())
     }
 
-    /// Returns the position of the run's first message.
+    /// Appends a run to its queue's index and returns the position of its first message.
     fn append_run(&mut self, index: u64, entry: &[u8], run: &MessageRun, at_ms: u64) -> u64 {
         let records = (0..run.count)
             .filter_map(|n| record_at(entry, run.items_at, run.block_at, n))

@@ -1,12 +1,14 @@
-//! A message as it lies in the state store: its record, and behind that its arrival time.
+//! The format of a message in the state store: its record, followed by its arrival time. Messages
+//! move to the store when their part of the shard's log is reclaimed.
 //!
-//! Extents merge in the store, so the time cannot stay with the index. A message that arrived
-//! before level 3 has none, and its value is the record alone, as earlier releases expect it.
+//! The time cannot stay in the queue's index, because stored extents are merged. A message that
+//! arrived before feature level 3 has no time and is stored as the bare record, as earlier releases
+//! expect.
 
 use bytes::Bytes;
 use warren_model::message::{Message, extension};
 
-/// The value that stands for a record in the store.
+/// Encodes a record and its arrival time as a store value.
 pub fn value(record: Bytes, arrived_ms: u64) -> Bytes {
     match arrived_ms {
         0 => record,
@@ -14,7 +16,7 @@ pub fn value(record: Bytes, arrived_ms: u64) -> Bytes {
     }
 }
 
-/// The record in a value, and its arrival time or 0.
+/// Splits a store value into the record and its arrival time, which is 0 if unknown.
 pub fn split(value: &[u8]) -> (&[u8], u64) {
     let len = Message::read(value, 0).map_or(value.len(), |message| {
         message.record_len() + extension(value).len()

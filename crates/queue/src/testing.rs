@@ -1,4 +1,4 @@
-//! Seeded numbers and messages for this crate's tests.
+//! Test helpers: a seeded random number generator and a builder for message records.
 
 use warren_model::head::{RecordFlags, RecordMetadata};
 use warren_model::message::Message;
@@ -18,20 +18,20 @@ impl Random {
         (self.0 >> 11) % n
     }
 
-    /// One time in three, a number below `n`.
+    /// Returns a number below `n` with probability 1/3.
     pub(crate) fn sometimes(&mut self, n: u64) -> Option<u64> {
         (self.below(3) == 0).then(|| self.below(n))
     }
 }
 
-/// A message whose body is its number in decimal.
+/// A test message whose body is its number in decimal.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TestMessage {
     pub(crate) number: u64,
     pub(crate) priority: Option<u8>,
     pub(crate) ttl_ms: Option<u64>,
     pub(crate) headers: OwnedTable,
-    /// Beside those that follow from the headers.
+    /// Flags to set in addition to those derived from the headers.
     pub(crate) flags: RecordFlags,
 }
 
@@ -55,7 +55,7 @@ impl TestMessage {
         }
     }
 
-    /// The record as it is written from level 4 on.
+    /// Encodes the record with an extended header, as from feature level 4.
     pub(crate) fn extended_record(&self) -> Vec<u8> {
         let mut record = self.record();
         if let Some(head) =

@@ -1,9 +1,12 @@
-//! The cost of a million bindings: memory a binding, time to bind, to route, to restore and to
-//! delete. Run with `--release`; arguments: how many, and `direct`, `topic` or `both`.
+//! Measures a table with a million bindings: memory per binding, and the time to bind, route,
+//! restore and delete.
 //!
-//! Memory is the process's resident set before and after (Linux), so it counts everything: allocator, indexes, spare capacity.
+//! Run with `--release`. The arguments are the number of bindings and `direct`, `topic` or `both`.
+//!
+//! Memory is the growth of the process's resident set (Linux only), so it includes allocator
+//! overhead, indexes and spare capacity.
 
-// The crate is pure; this program measures it.
+// The crate may not use clocks or I/O, but this benchmark needs them.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::time::Instant;
@@ -19,7 +22,8 @@ fn main() {
         .next()
         .and_then(|count| count.parse().ok())
         .unwrap_or(1_000_000);
-    // One mix a process: memory that an earlier one freed would be used again unseen.
+    // Measure one mix per process, because reuse of memory freed by an earlier run would go
+    // uncounted.
     let mix = match arguments.next().as_deref() {
         Some("direct") => Mix::Direct,
         Some("topic") => Mix::Topic,
@@ -36,7 +40,7 @@ enum Mix {
     Both,
 }
 
-/// Source and a key of about ten bytes.
+/// Returns the source exchange and a key of about ten bytes for binding `i`.
 fn binding(mix: Mix, i: u64) -> (&'static str, String) {
     let direct = matches!(mix, Mix::Direct) || matches!(mix, Mix::Both) && i.is_multiple_of(2);
     if direct {
@@ -215,7 +219,7 @@ fn hash_exchange(destinations: u64) {
     );
 }
 
-/// Bytes of this process in memory.
+/// Returns the resident set size of this process in bytes.
 fn resident_bytes() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages: u64 = statm

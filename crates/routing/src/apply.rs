@@ -1,105 +1,112 @@
-//! Applying log entries: one outcome a command, with the record changes and the events that follow from it.
+//! Applies committed metadata log entries to the table.
+//!
+//! The metadata state machine calls [`Table::apply`] once per entry, in log order. Each command
+//! yields one outcome, plus record changes to persist and events for the rest of the node. Queue
+//! ids are derived from the log index and the position in the entry, so all nodes assign identical
+//! ids.
 
 use crate::import;
 use crate::table::Table;
 use warren_model::command::QueueLocation;
 use warren_model::{Command, CommandOutcome, FeatureLevel, NodeId, QueueId, ShardId};
 
-/// Ids of queues that an entry can give.
+/// Maximum number of queue ids that one log entry can assign.
 const QUEUE_IDS_PER_ENTRY: usize = 1 << 16;
 
-/// The effects of applying entries, besides the answers: appended to, so that several entries can
-/// share one.
+/// Side effects of applying entries. [`Table::apply`] only appends, so one value can collect the
+/// effects of several entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApplyOutput {
-    /// Record changes in the order in which they happened; a key may occur more than once.
+    /// Record changes in the order they were made. A key may occur more than once.
     pub changes: Vec<RecordChange>,
-    /// The events that others have to act on.
+    /// Events for other subsystems to handle.
     pub events: Vec<TableEvent>,
 }
 
-/// One record written or deleted.
+/// A write or deletion of one record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordChange {
     /// The record's key.
     pub key: Vec<u8>,
-    /// Its new value; `None`: it is deleted.
+    /// The new value, or `None` if the record was deleted.
     pub value: Option<Vec<u8>>,
 }
 
-/// A change that others have to act on.
+/// A table change that other subsystems must handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TableEvent {
     /// A queue was created.
     QueueCreated {
-        /// Its id.
+        /// The queue's id.
         id: QueueId,
-        /// Where its contents live.
+        /// The shard or node that stores the queue's messages.
         place: QueueLocation,
     },
-    /// A queue was deleted: its contents and consumers go.
+    /// A queue was deleted. Its messages must be dropped and its consumers cancelled.
     QueueDeleted {
-        /// Its id.
+        /// The queue's id.
         id: QueueId,
-        /// Its virtual host.
+        /// The queue's virtual host.
         vhost: String,
-        /// Its name.
+        /// The queue's name.
         name: String,
-        /// Where its contents lived.
+        /// The shard or node that stored the queue's messages.
         place: QueueLocation,
     },
     /// An exchange was deleted.
     ExchangeDeleted {
-        /// Its virtual host.
+        /// The exchange's virtual host.
         vhost: String,
-        /// Its name.
+        /// The exchange's name.
         name: String,
     },
-    /// A virtual host was deleted, after all that was in it: its connections are closed.
+    /// A virtual host was deleted, and its connections must be closed. This event follows those for
+    /// its queues and exchanges.
     VhostDeleted {
-        /// Its name.
+        /// The virtual host's name.
         name: String,
     },
-    /// Nodes came, went, or changed: a new ring is to be made.
+    /// A node joined, left or changed state, so the placement ring must be rebuilt.
     MembersChanged {
-        /// The ring's epoch from now on.
+        /// The new ring epoch.
         epoch: u64,
     },
-    /// A user was deleted, with its permissions: its connections are closed.
+    /// A user and its permissions were deleted. The user's connections must be closed.
     UserDeleted {
-        /// Its name.
+        /// The user's name.
         name: String,
     },
-    /// A user or its permissions changed: what sessions remember of it is outdated.
+    /// A user or its permissions changed, so sessions must drop their cached permissions.
     UserChanged {
-        /// Its name.
+        /// The user's name.
         name: String,
     },
-    /// Limits changed: nodes have to know of each other's connections what they did not have to before.
+    /// A user or virtual host limit changed. Nodes may have to start exchanging connection counts.
     LimitsChanged,
-    /// Policies or the cluster's level changed: queues may have other rules.
+    /// Policies or the cluster's feature level changed, so queue settings must be recomputed.
     QueueSettingsChanged,
-    /// A shard was given to a node.
+    /// A shard's preferred leader was changed.
     ShardMoved {
         /// The shard.
         shard: ShardId,
-        /// The node that it was given to before; `None`: it was where the ring puts it.
+        /// The previous override, or `None` if the shard followed the placement ring.
         from: Option<NodeId>,
-        /// The node that it is given to.
+        /// The new preferred leader.
         to: NodeId,
     },
-    /// Shards have replicas on other nodes now.
+    /// The replica placement of one or more shards changed.
     ShardsPlaced,
 }
 
 impl Table {
-    /// Applies one log entry's commands in order. The result depends on the table and the entry
-    /// alone.
+    /// Applies the commands of one log entry in order and returns one outcome per command. The
+    /// result depends only on the table and the entry.
     ///
-    /// An import whose queues do not find enough ids left in the entry is answered with [`Outcome::Retry`].
+    /// An import that needs more queue ids than the entry has left yields [`Outcome::Retry`].
     ///
     /// # Panics
-    /// If `index` is not beyond [`Table::index`] or an entry holds more than 65536 commands: both would make queue ids collide.
+    /// If `index` is not greater than [`Table::index`], or the entry has more than 65536 commands.
+    /// Either would make queue ids collide.
     pub fn apply(
         &mut self,
         index: u64,
@@ -108,16 +115,16 @@ impl Table {
     ) -> Vec<CommandOutcome> {
         assert!(
             index > self.index,
-            "log index {index} after {}: entries are applied in order and once",
+            "cannot apply log index {index} after {}: entries must be applied once and in order",
             self.index
         );
         assert!(
             commands.len() <= QUEUE_IDS_PER_ENTRY,
-            "{} commands in one entry: at most 65536 have ids",
+            "entry has {} commands, but the maximum is 65536",
             commands.len()
         );
         self.index = index;
-        // An id for each command, and what is left over for imports.
+        // Each command reserves one queue id. Imports share the remaining ids.
         let (mut next, mut spare) = (0u16, QUEUE_IDS_PER_ENTRY - commands.len());
         let mut outcomes = Vec::with_capacity(commands.len());
         for command in commands {
@@ -139,7 +146,8 @@ impl Table {
         outcomes
     }
 
-    /// `id` is what a queue that this command creates is called.
+    /// Applies any command other than an import. If the command creates a queue, `id` becomes its
+    /// id.
     pub(crate) fn apply_one(
         &mut self,
         id: QueueId,
@@ -226,7 +234,9 @@ impl Table {
                 Ok(())
             }
             Command::Barrier => Ok(()),
-            Command::Import { .. } => unreachable!("applied by the caller, which has its ids"),
+            Command::Import { .. } => {
+                unreachable!("`apply` handles imports because it allocates their queue ids")
+            }
         };
         result.map_or_else(CommandOutcome::Refused, |()| CommandOutcome::Done)
     }

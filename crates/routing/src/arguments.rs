@@ -1,15 +1,17 @@
-//! Argument tables: their canonical form, and comparing values as RabbitMQ does.
+//! Helpers for AMQP argument tables: parsing, canonical ordering, and RabbitMQ's rules for
+//! comparing and printing values.
 
 use warren_model::Refusal;
 use warren_protocol::{Array, Table, TableBuilder, Value};
 
-/// The table in `raw`. Commands carry tables that were checked when they were received, so a bad one is the proposer's fault.
+/// Parses an argument table. Tables are validated when they are received, so a failure here
+/// indicates a bug in the proposer.
 pub(crate) fn parse(raw: &[u8]) -> Result<Table<'_>, Refusal> {
     Table::parse(raw).map_err(|error| Refusal::new(502, format!("malformed arguments: {error}")))
 }
 
-/// The same entries sorted by key (entries of one key keep their order), so that the order in which a client wrote them does not matter
-/// to a binding's identity. Types are kept exactly.
+/// Returns the table's entries sorted by key, so that a binding's identity does not depend on the
+/// order in which the client wrote them. The sort is stable, and value types are preserved.
 pub(crate) fn canonical(table: Table<'_>) -> Vec<u8> {
     let mut entries: Vec<_> = table.iter().collect();
     entries.sort_by(|(a, _), (b, _)| a.as_bytes().cmp(b.as_bytes()));
@@ -20,7 +22,8 @@ pub(crate) fn canonical(table: Table<'_>) -> Vec<u8> {
     builder.into_bytes()
 }
 
-/// Equal by class and value: all integers are one class, so are single and double floats; every other type is a class of its own.
+/// Compares two values by type class and value. All integer types form one class and both float
+/// types another. Every other type is its own class.
 pub(crate) fn equivalent(a: &Value<'_>, b: &Value<'_>) -> bool {
     if let (Some(a), Some(b)) = (a.as_integer(), b.as_integer()) {
         return a == b;
@@ -88,7 +91,7 @@ pub(crate) fn as_text<'a>(value: &Value<'a>) -> Option<&'a [u8]> {
     }
 }
 
-/// A value for people, without its type.
+/// Formats a value for an error message, without its type.
 pub(crate) fn format_value(value: &Value<'_>) -> String {
     match *value {
         Value::Bool(value) => value.to_string(),
@@ -120,7 +123,8 @@ fn format_list(items: impl Iterator<Item = String>) -> String {
     format!("[{}]", items.collect::<Vec<_>>().join(","))
 }
 
-/// A value as the text on inequivalent arguments has it. Both sides carry their types, so that 60000 and "60000" can be told apart.
+/// Formats a value for the "inequivalent arg" error. The type is included to distinguish 60000 from
+/// "60000".
 pub(crate) fn format_value_with_type(value: Option<&Value<'_>>) -> String {
     match value {
         None => "none".to_owned(),

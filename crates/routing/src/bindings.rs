@@ -1,8 +1,14 @@
-//! All bindings of the table in one slab, threaded on three lists each: by source, by destination, and one that the source's exchange type
-//! uses as it likes.
+//! Storage for all bindings of the table.
 //!
-//! Invariant: a binding is on its source's list, on its destination's list and in the identity index exactly as long as it is in the slab.
-//! Cost: 44 bytes a binding and about 10 in the identity index; removing one is constant time, so deleting a queue costs what it removes.
+//! Bindings live in one slab and are identified by their slot number. Each is linked into three
+//! intrusive lists: its source exchange's, its destination's, and one that the source's exchange
+//! type may use for matching.
+//!
+//! Invariant: a binding is in its source list, its destination list and the identity index exactly
+//! while it is in the slab.
+//!
+//! Cost: 44 bytes per binding, plus about 10 in the identity index. Removal takes constant time, so
+//! deleting a queue costs time proportional to its own bindings.
 
 use crate::hash;
 use crate::names::Symbol;
@@ -10,7 +16,7 @@ use crate::slab::{NONE, Slab};
 use hashbrown::HashTable;
 use std::sync::Arc;
 
-/// Where a binding leads: a queue's or an exchange's slot, told apart by the highest bit.
+/// A binding's destination: the slot of a queue or, if the highest bit is set, of an exchange.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct End(u32);
 
@@ -55,16 +61,16 @@ struct Links {
     next: u32,
 }
 
-/// Which of a binding's lists.
+/// Selects one of the three lists that a binding is linked into.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum BindingList {
     Source,
     Destination,
-    /// The exchange type's own.
+    /// The list reserved for the exchange type's matcher.
     Match,
 }
 
-/// A list's head and length.
+/// The head and length of a binding list.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ListHead {
     pub head: u32,
@@ -81,7 +87,7 @@ impl Default for ListHead {
 pub(crate) struct Bindings {
     slab: Slab<Binding>,
     identities: HashTable<u32>,
-    /// Tells these numbers from those of another table.
+    /// Identifies this slab by pointer, so that a scan can detect that the table was replaced.
     slab_token: Arc<()>,
 }
 
@@ -95,22 +101,23 @@ impl Bindings {
         &self.slab[number]
     }
 
-    /// The binding of a number, if there is one.
+    /// Returns the binding in slot `number`, or `None` if the slot is free.
     pub fn try_get(&self, number: u32) -> Option<&Binding> {
         self.slab.get(number)
     }
 
-    /// All bindings have lower numbers.
+    /// Returns an exclusive upper bound on the slot numbers in use.
     pub fn slot_bound(&self) -> u32 {
         self.slab.end()
     }
 
-    /// The same as long as bindings keep their numbers.
+    /// Returns a token whose address is stable for as long as bindings keep their slot numbers.
     pub fn slab_token(&self) -> &Arc<()> {
         &self.slab_token
     }
 
-    /// Adds a binding that is not there yet (see [`Self::find`]); it is on no list yet.
+    /// Inserts a binding without linking it into any list. It must not exist yet (see
+    /// [`Self::find`]).
     pub fn insert(&mut self, source: u32, destination: End, key: Symbol, arguments: Symbol) -> u32 {
         let unlinked = Links {
             prev: NONE,
@@ -131,7 +138,7 @@ impl Bindings {
         number
     }
 
-    /// Takes a binding out that is on no list any more.
+    /// Removes a binding. The caller must have unlinked it from all lists.
     pub fn remove(&mut self, number: u32) -> Binding {
         let binding = self.slab.remove(number);
         match self
@@ -201,7 +208,8 @@ impl Bindings {
         })
     }
 
-    /// For exchange types that keep no chain: a number of their own with the binding, in place of the links.
+    /// Stores a matcher-defined number in place of the binding's `Match` links. Only for exchange
+    /// types that do not use that list.
     pub fn set_matcher_data(&mut self, number: u32, data: u32) {
         self.slab[number].links[BindingList::Match as usize].next = data;
     }

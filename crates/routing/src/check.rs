@@ -1,7 +1,10 @@
-//! Checks of declares and binds: what sessions ask before they propose a command, and what `apply` asks before it carries one out.
+//! Validation of declare, bind and unbind commands.
 //!
-//! Order of the checks where several fail: reserved names, which are refused whoever asks, come first; then an exclusive queue of another session
-//! (405); then everything else.
+//! Sessions run these checks before proposing a command, and `apply` runs them again before
+//! executing it. They never modify the table.
+//!
+//! When several checks fail, a reserved name is reported first, then a queue that is exclusive to
+//! another session (405), then any other error.
 
 use crate::arguments;
 use crate::bindings::End;
@@ -16,17 +19,17 @@ use std::borrow::Cow;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
 use warren_model::{CommandOutcome, Refusal, SessionId};
 
-/// Names that clients do not give.
+/// Name prefix reserved for the broker.
 const RESERVED_PREFIX: &str = "amq.";
 
-/// The effect that a command would have on this table.
+/// The predicted result of applying a command to the current table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckResult {
-    /// Nothing: things are as asked already. Carries the answer that the command would give.
+    /// The table is already in the requested state. Holds the outcome that the command would have.
     Equivalent(CommandOutcome),
-    /// It would succeed and change the table.
+    /// The command would succeed and change the table.
     New,
-    /// It would be refused.
+    /// The command would be refused.
     Refused(Refusal),
 }
 
@@ -36,19 +39,20 @@ impl CheckResult {
     }
 }
 
-/// The two ends of a binding, as far as they exist.
+/// The source and destination of a binding. Each is `None` if it does not exist.
 pub(crate) struct BindingEnds {
     pub source: Option<u32>,
     pub destination: Option<End>,
 }
 
-/// RabbitMQ 4.3 refuses the declare (406); releases before 4 closed the connection (503).
+/// Builds the error for an unknown exchange type. RabbitMQ 4.3 returns 406; releases before 4
+/// closed the connection with 503.
 pub(crate) fn unknown_type(kind: &str) -> Refusal {
     Refusal::precondition_failed(format!("unknown exchange type '{kind}'"))
 }
 
-/// Finds the errors in an exchange's declaration that do not depend on who asks: RabbitMQ looks at
-/// these before permissions.
+/// Runs the checks of `exchange.declare` that do not depend on the user. RabbitMQ runs these before
+/// it checks permissions.
 ///
 /// # Errors
 /// 406 for an unknown type, 403 for the default exchange.
@@ -70,10 +74,11 @@ pub fn check_not_default(exchange: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Whether an exchange of that name may be deleted by anybody, be it there or not: RabbitMQ looks at this before permissions.
+/// Checks that the exchange name may be deleted, whether or not the exchange exists. RabbitMQ runs
+/// this before it checks permissions.
 ///
 /// # Errors
-/// 403 for the default exchange and those that begin with `amq.`.
+/// 403 for the default exchange and for names that start with `amq.`.
 pub fn check_exchange_deletion(vhost: &str, name: &str) -> Result<(), Refusal> {
     check_not_default(name)?;
     if name.starts_with(RESERVED_PREFIX) {
@@ -82,11 +87,11 @@ pub fn check_exchange_deletion(vhost: &str, name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Whether a queue of that name may be declared by anybody: RabbitMQ looks at this before permissions, and refuses reserved names for queues
-/// that are there as well.
+/// Checks that the queue name may be declared. RabbitMQ runs this before it checks permissions, and
+/// refuses a reserved name even if the queue exists.
 ///
 /// # Errors
-/// 403 for names that begin with `amq.` and were not made by the server for this declaration.
+/// 403 if the name starts with `amq.` and the server did not generate it for this declaration.
 pub fn check_queue_declared(declare: &DeclareQueue) -> Result<(), Refusal> {
     if declare.name.starts_with(RESERVED_PREFIX) && !declare.server_named {
         return Err(text::reserved("queue", &declare.name));
@@ -94,20 +99,20 @@ pub fn check_queue_declared(declare: &DeclareQueue) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The key of the record that an exchange has, if it is there.
+/// Returns the key under which the exchange's record is stored.
 pub fn exchange_record_key(vhost: &str, name: &str) -> Vec<u8> {
     record::exchange_key(vhost, name)
 }
 
-/// The key of the record that a queue has, if it is there.
+/// Returns the key under which the queue's record is stored.
 pub fn queue_record_key(vhost: &str, name: &str) -> Vec<u8> {
     record::queue_key(vhost, name)
 }
 
-/// The key of the record that a binding has, if it is there.
+/// Returns the key under which the binding's record is stored.
 ///
 /// # Errors
-/// When its arguments cannot be read.
+/// If the binding's arguments are malformed.
 pub fn binding_record_key(binding: &Binding) -> Result<Vec<u8>, Refusal> {
     let (to_exchange, destination) = match &binding.destination {
         Destination::Exchange(name) => (true, name),
@@ -124,7 +129,7 @@ pub fn binding_record_key(binding: &Binding) -> Result<Vec<u8>, Refusal> {
 }
 
 impl Table {
-    /// The effect that declaring an exchange would have.
+    /// Predicts the result of declaring an exchange.
     pub fn check_exchange(&self, declare: &DeclareExchange) -> CheckResult {
         CheckResult::from(self.try_check_exchange(declare))
     }
@@ -140,7 +145,7 @@ impl Table {
             arguments,
         } = declare;
         let number = self.vhost(vhost)?;
-        // Nodes of older releases refuse it, and all have to agree.
+        // Older releases refuse this type, and all nodes must reach the same outcome.
         if kind == crate::DELAYED && self.level() < warren_model::FeatureLevel::QUEUE_SETTINGS {
             return Err(unknown_type(kind));
         }
@@ -174,17 +179,20 @@ impl Table {
         Ok(CheckResult::Equivalent(CommandOutcome::Done))
     }
 
-    /// The effect that declaring a queue would have. Whether its place is still good is not looked
-    /// at.
+    /// Predicts the result of declaring a queue. Does not check that the queue's location is still
+    /// available.
     pub fn check_queue(&self, declare: &DeclareQueue) -> CheckResult {
         CheckResult::from(self.try_check_queue(&self.with_default_type(declare)))
     }
 
-    /// Whether the server may make up the name of such a queue: not of a quorum queue, as in RabbitMQ. Sessions ask before they propose; `apply` does not,
-    /// since nodes of an earlier release take such a queue, and all nodes must apply alike.
+    /// Checks that the server may generate a name for this queue. As in RabbitMQ, quorum queues
+    /// cannot be server-named.
+    ///
+    /// Only sessions call this, before proposing. `apply` does not, because older releases accept
+    /// such a queue and all nodes must reach the same outcome.
     ///
     /// # Errors
-    /// 406 for a quorum queue, be the type named or the virtual host's.
+    /// 406 for a quorum queue, whether its type is explicit or the virtual host's default.
     pub fn check_server_named(&self, declare: &DeclareQueue) -> Result<(), Refusal> {
         if !declare.server_named {
             return Ok(());
@@ -192,12 +200,14 @@ impl Table {
         queue_arguments::check_server_named(&self.with_default_type(declare).arguments)
     }
 
-    /// Whether a new queue would do what its arguments say. Like [`Self::check_server_named`] it is
-    /// asked before a proposal: logs and exports have queues with such values as
-    /// `x-queue-version: 1`, which can be declared again for as long as they are there.
+    /// Checks that a new queue has no argument values that the broker would ignore.
+    ///
+    /// Like [`Self::check_server_named`], this runs only before proposing. Existing logs and
+    /// exports contain queues with values such as `x-queue-version: 1`, and those queues can be
+    /// redeclared for as long as they exist.
     ///
     /// # Errors
-    /// 406 for a new queue with a value that nothing obeys, if nothing else is wrong with it.
+    /// 406 if the queue is new, is otherwise valid, and has an unsupported value.
     pub fn check_supported_values(&self, declare: &DeclareQueue) -> Result<(), Refusal> {
         match queue_arguments::check_supported_values(declare) {
             Err(refusal) if self.check_queue(declare) == CheckResult::New => Err(refusal),
@@ -205,7 +215,8 @@ impl Table {
         }
     }
 
-    /// The declaration names its type already, if it has to.
+    /// Checks a queue declaration to which the virtual host's default type has already been
+    /// applied.
     pub(crate) fn try_check_queue(&self, declare: &DeclareQueue) -> Result<CheckResult, Refusal> {
         let DeclareQueue {
             vhost,
@@ -245,7 +256,7 @@ impl Table {
         }))
     }
 
-    /// The effect that queue.bind or exchange.bind would have.
+    /// Predicts the result of `queue.bind` or `exchange.bind`.
     pub fn check_bind(&self, binding: &Binding) -> CheckResult {
         CheckResult::from(self.try_check_bind(binding))
     }
@@ -270,8 +281,8 @@ impl Table {
         }
     }
 
-    /// The effect that queue.unbind or exchange.unbind would have. An absent binding needs no
-    /// unbinding: missing ends are no error.
+    /// Predicts the result of `queue.unbind` or `exchange.unbind`. A missing binding, source or
+    /// destination is not an error.
     pub fn check_unbind(&self, binding: &Binding) -> CheckResult {
         CheckResult::from(self.find_binding(binding).map(|existing| match existing {
             Some(_) => CheckResult::New,
@@ -279,7 +290,7 @@ impl Table {
         }))
     }
 
-    /// Both ends of a binding, after the checks that binding and unbinding share.
+    /// Looks up a binding's source and destination, and runs the checks that bind and unbind share.
     pub(crate) fn resolve_ends(&self, binding: &Binding) -> Result<BindingEnds, Refusal> {
         let vhost = self.vhost(&binding.vhost)?;
         let destination = match &binding.destination {
@@ -300,10 +311,11 @@ impl Table {
         })
     }
 
-    /// The queue of that name, if the session may touch it: for passive declares, and for all methods that name a queue.
+    /// Looks up a queue on behalf of `session`. Used by passive declares and all other methods that
+    /// name a queue.
     ///
     /// # Errors
-    /// 404 if it does not exist, 405 if it is another session's.
+    /// 404 if the queue does not exist, 405 if it is exclusive to another session.
     pub fn check_passive_queue(
         &self,
         vhost: &str,
@@ -318,10 +330,10 @@ impl Table {
         Ok(self.queue_view(slot))
     }
 
-    /// Whether an exchange of that name exists: for passive declares.
+    /// Checks that an exchange exists, for a passive declare.
     ///
     /// # Errors
-    /// 404 if it does not, 403 for the default exchange.
+    /// 404 if it does not exist, 403 for the default exchange.
     pub fn check_passive_exchange(&self, vhost: &str, name: &str) -> Result<(), Refusal> {
         let number = self.vhost(vhost)?;
         check_not_default(name)?;

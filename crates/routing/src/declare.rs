@@ -1,4 +1,8 @@
-//! Declaring, binding and the like: each asks its check first and records what is new.
+//! Applies the commands that declare virtual hosts, exchanges and queues, add and remove bindings,
+//! and manage users and permissions.
+//!
+//! Each handler is called from `apply` or an import. It validates first and only then updates the
+//! records and indexes, so a refused command changes nothing.
 
 use crate::apply::{ApplyOutput, TableEvent};
 use crate::arguments;
@@ -224,8 +228,9 @@ impl Table {
         })
     }
 
-    /// Whether the place exists, and somebody will see to it that the queue goes when it has to: an incarnation that has ended takes
-    /// nothing along any more.
+    /// Returns whether the queue's location exists and, for an exclusive queue, whether its
+    /// session's node is up. An incarnation's queues are deleted when it ends, so a queue created
+    /// after that would never be cleaned up.
     fn is_location_available(&self, declare: &DeclareQueue) -> bool {
         let placed = match declare.location {
             QueueLocation::Node(node, incarnation) => self.is_up(node, incarnation),
@@ -274,7 +279,8 @@ impl Table {
         Ok(())
     }
 
-    /// Takes a binding that is not there yet into the indexes. `arguments` are in canonical form.
+    /// Adds a new binding to the indexes and returns its slot number. `arguments` must be in
+    /// canonical order.
     pub(crate) fn index_binding(
         &mut self,
         source: u32,
@@ -303,7 +309,7 @@ impl Table {
             destination,
             destination_name: &destination_name,
             key,
-            // The caller has parsed them.
+            // The caller has already validated the arguments.
             arguments: warren_protocol::Table::parse(arguments).unwrap_or_default(),
         };
         exchange.matcher.add(
@@ -349,7 +355,8 @@ impl Table {
 }
 
 impl Exchange {
-    /// `flags`: durable, auto-delete, internal.
+    /// Validates the arguments and builds an exchange without bindings. `flags` is
+    /// `[durable, auto_delete, internal]`.
     pub fn new(
         vhost: u32,
         name: &str,

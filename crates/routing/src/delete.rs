@@ -1,6 +1,10 @@
-//! Deleting, with all that goes along in the same command: bindings, auto-delete exchanges that lose their last binding, and so on.
+//! Applies the commands that delete queues, exchanges and virtual hosts.
 //!
-//! Cost: in proportion to what is deleted. Deleting a queue walks its own list of bindings, never the exchanges'.
+//! Deletion cascades within the same command: it removes the object's bindings, then any
+//! auto-delete exchange that lost its last binding, and so on.
+//!
+//! Cost: proportional to the number of deleted objects. Deleting a queue walks its own binding
+//! list, never those of the exchanges.
 
 use crate::apply::{ApplyOutput, TableEvent};
 use crate::bindings::{BindingList, End};
@@ -31,7 +35,8 @@ impl Table {
         if only.is_some_and(|only| only != queue.id) {
             return Ok(CommandOutcome::Done);
         }
-        // The owner's node itself may clean up (last consumer gone, expired) the one life of a queue that it means.
+        // The broker itself (session number 0) may delete an exclusive queue that expired or lost
+        // its last consumer, provided that it identifies the queue by id.
         let housekeeping = session.number == 0 && only.is_some();
         if !housekeeping && queue.exclusive.is_some_and(|owner| owner != session) {
             return Err(text::locked(vhost, name));
@@ -107,7 +112,7 @@ impl Table {
         Ok(())
     }
 
-    /// Deletes queues in the order given; ids that are not known are passed over.
+    /// Deletes queues in the given order. Unknown ids are skipped.
     pub(crate) fn delete_queues(&mut self, ids: &[QueueId], applied: &mut ApplyOutput) {
         for id in ids {
             let Some(slot) = self.find_queue_id(*id) else {
@@ -141,13 +146,16 @@ impl Table {
         self.delete_unused(unused, applied);
     }
 
-    /// Deletes the auto-delete exchanges of a virtual host that lost their last binding, and what that leaves unused in turn.
+    /// Deletes the auto-delete exchanges in `unused`, which belong to one virtual host, and any
+    /// others that lose their last binding as a result.
     ///
-    /// By name, since the bindings of a table that was restored are in another order than those of one that has grown, and all nodes must tell the same events.
+    /// Exchanges are deleted in name order. A restored table orders its bindings differently from
+    /// one built incrementally, and all nodes must emit the same events.
     pub(crate) fn delete_unused(&mut self, mut unused: Vec<u32>, applied: &mut ApplyOutput) {
         let mut by_name = BTreeMap::new();
         loop {
-            // Nothing is created meanwhile, so a slot that is used still holds the exchange that was meant.
+            // No exchange is created in this loop, so an occupied slot still holds the original
+            // exchange.
             for slot in unused.drain(..) {
                 if let Some(exchange) = self.exchanges.get(slot) {
                     by_name.insert(Arc::clone(&exchange.name), slot);
@@ -180,7 +188,8 @@ impl Table {
         });
     }
 
-    /// Deletes one binding; its source goes to `unused` if it is an auto-delete exchange and this was its last.
+    /// Deletes a binding. If it was the last binding of an auto-delete exchange, adds that exchange
+    /// to `unused`.
     pub(crate) fn drop_binding(
         &mut self,
         number: u32,
@@ -218,12 +227,12 @@ impl Table {
         self.names.release(binding.arguments);
     }
 
-    /// The list of bindings that lead to a queue or exchange.
+    /// Returns the list of bindings whose destination is `end`.
     pub(crate) fn incoming_mut(&mut self, end: End) -> &mut crate::bindings::ListHead {
         match (end.as_queue(), end.as_exchange()) {
             (Some(queue), _) => &mut self.queues[queue].incoming,
             (None, Some(exchange)) => &mut self.exchanges[exchange].incoming,
-            (None, None) => unreachable!("an end is one or the other"),
+            (None, None) => unreachable!("a destination is either a queue or an exchange"),
         }
     }
 }

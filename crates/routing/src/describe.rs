@@ -1,25 +1,25 @@
-//! A description of a record, for people who compare tables: its kind and its fields by name,
-//! without secrets.
+//! Describes a stored record as a kind and named fields, for operators who compare the tables of
+//! two nodes. Password hashes are omitted.
 
 use crate::record::{QueueValue, Record, RoutingRecordError};
 use warren_model::NodeId;
 use warren_model::command::QueueLocation;
 
-/// A record in words.
+/// A human-readable description of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordDescription {
     /// `vhost`, `user`, `exchange`, `queue`, `binding` and so on.
     pub kind: &'static str,
-    /// Name and value of each field; a password's hash is left out.
+    /// The name and value of each field, except password hashes.
     pub fields: Vec<(&'static str, String)>,
-    /// Raw entries of a field table, where the definition has arguments.
+    /// The raw argument table, if this kind of record has one.
     pub arguments: Option<Vec<u8>>,
 }
 
-/// Describes a record of [`Table::records`](crate::Table::records).
+/// Describes a record returned by [`Table::records`](crate::Table::records).
 ///
 /// # Errors
-/// If it is of an unknown version or damaged.
+/// If the record is corrupt or has an unknown version.
 pub fn describe_record(key: &[u8], value: &[u8]) -> Result<RecordDescription, RoutingRecordError> {
     Ok(describe(Record::decode(key, value)?))
 }

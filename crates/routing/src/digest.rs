@@ -1,10 +1,11 @@
-//! The table's digest: a 256-bit sum over the hashes of its records, so that it follows each change at constant cost and is the same
-//! whatever order the records came in.
+//! The table digest: the 256-bit sum of the hashes of all records.
 //!
-//! It tells accidental differences apart (a bug, a broken disk), which is what it is for; it is no defence against somebody who
-//! chooses records to cancel out.
+//! Operators and tests compare digests to verify that nodes have equal tables. A sum can be updated
+//! in constant time and does not depend on the order of insertion. It detects accidental
+//! divergence, such as a bug or disk corruption. It does not resist an attacker who chooses records
+//! whose hashes cancel out.
 
-/// The sum. Empty table: zero.
+/// The wrapping sum of record hashes. Zero for an empty table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Digest([u64; 4]);
 
@@ -38,7 +39,8 @@ impl Digest {
     }
 }
 
-/// BLAKE3 of the key's length (u32, little endian), the key and the value, as four little-endian words.
+/// BLAKE3 of the key's length (u32, little endian), the key and the value, as four little-endian
+/// words.
 fn hash_record(key: &[u8], value: &[u8]) -> [u64; 4] {
     let mut hasher = blake3::Hasher::new();
     hasher
@@ -70,7 +72,10 @@ mod tests {
         b.remove(&[1], b"x");
         assert_ne!(a, b);
         b.add(&[1, b'x'], b"");
-        assert_ne!(a, b, "where the key ends counts");
+        assert_ne!(
+            a, b,
+            "the boundary between key and value affects the digest"
+        );
         for i in 0..100u8 {
             a.remove(&[i], b"x");
         }

@@ -1,6 +1,8 @@
-//! Explaining a route to a person: every exchange visited, every binding of it with its verdict, the alternate exchanges, the queues.
+//! Explains a route to an operator: each exchange visited, why each binding did or did not match,
+//! the alternate exchanges used, and the resulting queues.
 //!
-//! It asks the matchers binding by binding, which is slow and independent of how routing finds its matches; tests hold the two against each other.
+//! Bindings are evaluated one at a time. This is slow, but independent of the indexes that routing
+//! uses, so tests cross-check the two.
 
 use crate::bindings::{BindingList, End};
 use crate::exchange::{BadProperties, Lookup, Message};
@@ -8,68 +10,69 @@ use crate::route::{Publish, RouteError, RouteTarget};
 use crate::table::Table;
 use warren_model::command::Destination;
 
-/// Why a message goes where it goes.
+/// A trace of how a message would be routed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouteExplanation {
-    /// Why it cannot be routed at all.
+    /// The error that prevents routing, if any.
     pub error: Option<RouteError>,
     /// The exchanges visited, in order.
     pub steps: Vec<RouteStep>,
-    /// The queues that get it, by id, with their names.
+    /// The destination queues and their names, sorted by id.
     pub queues: Vec<(RouteTarget, String)>,
 }
 
-/// One exchange visited.
+/// One exchange on a message's route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RouteStep {
-    /// Its name; empty for the default exchange.
+    /// The exchange's name. Empty for the default exchange.
     pub exchange: String,
-    /// Its type.
+    /// The exchange's type.
     pub kind: &'static str,
-    /// How the message came here.
+    /// How the message reached the exchange.
     pub via: ReachedVia,
-    /// Its bindings, in canonical order. The default exchange has an implicit one for each queue; only those that match are told.
+    /// The exchange's bindings, in canonical order. For the default exchange, only the implicit
+    /// bindings that match.
     pub bindings: Vec<BindingExplanation>,
-    /// The alternate exchange that it names.
+    /// The name of the alternate exchange, if one is configured.
     pub alternate: Option<String>,
-    /// The outcome at the alternate exchange, in words.
+    /// Whether the alternate exchange was used, as human-readable text.
     pub alternate_outcome: Option<&'static str>,
 }
 
-/// How a message came to an exchange.
+/// How a message reached an exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReachedVia {
-    /// It was published to it.
+    /// The message was published to the exchange.
     Publish,
-    /// Over a binding from another exchange.
+    /// Through an exchange-to-exchange binding.
     Binding {
-        /// That exchange.
+        /// The binding's source exchange.
         from: String,
     },
     /// As the alternate exchange of another one.
     Alternate {
-        /// The exchange that had no binding for it.
+        /// The exchange in which no binding matched.
         of: String,
     },
 }
 
-/// A binding's verdict.
+/// The result of matching a message against one binding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BindingExplanation {
-    /// Where it leads.
+    /// The binding's destination.
     pub destination: Destination,
     /// Binding key.
     pub key: Vec<u8>,
-    /// Raw field table entries in canonical form.
+    /// The raw argument table, in canonical order.
     pub arguments: Vec<u8>,
-    /// Whether it takes the message.
+    /// Whether the binding matches the message.
     pub matched: bool,
-    /// Why, or why not.
+    /// The reason for the result, as human-readable text.
     pub why: String,
 }
 
 impl Table {
-    /// Tells where a message would go and why.
+    /// Returns a trace of how `publish` would be routed.
     pub fn explain(&self, publish: &Publish<'_>) -> RouteExplanation {
         let mut explanation = RouteExplanation::default();
         if let Err(error) = self.try_explain(publish, &mut explanation) {
@@ -138,7 +141,7 @@ impl Table {
             let outcome = match (exchange.alternate(), self.alternate(slot)) {
                 (None, _) => None,
                 (Some(_), _) if !ends.is_empty() => Some("not used: a binding matched"),
-                (Some(_), None) => Some("missing: passed over"),
+                (Some(_), None) => Some("skipped: exchange does not exist"),
                 (Some(_), Some(alternate))
                     if enter(
                         alternate,
@@ -149,7 +152,7 @@ impl Table {
                 {
                     Some("used: no binding matched")
                 }
-                (Some(_), Some(_)) => Some("visited already"),
+                (Some(_), Some(_)) => Some("skipped: already visited"),
             };
             if let Some(step) = out.steps.last_mut() {
                 step.alternate_outcome = outcome;

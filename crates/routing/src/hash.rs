@@ -1,12 +1,14 @@
-//! Hashes of two kinds: fast ones for the in-memory indexes, which may change with any build, and the stable one that decides which
-//! queue of an x-consistent-hash exchange gets a key, which may never change.
+//! Hash functions, and a small set of slot numbers.
+//!
+//! The fast hashes serve in-memory indexes and may change in any build. The stable hash chooses the
+//! destination in an `x-consistent-hash` exchange and must never change.
 
 use crate::slab::NONE;
 
-/// Marks the end of a [`NumberSet`]'s linear part.
+/// Size up to which a [`NumberSet`] uses linear search.
 const LINEAR_SEARCH_MAX: usize = 24;
 
-/// Finalizer of splitmix64: every input bit reaches every output bit.
+/// The splitmix64 finalizer. Every input bit affects every output bit.
 #[inline]
 pub(crate) const fn mix(mut x: u64) -> u64 {
     x ^= x >> 30;
@@ -16,14 +18,14 @@ pub(crate) const fn mix(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// Both halves of a 128-bit product, folded.
+/// XORs the two halves of the 128-bit product of `a` and `b`.
 #[inline]
 const fn fold(a: u64, b: u64) -> u64 {
     let product = a as u128 * b as u128;
     (product as u64) ^ ((product >> 64) as u64)
 }
 
-/// For indexes only: not stable.
+/// Hashes a byte string for an in-memory index. Not stable across builds.
 #[inline]
 pub(crate) fn bytes(bytes: &[u8]) -> u64 {
     const K: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -40,14 +42,16 @@ pub(crate) fn bytes(bytes: &[u8]) -> u64 {
     mix(state ^ u64::from_le_bytes(word))
 }
 
-/// For indexes only: not stable.
+/// Hashes two numbers for an in-memory index. Not stable across builds.
 #[inline]
 pub(crate) fn pair(a: u32, b: u32) -> u64 {
     mix(u64::from(a) << 32 | u64::from(b))
 }
 
-/// The stable hash: 64-bit FNV-1a, then the finalizer of splitmix64. Stored nowhere, but equal on every node and in every release:
-/// changing it moves every key of every x-consistent-hash exchange.
+/// The stable hash: 64-bit FNV-1a followed by the splitmix64 finalizer.
+///
+/// It is never stored, but must be identical on every node and in every release. Changing it would
+/// remap every key of every `x-consistent-hash` exchange.
 #[derive(Clone, Copy)]
 pub(crate) struct StableHasher(u64);
 
@@ -67,7 +71,8 @@ impl StableHasher {
     }
 }
 
-/// A set of slab numbers for the length of one call: a list, searched linearly while it is short, and a hash table beside it beyond that.
+/// A reusable set of slot numbers that keeps insertion order. Small sets use linear search; larger
+/// ones add a hash table.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NumberSet {
     list: Vec<u32>,
@@ -80,7 +85,7 @@ impl NumberSet {
         self.table.clear();
     }
 
-    /// Whether it was not there before.
+    /// Inserts `number` and returns `true` if it was not already present.
     pub fn insert(&mut self, number: u32) -> bool {
         debug_assert!(number != NONE);
         if self.list.len() < LINEAR_SEARCH_MAX {

@@ -1,10 +1,11 @@
-//! Imports: many definitions in one command, all of them or none.
+//! Atomic import of many definitions in one command.
 //!
-//! Flow: each definition is carried out as the command of its name would be, so what a later one
-//! needs may come before it in the same import. Its undo step is noted first. If one is refused,
-//! all before it are taken back in reverse order, and neither changes nor events of any of them are
-//! told to anybody.
-//! Cost: that of the single commands; beside it a note for each definition that is new.
+//! Each definition is applied like the corresponding single command, so it can depend on earlier
+//! definitions in the same import. An undo step is recorded for each. If a definition is refused,
+//! the earlier ones are rolled back in reverse order, and their record changes and events are
+//! discarded.
+//!
+//! Cost: that of the single commands, plus one undo step per definition.
 
 use crate::apply::ApplyOutput;
 use crate::check::CheckResult;
@@ -12,25 +13,26 @@ use crate::table::Table;
 use warren_model::command::{Binding, TopicPermission};
 use warren_model::{Command, CommandOutcome, Definition, QueueId, Refusal};
 
-/// The effect that a definition would have on the table.
+/// The effect that importing a definition would have on the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ImportEffect {
-    /// Make something new.
+    /// A new object is created.
     Create,
-    /// Change what is there.
+    /// An existing object is updated.
     Update,
-    /// Nothing: it is there as it should be.
+    /// The object already matches the definition.
     Unchanged,
 }
 
-/// The step that takes a definition back.
+/// The action that rolls back one definition.
 enum Undo<'a> {
     Command(Command),
-    /// Unlike an unbind, it spares an exchange that loses its last binding: that one was there before.
+    /// Removes a binding. Unlike an unbind, this keeps an auto-delete exchange that loses its last
+    /// binding, because the exchange existed before the binding was added.
     Binding(&'a Binding),
 }
 
-/// How many ids of queues an import may need.
+/// Returns the maximum number of queue ids that an import needs.
 pub(crate) fn queue_count(definitions: &[Definition]) -> usize {
     let queues = definitions
         .iter()
@@ -39,7 +41,8 @@ pub(crate) fn queue_count(definitions: &[Definition]) -> usize {
 }
 
 impl Table {
-    /// `first`: position of the first id that the import may give in the entry at `index`.
+    /// Applies all `definitions` or none. New queues get ids from position `first` in the log entry
+    /// at `index`.
     pub(crate) fn import(
         &mut self,
         index: u64,
@@ -75,7 +78,7 @@ impl Table {
         CommandOutcome::Done
     }
 
-    /// `id` is what a queue is called that is new.
+    /// Applies one definition. If it creates a queue, `id` becomes the queue's id.
     fn apply_definition(
         &mut self,
         id: QueueId,
@@ -112,8 +115,9 @@ impl Table {
         .map(|()| CommandOutcome::Done)
     }
 
-    /// The undo step of a definition that is about to be made; none if it makes nothing new, or
-    /// will be refused.
+    /// Returns the step that would undo `definition`, which must not have been applied yet. Returns
+    /// `None` if it needs no undo because the object already exists or the definition will be
+    /// refused.
     fn prepare_undo<'a>(&self, definition: &'a Definition) -> Option<Undo<'a>> {
         let command = match definition {
             Definition::Vhost { name } => match self.find_vhost(name) {
@@ -219,7 +223,8 @@ impl Table {
         for undo_step in undo.into_iter().rev() {
             match undo_step {
                 Undo::Command(command) => {
-                    // It makes no queue, so the id is nobody's. It cannot be refused: what it speaks of was there a moment ago.
+                    // Undo commands create no queues, so the id is unused. They cannot be refused,
+                    // because they restore the immediately preceding state.
                     let outcome = self.apply_one(QueueId::default(), &command, discarded);
                     debug_assert!(
                         !matches!(outcome, CommandOutcome::Refused(_)),
@@ -237,8 +242,8 @@ impl Table {
         }
     }
 
-    /// How an exchange or a queue that is there differs from its definition; none if it does not,
-    /// or is not there.
+    /// Returns the error that describes how an existing exchange or queue conflicts with
+    /// `definition`. Returns `None` if the object is equivalent or does not exist.
     pub fn find_conflict(&self, definition: &Definition) -> Option<Refusal> {
         let check = if let Definition::Exchange(new) = definition {
             self.exchange(&new.vhost, &new.name)?;
@@ -255,7 +260,7 @@ impl Table {
         }
     }
 
-    /// The effect that a definition would have, if it is not refused.
+    /// Predicts the effect of importing `definition`, assuming that it is not refused.
     pub fn import_effect(&self, definition: &Definition) -> ImportEffect {
         let put = |before: Option<bool>| match before {
             None => ImportEffect::Create,

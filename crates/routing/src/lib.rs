@@ -1,18 +1,27 @@
-//! The replicated routing table: who is in the cluster, what is declared, and where a message goes.
+//! The replicated routing table: cluster membership, declared resources, and message routing.
 //!
-//! Flow: the metadata group orders commands; every node calls [`Table::apply`] with each entry and gets the same outcomes, the same record
-//! changes (for its storage) and the same events. Sessions ask their node's table: [`Table::route`] for each publish,
-//! [`Table::check_queue`] and its siblings before they propose a declare, [`Table::explain`] when a person asks why.
+//! [`Table`] is the state machine of the metadata Raft group. Every node calls [`Table::apply`]
+//! with each committed entry and gets identical outcomes, record changes (to persist) and events.
+//! Client sessions read their node's table: they call [`Table::route`] for each publish, and
+//! [`Table::check_queue`] and the other checks before proposing a declaration. [`Table::explain`]
+//! traces a route for an operator.
 //!
-//! Invariants:
-//! - Pure: no I/O, no clock, no randomness, no iteration over a map of random order. Two tables that applied the same entries are equal,
-//!   and so are their [`Table::digest`]s; a table rebuilt by [`Table::restore`] from its [`Table::records`] is equal as well.
-//! - The records are the truth; every index (topic tries, header matchers, hash groups, lists by source and destination) is derived from
-//!   them by the same code in `apply` and in `restore`.
-//! - The checks that sessions ask beforehand are the ones that `apply` runs, so both agree.
+//! This crate may depend only on `warren-model` and `warren-protocol` within the workspace.
 //!
-//! Cost: applying a command takes time in proportion to what it adds or removes, whatever the table's size. Routing takes time in
-//! proportion to what matches (headers exchanges: to their bindings). A binding takes about 150 bytes.
+//! # Invariants
+//!
+//! - The crate is pure: no I/O, clock, randomness or iteration in hash order. Two tables that
+//!   applied the same entries are equal and have the same [`Table::digest`]. So does a table that
+//!   [`Table::restore`] rebuilds from [`Table::records`].
+//! - The records are the source of truth. Every index (topic tries, header matchers, hash groups,
+//!   binding lists) is derived from them by code that `apply` and `restore` share.
+//! - `apply` runs the checks that sessions run before proposing, so the two always agree.
+//!
+//! # Cost
+//!
+//! Applying a command takes time proportional to the number of objects it adds or removes,
+//! regardless of table size. Routing takes time proportional to the number of matching bindings
+//! (for a headers exchange, all its bindings). A binding takes about 150 bytes.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

@@ -1,7 +1,8 @@
-//! Limits of virtual hosts and users: how many connections, queues and channels they may have.
+//! Limits on the connections, queues and channels of virtual hosts and users.
 //!
-//! Queues are counted here, where they are made, so that every node comes to the same verdict. Connections and channels are counted by the nodes that serve
-//! them, who ask here for the limit. A limit holds for what comes after it was set: nothing that is there goes because of it.
+//! The queue limit is enforced when a declaration is applied, so all nodes reach the same result.
+//! Connection and channel limits are only stored here; the nodes that serve the clients enforce
+//! them. Setting a limit never removes existing objects.
 
 use crate::apply::{ApplyOutput, TableEvent};
 use crate::record;
@@ -11,10 +12,10 @@ use std::collections::BTreeMap;
 use warren_model::Refusal;
 use warren_model::command::{UserLimit, VhostLimit};
 
-/// The bound for each kind of limit. A negative number is kept and sets no bound.
+/// The configured value of each kind of limit. A negative value is stored but means unlimited.
 pub type Limits<L> = BTreeMap<L, i64>;
 
-/// Sets or takes away one limit. Returns what was there before, if that changes anything.
+/// Sets or clears one limit. Returns the previous limits if they changed.
 fn update_limit<L: Ord + Copy>(
     limits: &mut Limits<L>,
     limit: L,
@@ -28,7 +29,7 @@ fn update_limit<L: Ord + Copy>(
     (before != *limits).then_some(before)
 }
 
-/// The bound that a limit sets.
+/// Returns the maximum that `limit` imposes, or `None` if it is unset or negative.
 fn effective_limit<L: Ord>(limits: &Limits<L>, limit: L) -> Option<u64> {
     limits
         .get(&limit)
@@ -79,7 +80,8 @@ impl Table {
         Ok(())
     }
 
-    /// Records one value for another; a missing one stands for no record.
+    /// Creates, replaces or deletes a record. `None` for `before` or `after` means that the record
+    /// is absent.
     pub(crate) fn update_record(
         &mut self,
         applied: &mut ApplyOutput,
@@ -95,7 +97,7 @@ impl Table {
         }
     }
 
-    /// The virtual host is about to go.
+    /// Erases the limits of a virtual host that is being deleted.
     pub(crate) fn erase_vhost_limits(&mut self, number: u32, applied: &mut ApplyOutput) {
         let limits = std::mem::take(&mut self.vhosts[number].limits);
         if !limits.is_empty() {
@@ -104,7 +106,7 @@ impl Table {
         }
     }
 
-    /// The user is gone.
+    /// Erases the limits of a deleted user.
     pub(crate) fn erase_user_limits(&mut self, user: &str, applied: &mut ApplyOutput) {
         if let Some(limits) = self.user_limits.remove(user) {
             let key = record::user_limits_key(user);
@@ -124,7 +126,7 @@ impl Table {
         if before.is_empty() {
             Ok(())
         } else {
-            Err("it is given twice")
+            Err("it is a duplicate")
         }
     }
 
@@ -138,7 +140,7 @@ impl Table {
         }
         match self.user_limits.insert(user, limits) {
             None => Ok(()),
-            Some(_) => Err("it is given twice"),
+            Some(_) => Err("it is a duplicate"),
         }
     }
 
@@ -154,7 +156,7 @@ impl Table {
         vhosts.chain(users)
     }
 
-    /// Refuses a queue that would be one too many.
+    /// Refuses a new queue if the virtual host has reached its queue limit.
     pub(crate) fn check_queue_limit(&self, vhost: u32, queue: &str) -> Result<(), Refusal> {
         let vhost = &self.vhosts[vhost];
         match effective_limit(&vhost.limits, VhostLimit::MaxQueues) {
@@ -165,7 +167,7 @@ impl Table {
         }
     }
 
-    /// The limits of the virtual hosts that have any, by name.
+    /// Returns the limits of each virtual host that has any, sorted by name.
     pub fn all_vhost_limits(&self) -> impl Iterator<Item = (&str, &Limits<VhostLimit>)> {
         self.vhost_numbers
             .iter()
@@ -179,7 +181,7 @@ impl Table {
         (!limits.is_empty()).then_some(limits)
     }
 
-    /// The limits of the users that have any, by name.
+    /// Returns the limits of each user that has any, sorted by name.
     pub fn all_user_limits(&self) -> impl Iterator<Item = (&str, &Limits<UserLimit>)> {
         let all = self.user_limits.iter();
         all.map(|(user, limits)| (user.as_str(), limits))
@@ -190,28 +192,28 @@ impl Table {
         self.user_limits.get(user)
     }
 
-    /// How many of these a virtual host may have, if that is bounded.
+    /// Returns the maximum that `limit` imposes on a virtual host, or `None` if unlimited.
     pub fn effective_vhost_limit(&self, vhost: &str, limit: VhostLimit) -> Option<u64> {
         effective_limit(self.vhost_limits(vhost)?, limit)
     }
 
-    /// How many of these a user may have, if that is bounded.
+    /// Returns the maximum that `limit` imposes on a user, or `None` if unlimited.
     pub fn effective_user_limit(&self, user: &str, limit: UserLimit) -> Option<u64> {
         effective_limit(self.user_limits(user)?, limit)
     }
 
-    /// Whether anything at all is limited.
+    /// Returns whether any user or virtual host has a limit.
     pub fn has_limits(&self) -> bool {
         !self.user_limits.is_empty() || self.all_vhost_limits().next().is_some()
     }
 
-    /// How many queues a virtual host has.
+    /// Returns the number of queues in a virtual host.
     pub fn queue_count_of(&self, vhost: &str) -> usize {
         self.find_vhost(vhost)
             .map_or(0, |number| self.vhosts[number].queues.len())
     }
 
-    /// How many exchanges a virtual host has.
+    /// Returns the number of exchanges in a virtual host.
     pub fn exchange_count_of(&self, vhost: &str) -> usize {
         self.find_vhost(vhost)
             .map_or(0, |number| self.vhosts[number].exchanges.len())

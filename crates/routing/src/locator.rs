@@ -1,5 +1,8 @@
-//! Where a queue that is about to be declared wants its leader: `x-queue-leader-locator`, its
-//! older name `x-queue-master-locator`, and their keys in policies.
+//! Resolves the leader locator of a new queue, which the declaring node uses to choose the queue's
+//! location.
+//!
+//! The locator comes from `x-queue-leader-locator`, its older name `x-queue-master-locator`, or the
+//! corresponding policy keys.
 
 use crate::arguments::as_text;
 use crate::queue_arguments::type_name;
@@ -7,18 +10,19 @@ use crate::table::Table;
 use warren_model::command::DeclareQueue;
 use warren_protocol::Table as FieldTable;
 
-/// A queue's wish for the node that leads it.
+/// The strategy for choosing the node that leads a new queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Locator {
-    /// The node that it is declared at.
+    /// Use the node that the declaring client is connected to.
     ClientLocal,
-    /// Each node as often as any other.
+    /// Spread queue leaders evenly across nodes.
     Balanced,
 }
 
 impl Table {
-    /// The locator of a queue that is to be declared so. As in RabbitMQ, a policy goes before an
-    /// argument, and the newer name before the older one.
+    /// Returns the locator that applies to a queue declaration. As in RabbitMQ, the newer name
+    /// takes precedence over the older one, and for each name a policy takes precedence over an
+    /// argument.
     pub fn locator(&self, declare: &DeclareQueue) -> Option<Locator> {
         let (vhost, arguments) = (&declare.vhost, &declare.arguments[..]);
         let flags = [declare.durable, declare.exclusive, declare.auto_delete];

@@ -1,15 +1,16 @@
-//! The cluster's nodes and what their coming and going takes along.
+//! Applies the commands that change cluster membership, shard placement and the feature level.
 //!
-//! A node's incarnation that ends (`NodeDown`, `NodeForgotten`, or `NodeUp` of a later one) takes along, in the same command: the exclusive
-//! queues of its sessions, the queues that lived in its memory, their bindings, and whatever auto-delete exchanges that leaves unused.
+//! An incarnation is one run of a node. It ends with `NodeDown`, `NodeForgotten`, or the `NodeUp`
+//! of a later incarnation. The same command then deletes the exclusive queues of its sessions, the
+//! queues in its memory, their bindings, and any auto-delete exchanges left unused.
 //!
-//! Rule for non-durable exchanges: they live as long as the cluster does, that is, they are deleted
-//! by the first `NodeUp` that finds no other node up, because then every incarnation that could
-//! have known them has ended (nodes that were all killed at once are marked down before the first
-//! of them may come up: `consensus`, `full_restart.rs`). So are non-durable queues that do not live
-//! in a node's memory.
+//! Non-durable exchanges and non-durable replicated queues survive as long as any node is up. The
+//! first `NodeUp` that finds no other node up deletes them, because every incarnation that could
+//! have seen them has ended. If all nodes are killed at once, the consensus layer marks them all
+//! down before the first may come up.
 //!
-//! A node that was marked down may come up again under the same incarnation (it was only cut off): its sessions find their queues gone.
+//! A node that was marked down during a partition may come up again with the same incarnation. Its
+//! sessions then find that their queues have been deleted.
 
 use crate::apply::{ApplyOutput, TableEvent};
 use crate::record;
@@ -19,32 +20,32 @@ use warren_model::{
     CommandOutcome, FeatureLevel, Incarnation, NodeId, QueueId, Refusal, SessionId, ShardId,
 };
 
-/// A node as the table knows it.
+/// The table's record of a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
-    /// Identity.
+    /// The node's id.
     pub id: NodeId,
-    /// Name from its configuration.
+    /// The node's configured name.
     pub name: String,
     /// QUIC address, `host:port`.
     pub address: String,
-    /// AMQP address to show to people, `host:port`.
+    /// The AMQP address shown to operators, as `host:port`.
     pub amqp: String,
-    /// HTTP address to show to people, `host:port`.
+    /// The HTTP address shown to operators, as `host:port`.
     pub http: String,
-    /// Its latest incarnation.
+    /// The node's latest incarnation.
     pub incarnation: Incarnation,
-    /// Whether that incarnation is in service.
+    /// Whether the latest incarnation is up.
     pub up: bool,
 }
 
 impl NodeRecord {
-    /// Whether an incarnation of the node has ended: a later one came, or this one is not in service any more.
+    /// Returns whether `incarnation` has been superseded by a later one or marked down.
     pub fn has_ended(&self, incarnation: Incarnation) -> bool {
         self.incarnation > incarnation || (self.incarnation == incarnation && !self.up)
     }
 
-    /// The last incarnation that has ended.
+    /// Returns the most recent incarnation that has ended.
     pub fn last_ended(&self) -> Incarnation {
         if self.up {
             Incarnation(self.incarnation.0.saturating_sub(1))
@@ -54,12 +55,12 @@ impl NodeRecord {
     }
 }
 
-/// Where a shard's replicas are, or are to be.
+/// The target placement of a shard's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementRecord {
-    /// The nodes of its first placement, which found its group. Never changes.
+    /// The nodes of the shard's first placement, which bootstrap its Raft group. Never changes.
     pub bootstrap_members: Vec<NodeId>,
-    /// Nodes that are to hold replicas, the preferred leader first.
+    /// The nodes that should hold replicas, with the preferred leader first.
     pub replicas: Vec<NodeId>,
 }
 
@@ -81,7 +82,7 @@ impl Table {
                 || !all_members
             {
                 return Err(Refusal::precondition_failed(format!(
-                    "shard {} cannot be placed on {replicas:?}: the cluster has {shards} shards, and replicas lie on one or more of its nodes, each named once",
+                    "cannot place shard {} on {replicas:?}: the cluster has {shards} shards, and the replicas must be one or more distinct cluster members",
                     shard.0
                 )));
             }
@@ -128,12 +129,12 @@ impl Table {
     ) -> Result<(), Refusal> {
         if let Some((existing, _)) = self.cluster {
             return Err(Refusal::precondition_failed(format!(
-                "cluster {existing:032x} is founded already"
+                "cluster {existing:032x} is already bootstrapped"
             )));
         }
         if shards == 0 {
             return Err(Refusal::precondition_failed(
-                "a cluster has at least one shard",
+                "a cluster must have at least one shard",
             ));
         }
         self.cluster = Some((cluster, shards));
@@ -156,7 +157,7 @@ impl Table {
             .find(|node| node.name == up.name && node.id != up.node);
         if let Some(namesake) = namesake.filter(|node| node.up) {
             return Err(Refusal::precondition_failed(format!(
-                "node name '{}' is in use by node {}, which is up: stop that one first or choose another name",
+                "node name '{}' is in use by node {}, which is up; stop that node or choose another name",
                 up.name, namesake.id
             )));
         }
@@ -166,7 +167,7 @@ impl Table {
             .filter(|node| node.incarnation > up.incarnation)
         {
             return Err(Refusal::precondition_failed(format!(
-                "incarnation {} of node {} has ended: incarnation {} came later",
+                "incarnation {} of node {} has ended: it was superseded by incarnation {}",
                 up.incarnation.0, up.node, ended.incarnation.0
             )));
         }
@@ -234,14 +235,15 @@ impl Table {
         let shards = self.cluster.map_or(0, |(_, shards)| shards);
         if shard.0 >= shards {
             return Err(Refusal::precondition_failed(format!(
-                "no shard {}: the cluster has {shards}",
+                "shard {} does not exist: the cluster has {shards} shards",
                 shard.0
             )));
         }
         if !self.nodes.get(&to).is_some_and(|node| node.up) {
             return Ok(CommandOutcome::Retry);
         }
-        // Where the ring puts it, it is not given to anybody, so that it follows the ring.
+        // Moving a shard to the node that the ring prefers clears its override, so that the shard
+        // follows later ring changes.
         let placed = self.placements.get(&shard);
         let is_ring_leader = placed.is_some_and(|placed| placed.replicas.first() == Some(&to));
         let from = if is_ring_leader {
@@ -280,7 +282,7 @@ impl Table {
         Ok(())
     }
 
-    /// Marks a node as one to be emptied, or as one that takes its share. The epoch grows, so that everybody makes the ring anew.
+    /// Starts or stops draining a node. Advances the epoch so that every node rebuilds the ring.
     pub(crate) fn drain_node(
         &mut self,
         node: NodeId,
@@ -300,14 +302,14 @@ impl Table {
             };
             if others().next().is_none() {
                 return Err(Refusal::precondition_failed(format!(
-                    "node '{}' cannot be drained: no other node could take what it holds; add or revive one first",
+                    "cannot drain node '{}': no other node can take over its replicas; add or revive a node first",
                     member.name
                 )));
             }
-            // A shard that moved to nodes of which too few are up would stand still.
+            // A shard would lose its quorum if it moved to nodes that are down.
             if let Some(down) = others().find(|other| !other.up) {
                 return Err(Refusal::precondition_failed(format!(
-                    "node '{}' cannot be drained while node '{}' is down: what it holds would depend on that one; bring '{}' back, or forget it, first",
+                    "cannot drain node '{}' while node '{}' is down: replicas could move to that node; restart or forget '{}' first",
                     member.name, down.name, down.name
                 )));
             }
@@ -343,7 +345,8 @@ impl Table {
         }
     }
 
-    /// Ends the node's incarnation, if it is up: the node stays, marked down.
+    /// If the node is up, marks it down, clears its shard overrides and deletes its incarnation's
+    /// queues. The node remains a member.
     fn mark_down(&mut self, node: NodeId, applied: &mut ApplyOutput) {
         let Some(member) = self.nodes.get(&node).filter(|member| member.up).cloned() else {
             return;
@@ -382,7 +385,7 @@ impl Table {
         self.delete_queues(&queues, applied);
     }
 
-    /// The queues that are exclusive to an incarnation's sessions.
+    /// Returns the queues that are exclusive to the sessions of an incarnation.
     pub(crate) fn exclusive_queues_of(
         &self,
         node: NodeId,
@@ -444,7 +447,7 @@ impl Table {
         self.recompile_policies();
     }
 
-    /// Deletes all that is not durable.
+    /// Deletes all non-durable queues and exchanges.
     fn drop_transients(&mut self, applied: &mut ApplyOutput) {
         let vhosts: Vec<u32> = self.vhost_numbers.values().copied().collect();
         for vhost in vhosts {
@@ -459,7 +462,7 @@ impl Table {
             self.delete_queues(&queues, applied);
             let exchanges: Vec<u32> = self.vhosts[vhost].exchanges.values().copied().collect();
             for slot in exchanges {
-                // An earlier one of the list may have taken this one along.
+                // Deleting an earlier exchange may have cascaded to this one.
                 if self
                     .exchanges
                     .get(slot)

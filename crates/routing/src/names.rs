@@ -1,7 +1,9 @@
-//! Interned byte strings: binding keys, topic words and binding arguments, each held once and counted.
+//! A reference-counted interner for binding keys, topic words and binding arguments.
 //!
-//! Flow: a binding acquires its key and arguments, a topic trie its words; a message's key is only looked up.
-//! Cost: about 40 bytes for a string of up to 16 bytes, which needs no allocation of its own.
+//! A binding acquires its key and arguments, and a topic trie acquires its words. Routing only
+//! looks up a message's key and never interns it.
+//!
+//! Cost: about 40 bytes for a string of up to 16 bytes, which is stored inline.
 
 use crate::hash;
 use crate::slab::Slab;
@@ -25,7 +27,7 @@ struct Entry {
 }
 
 impl Interner {
-    /// The symbol of `bytes`, held once more.
+    /// Interns `bytes` and increments its reference count.
     pub fn acquire(&mut self, bytes: &[u8]) -> Symbol {
         if let Some(symbol) = self.find(bytes) {
             self.entries[symbol.0].ref_count += 1;
@@ -43,7 +45,7 @@ impl Interner {
         Symbol(number)
     }
 
-    /// Held once less; forgotten when nobody holds it.
+    /// Decrements the symbol's reference count and frees it at zero.
     pub fn release(&mut self, symbol: Symbol) {
         let entry = &mut self.entries[symbol.0];
         entry.ref_count -= 1;

@@ -1,4 +1,7 @@
-//! Parameters of virtual hosts: JSON under a component and a name, kept for whoever asks. None of them means anything to the table.
+//! Runtime parameters of virtual hosts: JSON values keyed by component and name.
+//!
+//! The table stores them for the management API and does not interpret them. They are deleted with
+//! their virtual host.
 
 use crate::apply::ApplyOutput;
 use crate::record;
@@ -35,7 +38,7 @@ impl Table {
         Ok(())
     }
 
-    /// The virtual host is about to go.
+    /// Erases the parameters of a virtual host that is being deleted.
     pub(crate) fn erase_parameters(&mut self, vhost: &str, applied: &mut ApplyOutput) {
         let all: Vec<ParameterKey> = self.parameter_keys(vhost).cloned().collect();
         for parameter in all {
@@ -58,7 +61,7 @@ impl Table {
         })
     }
 
-    /// A virtual host's parameters by component and name, with their JSON.
+    /// Returns a virtual host's parameters and their JSON values, sorted by component and name.
     pub fn parameters(&self, vhost: &str) -> impl Iterator<Item = (&ParameterKey, &str)> {
         let first = ParameterKey {
             vhost: vhost.to_owned(),
@@ -72,7 +75,7 @@ impl Table {
             .map(|(parameter, value)| (parameter, value.as_str()))
     }
 
-    /// A parameter's JSON.
+    /// Returns a parameter's JSON value.
     pub fn parameter(&self, parameter: &ParameterKey) -> Option<&str> {
         self.parameters.get(parameter).map(String::as_str)
     }

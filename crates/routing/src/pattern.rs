@@ -1,19 +1,19 @@
-//! Regular expressions over names, as RabbitMQ's users write them: Perl's, with look-around and
-//! backreferences.
+//! PCRE-compatible regular expressions for matching names in policies and permissions.
 //!
-//! Most patterns need neither, and are matched in time linear in the name. The others are matched
-//! by trying, with a bound on how much: a name that takes more does not match.
+//! Most patterns use neither look-around nor backreferences and are matched in linear time by
+//! `regex`. The others use the backtracking engine `fancy_regex` with a step limit. A name that
+//! exceeds the limit does not match.
 //!
-//! Both engines have a dialect of their own, into which a pattern is [`translate_pcre`] first.
+//! Both engines differ from PCRE in syntax, so patterns first pass through `translate_pcre`.
 
 use crate::pcre::{expand_word_boundaries, translate_pcre};
 use thiserror::Error;
 use warren_model::FeatureLevel;
 
-/// A pattern's compiled size.
+/// Default limit on a pattern's compiled size.
 const COMPILED_BYTES_MAX: usize = 10 << 20;
-/// So often may a match go back and try something else. Patterns that people use take some hundred
-/// tries for the longest name.
+/// Maximum backtracking steps per match. Realistic patterns need a few hundred for the longest
+/// name.
 const BACKTRACK_LIMIT: usize = 10_000;
 
 /// A compiled regular expression.
@@ -26,7 +26,7 @@ enum Engine {
     Backtracking(Box<fancy_regex::Regex>),
 }
 
-/// Why a text is no regular expression.
+/// The error returned for an invalid regular expression.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{0}")]
 pub struct PatternError(String);
@@ -37,12 +37,12 @@ impl Pattern {
         Self::with_size_limit(text, COMPILED_BYTES_MAX)
     }
 
-    /// Compiles a regular expression that may take so much memory.
+    /// Compiles a regular expression whose compiled size may not exceed `bytes_max`.
     ///
-    /// Patterns that earlier releases took may be stored, so each of them is still taken, and its
-    /// brackets keep their meaning.
+    /// Patterns accepted by earlier releases may still be stored, so they remain valid and their
+    /// character classes keep their meaning.
     pub fn with_size_limit(text: &str, bytes_max: usize) -> Result<Self, PatternError> {
-        // A size of nothing ends the attempt as soon as the syntax is known to be right.
+        // A size limit of zero stops compilation as soon as the syntax has been validated.
         let is_native = match regex::RegexBuilder::new(text).size_limit(0).build() {
             Ok(_) | Err(regex::Error::CompiledTooBig(_)) => true,
             Err(_) => Self::compile_native(text, text, bytes_max).is_ok(),
@@ -52,7 +52,8 @@ impl Pattern {
             .or_else(|error| Self::compile_native(text, text, bytes_max).map_err(|_| error))
     }
 
-    /// Compiles a regular expression as all nodes of a cluster of this level do.
+    /// Compiles a regular expression with the syntax that all nodes support at feature level
+    /// `level`.
     pub(crate) fn for_level(
         level: FeatureLevel,
         text: &str,
@@ -64,7 +65,7 @@ impl Pattern {
         Self::compile_native(text, text, bytes_max)
     }
 
-    /// Compiles a pattern that is given in the dialect of each engine.
+    /// Compiles a pattern that is already in each engine's syntax, preferring the linear engine.
     fn compile_native(
         linear: &str,
         backtracking: &str,
@@ -84,8 +85,8 @@ impl Pattern {
             .delegate_size_limit(bytes_max)
             .backtrack_limit(BACKTRACK_LIMIT)
             .build();
-        // The first engine's error shows the mistake best, with its place in the text, unless that
-        // engine has stopped at something that only the second one has.
+        // Prefer the linear engine's error, which shows the position of the mistake, unless that
+        // engine stopped at a feature that only the backtracking engine supports.
         let regex = backtracking.map_err(|second| match error.ends_with("not supported") {
             true => PatternError(second.to_string()),
             false => PatternError(error),
@@ -93,13 +94,14 @@ impl Pattern {
         Ok(Self(Engine::Backtracking(Box::new(regex))))
     }
 
-    /// Whether it looks around or back.
+    /// Returns whether the pattern needs the backtracking engine, for example for look-around or
+    /// backreferences.
     #[must_use]
     pub fn needs_backtracking(&self) -> bool {
         matches!(self.0, Engine::Backtracking(_))
     }
 
-    /// Whether it fits a part of a text.
+    /// Returns whether the pattern matches anywhere in `text`.
     #[must_use]
     pub fn is_match(&self, text: &str) -> bool {
         match &self.0 {
@@ -193,7 +195,7 @@ mod tests {
     fn exceeding_backtrack_limit_does_not_match() {
         let name = "a".repeat(255);
         assert!(!is_match(r"^(?=(a+)+$)(a*)*\2b$", &name));
-        // The second branch fits, once the first has been tried in all its ways.
+        // The second branch matches, but only after the first has exhausted its backtracking.
         let late = r"^(?:(a+)+\1b|a+)$";
         assert!(is_match(late, &name[..4]) && !is_match(late, &name[..16]));
         assert!(is_match(r"^(?:(?!error|retry).)*$", &name));

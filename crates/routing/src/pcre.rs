@@ -1,12 +1,13 @@
-//! PCRE's spellings in the dialect of the engines that match [`crate::Pattern`]s.
+//! Translates PCRE syntax for the regex engines behind [`crate::Pattern`].
 //!
-//! RabbitMQ matches bytes, so `\w`, `\d`, `\s` and `\b` know ASCII only. The engines' own know all
-//! of Unicode, which also makes `\w{1,32}` take megabytes. Unlike there, `.` and a class take a
-//! whole character here.
+//! RabbitMQ matches bytes, so its `\w`, `\d`, `\s` and `\b` cover only ASCII. The engines' versions
+//! cover all of Unicode, which also makes `\w{1,32}` compile to megabytes. One difference remains:
+//! here `.` and character classes match a whole character rather than a byte.
 //!
-//! Replicas must agree on what a policy matches: a change of this reading needs a new level.
+//! Replicas must agree on which names a policy matches, so any change to this translation needs a
+//! new feature level.
 
-/// Escapes that stand for a set, each as a class, which may stand within another one.
+/// Shorthand escapes and their ASCII character classes, which may be nested in another class.
 const SHORTHAND_CLASSES: [(&str, &str); 8] = [
     (r"\w", "[[:word:]]"),
     (r"\W", "[[:^word:]]"),
@@ -18,8 +19,9 @@ const SHORTHAND_CLASSES: [(&str, &str); 8] = [
     (r"\H", "[[:^blank:]]"),
 ];
 
-/// Rewrites a pattern. With `nests`, classes may hold classes and operators, as the engines' do;
-/// in PCRE's those signs stand for themselves.
+/// Translates a PCRE pattern. If `nested_classes` is set, character classes may contain nested
+/// classes and set operators, as in the engines' own syntax. Otherwise those characters are
+/// literals, as in PCRE.
 pub(crate) fn translate_pcre(text: &str, nested_classes: bool) -> String {
     let mut out = String::new();
     let (mut rest, mut last) = (text, "");
@@ -39,7 +41,7 @@ pub(crate) fn translate_pcre(text: &str, nested_classes: bool) -> String {
                 out += &format!("(?-u:{token})");
             }
             "[" | "&" | "~" if is_plain => out += &regex::escape(token),
-            // A set is no end of a range.
+            // A shorthand class cannot be a range endpoint, so this hyphen is a literal.
             "-" if is_plain
                 && (last == "-" || shorthand_class(last).or(shorthand_class(rest)).is_some()) =>
             {
@@ -64,14 +66,14 @@ pub(crate) fn translate_pcre(text: &str, nested_classes: bool) -> String {
     out
 }
 
-/// A rewritten pattern for the engine that looks around, which has no word boundaries of ASCII.
+/// Rewrites ASCII word boundaries as look-arounds, because the backtracking engine lacks them.
 pub(crate) fn expand_word_boundaries(text: &str) -> String {
     let expand = |template: &str| template.replace('W', "[[:word:]]");
     text.replace(r"(?-u:\b)", &expand("(?:(?<=W)(?!W)|(?<!W)(?=W))"))
         .replace(r"(?-u:\B)", &expand("(?:(?<=W)(?=W)|(?<!W)(?!W))"))
 }
 
-/// The class for the set that a text begins with.
+/// Returns the character class for the shorthand escape at the start of `text`.
 fn shorthand_class(text: &str) -> Option<&'static str> {
     let found = SHORTHAND_CLASSES
         .iter()
@@ -79,7 +81,7 @@ fn shorthand_class(text: &str) -> Option<&'static str> {
     found.map(|(_, class)| *class)
 }
 
-/// The length of the character, the escape or the `[:name:]` that a text begins with.
+/// Returns the byte length of the character, escape or `[:name:]` at the start of `text`.
 fn token_bytes(text: &str, is_in_class: bool) -> usize {
     if is_in_class
         && let Some((name, _)) = text.strip_prefix("[:").and_then(|t| t.split_once(":]"))

@@ -1,16 +1,20 @@
-//! Policies: arguments for all queues and exchanges of a virtual host whose names match, and operator policies, which bound them.
+//! Policies, operator policies and global parameters.
 //!
-//! Of the policies that match an object the one with the greatest priority applies, whole; among
-//! equals the one whose name comes first. The same goes for operator policies. Where both set a
-//! key, the lower number applies if the key is a bound ([`LOWER_WINS_KEYS`]), the higher one if it is a
-//! least one ([`HIGHER_WINS_KEYS`]), else what the operator says. A policy with a key that a queue's type
-//! lacks does not match the queue. Values derived from policies are kept as they change, so that
-//! routing does not ask for them: an exchange's alternate exchange, and how many replicas a quorum
-//! queue asks for. A new key that acts on routing or placement is kept alike in
-//! [`Table::refresh_policy_caches`]; one that acts on a queue's contents is part of its
-//! [`Table::queue_settings`].
-//! Cost: while any policy of a virtual host has such a key, a change of its policies takes a look
-//! at each of its exchanges or queues; a declare looks at the virtual host's policies.
+//! A policy supplies settings to the queues and exchanges of a virtual host whose names match its
+//! pattern. Only one policy applies to an object: the one with the highest priority, with ties
+//! going to the first name. The operator policy is chosen the same way. A policy does not match a
+//! queue whose type does not support one of its keys.
+//!
+//! If both policies set a key, the lower value wins for [`LOWER_WINS_KEYS`], the higher for
+//! [`HIGHER_WINS_KEYS`], and the operator's value otherwise.
+//!
+//! Two derived values are cached so that routing and placement never evaluate policies: an
+//! exchange's alternate exchange and a quorum queue's replica count. Cache any new routing or
+//! placement key likewise in [`Table::refresh_policy_caches`]. Keys that affect a queue's messages
+//! belong in [`Table::queue_settings`].
+//!
+//! Cost: while any policy of a virtual host sets a cached key, each policy change visits all its
+//! exchanges or queues. A declaration scans the virtual host's policies.
 
 use crate::apply::{ApplyOutput, TableEvent};
 use crate::exchange::Exchange;
@@ -24,7 +28,7 @@ use warren_model::command::{ApplyTo, Policy};
 use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::{Table as FieldTable, TableBuilder, Value};
 
-/// Keys of which the lower one applies.
+/// Keys for which the lower of the policy and operator policy values applies.
 const LOWER_WINS_KEYS: [&[u8]; 10] = [
     b"consumer-disconnected-timeout",
     b"consumer-timeout",
@@ -37,19 +41,20 @@ const LOWER_WINS_KEYS: [&[u8]; 10] = [
     b"delivery-limit",
     b"delayed-retry-max",
 ];
-/// Keys of which the higher one applies: what an operator asks for at least.
+/// Keys for which the higher value applies, so that the operator policy sets a minimum.
 const HIGHER_WINS_KEYS: [&[u8]; 2] = [GROUP_SIZE.as_bytes(), b"delayed-retry-min"];
-/// Where an exchange's messages go that it has no binding for.
+/// Policy key for the exchange that receives unroutable messages.
 const ALTERNATE: &str = "alternate-exchange";
-/// How many replicas quorum queues are to have.
+/// Policy key for the replica count of quorum queues.
 const GROUP_SIZE: &str = "target-group-size";
-/// Keys that only streams have. These three lists are RabbitMQ's `unsupported_policies`.
+/// Keys that only streams support. This list and the next two mirror RabbitMQ's
+/// `unsupported_policies`.
 const STREAM_KEYS: [&str; 3] = [
     "initial-cluster-size",
     "max-age",
     "stream-max-segment-size-bytes",
 ];
-/// Keys that classic queues lack.
+/// Keys that classic queues do not support.
 const QUORUM_KEYS: [&str; 5] = [
     "dead-letter-strategy",
     "delivery-limit",
@@ -57,7 +62,7 @@ const QUORUM_KEYS: [&str; 5] = [
     "max-in-memory-length",
     GROUP_SIZE,
 ];
-/// Keys that quorum queues lack.
+/// Keys that quorum queues do not support.
 const CLASSIC_KEYS: [&str; 8] = [
     "ha-mode",
     "ha-params",
@@ -68,7 +73,7 @@ const CLASSIC_KEYS: [&str; 8] = [
     "queue-master-locator",
     "queue-mode",
 ];
-/// A pattern's compiled size.
+/// Limit on the compiled size of a policy's pattern.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// The policies in effect for one queue or exchange.
@@ -78,7 +83,7 @@ pub struct EffectivePolicy<'a> {
     pub policy: Option<&'a str>,
     /// The operator policy that applies.
     pub operator_policy: Option<&'a str>,
-    /// Both merged: raw field table entries.
+    /// The merged definition of both policies, as a raw field table.
     pub definition: Vec<u8>,
 }
 
@@ -92,13 +97,14 @@ pub(crate) struct Policies {
     operator: PoliciesByName,
 }
 
+/// A policy with its compiled pattern.
 #[derive(Clone, Debug)]
 struct CompiledPolicy {
     policy: Policy,
     pattern: Pattern,
-    /// Classic queues have all its keys.
+    /// Whether classic queues support all of the policy's keys.
     supports_classic: bool,
-    /// Quorum queues have all its keys.
+    /// Whether quorum queues support all of the policy's keys.
     supports_quorum: bool,
 }
 
@@ -106,7 +112,7 @@ struct CompiledPolicy {
 #[derive(Clone, Copy)]
 enum PolicyTarget<'a> {
     Exchange(&'a str),
-    /// Name, type, and the cluster's level.
+    /// The queue's name and type, and the cluster's feature level.
     Queue(&'a str, &'a str, FeatureLevel),
 }
 
@@ -115,8 +121,8 @@ impl CompiledPolicy {
         let text = &policy.pattern;
         let pattern = Pattern::for_level(level, text, PATTERN_BYTES_MAX).map_err(|error| {
             let reason = match Pattern::with_size_limit(text, PATTERN_BYTES_MAX) {
-                Ok(_) => "takes a newer release on all nodes".to_owned(),
-                Err(_) => format!("is no regular expression: {error}"),
+                Ok(_) => "requires a newer release on all nodes".to_owned(),
+                Err(_) => format!("is not a valid regular expression: {error}"),
             };
             Refusal::precondition_failed(format!(
                 "the pattern of policy '{}' {reason}",
@@ -159,7 +165,8 @@ impl CompiledPolicy {
                     ApplyTo::Streams => kind == "stream",
                     ApplyTo::Exchanges => false,
                 };
-                // Nodes of older releases look at no keys, and all have to agree on replicas.
+                // Older releases ignore the keys when matching, and all nodes must agree on replica
+                // counts.
                 (
                     name,
                     kind_matches
@@ -171,21 +178,22 @@ impl CompiledPolicy {
     }
 }
 
-/// The one that applies.
+/// Returns the highest-priority policy that matches `object`.
 fn select_policy<'a>(policies: &'a PoliciesByName, object: PolicyTarget<'_>) -> Option<&'a Policy> {
     let matching = policies
         .values()
         .filter(|compiled| compiled.applies(object));
-    // Of several greatest ones `max_by_key` takes the last, which the order by name turned round makes the first.
+    // `max_by_key` returns the last of equal maxima, so reverse the order to make the first name
+    // win.
     matching
         .rev()
         .max_by_key(|compiled| compiled.policy.priority)
         .map(|compiled| &compiled.policy)
 }
 
-/// Whether a policy's number applies although an operator policy has one.
+/// Returns whether the policy's value for `key` takes precedence over the operator policy's.
 fn policy_value_wins(key: &[u8], policy_value: i128, operator_value: i128) -> bool {
-    // A negative one means that there is no limit, which is the most.
+    // A negative delivery limit means unlimited, so it counts as the highest value.
     if key == b"delivery-limit" && policy_value.min(operator_value) < 0 {
         return policy_value > operator_value;
     }
@@ -193,7 +201,7 @@ fn policy_value_wins(key: &[u8], policy_value: i128, operator_value: i128) -> bo
         || (HIGHER_WINS_KEYS.contains(&key) && policy_value > operator_value)
 }
 
-/// Merges definitions.
+/// Merges the definitions of a policy and an operator policy.
 fn merge_definitions(policy: &[u8], operator: &[u8]) -> Vec<u8> {
     let [policy, operator] =
         [policy, operator].map(|raw| FieldTable::parse(raw).unwrap_or_default());
@@ -246,7 +254,8 @@ impl Policies {
         }
     }
 
-    /// The alternate exchange that policies give an exchange. The default exchange takes everything and has none.
+    /// Returns the alternate exchange that policies set for `exchange`. The default exchange never
+    /// has one.
     pub(crate) fn alternate(&self, exchange: &str) -> Option<Box<str>> {
         if exchange.is_empty() {
             return None;
@@ -259,7 +268,8 @@ impl Policies {
         Some(String::from_utf8_lossy(name).into())
     }
 
-    /// How many replicas a queue asks for: by its argument or by policy, whichever is more, as in RabbitMQ; 0 if neither says.
+    /// Returns the replica count that a queue requests. As in RabbitMQ, this is the greater of its
+    /// argument and its policy value, or 0 if neither is set.
     pub(crate) fn group_size(&self, queue: &Queue, level: FeatureLevel) -> u32 {
         let by_argument = queue_arguments::group_size(&queue.arguments).unwrap_or(0);
         let kind = queue_arguments::type_name(&queue.arguments);
@@ -282,13 +292,15 @@ impl Policies {
 }
 
 impl Exchange {
-    /// Where a message goes that this exchange has no binding for: by its own definition, else by policy.
+    /// Returns the name of the alternate exchange. The exchange's own argument takes precedence
+    /// over a policy.
     #[inline]
     pub(crate) fn alternate(&self) -> Option<&str> {
         self.alternate
             .as_deref()
             .or(self.policy_alternate.as_deref())
-            // The default exchange has no bindings that could be followed from another one.
+            // The default exchange cannot be an alternate, because it has no explicit bindings to
+            // follow.
             .filter(|name| !name.is_empty())
     }
 }
@@ -301,11 +313,11 @@ impl Table {
     ) -> Result<(), Refusal> {
         let vhost = self.vhost(&policy.vhost)?;
         let compiled = CompiledPolicy::new(policy.clone(), self.level())?;
-        // Nodes of older releases refuse it, and all have to agree.
+        // Older releases refuse such patterns, and all nodes must reach the same outcome.
         if compiled.pattern.needs_backtracking() && self.level() < FeatureLevel::PATTERN_LOOKAROUND
         {
             return Err(Refusal::precondition_failed(format!(
-                "the pattern of policy '{}' looks around: that takes a newer release on all nodes",
+                "the pattern of policy '{}' uses look-around or backreferences, which require a newer release on all nodes",
                 policy.name
             )));
         }
@@ -343,10 +355,12 @@ impl Table {
         Ok(())
     }
 
-    /// Derives anew what is kept of policies. `gone`: one that does not hold any more.
+    /// Recomputes the cached policy values of a virtual host. `removed` is the policy that was just
+    /// deleted or replaced.
     fn refresh_policy_caches(&mut self, vhost: u32, removed: Option<&Policy>) {
         let (entry, level) = (&self.vhosts[vhost], self.level());
-        // Most policies set neither, and then nothing is kept of any: an import of many asks none of them about each exchange and queue.
+        // Most policies set neither key. Skipping the scan keeps an import of many policies from
+        // matching each against every exchange and queue.
         let is_key_used = |key| {
             entry
                 .policies
@@ -369,14 +383,16 @@ impl Table {
         }
     }
 
-    /// All policies of a table that is restored are there, or the level has changed which apply.
+    /// Recompiles all patterns and recomputes cached values. Called after a restore and when the
+    /// feature level rises.
     pub(crate) fn recompile_policies(&mut self) {
         let vhosts: Vec<u32> = self.vhost_numbers.values().copied().collect();
         let level = self.level();
         for vhost in vhosts {
             let Policies { user, operator } = &mut self.vhosts[vhost].policies;
             for compiled in user.values_mut().chain(operator.values_mut()) {
-                // A pattern was taken at this level or a lower one, so it is taken now.
+                // The pattern was accepted at this feature level or a lower one, so it still
+                // compiles.
                 if let Ok(pattern) =
                     Pattern::for_level(level, &compiled.policy.pattern, PATTERN_BYTES_MAX)
                 {
@@ -387,7 +403,7 @@ impl Table {
         }
     }
 
-    /// The virtual host is about to go.
+    /// Erases the policies of a virtual host that is being deleted.
     pub(crate) fn erase_policies(&mut self, vhost: u32, applied: &mut ApplyOutput) {
         let policies = std::mem::take(&mut self.vhosts[vhost].policies);
         for policy in policies.all() {
@@ -401,12 +417,12 @@ impl Table {
             .find_vhost(&policy.vhost)
             .ok_or("its virtual host is missing")?;
         let (name, operator) = (policy.name.clone(), policy.operator);
-        // The level may not be loaded yet: `recompile_policies` reads the pattern by it.
+        // The feature level may not be loaded yet. `recompile_policies` applies it afterwards.
         let compiled = CompiledPolicy::new(policy, FeatureLevel::NEWEST)
-            .map_err(|_| "its pattern is no regular expression")?;
+            .map_err(|_| "its pattern is not a valid regular expression")?;
         let by_name = self.vhosts[vhost].policies.of_kind(operator);
         if by_name.insert(name, compiled).is_some() {
-            return Err("it is given twice");
+            return Err("it is a duplicate");
         }
         Ok(())
     }
@@ -456,7 +472,8 @@ impl Table {
         all.map(|(name, value)| (record::global_key(name), record::global_value(value)))
     }
 
-    /// A virtual host's policies, or its operator policies, by name. None if there is no such virtual host.
+    /// Returns a virtual host's policies or operator policies, sorted by name. Empty if the virtual
+    /// host does not exist.
     pub fn policies(&self, vhost: &str, operator: bool) -> impl Iterator<Item = &Policy> {
         let entries = self.find_vhost(vhost).map(|number| {
             let policies = &self.vhosts[number].policies;
@@ -472,7 +489,7 @@ impl Table {
             .map(|compiled| &compiled.policy)
     }
 
-    /// A policy.
+    /// Looks up a policy or operator policy by name.
     pub fn policy(&self, vhost: &str, operator: bool, name: &str) -> Option<&Policy> {
         self.policies(vhost, operator).find(|p| p.name == name)
     }
@@ -497,12 +514,12 @@ impl Table {
         })
     }
 
-    /// The JSON of a global parameter.
+    /// Returns the JSON value of a global parameter.
     pub fn global_parameter(&self, name: &str) -> Option<&str> {
         self.globals.get(name).map(String::as_str)
     }
 
-    /// Global parameters by name, with their JSON.
+    /// Returns all global parameters and their JSON values, sorted by name.
     pub fn global_parameters(&self) -> impl Iterator<Item = (&str, &str)> {
         let all = self.globals.iter();
         all.map(|(name, value)| (name.as_str(), value.as_str()))

@@ -1,4 +1,5 @@
-//! A queue's definition as the table holds it.
+//! The routing table's in-memory definition of a queue. Messages are stored elsewhere, by the
+//! queue's leader.
 
 use crate::bindings::ListHead;
 use std::sync::Arc;
@@ -15,10 +16,11 @@ pub(crate) struct Queue {
     pub durable: bool,
     pub auto_delete: bool,
     pub exclusive: Option<SessionId>,
-    /// As the client sent them.
+    /// The raw argument table, as declared.
     pub arguments: Box<[u8]>,
-    /// How many replicas arguments and policies ask for, 0 if neither does. Kept by the table's indexes.
+    /// The replica count requested by arguments and policies, or 0. Maintained by the table's
+    /// indexes.
     pub group_size: u32,
-    /// Bindings that lead here.
+    /// Bindings whose destination is this queue.
     pub incoming: ListHead,
 }

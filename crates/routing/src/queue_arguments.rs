@@ -1,8 +1,11 @@
-//! Queue arguments: which ones a queue type knows, and what values they may have, as RabbitMQ 4.3 has it.
+//! Validation of queue and consumer arguments, following RabbitMQ 4.3.
 //!
-//! Arguments that no type knows are accepted and kept. One that another type knows is refused (406), and so is a known one with a bad value.
-//! A queue without `x-queue-type` is classic, as in RabbitMQ; whether its contents are replicated is decided by its place, not by its type.
-//! Streams are not offered: `x-queue-type: stream` is refused as an unsupported type.
+//! Arguments unknown to every queue type are accepted and stored. An argument of another queue
+//! type, or a known argument with an invalid value, is refused with 406.
+//!
+//! As in RabbitMQ, a queue without `x-queue-type` is classic. A queue's location, not its type,
+//! determines whether it is replicated. Streams are not supported, so `x-queue-type: stream` is
+//! refused.
 
 use crate::arguments::{as_text, parse};
 use crate::text;
@@ -12,23 +15,23 @@ use warren_protocol::{Table, Value};
 
 /// The argument that chooses the queue's type.
 pub(crate) const TYPE: &str = "x-queue-type";
-/// How many replicas a quorum queue is to have.
+/// The argument that sets a quorum queue's replica count.
 const GROUP_SIZE: &str = "x-quorum-initial-group-size";
 /// The argument that chooses how a classic queue is stored.
 const VERSION: &str = "x-queue-version";
-/// The value of `x-queue-version`, and of the key `queue-version`, that names the store of today.
-/// There is no other here, nor in RabbitMQ 4.3.
+/// The only supported value of `x-queue-version` and the policy key `queue-version`, as in RabbitMQ
+/// 4.3.
 pub const QUEUE_VERSION: i64 = 2;
 pub(crate) const DEFAULT_TYPE: &str = "classic";
-/// The name of the type of quorum queues.
+/// The type name of quorum queues.
 pub const QUORUM: &str = "quorum";
 
-/// The names of the types that queues can have.
+/// Returns the names of the supported queue types.
 pub fn queue_types() -> impl Iterator<Item = &'static str> {
     TYPES.iter().map(|queue_type| queue_type.name)
 }
 
-/// Whether a queue of this type can be declared so.
+/// Returns whether queues of type `kind` may have these flags.
 pub(crate) fn type_allows_flags(
     kind: &str,
     durable: bool,
@@ -38,11 +41,12 @@ pub(crate) fn type_allows_flags(
     kind != QUORUM || (durable && !exclusive && !auto_delete)
 }
 
-/// RabbitMQ's limit on times: ten years.
+/// RabbitMQ's maximum for durations: ten years.
 const MILLISECONDS_MAX: i128 = 315_360_000_000;
 const PRIORITY_MAX: i128 = 255;
 
-/// A type: its name, the name of RabbitMQ's module for texts, and the arguments it knows.
+/// A queue type: its name, the RabbitMQ module name used in error texts, and the arguments it
+/// supports.
 struct QueueType {
     name: &'static str,
     module: &'static str,
@@ -94,8 +98,8 @@ const TYPES: [QueueType; 2] = [
     },
 ];
 
-/// Arguments that every type knows from level 3 on. Before, nodes of older releases take or refuse
-/// them as the types above say, and all have to agree.
+/// Arguments that every queue type supports from feature level 3. Below that level only `TYPES`
+/// applies, so that all nodes accept or refuse them as older releases do.
 const COMMON_ARGUMENTS: [&str; 6] = [
     "x-consumer-timeout",
     "x-delayed-retry-type",
@@ -115,7 +119,7 @@ impl QueueType {
     }
 }
 
-/// Arguments that only streams know.
+/// Arguments that only streams support.
 const STREAM_ONLY: [&str; 4] = [
     "x-max-age",
     "x-stream-max-segment-size-bytes",
@@ -123,7 +127,7 @@ const STREAM_ONLY: [&str; 4] = [
     "x-initial-cluster-size",
 ];
 
-/// The reason why a value is bad, in the form in which Erlang prints RabbitMQ's reason.
+/// The reason why a value is invalid, formatted as the Erlang term that RabbitMQ prints.
 type Reason = String;
 
 fn find_type(name: &[u8]) -> Option<&'static QueueType> {
@@ -132,7 +136,7 @@ fn find_type(name: &[u8]) -> Option<&'static QueueType> {
         .find(|queue_type| queue_type.name.as_bytes() == name)
 }
 
-/// The type of a queue with these arguments, which were checked when it was declared.
+/// Returns the queue type selected by `arguments`, which were validated at declaration.
 fn type_of(arguments: &[u8]) -> &'static QueueType {
     let named = Table::parse(arguments)
         .ok()
@@ -146,7 +150,7 @@ pub(crate) fn type_name(arguments: &[u8]) -> &'static str {
     type_of(arguments).name
 }
 
-/// How many replicas a queue with these arguments asks for, if it says.
+/// Returns the replica count requested in `arguments`, if any.
 pub(crate) fn group_size(arguments: &[u8]) -> Option<u32> {
     if arguments.is_empty() {
         return None;
@@ -156,17 +160,17 @@ pub(crate) fn group_size(arguments: &[u8]) -> Option<u32> {
     Some(u32::try_from(size).unwrap_or(u32::MAX))
 }
 
-/// The arguments that two declares of a queue must agree on.
+/// Returns the arguments that must be equivalent when a queue is redeclared.
 pub(crate) fn compared_arguments(arguments: &[u8], level: FeatureLevel) -> Vec<&'static str> {
     type_of(arguments).supported_arguments(level).collect()
 }
 
-/// Whether naming this type is the same as naming none.
+/// Returns whether `value` names the type that a queue without `x-queue-type` has.
 pub(crate) fn is_default_type(value: &Value<'_>) -> bool {
     as_text(value) == Some(DEFAULT_TYPE.as_bytes())
 }
 
-/// Refuses (406) to make up a name for a queue whose type must be given one.
+/// Refuses (406) a server-named queue if its type requires an explicit name.
 pub(crate) fn check_server_named(arguments: &[u8]) -> Result<(), Refusal> {
     let kind = type_of(arguments);
     if kind.name != "quorum" {
@@ -178,7 +182,8 @@ pub(crate) fn check_server_named(arguments: &[u8]) -> Result<(), Refusal> {
     )))
 }
 
-/// Refuses (406) values that nothing obeys, and that [`check`] must let pass since logs have them.
+/// Refuses (406) values that the broker would ignore. [`check`] must accept them because existing
+/// logs contain them.
 pub(crate) fn check_supported_values(declare: &DeclareQueue) -> Result<(), Refusal> {
     let table = parse(&declare.arguments)?;
     for argument in [VERSION, "x-queue-mode", "x-queue-master-locator"] {
@@ -227,7 +232,7 @@ fn invalid(declare: &DeclareQueue, argument: &str, reason: &str) -> Refusal {
     Refusal::precondition_failed(format!("invalid arg '{argument}' for {queue}: {reason}"))
 }
 
-/// Checks the arguments of a queue that is to be created.
+/// Validates the arguments of a new queue.
 pub(crate) fn check(declare: &DeclareQueue, level: FeatureLevel) -> Result<(), Refusal> {
     let table = parse(&declare.arguments)?;
     let queue = text::queue(&declare.vhost, &declare.name);
@@ -330,7 +335,7 @@ fn check_value(argument: &str, value: &Value<'_>, table: Table<'_>) -> Result<()
             _ => Ok(()),
         },
         "x-delivery-limit" => integer(value).map(drop),
-        // Logs and exports have queues of version 1: see `check_supported_values`.
+        // Existing logs and exports contain version 1 queues. See `check_supported_values`.
         VERSION => match non_negative(value)? {
             1 | 2 => Ok(()),
             other => Err(unsupported_version(other)),
@@ -360,7 +365,7 @@ fn check_value(argument: &str, value: &Value<'_>, table: Table<'_>) -> Result<()
                 Err(unacceptable(value))
             }
         }
-        // Checked before, or without rules of their own.
+        // The remaining arguments were checked earlier or accept any value.
         _ => Ok(()),
     }
 }
@@ -378,7 +383,8 @@ fn non_negative(value: &Value<'_>) -> Result<i128, Reason> {
     }
 }
 
-/// Checks the arguments of a consumer (raw field table entries). Refuses (406) what makes no sense; unknown ones are accepted, as in RabbitMQ.
+/// Validates a consumer's raw argument table. Invalid values are refused with 406. Unknown
+/// arguments are accepted, as in RabbitMQ.
 pub fn check_consumer(vhost: &str, queue: &str, arguments: &[u8]) -> Result<(), Refusal> {
     if arguments.is_empty() {
         return Ok(());
@@ -408,12 +414,12 @@ pub fn check_consumer(vhost: &str, queue: &str, arguments: &[u8]) -> Result<(), 
         return Err(invalid("x-cancel-on-ha-failover", &reason));
     }
     if table.get("x-stream-offset").is_some() {
-        let reason = "only streams have offsets, and there are none";
+        let reason = "offsets apply only to streams, which are not supported";
         return Err(invalid("x-stream-offset", reason));
     }
     for argument in ["x-stream-filter", "x-stream-match-unfiltered"] {
         if table.get(argument).is_some() {
-            let reason = "only streams have filters, and there are none";
+            let reason = "filters apply only to streams, which are not supported";
             return Err(invalid(argument, reason));
         }
     }

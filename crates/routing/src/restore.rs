@@ -1,7 +1,10 @@
-//! The table as records and back: snapshots, and opening a node's storage.
+//! Converts the table to records and back. Used for Raft snapshots and for loading a node's storage
+//! at startup.
 //!
-//! Everything but the records is derived, by the same functions that `apply` uses.
-//! Cost: a million bindings are rebuilt in a second or two, most of it hashing the records for the digest.
+//! Indexes are not stored. They are rebuilt by the functions that `apply` uses.
+//!
+//! Cost: restoring a million bindings takes one or two seconds, mostly to hash records for the
+//! digest.
 
 use crate::arguments;
 use crate::bindings::{End, ListHead};
@@ -11,7 +14,7 @@ use crate::record::{self, BindingKey, Record, RoutingRecordError};
 use crate::table::Table;
 
 impl Table {
-    /// All records in the order of their keys.
+    /// Returns all records, sorted by key.
     pub fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
         let cluster = self
             .cluster
@@ -99,10 +102,11 @@ impl Table {
         )
     }
 
-    /// Rebuilds a table from its records, given in the order of their keys, as it was at `index`.
+    /// Rebuilds the table as of log index `index` from `records`, which must be sorted by key.
     ///
     /// # Errors
-    /// If a record is of an unknown version, damaged, given twice, or refers to one that was not given before it.
+    /// If a record is corrupt, has an unknown version, is a duplicate, or refers to a record that
+    /// does not precede it.
     pub fn restore(
         records: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
         index: u64,
@@ -126,7 +130,7 @@ impl Table {
         };
         let reject_duplicate = |existed: bool| {
             if existed {
-                Err(inconsistent("it is given twice"))
+                Err(inconsistent("it is a duplicate"))
             } else {
                 Ok(())
             }
@@ -187,7 +191,9 @@ impl Table {
                     arguments,
                     &vhost,
                 )
-                .map_err(|_| inconsistent("this release cannot make such an exchange"))?;
+                .map_err(|_| {
+                    inconsistent("this release does not support the exchange's type or arguments")
+                })?;
                 self.index_exchange(exchange);
                 Ok(())
             }
@@ -255,12 +261,12 @@ impl Table {
         let arguments =
             arguments::parse(&binding.arguments).map_err(|_| "its arguments are malformed")?;
         if !arguments.is_empty() && arguments::canonical(arguments) != *binding.arguments {
-            return Err("its arguments are not in canonical form");
+            return Err("its arguments are not in canonical order");
         }
         self.exchanges[source]
             .matcher
             .check_binding(&binding.key, arguments)
-            .map_err(|_| "its exchange takes no such binding")?;
+            .map_err(|_| "it is not valid for its exchange's type")?;
         if let (Some(key), Some(arguments)) = (
             self.names.find(&binding.key),
             self.names.find(&binding.arguments),
@@ -269,7 +275,7 @@ impl Table {
             .find(source, destination, key, arguments)
             .is_some()
         {
-            return Err("it is given twice");
+            return Err("it is a duplicate");
         }
         self.index_binding(source, destination, &binding.key, &binding.arguments);
         Ok(())

@@ -1,10 +1,16 @@
-//! Routing a publish: from its exchange over bindings, bound exchanges and alternate exchanges to the queues.
+//! Routes a published message to queues through bindings, exchange-to-exchange bindings and
+//! alternate exchanges.
 //!
-//! Flow: exchanges to visit wait on a stack; each is visited once, so cycles end. An exchange that finds no binding for the message passes it to
-//! its alternate exchange. An alternate that does not exist is passed over; it is looked up by name each time, so it works as soon as it exists.
-//! Exchanges that delay come last, so a queue is behind one only if no other way leads to it.
-//! Invariant: each queue at most once, in the order of ids, whatever the history of the table.
-//! Cost: what the visited exchanges' matchers cost; no allocation once the caller's [`Route`] has grown to its usual size.
+//! Exchanges are taken from a stack and visited at most once, so cycles terminate. If no binding of
+//! an exchange matches, the message goes to its alternate exchange. The alternate is looked up by
+//! name each time: it is skipped while missing and used as soon as it exists. Delayed-message
+//! exchanges are visited last, so a queue counts as delayed only if no other path reaches it.
+//!
+//! Invariant: the result lists each queue at most once, sorted by id, regardless of the table's
+//! history.
+//!
+//! Cost: the sum of the visited matchers' costs. Routing does not allocate once the caller's
+//! [`Route`] has reached its usual capacity.
 
 use crate::bindings::End;
 use crate::exchange::{BadProperties, Lookup, Matcher, Message, Scratch};
@@ -14,7 +20,7 @@ use crate::text;
 use warren_model::command::QueueLocation;
 use warren_model::{QueueId, Refusal};
 
-/// A message as far as routing looks at it.
+/// The parts of a published message that affect routing.
 #[derive(Clone, Copy, Debug)]
 pub struct Publish<'a> {
     /// Virtual host.
@@ -23,18 +29,20 @@ pub struct Publish<'a> {
     pub exchange: &'a [u8],
     /// The routing key, then the keys from the `CC` and `BCC` headers.
     pub routing_keys: &'a [&'a [u8]],
-    /// Raw content properties; parsed only if an exchange on the way looks at headers or properties. Empty: none.
+    /// The raw content properties, or empty if there are none. Parsed only if an exchange on the
+    /// route needs headers or properties.
     pub properties: &'a [u8],
 }
 
-/// Where a message goes; the caller keeps it for the next one, so that its memory is used again.
+/// The result of routing a message. Reuse it across calls to avoid allocation.
 #[derive(Clone, Debug, Default)]
 pub struct Route {
-    /// The queues, each once, by id.
+    /// The destination queues, without duplicates and sorted by id.
     pub queues: Vec<RouteTarget>,
-    /// Whether the result depends on the exchange and the keys alone, so that it may be kept for as long as the table does not change.
+    /// Whether the result depends only on the exchange and routing keys, and so may be cached until
+    /// the table changes.
     pub cacheable: bool,
-    /// The queues among them that lie behind an exchange of the type `x-delayed-message`.
+    /// The destination queues that are reached only through an `x-delayed-message` exchange.
     delayed: Vec<QueueId>,
     delayed_exchanges: Vec<u32>,
     hits: Vec<End>,
@@ -44,25 +52,25 @@ pub struct Route {
 }
 
 impl Route {
-    /// Whether the header `x-delay` counts on the way to one of the queues.
+    /// Returns whether the `x-delay` header applies to the message in `queue`.
     pub fn is_delayed(&self, queue: QueueId) -> bool {
         self.delayed.binary_search(&queue).is_ok()
     }
 }
 
-/// A queue that a message goes to.
+/// A destination queue of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RouteTarget {
-    /// Its id.
+    /// The queue's id.
     pub id: QueueId,
-    /// Where its contents live.
+    /// The shard or node that stores the queue's messages.
     pub place: QueueLocation,
 }
 
-/// Why a message cannot be routed at all.
+/// An error that prevents a message from being routed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RouteError {
-    /// There is no such exchange.
+    /// The exchange does not exist.
     #[error("no {}", text::exchange(vhost, exchange))]
     NoExchange {
         /// Virtual host.
@@ -78,13 +86,13 @@ pub enum RouteError {
         /// The exchange's name.
         exchange: String,
     },
-    /// An exchange had to look at properties that are malformed.
+    /// An exchange needed the message's properties, and they are malformed.
     #[error("malformed message properties")]
     BadProperties,
 }
 
 impl RouteError {
-    /// The error that the client gets.
+    /// Returns the AMQP error to send to the client.
     pub fn refusal(&self) -> Refusal {
         let code = match self {
             Self::NoExchange { .. } => 404,
@@ -102,19 +110,21 @@ impl From<BadProperties> for RouteError {
 }
 
 impl Table {
-    /// Finds the queues that a message goes to. None is not an error: the message is unroutable.
+    /// Writes the message's destination queues to `out`. An unroutable message yields no queues and
+    /// is not an error.
     ///
     /// # Errors
-    /// If the exchange does not exist or is internal, or the properties are malformed and an exchange had to look at them. The queues
-    /// found so far are then meaningless.
+    /// If the exchange does not exist or is internal, or an exchange needs properties that are
+    /// malformed. The contents of `out` are then unspecified.
     pub fn route(&self, publish: &Publish<'_>, out: &mut Route) -> Result<(), RouteError> {
         self.route_from(self.resolve_exchange(publish), publish, out)
     }
 
-    /// The same for a message of the broker's own, which may enter by an internal exchange.
+    /// Like [`Self::route`], but for messages that the broker publishes itself, which may be sent
+    /// to an internal exchange.
     ///
     /// # Errors
-    /// If the exchange does not exist, or had to look at properties that are malformed.
+    /// If the exchange does not exist, or an exchange needs properties that are malformed.
     pub fn route_internally(
         &self,
         publish: &Publish<'_>,
@@ -176,7 +186,8 @@ impl Table {
         Ok(())
     }
 
-    /// The virtual host, and the exchange that the message enters by; `None` is the default exchange.
+    /// Returns the slots of the virtual host and the exchange that the message is published to.
+    /// `None` is the default exchange. Fails for an internal exchange.
     pub(crate) fn resolve_exchange(
         &self,
         publish: &Publish<'_>,
@@ -191,7 +202,7 @@ impl Table {
         Ok((vhost, first))
     }
 
-    /// The same, be the exchange internal or not.
+    /// Like `resolve_exchange`, but accepts internal exchanges.
     fn resolve_any_exchange(
         &self,
         publish: &Publish<'_>,
@@ -210,7 +221,8 @@ impl Table {
         Ok((vhost, Some(slot)))
     }
 
-    /// Asks one exchange; queues stay in `hits`, exchanges go to `waiting`.
+    /// Matches the message against one exchange. Adds matching queues to `hits` and unvisited
+    /// exchanges to `pending`.
     fn visit(&self, slot: u32, message: &Message<'_>, out: &mut Route) -> Result<(), RouteError> {
         let exchange = &self.exchanges[slot];
         let found_before = out.hits.len();
@@ -253,7 +265,7 @@ impl Table {
         Ok(())
     }
 
-    /// The exchange that an exchange passes on what it has no binding for, if it names one that exists.
+    /// Returns the slot of the exchange's alternate exchange, if one is configured and exists.
     pub(crate) fn alternate(&self, slot: u32) -> Option<u32> {
         let exchange = &self.exchanges[slot];
         self.find_exchange(exchange.vhost, exchange.alternate()?.as_bytes())

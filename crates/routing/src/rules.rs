@@ -1,8 +1,9 @@
-//! A queue's [`Rules`], merged from its arguments, its policy and its operator policy.
+//! Computes a queue's effective settings ([`Rules`]) from its arguments, policy and operator
+//! policy. The queue's leader enforces them.
 //!
-//! [`KEYS`] lists every rule under its name in policies; the argument is that name behind `x-`.
-//! Where both say something, the key's [`MergeRule`] decides, as in RabbitMQ. A value of the wrong type
-//! counts as absent: releases that gave it no effect may have stored it.
+//! [`KEYS`] lists each setting by its policy key. The corresponding argument is that key prefixed
+//! with `x-`. If both are set, the key's [`MergeRule`] picks one, as in RabbitMQ. A value of the
+//! wrong type is treated as absent, because releases that ignored the setting may have stored one.
 
 use crate::arguments::as_text;
 use crate::queue_arguments::QUORUM;
@@ -13,20 +14,21 @@ use warren_model::rules::{DeadLetterStrategy, DeadLetterTarget, DelayedRetry, Ov
 use warren_model::{FeatureLevel, QueueSettings};
 use warren_protocol::{OwnedValue, Table as FieldTable, Value};
 
-/// Failed deliveries that a message of a quorum queue survives, unless the queue says otherwise.
+/// Default number of failed deliveries that a message in a quorum queue survives.
 const DEFAULT_DELIVERY_LIMIT: i128 = 20;
-/// The first pause of a queue that asks for delayed retry, and names no minimum.
+/// Default for the first retry delay when `delayed-retry-min` is not set.
 const DEFAULT_RETRY_MIN_MS: u64 = 1000;
 
-/// Which one applies of an argument and a policy's key.
+/// Decides whether the argument or the policy wins when both set a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MergeRule {
-    /// A negative number is no limit, and yields.
+    /// The lower value wins. A negative value means unlimited and always loses.
     Lower,
     Higher,
     Argument,
     PolicyIfQuorum,
-    /// No policy has the key: it cannot change under the queue's messages and consumers.
+    /// Policies cannot set the key, because it must not change while the queue has messages and
+    /// consumers.
     ArgumentOnly,
 }
 
@@ -54,30 +56,30 @@ const KEYS: [(&str, MergeRule); 21] = [
     ("single-active-consumer", MergeRule::ArgumentOnly),
 ];
 
-/// Whether a queue's argument of this name sets a rule.
+/// Returns whether `name` is a queue argument that controls a queue setting.
 pub fn is_setting_argument(name: &str) -> bool {
     KEYS.iter()
         .any(|(key, _)| name.strip_prefix("x-") == Some(key))
 }
 
-/// Whether a policy's key of this name sets a rule.
+/// Returns whether `name` is a policy key that controls a queue setting.
 pub fn is_setting_policy_key(name: &str) -> bool {
     KEYS.iter()
         .any(|(key, merge)| *key == name && *merge != MergeRule::ArgumentOnly)
 }
 
-/// Where a rule comes from.
+/// The origin of a queue setting's value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SettingSource {
     /// An argument of the queue.
     Argument,
-    /// Its policy.
+    /// The queue's policy.
     Policy,
-    /// Its operator policy.
+    /// The queue's operator policy.
     OperatorPolicy,
 }
 
-/// A queue's arguments beside what its policies say.
+/// The inputs to a queue's settings: its arguments and its merged policy definition.
 struct SettingInputs<'a> {
     arguments: FieldTable<'a>,
     policies: FieldTable<'a>,
@@ -85,7 +87,8 @@ struct SettingInputs<'a> {
 }
 
 impl Table {
-    /// A queue's rules. It has none before all nodes of the cluster can obey them.
+    /// Returns a queue's effective settings. Returns the defaults until the cluster reaches the
+    /// feature level at which all nodes enforce them.
     pub fn queue_settings(&self, queue: &QueueView<'_>) -> QueueSettings {
         let policies = self.policy_of_queue(queue.vhost, queue.name, queue.kind);
         let is_plain = queue.arguments.is_empty() && policies.definition.is_empty();
@@ -95,10 +98,11 @@ impl Table {
         SettingInputs::new(queue, &policies.definition).to_settings()
     }
 
-    /// Whether a queue that is declared so must live in a shard: only those have a disk.
+    /// Returns whether the declared queue must be placed in a shard, the only location with disk
+    /// storage.
     ///
-    /// A policy does not count. It could not move the queues that are there, and one for all queues
-    /// would make each temporary one wait for syncs.
+    /// Policies are ignored. A policy could not move existing queues, and one that matched all
+    /// queues would make every temporary queue wait for disk syncs.
     pub fn needs_disk(&self, declare: &DeclareQueue) -> bool {
         let is_lazy = || {
             let arguments = FieldTable::parse(&declare.arguments).unwrap_or_default();
@@ -107,7 +111,7 @@ impl Table {
         declare.durable || self.level() >= FeatureLevel::QUEUE_SETTINGS && is_lazy()
     }
 
-    /// The values that make a queue's rules, by their names in policies, and where each comes from.
+    /// Returns the policy key, value and origin of each setting that is configured for a queue.
     pub fn setting_sources(
         &self,
         queue: &QueueView<'_>,
@@ -201,7 +205,8 @@ impl<'a> SettingInputs<'a> {
         let min_ms = self.number("delayed-retry-min").unwrap_or(default_min_ms);
         let multiplier = self.value("delayed-retry-multiplier");
         let multiplier_thousandths = multiplier.and_then(|value| multiplier_thousandths(&value));
-        // Without a maximum RabbitMQ's pauses do not grow, which no multiplier can mean.
+        // In RabbitMQ the delay does not grow unless a maximum is set. An explicit multiplier
+        // implies growth, so it lifts that cap.
         let unlimited = multiplier_thousandths.map_or(min_ms, |_| u64::MAX);
         Some(DelayedRetry {
             after_failure,
@@ -257,7 +262,8 @@ fn as_u64(value: &Value<'_>) -> Option<u64> {
     u64::try_from(value.as_integer()?).ok()
 }
 
-/// A number of any type from 1 to 1000, in thousandths.
+/// Converts a value of any numeric type to thousandths. Returns `None` unless it is between 1
+/// and 1000.
 pub(crate) fn multiplier_thousandths(value: &Value<'_>) -> Option<u32> {
     let number = if let Value::F64(float) = *value {
         float

@@ -1,10 +1,10 @@
-//! A vector with holes: values keep their number while others come and go, and freed numbers are used again.
+//! A slab allocator. A value keeps its slot number until it is removed, and freed slots are reused.
 //!
-//! Numbers are 32 bits wide, because indexes over a million bindings are mostly made of them.
+//! Slot numbers are 32 bits wide because they make up most of the binding indexes.
 
 use std::ops::{Index, IndexMut};
 
-/// No number: the end of a chain, an absent child.
+/// Sentinel for an absent slot, such as the end of a list or a missing child.
 pub(crate) const NONE: u32 = u32::MAX;
 
 #[derive(Clone, Debug)]
@@ -58,7 +58,7 @@ impl<T> Slab<T> {
                 self.len -= 1;
                 value
             }
-            Slot::Free(_) => unreachable!("slot {number} was removed before"),
+            Slot::Free(_) => unreachable!("slot {number} was already removed"),
         }
     }
 
@@ -73,9 +73,9 @@ impl<T> Slab<T> {
         self.len as usize
     }
 
-    /// All values have lower numbers.
+    /// Returns an exclusive upper bound on the slot numbers in use.
     pub fn end(&self) -> u32 {
-        // As `insert` sees to.
+        // `insert` keeps the length within `u32`.
         self.slots.len() as u32
     }
 }

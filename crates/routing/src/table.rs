@@ -1,4 +1,8 @@
-//! The table itself: definitions, indexes, and the few look-ups that everything else is made of.
+//! The [`Table`] type: its definitions, its indexes, and the basic lookups that the other modules
+//! build on.
+//!
+//! Every change to a record must go through `put`, `replace` or `erase`. They update the digest and
+//! report the change for storage.
 
 use crate::apply::{ApplyOutput, RecordChange};
 use crate::bindings::{Bindings, End};
@@ -23,20 +27,20 @@ use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, Refusal, SessionI
 
 /// The replicated routing table of one node.
 ///
-/// Cloning copies everything; two clones that apply the same entries stay equal.
+/// Cloning makes a deep copy. Two clones that apply the same entries stay equal.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     pub(crate) index: u64,
     pub(crate) epoch: u64,
-    /// None before it was raised for the first time.
+    /// The cluster's feature level, or `None` if it has never been raised.
     pub(crate) level: Option<FeatureLevel>,
     pub(crate) digest: Digest,
-    /// Identity and number of shards.
+    /// The cluster's id and shard count, set at bootstrap.
     pub(crate) cluster: Option<(u128, u16)>,
     pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
-    /// Nodes that are to be emptied.
+    /// Nodes that are being drained of replicas.
     pub(crate) draining: BTreeSet<NodeId>,
-    /// Shards that were given to a node other than by the ring.
+    /// Preferred shard leaders that override the placement ring.
     pub(crate) shard_overrides: BTreeMap<ShardId, NodeId>,
     pub(crate) placements: BTreeMap<ShardId, PlacementRecord>,
     pub(crate) users: BTreeMap<String, User>,
@@ -44,7 +48,7 @@ pub struct Table {
     pub(crate) permissions: BTreeMap<String, BTreeMap<String, Permission>>,
     /// By user, then virtual host and exchange.
     pub(crate) topic_permissions: BTreeMap<String, UserTopicPermissions>,
-    /// JSON of the virtual hosts' parameters.
+    /// Virtual host parameters and their JSON values.
     pub(crate) parameters: BTreeMap<ParameterKey, String>,
     pub(crate) user_limits: BTreeMap<String, Limits<UserLimit>>,
     pub(crate) globals: BTreeMap<String, String>,
@@ -55,17 +59,18 @@ pub struct Table {
     pub(crate) queues: Slab<Queue>,
     pub(crate) queue_index: HashTable<u32>,
     pub(crate) queue_ids: HashTable<u32>,
-    /// Exclusive queues by the session that owns them; in order, so that all of a node's incarnation are a range.
+    /// Exclusive queues by owning session. Sorted, so that the sessions of one incarnation form a
+    /// range.
     pub(crate) session_queues: BTreeMap<SessionId, BTreeSet<QueueId>>,
-    /// Queues that live in one incarnation's memory.
+    /// Queues stored in a node's memory, by incarnation.
     pub(crate) memory_queues: BTreeMap<(NodeId, Incarnation), BTreeSet<QueueId>>,
-    /// How many queues of a shard ask for so many replicas.
+    /// The number of queues that request each `(shard, replica count)`.
     pub(crate) group_sizes: BTreeMap<(ShardId, u32), u32>,
     pub(crate) names: Interner,
     pub(crate) bindings: Bindings,
 }
 
-/// A virtual host: its definitions' slots, in the order of their names.
+/// A virtual host, with the slots of its exchanges and queues sorted by name.
 #[derive(Clone, Debug)]
 pub(crate) struct Vhost {
     pub name: Arc<str>,
@@ -80,7 +85,7 @@ fn name_hash(vhost: u32, name: &[u8]) -> u64 {
     hash::mix(hash::bytes(name) ^ u64::from(vhost))
 }
 
-/// Counts queues by how many replicas they ask for: `queue` asks for so many from now on, and not for what it did before.
+/// Sets the replica count that `queue` requests and updates the per-shard counts in `sizes`.
 pub(crate) fn set_group_size(
     sizes: &mut BTreeMap<(ShardId, u32), u32>,
     queue: &mut Queue,
@@ -106,7 +111,7 @@ fn id_hash(id: QueueId) -> u64 {
 }
 
 impl Table {
-    /// An empty table: no cluster, no virtual host, at index 0.
+    /// Creates an empty table at index 0, with no cluster and no virtual hosts.
     pub fn new() -> Self {
         Self::default()
     }
@@ -116,46 +121,50 @@ impl Table {
         self.index
     }
 
-    /// For entries that carry no commands (blank ones, membership changes).
+    /// Advances the applied index past an entry without commands, such as a blank entry or a Raft
+    /// membership change.
     ///
     /// # Panics
-    /// If the index would go back: entries are applied in order.
+    /// If `index` is less than the current index.
     pub fn set_index(&mut self, index: u64) {
         assert!(
             index >= self.index,
-            "log index {index} after {}: entries are applied in order",
+            "cannot move to log index {index} after {}: entries must be applied in order",
             self.index
         );
         self.index = index;
     }
 
-    /// Sum over the hashes of all records: tables with equal records have equal digests, whatever way they came by them.
+    /// Returns the sum of the hashes of all records. Tables with equal records have equal digests,
+    /// regardless of their history.
     pub fn digest(&self) -> [u8; 32] {
         self.digest.to_bytes()
     }
 
-    /// The ring's epoch: grows with each command that changed the members or a shard's owner.
+    /// Returns the ring epoch, which increases whenever membership, shard placement or a preferred
+    /// leader changes.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// The cluster's level, which all its nodes know. It never falls.
+    /// Returns the cluster's feature level, which all nodes support. It never decreases.
     pub fn level(&self) -> FeatureLevel {
         self.level.unwrap_or(FeatureLevel::FIRST)
     }
 
-    /// The most replicas that a queue of a shard asks for, by its argument `x-quorum-initial-group-size` or by policy (`target-group-size`); 0 if none does.
+    /// Returns the largest replica count that any queue in `shard` requests through
+    /// `x-quorum-initial-group-size` or the policy key `target-group-size`, or 0 if none does.
     pub fn group_size(&self, shard: ShardId) -> u32 {
         let of_shard = self.group_sizes.range((shard, 0)..=(shard, u32::MAX));
         of_shard.last().map_or(0, |((_, size), _)| *size)
     }
 
-    /// How many bindings there are, in all virtual hosts.
+    /// Returns the number of bindings in all virtual hosts.
     pub fn binding_count(&self) -> usize {
         self.bindings.len()
     }
 
-    /// How many queues there are, in all virtual hosts.
+    /// Returns the number of queues in all virtual hosts.
     pub fn queue_count(&self) -> usize {
         self.queues.len()
     }
@@ -206,7 +215,7 @@ impl Table {
         match (end.as_queue(), end.as_exchange()) {
             (Some(queue), _) => &self.queues[queue].name,
             (None, Some(exchange)) => &self.exchanges[exchange].name,
-            (None, None) => unreachable!("an end is one or the other"),
+            (None, None) => unreachable!("a destination is either a queue or an exchange"),
         }
     }
 
@@ -216,7 +225,7 @@ impl Table {
             .is_some_and(|member| member.up && member.incarnation == incarnation)
     }
 
-    /// Takes an exchange into the indexes; it has no bindings yet.
+    /// Adds a new exchange, which has no bindings yet, to the indexes.
     pub(crate) fn index_exchange(&mut self, mut exchange: Exchange) -> u32 {
         exchange.policy_alternate = self.vhosts[exchange.vhost]
             .policies
@@ -233,7 +242,7 @@ impl Table {
         slot
     }
 
-    /// Takes an exchange without bindings out of the indexes.
+    /// Removes an exchange from the indexes. It must have no bindings.
     pub(crate) fn unindex_exchange(&mut self, slot: u32) -> Exchange {
         let exchange = self.exchanges.remove(slot);
         debug_assert!(exchange.outgoing.len == 0 && exchange.incoming.len == 0);
@@ -246,7 +255,7 @@ impl Table {
         exchange
     }
 
-    /// Takes a queue into the indexes; it has no bindings yet.
+    /// Adds a new queue, which has no bindings yet, to the indexes.
     pub(crate) fn index_queue(&mut self, mut queue: Queue) -> u32 {
         let (id, vhost, name) = (queue.id, queue.vhost, Arc::clone(&queue.name));
         if let Some(session) = queue.exclusive {
@@ -273,7 +282,7 @@ impl Table {
         slot
     }
 
-    /// Takes a queue without bindings out of the indexes.
+    /// Removes a queue from the indexes. It must have no bindings.
     pub(crate) fn unindex_queue(&mut self, slot: u32) -> Queue {
         let mut queue = self.queues.remove(slot);
         debug_assert!(queue.incoming.len == 0);
@@ -294,7 +303,7 @@ impl Table {
         queue
     }
 
-    /// Records a definition that was not there.
+    /// Adds a new record to the digest and reports the change.
     pub(crate) fn put(&mut self, applied: &mut ApplyOutput, key: Vec<u8>, value: Vec<u8>) {
         self.digest.add(&key, &value);
         applied.changes.push(RecordChange {
@@ -303,7 +312,7 @@ impl Table {
         });
     }
 
-    /// Records that a definition is other than it was.
+    /// Replaces a record's value in the digest and reports the change.
     pub(crate) fn replace(
         &mut self,
         applied: &mut ApplyOutput,
@@ -315,7 +324,7 @@ impl Table {
         self.put(applied, key, value);
     }
 
-    /// Records that a definition is gone.
+    /// Removes a record from the digest and reports the deletion.
     pub(crate) fn erase(&mut self, applied: &mut ApplyOutput, key: Vec<u8>, old: &[u8]) {
         self.digest.remove(&key, old);
         applied.changes.push(RecordChange { key, value: None });
@@ -371,7 +380,7 @@ mod tests {
         }
     }
 
-    /// Objects that come and go leave nothing in memory.
+    /// Creating and deleting objects must not leak interned strings or slots.
     #[test]
     fn unbind_and_delete_release_all_entries() {
         let mut table = Table::new();

@@ -1,4 +1,5 @@
-//! Texts as RabbitMQ has them, because client libraries and people match on them.
+//! Error texts copied from RabbitMQ. They must not change, because client libraries and
+//! applications match on them.
 
 use warren_model::Refusal;
 
@@ -54,7 +55,8 @@ pub(crate) fn locked(vhost: &str, name: &str) -> Refusal {
     ))
 }
 
-/// `resource` as [`queue`] or [`exchange`] writes it; `received` and `current` as they are to be printed.
+/// `resource` is the output of [`queue`] or [`exchange`]. `received` and `current` are printed
+/// verbatim.
 pub(crate) fn inequivalent(
     argument: &str,
     resource: &str,
@@ -66,7 +68,7 @@ pub(crate) fn inequivalent(
     ))
 }
 
-/// Bytes as Erlang prints a binary: RabbitMQ quotes offending values so.
+/// Formats bytes as an Erlang binary, which is how RabbitMQ quotes invalid values.
 pub(crate) fn erlang_binary(bytes: &[u8]) -> String {
     if bytes.is_empty() {
         return "<<>>".to_owned();

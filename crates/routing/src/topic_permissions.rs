@@ -1,6 +1,7 @@
-//! Topic permissions: which routing keys a user may use with one topic exchange.
+//! Topic permissions, which restrict the routing keys that a user may use with a topic exchange.
 //!
-//! They go with their user and with their virtual host; an exchange that is deleted and declared again finds them as they were, as in RabbitMQ.
+//! The table stores them and sessions enforce them. They are deleted with their user or virtual
+//! host. As in RabbitMQ, they survive deleting and redeclaring the exchange.
 
 use crate::apply::{ApplyOutput, TableEvent};
 use crate::record;
@@ -69,7 +70,7 @@ impl Table {
         Ok(())
     }
 
-    /// A user or a virtual host goes.
+    /// Removes the topic permissions of a user or virtual host that is being deleted.
     pub(crate) fn drop_topic_permissions(
         &mut self,
         user: Option<&str>,
@@ -83,7 +84,7 @@ impl Table {
         self.remove_topic_permissions(should_remove, applied);
     }
 
-    /// Says whether there were any.
+    /// Removes the matching permissions and returns whether there were any.
     fn remove_topic_permissions(
         &mut self,
         should_remove: impl Fn(&TopicPermission) -> bool,
@@ -110,7 +111,7 @@ impl Table {
         !removed.is_empty()
     }
 
-    /// Says whether it was there already.
+    /// Loads a stored permission and returns whether it is a duplicate.
     pub(crate) fn load_topic_permission(&mut self, permission: TopicPermission) -> bool {
         let name = (permission.vhost.clone(), permission.exchange.clone());
         let user_permissions = self.topic_permissions.entry(permission.user.clone());
@@ -138,14 +139,15 @@ impl Table {
         self.topic_permissions.values().flat_map(BTreeMap::values)
     }
 
-    /// The routing keys that a user may use with an exchange, if a permission says so.
+    /// Returns the user's topic permission for an exchange, if there is one.
     pub fn topic_permission(
         &self,
         user: &str,
         vhost: &str,
         exchange: &str,
     ) -> Option<&TopicPermission> {
-        // Few users have any, and those few; asked once a remembered route.
+        // A linear scan is enough: users have few topic permissions, and this runs once per cached
+        // route.
         let user_permissions = self.topic_permissions.get(user)?.values();
         user_permissions
             .into_iter()

@@ -1,7 +1,8 @@
-//! The details of virtual hosts, and the type that they give to queues.
+//! Virtual host metadata: description, tags and default queue type.
 //!
-//! As in RabbitMQ, the default type becomes an argument of a queue whose declaration names no type, if such a queue can be of that type. So a queue keeps
-//! its type when the default changes, and a declaration that names none is compared as if it named the present default.
+//! As in RabbitMQ, a declaration without a type gets the default as its `x-queue-type` argument,
+//! provided that the queue's flags allow that type. A queue therefore keeps its type when the
+//! default changes. A redeclaration without a type is compared as if it named the current default.
 
 use crate::apply::ApplyOutput;
 use crate::arguments;
@@ -46,7 +47,7 @@ impl Table {
         Ok(())
     }
 
-    /// The virtual host is about to go.
+    /// Erases the details of a virtual host that is being deleted.
     pub(crate) fn erase_vhost_details(&mut self, number: u32, applied: &mut ApplyOutput) {
         let details = std::mem::take(&mut self.vhosts[number].details);
         let key = record::vhost_details_key(self.vhost_name(number));
@@ -62,13 +63,13 @@ impl Table {
             .find_vhost(vhost)
             .ok_or("its virtual host is missing")?;
         if details == VhostDetails::default() {
-            return Err("it says nothing");
+            return Err("it is empty");
         }
         let before = std::mem::replace(&mut self.vhosts[number].details, details);
         if before == VhostDetails::default() {
             Ok(())
         } else {
-            Err("it is given twice")
+            Err("it is a duplicate")
         }
     }
 
@@ -84,7 +85,7 @@ impl Table {
         Some(&self.vhosts[self.find_vhost(name)?].details)
     }
 
-    /// The declaration with the type that its virtual host gives to queues, if it gives one to this.
+    /// Returns the declaration with the virtual host's default queue type added, if that applies.
     pub(crate) fn with_default_type<'a>(&self, declare: &'a DeclareQueue) -> Cow<'a, DeclareQueue> {
         let flags = [declare.durable, declare.exclusive, declare.auto_delete];
         match self.default_type(&declare.vhost, flags, &declare.arguments) {
@@ -96,7 +97,8 @@ impl Table {
         }
     }
 
-    /// The type that a virtual host gives to a queue that is declared so. `flags`: durable, exclusive, auto-delete.
+    /// Returns the virtual host's default queue type if it applies to a declaration. `flags` is
+    /// `[durable, exclusive, auto_delete]`.
     pub(crate) fn default_type(
         &self,
         vhost: &str,
@@ -112,7 +114,8 @@ impl Table {
         (allowed && is_untyped).then_some(kind)
     }
 
-    /// A queue's arguments, with its type where a declaration of the like would get another type by default.
+    /// Returns arguments with which the queue can be redeclared. Adds an explicit type if the
+    /// virtual host's default would otherwise select a different one.
     pub fn redeclarable_arguments<'a>(&self, queue: &QueueView<'a>) -> Cow<'a, [u8]> {
         let flags = [queue.durable, queue.exclusive.is_some(), queue.auto_delete];
         match self.default_type(queue.vhost, flags, queue.arguments) {

@@ -1,6 +1,7 @@
-//! Looking things up: borrowed views of definitions, in the order of their names.
+//! Read-only lookups and listings, which return borrowed views sorted by name.
 //!
-//! Cost: queues and exchanges are kept in order, so a page of a listing costs what it shows. Bindings are sorted one source exchange at a time.
+//! Cost: queues and exchanges are kept sorted, so listing a page takes time proportional to its
+//! size. Bindings are sorted on demand, one source exchange at a time.
 
 use crate::bindings::{BindingList, End};
 use crate::members::{NodeRecord, PlacementRecord};
@@ -11,7 +12,7 @@ use std::ops::Bound;
 use warren_model::command::{Destination, Permission, QueueLocation, User};
 use warren_model::{NodeId, QueueId, SessionId, ShardId};
 
-/// An exchange.
+/// A borrowed view of an exchange's definition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExchangeView<'a> {
     /// Virtual host.
@@ -22,7 +23,7 @@ pub struct ExchangeView<'a> {
     pub kind: &'static str,
     /// Survives a restart of the whole cluster.
     pub durable: bool,
-    /// Deleted when its last binding as a source goes.
+    /// Whether the exchange is deleted when its last outgoing binding is removed.
     pub auto_delete: bool,
     /// Cannot be published to by clients.
     pub internal: bool,
@@ -30,10 +31,10 @@ pub struct ExchangeView<'a> {
     pub arguments: &'a [u8],
 }
 
-/// A queue.
+/// A borrowed view of a queue's definition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueView<'a> {
-    /// Its id.
+    /// The queue's id.
     pub id: QueueId,
     /// Name.
     pub name: &'a str,
@@ -41,51 +42,51 @@ pub struct QueueView<'a> {
     pub vhost: &'a str,
     /// Survives a restart of the whole cluster.
     pub durable: bool,
-    /// The session that it belongs to, if it is exclusive.
+    /// The owning session, if the queue is exclusive.
     pub exclusive: Option<SessionId>,
-    /// Deleted when its last consumer goes.
+    /// Whether the queue is deleted when it loses its last consumer.
     pub auto_delete: bool,
     /// Raw field table entries, as declared.
     pub arguments: &'a [u8],
-    /// Where its contents live.
+    /// The shard or node that stores the queue's messages.
     pub place: QueueLocation,
-    /// Name of its type (`classic`, `quorum`).
+    /// The queue type: `classic` or `quorum`.
     pub kind: &'static str,
 }
 
-/// A binding.
+/// A borrowed view of a binding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BindingView<'a> {
     /// Virtual host.
     pub vhost: &'a str,
     /// Name of the source exchange.
     pub source: &'a str,
-    /// Where it leads.
+    /// The destination queue or exchange.
     pub destination: Destination,
     /// Binding key.
     pub key: &'a [u8],
-    /// Raw field table entries in canonical form: sorted by key.
+    /// The raw argument table, sorted by key.
     pub arguments: &'a [u8],
 }
 
 impl Table {
-    /// The cluster's identity and number of shards, once it is founded.
+    /// Returns the cluster's id and shard count, or `None` before bootstrap.
     pub fn cluster(&self) -> Option<(u128, u16)> {
         self.cluster
     }
 
-    /// All nodes that are not forgotten, by id.
+    /// Returns all cluster members, up or down, sorted by id.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeRecord> {
         self.nodes.values()
     }
 
-    /// A node.
+    /// Looks up a node by id.
     pub fn node(&self, id: NodeId) -> Option<&NodeRecord> {
         self.nodes.get(&id)
     }
 
-    /// Whether something is not durable and yet outlives any one node: an exchange, or a queue in a
-    /// shard.
+    /// Returns whether any non-durable object outlives a single node, that is, a non-durable
+    /// exchange or a non-durable queue in a shard.
     pub fn has_replicated_transients(&self) -> bool {
         let mut vhosts = self.vhost_numbers.values().map(|slot| &self.vhosts[*slot]);
         vhosts.any(|vhost| {
@@ -97,13 +98,13 @@ impl Table {
         })
     }
 
-    /// Whether a node is to be emptied of replicas and leaderships.
+    /// Returns whether a node is being drained of replicas and shard leadership.
     pub fn is_draining(&self, id: NodeId) -> bool {
         self.draining.contains(&id)
     }
 
-    /// How many queues go when a node's process ends: its sessions' exclusive ones, and the others
-    /// in its memory.
+    /// Counts the queues that would be deleted if the node stopped: its sessions' exclusive queues,
+    /// and the other queues in its memory.
     pub fn count_node_local_queues(&self, id: NodeId) -> (usize, usize) {
         let Some(member) = self.nodes.get(&id) else {
             return (0, 0);
@@ -118,26 +119,26 @@ impl Table {
         (exclusive.count(), others.count())
     }
 
-    /// Shards that are to have a replica on a node.
+    /// Returns the shards whose placement includes a replica on the node.
     pub fn placed_on(&self, id: NodeId) -> impl Iterator<Item = (ShardId, &PlacementRecord)> + '_ {
         let all = self.placements.iter();
         all.filter(move |(_, placed)| placed.replicas.contains(&id))
             .map(|(shard, placed)| (*shard, placed))
     }
 
-    /// Shards that were given to a node other than by the ring, by number.
+    /// Returns the preferred leaders that override the placement ring, sorted by shard.
     pub fn shard_overrides(&self) -> impl Iterator<Item = (ShardId, NodeId)> + '_ {
         self.shard_overrides
             .iter()
             .map(|(shard, node)| (*shard, *node))
     }
 
-    /// The node that a shard was given to, if it was.
+    /// Returns the shard's preferred leader if it overrides the placement ring.
     pub fn shard_override(&self, shard: ShardId) -> Option<NodeId> {
         self.shard_overrides.get(&shard).copied()
     }
 
-    /// Where a shard's replicas are to be, once it was placed.
+    /// Returns a shard's target placement, or `None` if it has not been placed yet.
     pub fn placement(&self, shard: ShardId) -> Option<&PlacementRecord> {
         self.placements.get(&shard)
     }
@@ -147,12 +148,12 @@ impl Table {
         self.vhost_numbers.keys().map(|name| &**name)
     }
 
-    /// Whether there is a virtual host of that name.
+    /// Returns whether the virtual host exists.
     pub fn vhost_exists(&self, name: &str) -> bool {
         self.find_vhost(name).is_some()
     }
 
-    /// A user.
+    /// Looks up a user by name.
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name)
     }
@@ -174,7 +175,8 @@ impl Table {
             .flat_map(|by_vhost| by_vhost.values())
     }
 
-    /// A virtual host's exchanges, the default one first. None if there is no such virtual host.
+    /// Returns a virtual host's exchanges, starting with the default exchange. Empty if the virtual
+    /// host does not exist.
     pub fn exchanges<'a>(
         &'a self,
         vhost: &str,
@@ -188,13 +190,14 @@ impl Table {
             .map(|slot| self.exchange_view(*slot))
     }
 
-    /// An exchange.
+    /// Looks up an exchange by name.
     pub fn exchange(&self, vhost: &str, name: &str) -> Option<ExchangeView<'_>> {
         self.find_exchange(self.find_vhost(vhost)?, name.as_bytes())
             .map(|slot| self.exchange_view(slot))
     }
 
-    /// A virtual host's exchanges whose names come after `after`, which the default one's never does.
+    /// Returns a virtual host's exchanges whose names sort after `after`. This never includes the
+    /// default exchange.
     pub fn exchanges_after<'a>(
         &'a self,
         vhost: &str,
@@ -210,7 +213,7 @@ impl Table {
             .map(|(_, slot)| self.exchange_view(*slot))
     }
 
-    /// A virtual host's queues. None if there is no such virtual host.
+    /// Returns a virtual host's queues. Empty if the virtual host does not exist.
     pub fn queues<'a>(&'a self, vhost: &str) -> impl Iterator<Item = QueueView<'a>> + use<'a> {
         let slots = self
             .find_vhost(vhost)
@@ -221,7 +224,7 @@ impl Table {
             .map(|slot| self.queue_view(*slot))
     }
 
-    /// A virtual host's queues whose names come after `after`: the next page of a listing.
+    /// Returns a virtual host's queues whose names sort after `after`, for pagination.
     pub fn queues_after<'a>(
         &'a self,
         vhost: &str,
@@ -248,7 +251,7 @@ impl Table {
         self.find_queue_id(id).map(|slot| self.queue_view(slot))
     }
 
-    /// The queues whose contents live in a place. Looks at every queue.
+    /// Returns the queues stored at a location. Scans all queues.
     pub fn queues_at(&self, place: QueueLocation) -> impl Iterator<Item = QueueId> {
         let vhosts = self.vhost_numbers.values();
         let slots = vhosts.flat_map(|vhost| self.vhosts[*vhost].queues.values());
@@ -266,14 +269,14 @@ impl Table {
             .filter_map(|id| self.queue_by_id(*id))
     }
 
-    /// A virtual host's bindings, by source, destination (queues first), key and arguments. The default exchange's implicit ones
-    /// (every queue under its own name) are not among them.
+    /// Returns a virtual host's bindings, sorted by source, destination (queues first), key and
+    /// arguments. Excludes the default exchange's implicit bindings.
     pub fn bindings<'a>(&'a self, vhost: &str) -> impl Iterator<Item = BindingView<'a>> + use<'a> {
         self.binding_numbers(self.find_vhost(vhost))
             .map(|number| self.binding_view(number))
     }
 
-    /// The bindings from an exchange.
+    /// Returns the bindings whose source is `exchange`.
     pub fn bindings_of_source(
         &self,
         vhost: &str,
@@ -288,7 +291,7 @@ impl Table {
         numbers.into_iter().map(|number| self.binding_view(number))
     }
 
-    /// The bindings that lead to a queue or exchange.
+    /// Returns the bindings whose destination is the given queue or exchange.
     pub fn bindings_of_destination(
         &self,
         vhost: &str,
@@ -399,9 +402,11 @@ impl Table {
     }
 }
 
-/// The name that tells a binding apart from others of the same two ends, in URLs: the
-/// percent-encoded key, `~` if that is empty, and a hash of the canonical arguments if there are
-/// any, as RabbitMQ's HTTP API names them (its hash is another one).
+/// Returns the URL segment that distinguishes bindings with the same source and destination.
+///
+/// It consists of the percent-encoded key, followed by `~` and a hash of the canonical arguments if
+/// there are any. With neither key nor arguments it is `~`. RabbitMQ's HTTP API uses this format
+/// with a different hash.
 pub fn properties_key(key: &[u8], arguments: &[u8]) -> String {
     let mut out = String::new();
     for byte in key {

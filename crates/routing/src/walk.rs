@@ -1,56 +1,63 @@
-//! Copying bindings some at a time, so that whoever lists a million of them holds the table's lock for short moments only.
+//! Copies bindings incrementally, so that listing a million of them holds the table lock only
+//! briefly.
 //!
-//! Flow: [`BindingScan::new`], then [`Table::copy_bindings`] as long as there are more; between two calls the table may change. Then [`BindingScan::copies`].
-//! Invariant: a binding that is there from the first call to the last is copied exactly once, whatever comes and goes meanwhile, since bindings keep their
-//! numbers. One that comes or goes meanwhile may be copied, one that goes and comes back even twice. A table that is replaced by another one has other numbers:
-//! the walk begins again by itself.
-//! Cost: a call looks at as many numbers as it is told, be the bindings wanted or not; a list that is no longer is copied by one call. Names are shared, not copied.
+//! Create a scan with [`BindingScan::new`], call [`Table::copy_bindings`] until it returns `false`,
+//! then call [`BindingScan::into_bindings`]. The table may change between calls.
+//!
+//! Invariant: a binding that exists throughout the scan is copied exactly once, because bindings
+//! keep their slot numbers. A binding added or removed during the scan may be copied, and one that
+//! is removed and added again may be copied twice. If the table is replaced, its slot numbers
+//! differ and the scan restarts automatically.
+//!
+//! Cost: each call examines up to `batch_size` slots, whether or not they match the filter. A
+//! binding list no longer than that is copied in one call. Names are shared rather than copied.
 
 use crate::bindings::{BindingList, End, ListHead};
 use crate::table::Table;
 use std::sync::Arc;
 use warren_model::command::{Binding, Destination};
 
-/// A binding, copied. In order, copies are as [`Table::bindings`] lists them: by virtual host, source, destination (queues first), key and arguments.
+/// An owned copy of a binding. Sorts like [`Table::bindings`]: by virtual host, source, destination
+/// (queues first), key and arguments.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BindingCopy {
     /// Virtual host.
     pub vhost: Arc<str>,
     /// Name of the source exchange.
     pub source: Arc<str>,
-    /// Whether it leads to an exchange, not to a queue.
+    /// Whether the destination is an exchange rather than a queue.
     pub to_exchange: bool,
-    /// Name of what it leads to.
+    /// Name of the destination.
     pub destination: Arc<str>,
     /// Binding key.
     pub key: Box<[u8]>,
-    /// Raw field table entries in canonical form: sorted by key.
+    /// The raw argument table, sorted by key.
     pub arguments: Box<[u8]>,
 }
 
-/// Which bindings of a virtual host are copied.
+/// Selects the bindings of a virtual host that a scan copies.
 #[derive(Clone, Copy, Debug)]
 pub enum BindingFilter<'a> {
-    /// All.
+    /// All bindings.
     All,
-    /// The bindings from an exchange.
+    /// The bindings with this source exchange.
     From(&'a str),
-    /// The bindings that lead to a queue or exchange.
+    /// The bindings with this destination.
     To(&'a Destination),
 }
 
-/// How far the copying has come.
+/// The state of an incremental scan over bindings.
 #[derive(Debug)]
 pub struct BindingScan<'a> {
     vhost: &'a str,
     filter: BindingFilter<'a>,
-    /// The numbers that it goes by; none before it has begun.
+    /// Identifies the slab being scanned. `None` before the first batch.
     slab_token: Option<Arc<()>>,
     next: u32,
     copies: Vec<BindingCopy>,
 }
 
-/// The wanted virtual host, source or destination, by its slot.
+/// A filter with its name resolved to a slot.
 #[derive(Clone, Copy)]
 enum ResolvedFilter {
     Vhost(u32),
@@ -59,7 +66,7 @@ enum ResolvedFilter {
 }
 
 impl<'a> BindingScan<'a> {
-    /// A walk that has not begun.
+    /// Creates a scan that has not started.
     pub fn new(vhost: &'a str, filter: BindingFilter<'a>) -> Self {
         Self {
             vhost,
@@ -70,14 +77,16 @@ impl<'a> BindingScan<'a> {
         }
     }
 
-    /// The copied bindings, in no order. Once sorted, equal ones are one.
+    /// Returns the copied bindings in no particular order. Sort them and remove duplicates before
+    /// use.
     pub fn into_bindings(self) -> Vec<BindingCopy> {
         self.copies
     }
 }
 
 impl Table {
-    /// Looks at the next `most` bindings and copies those that are wanted. Says whether there are more to look at.
+    /// Examines the next `batch_size` slots and copies the bindings that match the filter. Returns
+    /// whether any slots remain.
     pub fn copy_bindings(&self, scan: &mut BindingScan<'_>, batch_size: usize) -> bool {
         let batch_size = u32::try_from(batch_size).unwrap_or(u32::MAX);
         let slab_token = self.bindings.slab_token();
@@ -87,7 +96,7 @@ impl Table {
             scan.next = 0;
             scan.copies.clear();
         }
-        // An object that went away meanwhile has no bindings any more.
+        // An object that was deleted during the scan has no bindings left.
         let Some(slot) = self.resolve_filter(scan.vhost, scan.filter) else {
             return false;
         };
@@ -109,7 +118,7 @@ impl Table {
         until < end
     }
 
-    /// A binding as the table has it, if it is there.
+    /// Returns a copy of the stored binding, if it exists.
     pub fn binding(&self, binding: &Binding) -> Option<BindingCopy> {
         let number = self.find_binding(binding).ok().flatten()?;
         Some(self.copy_binding(number))
@@ -130,7 +139,7 @@ impl Table {
         })
     }
 
-    /// The list that has just what is wanted, if there is one.
+    /// Returns the binding list that contains exactly the filter's matches, if there is one.
     fn list_for_filter(&self, slot: ResolvedFilter) -> Option<(BindingList, ListHead)> {
         match slot {
             ResolvedFilter::Vhost(_) => None,
@@ -145,7 +154,7 @@ impl Table {
         }
     }
 
-    /// Whether there is a binding of that number and it is wanted.
+    /// Returns whether slot `number` holds a binding that matches the filter.
     fn matches_filter(&self, number: u32, slot: ResolvedFilter) -> bool {
         let binding = self.bindings.try_get(number);
         binding.is_some_and(|binding| match slot {

@@ -1,4 +1,4 @@
-//! Cascading deletes (A11, A29, A35), of nodes and virtual hosts too.
+//! Tests of cascading deletes (scenarios A11, A29, A35), membership changes and shard placement.
 
 #![allow(clippy::unwrap_used)]
 
@@ -34,7 +34,7 @@ fn exists(world: &TableFixture, exchange: &str) -> bool {
     world.table.exchange("/", exchange).is_some()
 }
 
-/// A11.
+/// Scenario A11.
 #[test]
 fn auto_delete_exchange_is_deleted_with_last_binding() {
     let mut world = TableFixture::new();
@@ -47,17 +47,17 @@ fn auto_delete_exchange_is_deleted_with_last_binding() {
     world.run_ok(auto_delete("h1", "headers"));
     assert!(
         world.route("t1", "k").is_empty(),
-        "declared anew, it gets nothing"
+        "the redeclared exchange has no bindings"
     );
 
-    // Only a destination, or never bound: stays.
+    // An exchange that was only a destination, or was never bound, is kept.
     world.run_ok(auto_delete("y1", "fanout"));
     world.bind_exchange("t1", "k", "y1");
     world.run_ok(Command::Unbind(exchange_binding("t1", "k", "y1")));
     world.run_ok(auto_delete("z1", "fanout"));
     assert!(exists(&world, "y1") && exists(&world, "z1"));
 
-    // Two bindings: goes with the second, whichever way that goes.
+    // An exchange with two bindings is deleted with the second, however that binding is removed.
     world.run_ok(auto_delete("w1", "direct"));
     world.queue("q2");
     world.run(exclusive("q3", ME));
@@ -93,7 +93,7 @@ fn auto_delete_cascades_through_long_chains_and_cycles() {
     world.run_ok(delete_exchange("a"));
     assert!(
         !exists(&world, "a") && !exists(&world, "b"),
-        "b lost its last binding when a went"
+        "deleting a removes the last binding of b"
     );
     world.assert_consistent();
 }
@@ -148,7 +148,7 @@ fn delete_if_unused_refuses_exchange_with_bindings() {
     world.run_ok(delete("x"));
 }
 
-/// A35.
+/// Scenario A35.
 #[test]
 fn one_command_deletes_thousands_of_bindings() {
     let mut world = TableFixture::new();
@@ -177,7 +177,7 @@ fn one_command_deletes_thousands_of_bindings() {
     world.assert_consistent();
 }
 
-/// A29.
+/// Scenario A29.
 #[test]
 fn node_down_deletes_only_its_exclusive_and_in_memory_queues() {
     let mut world = TableFixture::new();
@@ -185,7 +185,7 @@ fn node_down_deletes_only_its_exclusive_and_in_memory_queues() {
     world.exchange("x1", "topic");
     let (mine, elsewhere) = (session(2, 7), session(1, 7));
     world.run(exclusive("e", mine));
-    // Exclusive but replicated, and ordinary but in that node's memory.
+    // "r" is exclusive but replicated. "m" is not exclusive but is in that node's memory.
     world.run(Command::DeclareQueue(DeclareQueue {
         exclusive: true,
         session: mine,
@@ -230,9 +230,9 @@ fn node_down_deletes_only_its_exclusive_and_in_memory_queues() {
     assert_eq!(
         (world.table.epoch(), world.events.len()),
         (epoch + 1, 0),
-        "it is down already"
+        "the node is already down"
     );
-    // The name is free; the new queue does not belong to the old clean-up.
+    // The name can be reused, and late cleanup of the old session must not delete the new queue.
     world.run(exclusive("e", elsewhere));
     world.run_ok(Command::SessionClosed { session: mine });
     world.run_ok(node_up(2, 2));
@@ -240,7 +240,7 @@ fn node_down_deletes_only_its_exclusive_and_in_memory_queues() {
     assert!(world.table.queue("/", "e").is_some());
     assert!(
         world.table.node(NodeId(2)).unwrap().up,
-        "that was the incarnation before"
+        "the command named the previous incarnation"
     );
     world.assert_consistent();
 }
@@ -256,7 +256,11 @@ fn new_incarnation_ends_previous_one() {
     assert!(refusal.text.contains("has ended"), "{}", refusal.text);
     let epoch = world.table.epoch();
     world.run_ok(node_up(2, 3));
-    assert_eq!(world.table.epoch(), epoch, "nothing new");
+    assert_eq!(
+        world.table.epoch(),
+        epoch,
+        "a repeated command changes nothing"
+    );
     world.assert_consistent();
 }
 
@@ -347,7 +351,7 @@ fn drain_requires_other_nodes_to_be_up() {
     assert_eq!(
         world.mirror[&key[..]],
         [1],
-        "a stored form, never to change"
+        "the stored format must never change"
     );
     world.assert_consistent();
     world.run_ok(drain(1, true));
@@ -358,7 +362,7 @@ fn drain_requires_other_nodes_to_be_up() {
     world.run_ok(node_down(3, 1));
     let down = world.run_refused(drain(2, true));
     assert!(down.code == 406 && down.text.contains("'n3' is down"));
-    // It is drained across restarts, until it is revived or forgotten.
+    // The draining flag survives restarts until the node is revived or forgotten.
     world.run_ok(node_down(1, 1));
     world.run_ok(node_up(1, 2));
     assert!(world.table.is_draining(NodeId(1)));
@@ -406,7 +410,7 @@ fn shard_override_requires_live_node_and_ends_with_it() {
     );
     assert_eq!(world.run_refused(to(8, 1)).code, 406);
     world.assert_consistent();
-    // One that comes back to where the ring puts it is not given to anybody any more.
+    // Moving a shard back to the node that the ring prefers clears its override.
     let replicas = vec![NodeId(2), NodeId(1)];
     world.run_ok(Command::PlaceShards {
         placements: vec![warren_model::command::Placement {
@@ -461,7 +465,7 @@ fn full_restart_deletes_non_durable_exchanges() {
     world.run_ok(node_up(2, 2));
     assert!(
         exists(&world, "t"),
-        "one after the other: some node was up at all times"
+        "a rolling restart keeps one node up at all times"
     );
     world.run_ok(node_down(2, 2));
     world.run_ok(node_down(1, 2));
@@ -577,7 +581,7 @@ fn second_bootstrap_is_refused() {
                 shards: 3
             })
             .text
-            .contains("is founded already")
+            .contains("is already bootstrapped")
     );
     assert_eq!(world.table.cluster(), Some((7, 8)));
 }

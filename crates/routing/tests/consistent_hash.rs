@@ -1,4 +1,5 @@
-//! x-consistent-hash exchanges (A08, A09): balance, exact stability, weights, what is hashed.
+//! Tests of `x-consistent-hash` exchanges (scenarios A08, A09): balance, stability, weights and
+//! hash inputs.
 
 #![allow(clippy::unwrap_used)]
 
@@ -22,7 +23,7 @@ fn world(queues: &[(&str, &str)]) -> TableFixture {
     world
 }
 
-/// Which queue each of many similar keys goes to.
+/// Routes many similar keys and returns the destination queue of each.
 fn assignment(table: &Table) -> Vec<String> {
     let mut route = Route::default();
     (0..KEYS)
@@ -84,7 +85,7 @@ fn key_shares_follow_weights() {
             );
             assert!(
                 (actual - expected).abs() < tolerance,
-                "{weights:?}: q{i} has {actual}, wanted {expected}"
+                "{weights:?}: q{i} has {actual}, expected {expected}"
             );
         }
     }
@@ -94,7 +95,7 @@ fn key_shares_follow_weights() {
 fn adding_or_removing_queue_moves_only_its_keys() {
     let mut world = world(&[("a", "1"), ("b", "2"), ("c", "2"), ("d", "5")]);
     let before = assignment(&world.table);
-    // Adding one moves only what it gains.
+    // Adding a queue moves only the keys that it gains.
     world.queue("e").bind("x", "3", "e");
     let with = assignment(&world.table);
     for (previous, actual) in before.iter().zip(&with) {
@@ -103,7 +104,7 @@ fn adding_or_removing_queue_moves_only_its_keys() {
             "{previous} became {actual}"
         );
     }
-    // Removing one moves only what it had; declared anew, it gets the same keys back.
+    // Removing a queue moves only its keys, and redeclaring it brings them back.
     world.run(delete_queue("c"));
     let without = assignment(&world.table);
     for (previous, actual) in with.iter().zip(&without) {
@@ -138,7 +139,7 @@ fn assignment_is_stable_across_releases() {
     );
 }
 
-/// A08.
+/// Scenario A08.
 #[test]
 fn weights_of_bindings_to_one_queue_add_up() {
     let mut world = world(&[("q1", "1"), ("q2", "1")]);
@@ -157,7 +158,7 @@ fn weights_of_bindings_to_one_queue_add_up() {
     let near = |actual: f64, expected: f64| {
         assert!(
             (actual - expected).abs() < 0.02,
-            "{actual}, wanted {expected}"
+            "{actual}, expected {expected}"
         )
     };
     near(share(&world), 12.0 / 13.0);
@@ -173,7 +174,7 @@ fn weights_of_bindings_to_one_queue_add_up() {
     world.assert_consistent();
 }
 
-/// A09.
+/// Scenario A09.
 #[test]
 fn invalid_weight_is_refused_and_not_stored() {
     let mut world = world(&[("q", "1")]);
@@ -319,6 +320,6 @@ fn exchange_and_queue_with_same_name_share_keys() {
     let behind = shares.iter().filter(|queue| *queue == "behind").count();
     assert!(
         (4500..5500).contains(&behind),
-        "a queue and an exchange of one name draw apart: {behind}"
+        "a queue and an exchange with the same name are scored independently: {behind}"
     );
 }

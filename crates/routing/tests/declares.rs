@@ -1,4 +1,4 @@
-//! Declaring, redeclaring and what refuses it, with RabbitMQ's texts (A01, A02, A27).
+//! Tests of declaring and redeclaring, including RabbitMQ's error texts (scenarios A01, A02, A27).
 
 #![allow(clippy::unwrap_used)]
 
@@ -22,7 +22,7 @@ fn ttl(value: OwnedValue) -> DeclareQueue {
     }
 }
 
-/// A01.
+/// Scenario A01.
 #[test]
 fn redeclare_ignores_integer_width_but_not_type() {
     let mut world = TableFixture::new();
@@ -89,10 +89,7 @@ fn redeclare_ignores_integer_width_but_not_type() {
             (refusal.code, refusal.text.as_str()),
             (406, expected.as_str())
         );
-        assert_eq!(
-            checked, refusal,
-            "what a session checks and what is applied agree"
-        );
+        assert_eq!(checked, refusal, "the check and the applied command agree");
     }
     assert_eq!(world.table.digest(), digest);
     world.queue("plain");
@@ -153,7 +150,7 @@ fn explicit_classic_type_is_equivalent_to_no_type() {
     assert_eq!(world.table.queue("/", "c").unwrap().kind, "classic");
 }
 
-/// A02.
+/// Scenario A02.
 #[test]
 fn exclusive_lock_error_takes_precedence() {
     let mut world = TableFixture::new();
@@ -217,7 +214,7 @@ fn exclusive_lock_error_takes_precedence() {
         world.table.check_queue(&exclusive),
         CheckResult::Equivalent(_)
     ));
-    // The other way round: an ordinary queue is not exclusive to anybody.
+    // Conversely, a shared queue cannot be redeclared as exclusive.
     world.queue("q2");
     assert_eq!(
         world
@@ -262,13 +259,13 @@ fn broker_can_delete_exclusive_queue_by_id() {
     assert_eq!(
         world.run(delete(Some(id))),
         CommandOutcome::Done,
-        "deleting what is missing is fine"
+        "deleting a missing queue succeeds"
     );
     world.queue("q");
     assert_eq!(
         world.run(delete(Some(id))),
         CommandOutcome::Done,
-        "another life of the queue is left alone"
+        "a newer queue with the same name is kept"
     );
     assert!(world.table.queue("/", "q").is_some());
 }
@@ -346,7 +343,7 @@ fn exchange_redeclare_compares_properties_and_alternate_only() {
     );
 }
 
-/// A27.
+/// Scenario A27.
 #[test]
 fn default_exchange_and_reserved_names_are_refused() {
     let mut world = TableFixture::new();
@@ -419,7 +416,7 @@ fn default_exchange_and_reserved_names_are_refused() {
         world.run(Command::DeclareQueue(server_named)),
         CommandOutcome::Queue { created: true, .. }
     ));
-    // A reserved name is refused for what is there as well, before the question whose it is.
+    // A reserved name is refused even if the queue exists, and before the exclusivity check.
     for exclusive in [false, true] {
         let declare = DeclareQueue {
             exclusive,
@@ -597,14 +594,14 @@ fn declare_at_unavailable_location_returns_retry() {
     assert_eq!(
         world.run(Command::DeclareQueue(orphan)),
         CommandOutcome::Retry,
-        "nobody would delete it any more"
+        "the queue of an ended incarnation would never be deleted"
     );
     assert_eq!(world.table.digest(), digest);
     assert!(matches!(
         world.run(at(QueueLocation::Node(NodeId(1), Incarnation(1)))),
         CommandOutcome::Queue { created: true, .. }
     ));
-    // An equivalent redeclare is answered whatever place it proposes.
+    // An equivalent redeclare succeeds regardless of the location it proposes.
     assert!(matches!(
         world.run(at(QueueLocation::Node(NodeId(9), Incarnation(1)))),
         CommandOutcome::Queue { created: false, .. }
@@ -666,7 +663,7 @@ fn shard_group_size_is_maximum_of_its_queues() {
             CommandOutcome::Queue { created: true, .. }
         ));
     }
-    // Declared again it counts once.
+    // A redeclared queue is counted only once.
     world.run(declare("a", 1, 5));
     assert_eq!(sizes(&world), [0, 7, u32::MAX]);
     world.assert_consistent();

@@ -1,4 +1,5 @@
-//! Where messages go: direct, fanout, topic and default exchanges, bindings between exchanges, alternate exchanges.
+//! Tests of routing through direct, fanout, topic and default exchanges, exchange-to-exchange
+//! bindings and alternate exchanges.
 
 #![allow(clippy::unwrap_used)]
 
@@ -115,7 +116,7 @@ fn publish_to_missing_or_internal_exchange_is_refused() {
     ));
 }
 
-/// A05.
+/// Scenario A05.
 #[test]
 fn topic_hash_matches_zero_words_and_star_does_not() {
     let mut world = TableFixture::new();
@@ -151,7 +152,7 @@ fn topic_hash_matches_zero_words_and_star_does_not() {
     world.assert_consistent();
 }
 
-/// A queue needs a name where a pattern may be empty.
+/// Returns the queue name for a pattern. Patterns may be empty, but queue names may not.
 fn pattern_queue(pattern: &str) -> &str {
     if pattern.is_empty() { "empty" } else { pattern }
 }
@@ -173,7 +174,7 @@ fn topic_empty_words_and_embedded_wildcards_are_literal() {
     assert_eq!(
         world.route("t", "*.*"),
         ["two"],
-        "a message's wildcards are plain words"
+        "wildcards in a routing key are literal words"
     );
     assert!(world.route("t", "").is_empty());
 }
@@ -191,7 +192,7 @@ fn topic_pattern_with_many_hashes_matches_quickly() {
     assert!(world.route("t", &format!("{key}.x")).is_empty());
 }
 
-/// A06.
+/// Scenario A06.
 #[test]
 fn empty_binding_key_does_not_leak_between_exchanges() {
     let mut world = TableFixture::new();
@@ -213,7 +214,7 @@ fn empty_binding_key_does_not_leak_between_exchanges() {
     world.assert_consistent();
 }
 
-/// A03.
+/// Scenario A03.
 #[test]
 fn binding_identity_includes_arguments() {
     for kind in ["direct", "fanout", "topic"] {
@@ -246,7 +247,7 @@ fn binding_identity_includes_arguments() {
     }
 }
 
-/// A10.
+/// Scenario A10.
 #[test]
 fn deleting_exchange_removes_incoming_and_outgoing_bindings() {
     let mut world = TableFixture::new();
@@ -312,7 +313,7 @@ fn with_alternate(name: &str, kind: &str, alternate: &str) -> Command {
     })
 }
 
-/// A12.
+/// Scenario A12.
 #[test]
 fn alternate_exchanges_chain_cycle_and_may_be_missing() {
     let mut world = TableFixture::new();
@@ -321,7 +322,7 @@ fn alternate_exchanges_chain_cycle_and_may_be_missing() {
     }
     assert!(
         world.route("x1", "k").is_empty(),
-        "a cycle without queues ends"
+        "a cycle without queues terminates"
     );
     world.queues(&["q1", "q3"]).bind("x3", "k", "q3");
     assert_eq!(world.route("x1", "k"), ["q3"]);
@@ -380,7 +381,7 @@ fn alternate_is_used_only_if_no_own_binding_matches() {
         .bind("amq.fanout", "", "other");
     assert!(
         world.route("x", "k").is_empty(),
-        "x found a binding; where it led to is not its business"
+        "a binding of x matched, even though it leads to no queue"
     );
     assert_eq!(world.route("x", "z"), ["other"]);
 }
@@ -410,7 +411,7 @@ fn explanation_lists_every_step() {
     assert!(!first.bindings[0].matched);
     assert_eq!(
         first.bindings[0].why,
-        "the pattern's word 3 ('c') finds nothing that fits"
+        "pattern word 3 ('c') does not match the routing key"
     );
     assert_eq!(first.alternate_outcome, Some("used: no binding matched"));
     assert_eq!(second.via, ReachedVia::Alternate { of: "x".into() });
@@ -434,7 +435,7 @@ fn bind_with_missing_source_or_destination_is_refused() {
         text(&mut world, exchange_binding("x", "", "none")),
         "no exchange 'none' in vhost '/'"
     );
-    // Unbinding what is not there needs nothing to be there.
+    // Unbind succeeds even if the source or destination is missing.
     world.run_ok(Command::Unbind(binding("none", "", "q")));
     world.run_ok(Command::Unbind(binding("x", "", "none")));
 }

@@ -1,4 +1,4 @@
-//! Headers exchanges (A07 and RabbitMQ's documentation).
+//! Tests of headers exchanges, based on scenario A07 and RabbitMQ's documentation.
 
 #![allow(clippy::unwrap_used)]
 

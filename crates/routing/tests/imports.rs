@@ -1,4 +1,4 @@
-//! Imports: all of it or nothing, and the same as the single commands.
+//! Tests that imports are atomic and equivalent to the corresponding single commands.
 
 #![allow(clippy::unwrap_used)]
 
@@ -113,7 +113,7 @@ fn auto_delete(name: &str) -> DeclareExchange {
     }
 }
 
-/// Everything that there is, new or in a first version.
+/// Returns definitions of every kind. Values that can be updated depend on `version`.
 fn all(version: &str) -> Vec<Definition> {
     let number = i64::try_from(version.len()).unwrap() + 100;
     let mut elsewhere = binding("amq.fanout", "", "far");
@@ -142,7 +142,7 @@ fn all(version: &str) -> Vec<Definition> {
     ]
 }
 
-/// A definition that no table takes.
+/// Returns a definition that is always refused.
 fn bad() -> Definition {
     Definition::Binding(binding("none", "", "q"))
 }
@@ -155,7 +155,7 @@ fn state(world: &TableFixture) -> State {
 
 #[test]
 fn refused_import_is_rolled_back_completely() {
-    // In an empty cluster, and where everything is there in another version or as it is.
+    // Start from an empty cluster, from different definitions, and from identical ones.
     for before in [None, Some("old"), Some("newer")] {
         let mut world = TableFixture::new();
         if let Some(version) = before {
@@ -180,12 +180,12 @@ fn refused_import_is_rolled_back_completely() {
         assert_eq!(world.route("x", "a.b"), ["q"]);
         let done = state(&world);
         world.run_ok(import(&whole));
-        assert_eq!(state(&world), done, "once more");
+        assert_eq!(state(&world), done, "repeating the import changes nothing");
         assert!(world.events.is_empty());
     }
 }
 
-/// Taking back an import's only binding of an exchange must not take the exchange along.
+/// Rolling back an exchange's only binding must not trigger auto-delete.
 #[test]
 fn auto_delete_exchange_survives_failed_import() {
     let mut world = TableFixture::new();
@@ -240,7 +240,7 @@ fn import_is_equivalent_to_single_commands() {
         other.run(command);
     }
     let record_keys = |world: &TableFixture| -> Vec<Vec<u8>> {
-        // A queue's value has its id, which is another one.
+        // Compare only keys, because queue values contain ids, which differ.
         world.table.records().map(|(key, _)| key).collect()
     };
     assert_eq!(record_keys(&one), record_keys(&other));
@@ -273,7 +273,7 @@ fn queue_ids_are_unique_within_entry() {
     assert_eq!(
         ids[0],
         QueueId::new(index, 0),
-        "as it was before there were imports"
+        "ids before the first import are assigned as in older releases"
     );
     ids.sort_unstable();
     ids.dedup();
@@ -382,6 +382,6 @@ fn import_effect_predicts_result() {
     assert_eq!(
         world.table.import_effect(&queues_max(None)),
         ImportEffect::Update,
-        "a limit that goes"
+        "clearing a limit is an update"
     );
 }

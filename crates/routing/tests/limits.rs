@@ -1,4 +1,4 @@
-//! Limits: how many queues a virtual host may have, what is kept of limits, and what goes with their owner.
+//! Tests of the queue limit, and of storing and deleting user and virtual host limits.
 
 #![allow(clippy::unwrap_used)]
 
@@ -57,7 +57,7 @@ fn queue_limit_refuses_new_queue_but_allows_redeclare() {
     world.run(delete_queue("a"));
     world.queue("c");
     world.run_refused(declare("a"));
-    // A lower limit takes nothing away, a negative one is none, and neither is a missing one.
+    // Lowering the limit deletes no queues. A negative or absent limit means unlimited.
     world.run_ok(vhost_limit(VhostLimit::MaxQueues, Some(0)));
     assert_eq!(world.table.queue_count_of("/"), 2);
     assert!(
@@ -112,7 +112,11 @@ fn limits_are_persisted_and_deleted_with_user_or_vhost() {
         world.run_ok(user_limit("u", limit, None));
     }
     assert_eq!(world.table.user_limits("u"), None);
-    assert_eq!(world.table.digest(), without, "nothing of them stays");
+    assert_eq!(
+        world.table.digest(),
+        without,
+        "cleared limits leave no record"
+    );
     world.run_ok(user_limit("u", UserLimit::MaxChannels, Some(3)));
     world.run_ok(Command::DeleteUser { name: "u".into() });
     world.run_ok(user());

@@ -1,4 +1,4 @@
-//! Parameters of virtual hosts: kept as they are given, and gone with their virtual host.
+//! Tests that virtual host parameters are stored verbatim and deleted with their virtual host.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,5 @@
-//! Policies: which one applies, what operators say to it, and alternate exchanges that follow at once.
+//! Tests of policy selection, merging with operator policies, cached policy values and queue
+//! settings.
 #![allow(clippy::unwrap_used)]
 
 mod world;
@@ -53,7 +54,7 @@ fn policy_alternate_exchange_takes_effect_immediately() {
     assert_eq!(
         w.route("x2", "k"),
         ["q"],
-        "of exchanges that come later, too"
+        "the policy applies to exchanges declared later"
     );
     assert!(
         w.route("amq.direct", "k").is_empty(),
@@ -63,7 +64,10 @@ fn policy_alternate_exchange_takes_effect_immediately() {
     w.run_ok(alternate("p", "^y", 0, "lost"));
     assert!(w.route("x", "k").is_empty(), "another pattern");
     w.run_ok(alternate("p", "^x", 0, "missing"));
-    assert!(w.route("x", "k").is_empty(), "passed over");
+    assert!(
+        w.route("x", "k").is_empty(),
+        "a missing alternate is skipped"
+    );
     w.exchange("missing", "fanout").bind("missing", "", "q");
     assert_eq!(w.route("x", "k"), ["q"], "as soon as it exists");
     w.run_ok(delete("p", false));
@@ -201,7 +205,7 @@ fn operator_policy_limits_policy_values() {
     );
 }
 
-/// How many replicas the shard of all these queues gets.
+/// All queues in this test are in shard 0, so its group size reflects their policies.
 #[test]
 fn policy_group_size_takes_effect_immediately() {
     let mut w = TableFixture::new();
@@ -222,12 +226,16 @@ fn policy_group_size_takes_effect_immediately() {
     w.run(declare("q1", "quorum"));
     w.run(declare("c1", "classic"));
     w.run_ok(sized("p", "^c", 0, 9));
-    assert_eq!(size(&w), 0, "it is for quorum queues, as in RabbitMQ");
+    assert_eq!(
+        size(&w),
+        0,
+        "the key applies only to quorum queues, as in RabbitMQ"
+    );
     w.run_ok(sized("p", "^q", 0, 5));
     assert_eq!(size(&w), 5);
     w.run(declare("q2", "quorum"));
     w.run(world::delete_queue("q1"));
-    assert_eq!(size(&w), 5, "of queues that come later, too");
+    assert_eq!(size(&w), 5, "the policy applies to queues declared later");
     w.run(Command::DeclareQueue(DeclareQueue {
         arguments: args([
             ("x-queue-type", text("quorum")),
@@ -235,7 +243,7 @@ fn policy_group_size_takes_effect_immediately() {
         ]),
         ..world::queue("q3")
     }));
-    assert_eq!(size(&w), 7, "the argument is more");
+    assert_eq!(size(&w), 7, "the larger argument wins");
     w.run(world::delete_queue("q3"));
     let other = args([("max-length", OwnedValue::I64(1))]);
     w.run_ok(Command::PutPolicy(policy("o", "2$", 1, other.clone())));
@@ -336,7 +344,7 @@ fn topic_permissions_are_persisted_and_deleted_with_user_or_vhost() {
     w.assert_consistent();
 }
 
-/// A restored table routes by its policies, too.
+/// Restoring a table must rebuild the cached alternate exchanges.
 #[test]
 fn restored_table_routes_by_policy() {
     let mut w = TableFixture::new();
@@ -366,7 +374,7 @@ fn invalid_or_repeated_policy_changes_nothing() {
     };
     assert_eq!(w.run_refused(Command::PutPolicy(elsewhere)).code, 530);
     assert_eq!(w.table.digest(), before);
-    // The same again is no change.
+    // Setting an identical policy again changes no records.
     w.run_ok(alternate("p", ".*", 0, "a"));
     let mut applied = ApplyOutput::default();
     let index = w.table.index() + 1;
@@ -399,7 +407,7 @@ fn policy_with_unsupported_key_skips_queue() {
     assert_eq!(
         applying(&w, "quorum"),
         ["ha-params", "o"],
-        "as older nodes have it"
+        "keys are ignored, as on older nodes"
     );
     assert_eq!(w.table.group_size(ShardId(0)), 0);
 
@@ -416,7 +424,7 @@ fn policy_with_unsupported_key_skips_queue() {
     assert_eq!(of_exchange.policy, Some("max-age"));
 }
 
-/// A world at the level of rules, with the queue `q`.
+/// Returns a cluster with the queue `q`, at the feature level that enables queue settings.
 fn world_with_settings(arguments: Vec<u8>) -> TableFixture {
     let mut w = TableFixture::new();
     w.run(Command::DeclareQueue(DeclareQueue {
@@ -426,7 +434,7 @@ fn world_with_settings(arguments: Vec<u8>) -> TableFixture {
     assert_eq!(
         queue_settings(&w),
         QueueSettings::default(),
-        "not all nodes can obey them yet"
+        "settings are inactive until all nodes support them"
     );
     w.run_ok(Command::RaiseLevel { level: 3 });
     w

@@ -1,4 +1,5 @@
-//! Random commands: routing against a naive matcher over the listed bindings, digests against restored tables, replicas against each other.
+//! Property tests with random commands. They compare routing with a naive matcher, digests with
+//! those of restored tables, and replicas with each other.
 
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
 
@@ -25,7 +26,8 @@ fn queue_name() -> impl Strategy<Value = String> {
     (0..6u8).prop_map(|i| format!("q{i}"))
 }
 
-/// Keys that are weights, patterns and plain words at once, of a small alphabet so that they meet.
+/// Generates keys that serve as weights, patterns or plain words. The alphabet is small so that
+/// keys often match.
 fn key() -> impl Strategy<Value = String> {
     let word = prop_oneof![3 => Just("a"), 3 => Just("b"), 2 => Just("#"), 2 => Just("*"), 1 => Just("1"), 1 => Just("")];
     prop_oneof![5 => prop::collection::vec(word, 0..4).prop_map(|words| words.join(".")), 2 => Just("2".to_owned())]
@@ -102,7 +104,7 @@ fn declare_exchange() -> impl Strategy<Value = Command> {
         })
 }
 
-/// Policies that say how many replicas queues get, and others that apply in their place.
+/// Generates policies that set a replica count, and others that can override them.
 fn policy() -> impl Strategy<Value = Command> {
     let size = prop::option::of(1..6i64).prop_map(|size| match size {
         Some(size) => args([("target-group-size", OwnedValue::I64(size))]),
@@ -163,7 +165,7 @@ fn declare_queue() -> impl Strategy<Value = Command> {
     )
 }
 
-/// Constructors of commands that set a limit.
+/// Generates constructors of commands that set a limit.
 fn limit_command() -> impl Strategy<Value = fn(Option<i64>) -> Command> {
     fn queues(value: Option<i64>) -> Command {
         Command::SetVhostLimit {
@@ -231,7 +233,7 @@ fn single_command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Single commands, and imports, of which most are refused somewhere in the middle.
+/// Generates single commands and imports. Most of the imports are refused partway through.
 fn command() -> impl Strategy<Value = Command> {
     let definitions =
         prop::collection::vec(single_command(), 1..12).prop_map(|commands| Command::Import {
@@ -257,7 +259,7 @@ fn bootstrapped_table() -> Table {
     table
 }
 
-/// The plainest reading of the rules, over what the table lists.
+/// A reference implementation of routing that uses only the table's listings.
 mod naive {
     use super::*;
 
@@ -331,7 +333,8 @@ mod naive {
         }
     }
 
-    /// Names of the queues; `hash` is what routing over consistent-hash exchanges alone is asked for, whose choice has its own tests.
+    /// Returns the names of the destination queues. For consistent-hash exchanges it uses the
+    /// table's own choice, which has separate tests.
     pub fn route(
         table: &Table,
         exchange: &str,
@@ -378,7 +381,8 @@ mod naive {
                         queues.insert(name);
                     }
                     Destination::Exchange(name) => {
-                        // An alternate that is missing now may not be marked as visited: it cannot be.
+                        // A missing alternate is also marked as visited, which is harmless because
+                        // it is skipped anyway.
                         if visited.insert(name.clone()) {
                             pending.push(name);
                         }
@@ -389,7 +393,7 @@ mod naive {
         queues
     }
 
-    /// The one destination that a consistent-hash exchange chooses, according to its explanation.
+    /// Returns the destination that a consistent-hash exchange chooses, according to `explain`.
     fn hash_destination(
         table: &Table,
         exchange: &str,
@@ -422,7 +426,7 @@ fn routed(table: &Table, publish: &Publish<'_>) -> BTreeSet<String> {
     table.route(publish, &mut route).unwrap();
     assert!(
         route.queues.windows(2).all(|pair| pair[0].id < pair[1].id),
-        "each once, in order"
+        "queues are unique and sorted by id"
     );
     route
         .queues
@@ -468,7 +472,7 @@ proptest! {
         let mut mirror: std::collections::BTreeMap<Vec<u8>, Vec<u8>> = one.records().collect();
         for (at, commands) in entries.into_iter().enumerate() {
             if at == cut {
-                // From here on, the other one is a table that was restored.
+                // From here on, `other` is a restored table.
                 other = Table::restore(other.records(), other.index()).unwrap();
             }
             let (mut left, mut right) = (ApplyOutput::default(), ApplyOutput::default());
@@ -488,7 +492,7 @@ proptest! {
         prop_assert_eq!(&records, &mirror.into_iter().collect::<Vec<_>>());
         let restored = Table::restore(records.into_iter(), one.index()).unwrap();
         prop_assert_eq!(restored.digest(), one.digest());
-        // Values derived from policies as they change equal those derived from all of them at once.
+        // Incrementally updated policy caches must equal those computed from scratch.
         prop_assert_eq!(group_sizes(&restored), group_sizes(&one));
         prop_assert_eq!(group_sizes(&other), group_sizes(&one));
     }

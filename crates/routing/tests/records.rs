@@ -1,4 +1,4 @@
-//! Records: their exact bytes, and what restoring refuses.
+//! Tests of the exact bytes of stored records, and of the errors that `restore` reports.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,7 +13,7 @@ use warren_protocol::OwnedValue;
 use warren_routing::{RoutingRecordError, Table};
 use world::{ME, TableFixture, args, binding, exchange, exchange_binding, queue, text};
 
-/// One of everything.
+/// Returns a table with the records that the golden file covers.
 fn full() -> TableFixture {
     let mut world = TableFixture::new();
     world.run_ok(Command::MoveShard {

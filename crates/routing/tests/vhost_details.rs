@@ -1,4 +1,4 @@
-//! The details of virtual hosts, and the type that they give to queues.
+//! Tests of virtual host metadata and the default queue type.
 
 #![allow(clippy::unwrap_used)]
 
@@ -67,7 +67,7 @@ fn untyped_queue_gets_default_type() {
     assert_eq!(kind(&world, "new"), "quorum");
     let typed = args([("x-queue-type", text("quorum"))]);
     assert_eq!(world.table.queue("/", "new").unwrap().arguments, typed);
-    // One that cannot be of that type is not.
+    // A queue whose flags do not allow the default type is classic.
     for (name, durable, exclusive, auto_delete) in [
         ("transient", false, false, false),
         ("exclusive", true, true, false),
@@ -95,7 +95,7 @@ fn untyped_queue_gets_default_type() {
     };
     world.run(Command::DeclareQueue(named));
     assert_eq!(kind(&world, "named"), "classic");
-    // The other type's arguments are the other type's.
+    // Arguments are validated against the default type.
     let priorities = DeclareQueue {
         arguments: args([("x-max-priority", 5.into())]),
         ..queue("priorities")
@@ -128,7 +128,7 @@ fn redeclare_is_compared_with_current_default_type() {
         again,
         CommandOutcome::Queue { created: false, .. }
     ));
-    // As it is exported, it can be declared again.
+    // The exported arguments allow the queue to be redeclared.
     let view = world.table.queue("/", "old").unwrap();
     let arguments = world.table.redeclarable_arguments(&view).into_owned();
     assert_eq!(arguments, args([("x-queue-type", text("classic"))]));

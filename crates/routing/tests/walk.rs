@@ -1,4 +1,4 @@
-//! Copying bindings some at a time, while the table changes.
+//! Tests of incremental binding scans, including scans of a table that changes.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,7 +9,7 @@ use warren_model::command::Destination;
 use warren_routing::{BindingCopy, BindingFilter, BindingScan, BindingView, Table};
 use world::{TableFixture, args, binding, text};
 
-/// Bindings of two exchanges to two queues and an exchange.
+/// Returns a table with bindings from two exchanges to two queues and an exchange.
 fn world() -> TableFixture {
     let mut world = TableFixture::new();
     world.queues(&["a", "b"]).exchange("x", "topic");

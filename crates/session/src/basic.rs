@@ -1,4 +1,8 @@
-//! basic.* but publish: prefetch, consumers, gets, settlement.
+//! Channel handlers for the `basic` class except basic.publish: prefetch, consumers, basic.get, and
+//! settlement (ack, nack, reject, recover).
+//!
+//! `Channel::handle_method` dispatches to them. A handler either replies at once or sends a request
+//! to the host and replies when that completes.
 
 use crate::channel::{Channel, MIN_GETTER_LIMIT};
 use crate::connection::SessionCore;
@@ -28,13 +32,14 @@ impl Channel {
             self.set_global_prefetch(core, count, host);
         } else {
             self.prefetch = count;
-            // RabbitMQ lifts the shared limit here: who wants both asks for this one first.
+            // RabbitMQ clears the channel-wide limit here. A client that wants both limits must set
+            // the per-consumer one first.
             self.set_global_prefetch(core, 0, host);
         }
         self.write_reply(core, false, Method::BasicQosOk)
     }
 
-    /// Sets the limit that the channel's consumers share; 0 lifts it.
+    /// Sets the channel-wide prefetch limit; 0 removes it.
     fn set_global_prefetch(&mut self, core: &mut SessionCore, limit: u32, host: &mut impl Host) {
         let was_limited = self.global_prefetch.limit > 0;
         self.global_prefetch.limit = limit;
@@ -97,7 +102,8 @@ impl Channel {
             subscription,
             terms: consumer_options(m),
             tag,
-            // A client that cannot be told would wait for ever.
+            // A client without cancel notifications would never notice the cancellation and would
+            // wait forever.
             cancel_on_failover: core.consumer_cancel_notify
                 && m.arguments.get("x-cancel-on-ha-failover") == Some(wire::Value::Bool(true)),
         };
@@ -120,7 +126,7 @@ impl Channel {
     ) -> Result<FrameOutcome, ProtocolError> {
         let tag = m.consumer_tag.as_str()?.as_bytes();
         let Some(consumer) = self.tags.remove(tag) else {
-            // RabbitMQ answers cancelling what is not there, too.
+            // Like RabbitMQ, reply with cancel-ok even if the consumer does not exist.
             return self.write_reply(
                 core,
                 m.no_wait,
@@ -181,7 +187,9 @@ impl Channel {
         )
     }
 
-    /// Bounds what a client that gets from ever new queues makes the session and its host remember. No get is under way.
+    /// Releases the getters that have no unacked messages once there are too many getters. This
+    /// bounds the memory that the session and its host use for a client that calls basic.get on
+    /// many different queues. Must not be called while a get is in flight.
     fn release_idle_getters(&mut self, core: &mut SessionCore, host: &mut impl Host) {
         if self.getters.len() < self.getters_max {
             return;
@@ -200,7 +208,7 @@ impl Channel {
         self.getters_max = MIN_GETTER_LIMIT.max(2 * self.getters.len());
     }
 
-    /// ack, nack, reject. An error settles nothing.
+    /// Handles basic.ack, basic.nack and basic.reject. If it fails, no delivery is settled.
     pub(crate) fn settle(
         &mut self,
         core: &mut SessionCore,
@@ -225,7 +233,7 @@ impl Channel {
         host: &mut impl Host,
     ) -> Result<FrameOutcome, ProtocolError> {
         if multiple {
-            // 0 stands for all there are; any other tag must be open itself, as RabbitMQ has it.
+            // Tag 0 selects all deliveries. As in RabbitMQ, any other tag must itself be unacked.
             if tag != 0 && !self.unacked.contains(tag) {
                 return Err(unknown_tag(tag));
             }
@@ -268,7 +276,8 @@ pub(crate) fn unknown_tag(tag: u64) -> ProtocolError {
     Refusal::precondition_failed(format!("unknown delivery tag {tag}")).into()
 }
 
-/// The terms in arguments that the host has checked.
+/// Extracts the consumer's priority and timeout from its arguments, which the host has already
+/// validated.
 fn consumer_options(consume: &wire::BasicConsume<'_>) -> ConsumerOptions {
     let number = |name| consume.arguments.get(name)?.as_integer();
     let priority = number("x-priority").unwrap_or(0);
@@ -279,7 +288,7 @@ fn consumer_options(consume: &wire::BasicConsume<'_>) -> ConsumerOptions {
     }
 }
 
-/// A short string from bytes that came from one.
+/// Wraps bytes that were decoded from a short string and therefore fit into one.
 pub(crate) fn short(bytes: &[u8]) -> ShortStr<'_> {
     ShortStr::new(bytes).unwrap_or_default()
 }

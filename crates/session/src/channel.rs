@@ -1,14 +1,20 @@
-//! One channel's state, and what happens to a frame on it.
+//! The state of one AMQP channel, and the dispatch of its frames to method handlers.
+//!
+//! `Session` calls `Channel::handle_frame` for each frame of an open channel.
 //!
 //! ```text
-//!            channel.open                    fault, or channel.close
+//!            channel.open                    error, or channel.close
 //!   (none) ───────────────▶ Open ──────────────────────────────▶ Closing
 //!      ▲                                                            │ close-ok, of either side
 //!      └────────────────────────────────────────────────────────────┘
 //! ```
-//! While Closing, all frames but channel.close and channel.close-ok are ignored.
-//! If the channel had consumers, or got messages, what closes it is said only when a [`Request::Fence`] behind their release is answered.
-//! Until then a close-ok cannot mean the server's close, and a close of the client's is answered behind it.
+//!
+//! In state `Closing`, all frames except channel.close and channel.close-ok are ignored.
+//!
+//! If the channel had consumers or used basic.get, it releases them and then sends a
+//! [`HostRequest::Fence`]. The server's close or close-ok is written only when the fence completes.
+//! Until then, a close-ok from the client is ignored, since the client cannot have seen the
+//! server's close, and a close from the client gets its close-ok after the server's close.
 
 use crate::confirms::Confirms;
 use crate::connection::SessionCore;
@@ -28,7 +34,8 @@ use warren_protocol::{
     ShortStr, UNEXPECTED_FRAME, method_id,
 };
 
-/// So many queues that a channel gets from are remembered in any case.
+/// Number of getters that a channel may keep before it releases idle ones. A getter is the consumer
+/// entry that tracks a channel's basic.get deliveries from one queue.
 pub(crate) const MIN_GETTER_LIMIT: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,12 +44,13 @@ pub(crate) enum ChannelState {
     Closing,
 }
 
-/// The method that closes a channel.
+/// The method that the server sends to close a channel.
 #[derive(Debug)]
 enum CloseMethod {
-    /// The client's close is answered.
+    /// channel.close-ok, in reply to the client's close.
     CloseOk,
-    /// The server's own close; if the client's crosses it, close-ok for that follows.
+    /// channel.close. `crossed` is set if the client sent its own close meanwhile; close-ok then
+    /// follows.
     Close {
         code: u16,
         text: String,
@@ -58,31 +66,32 @@ pub(crate) struct Channel {
     /// The publish whose content is arriving frame by frame.
     pub(crate) content: Option<Box<PartialPublish>>,
     pub(crate) confirms: Option<Confirms>,
-    /// From tx.select on.
+    /// The current transaction. Set from tx.select on.
     pub(crate) transaction: Option<Box<Transaction>>,
     pub(crate) reply_consumer: Option<ReplyConsumer>,
-    /// Listed among the channels whose confirms are to be flushed.
+    /// Whether the channel is on the list of channels with confirms to flush.
     pub(crate) dirty: bool,
     pub(crate) unacked: UnackedTags,
     pub(crate) last_tag: u64,
-    /// Consumer tag to consumer number.
+    /// Maps consumer tags to consumer numbers.
     pub(crate) tags: BTreeMap<Vec<u8>, u32>,
-    /// Queue id to the number under which this channel's gets from it are held.
+    /// Maps a queue id to the consumer number that tracks this channel's basic.get deliveries from
+    /// that queue.
     pub(crate) getters: BTreeMap<u64, u32>,
-    /// With so many getters, the idle ones are let go.
+    /// Number of getters at which the idle ones are released.
     pub(crate) getters_max: usize,
-    /// Prefetch of consumers to come (basic.qos without global).
+    /// Prefetch count for new consumers (basic.qos without `global`).
     pub(crate) prefetch: u32,
     pub(crate) global_prefetch: GlobalPrefetch,
-    /// Requests without an answer, or whose answer waits for an earlier one's.
+    /// Requests that are in flight, or whose reply is waiting for an earlier request's reply.
     pub(crate) pending: VecDeque<PendingRequest>,
-    /// Whole frames that wait until `pending` is empty; the connection counts their bytes.
+    /// Complete frames that wait until `pending` is empty. The connection accounts for their size.
     pub(crate) backlog: BytesMut,
-    /// The queue that an empty queue name stands for.
+    /// The most recently declared queue, which an empty queue name refers to.
     pub(crate) last_queue: Option<String>,
     /// The channel's message counts.
     pub(crate) counts: SampledCounts,
-    /// The method to send when this fence is answered.
+    /// The id of the pending fence, and the method to send when it completes.
     pending_close: Option<(u64, CloseMethod)>,
 }
 
@@ -111,7 +120,8 @@ impl Channel {
         }
     }
 
-    /// A frame of an open channel. Faults close the channel or the connection; the caller knows which method to name.
+    /// Handles a frame of an open channel. On an error, the caller closes the channel or the
+    /// connection and supplies the offending method's id.
     pub(crate) fn handle_frame(
         &mut self,
         core: &mut SessionCore,
@@ -255,21 +265,21 @@ impl Channel {
             | Method::TxRollbackOk => Err(ProtocolError::Connection(
                 warren_protocol::COMMAND_INVALID,
                 format!(
-                    "COMMAND_INVALID - method '{}' is not for a server, or not on this channel",
+                    "COMMAND_INVALID - method '{}' cannot be sent by a client on this channel",
                     method.name()
                 ),
             )),
         }
     }
 
-    /// Counts something, for the channel and for the session.
+    /// Applies `update` to the message counts of both the channel and the session.
     #[inline]
     pub(crate) fn count(&mut self, core: &mut SessionCore, update: impl Fn(&mut MessageCounts)) {
         update(&mut self.counts.now);
         update(&mut core.counts);
     }
 
-    /// Writes a reply unless the client wants none.
+    /// Writes a reply method unless the client set `no_wait`.
     pub(crate) fn write_reply(
         &self,
         core: &mut SessionCore,
@@ -282,7 +292,8 @@ impl Channel {
         Ok(FrameOutcome::Done)
     }
 
-    /// Confirms that are due go before the channel does: what they cover was taken.
+    /// Writes the confirms that are due. Also called before a close, because the messages that they
+    /// cover were accepted.
     pub(crate) fn flush_confirms(&mut self, core: &mut SessionCore) {
         if let Some(confirms) = &mut self.confirms {
             let confirmed = confirms.flush(self.number, &mut core.out);
@@ -290,8 +301,10 @@ impl Channel {
         }
     }
 
-    /// Everything that the channel holds goes back to the queues, and its consumers go.
-    /// The farewell is said when the queues know it: what the client does next, on whatever connection, finds the messages back.
+    /// Requeues the channel's unacked messages, removes its consumers and enters state `Closing`.
+    ///
+    /// The close method is sent only after the queues have processed the release, so the client's
+    /// next operation, on any connection, sees the requeued messages.
     fn release_all(
         &mut self,
         core: &mut SessionCore,
@@ -357,14 +370,14 @@ impl Channel {
         }
     }
 
-    /// The fence's answer, if it is the one that the channel waits for.
+    /// Sends the pending close method if `id` is the fence that the channel is waiting for.
     pub(crate) fn handle_fence_reply(&mut self, core: &mut SessionCore, id: u64) {
         if let Some((_, close_method)) = self.pending_close.take_if(|(fence, _)| *fence == id) {
             self.write_close_method(core, close_method);
         }
     }
 
-    /// The server closes the channel.
+    /// Closes the channel from the server's side with an error.
     pub(crate) fn fail(
         &mut self,
         core: &mut SessionCore,
@@ -386,7 +399,7 @@ impl Channel {
         );
     }
 
-    /// A frame while the channel is being closed.
+    /// Handles a frame in state `Closing`.
     pub(crate) fn handle_frame_while_closing(
         &mut self,
         core: &mut SessionCore,
@@ -399,14 +412,16 @@ impl Channel {
             (Some((20, 40)), None) => Method::ChannelCloseOk.write(self.number, &mut core.out),
             (Some((20, 40)), Some((_, CloseMethod::Close { crossed, .. }))) => *crossed = true,
             (Some((20, 41)), None) => core.channel_closed = true,
-            // Its close is about to be answered, or there is nothing yet that close-ok could answer.
+            // Either the client's close is about to get its close-ok, or the server has not yet
+            // sent a close that this close-ok could acknowledge.
             (Some((20, 40)), Some((_, CloseMethod::CloseOk))) | (Some((20, 41)), Some(_)) => {}
             (Some(_) | None, _) => {}
         }
     }
 }
 
-/// As in RabbitMQ 4.3, a message goes `back` as failed by basic.reject, and not by basic.nack.
+/// Returns the settlement for a nack or reject: `on_requeue` if `requeue` is set, otherwise a
+/// discard. As in RabbitMQ 4.3, basic.reject counts as a failed delivery and basic.nack does not.
 fn rejection_settlement(requeue: bool, on_requeue: Settlement) -> Settlement {
     if requeue {
         on_requeue

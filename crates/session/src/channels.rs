@@ -1,14 +1,14 @@
-//! A connection's open channels, by number.
+//! The open channels of a connection, keyed by channel number.
 //!
-//! The negotiated channel_max bounds how many channels are open, not what numbers they have, as in
-//! RabbitMQ: a client may use 65535 first. Low numbers, which clients use, are looked up by index,
-//! because every publish does so; the others in a map, so that no number costs more memory than its
-//! channel.
+//! As in RabbitMQ, the negotiated `channel_max` limits how many channels are open and not their
+//! numbers: a client may open channel 65535 first. Every publish looks up its channel, so the low
+//! numbers that clients normally use index a vector. Higher numbers go into a map, so that a high
+//! number costs no more memory than the channel itself.
 
 use crate::channel::Channel;
 use std::collections::BTreeMap;
 
-/// Numbers below are looked up by index.
+/// Channel numbers below this limit index the vector.
 const INDEXED: u16 = 2048;
 
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub(crate) struct Channels {
 }
 
 impl Channels {
-    /// How many there are.
+    /// Returns the number of open channels.
     pub(crate) fn len(&self) -> usize {
         self.open
     }
@@ -40,7 +40,7 @@ impl Channels {
         self.high.get_mut(&number).map(|channel| &mut **channel)
     }
 
-    /// Takes a channel in under its number, in the place of what had that number.
+    /// Inserts a channel, replacing any channel with that number.
     pub(crate) fn insert(&mut self, channel: Channel) {
         let number = channel.number;
         let index = usize::from(number);
@@ -68,7 +68,7 @@ impl Channels {
         *self = Self::default();
     }
 
-    /// All of them, by number.
+    /// Iterates over the channels in ascending order of number.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Channel> {
         let low = self.low.iter().flatten();
         low.chain(self.high.values()).map(|channel| &**channel)

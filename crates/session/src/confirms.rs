@@ -1,40 +1,46 @@
-//! Publisher confirms of one channel: which publishes are still open, and which acks to send.
+//! Publisher confirms of one channel: tracks unconfirmed publishes and writes their acks and nacks.
 //!
-//! Flow: each publish is pushed with the number of outcomes to wait for; outcomes decide it;
-//! [`Confirms::flush`] writes as few acks as tell it all: one `multiple` ack for each run of the
-//! decided front, single ones for what was decided ahead of it, a nack for each that failed.
-//! Invariants: `base` is the first publish that is not yet reported; a reported one ahead of the
-//! front stays in `open` until the front reaches it. A `multiple` ack never runs over a nack:
-//! clients that put answers into order before they pass them on would take the nacked one for
-//! acked. Numbers ("sequences") go on where the session's earlier channels stopped, so that a late
-//! outcome of a closed channel is never taken for one of the channel that has its number now;
-//! clients see them counted from 1.
+//! The channel pushes each publish with the number of outcomes that the host will report for it. A
+//! publish is decided when all have arrived. [`Confirms::flush`] coalesces the decided publishes
+//! into as few frames as possible: one `multiple` ack for each run of successes at the front, a
+//! single ack for each success beyond the first undecided publish, and a nack for each failure.
+//!
+//! # Invariants
+//!
+//! - `base` is the first unreported publish. A later publish that was reported out of order stays
+//!   in `open` until the front reaches it.
+//! - A `multiple` ack never spans a nack. Clients that sort confirms before processing them would
+//!   treat the nacked publish as acked.
+//! - Sequence numbers continue from those of the session's earlier channels, so a late outcome for
+//!   a closed channel is never attributed to a new channel that reuses its number. Clients see
+//!   delivery tags that start at 1.
 
 use std::collections::VecDeque;
 use warren_protocol::{BasicAck, BasicNack, Method};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ConfirmState {
-    /// So many outcomes to come; the flag says that one has failed.
+    /// Undecided: the number of outstanding outcomes, and whether any outcome so far was a failure.
     Open(u32, bool),
-    /// Decided, not reported yet.
+    /// Decided (`true` for an ack) but not yet reported to the client.
     Decided(bool),
-    /// Reported ahead of the front.
+    /// Reported out of order, while an earlier publish was undecided.
     Reported(bool),
 }
 
 #[derive(Debug)]
 pub(crate) struct Confirms {
-    /// The last sequence before this channel's first.
+    /// The sequence number before this channel's first. Subtracting it yields the client's delivery
+    /// tag.
     tag_offset: u64,
     base: u64,
     open: VecDeque<ConfirmState>,
-    /// Decided since the last flush, in that order.
+    /// Publishes decided since the last flush, in order of decision.
     newly_decided: Vec<u64>,
 }
 
 impl Confirms {
-    /// Numbers begin after `floor`.
+    /// Creates a tracker whose first sequence number is `tag_offset + 1`.
     pub(crate) fn new(tag_offset: u64) -> Self {
         Self {
             tag_offset,
@@ -44,19 +50,19 @@ impl Confirms {
         }
     }
 
-    /// The number of the next publish.
+    /// Returns the sequence number of the next publish.
     #[inline]
     pub(crate) fn next(&self) -> u64 {
         self.base + self.open.len() as u64
     }
 
-    /// Publishes that wait for an outcome.
+    /// Returns the number of publishes that are waiting for an outcome.
     pub(crate) fn unconfirmed(&self) -> u64 {
         let waits = |state: &&ConfirmState| matches!(state, ConfirmState::Open(..));
         self.open.iter().filter(waits).count() as u64
     }
 
-    /// A publish with so many outcomes to come; none: it is decided.
+    /// Adds a publish that expects `outcomes` outcomes. With 0, it succeeds immediately.
     #[inline]
     pub(crate) fn push(&mut self, outcomes: u32) {
         if outcomes == 0 {
@@ -67,13 +73,13 @@ impl Confirms {
         }
     }
 
-    /// A publish that is refused from the start.
+    /// Adds a publish that has already failed.
     pub(crate) fn push_failed(&mut self) {
         self.newly_decided.push(self.next());
         self.open.push_back(ConfirmState::Decided(false));
     }
 
-    /// One outcome of publish `sequence`.
+    /// Records one outcome of publish `sequence`. Ignores unknown and already decided publishes.
     #[inline]
     pub(crate) fn record_outcome(&mut self, sequence: u64, ok: bool) {
         let Some(state) = sequence
@@ -93,7 +99,7 @@ impl Confirms {
         }
     }
 
-    /// Writes what can be reported. Returns how many publishes that confirms.
+    /// Writes acks and nacks for all decided publishes. Returns the number of publishes acked.
     pub(crate) fn flush(&mut self, channel: u16, out: &mut Vec<u8>) -> u64 {
         if self.newly_decided.is_empty() {
             return 0;
@@ -142,7 +148,7 @@ impl Confirms {
     }
 }
 
-/// Publishes at the front that one ack tells of.
+/// Consecutive successful publishes at the front, which one ack covers.
 struct AckRun {
     last: u64,
     count: u64,
@@ -239,7 +245,7 @@ mod tests {
             ]
         );
         c.record_outcome(7, true);
-        assert_eq!(flushed(&mut c), [], "an outcome too many changes nothing");
+        assert_eq!(flushed(&mut c), [], "a surplus outcome is ignored");
         c.record_outcome(8, true);
         c.record_outcome(6, true);
         assert_eq!(

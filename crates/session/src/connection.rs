@@ -1,13 +1,19 @@
-//! The connection: handshake, channel 0, and the hand-out of frames to channels.
+//! The connection state machine: parses the client's bytes, handles channel 0, and dispatches other
+//! frames to their channels.
 //!
 //! ```text
 //!                                                                 ┌──▶ Ending ──┐
 //! Header ──▶ StartOk (─▶ Login) ──▶ TuneOk ──▶ Open ──▶ Running ──┼──▶ Closing ─┼──▶ Closed
 //!    └──────────┴───────────┴──────────┴─────────┘                └─────────────┘
 //! ```
-//! During the handshake and where the peer cannot be talked to, a close leads to Closed at once; faults lead to Closing in all phases but Header.
-//! Ending: the client has closed; close-ok follows when exclusive queues are gone and queues have back what was held.
-//! Closing: the server has sent connection.close and waits for close-ok; all other frames are ignored.
+//!
+//! - `Ending`: the client has sent connection.close. The server sends close-ok once the
+//!   connection's exclusive queues are deleted and its unacked messages are requeued.
+//! - `Closing`: the server has sent connection.close and waits for close-ok, ignoring all other
+//!   frames. A protocol error leads here from every phase except `Header`.
+//!
+//! The connection goes directly to `Closed` if the client closes during the handshake, or if a
+//! close handshake with the client is impossible.
 
 use crate::channel::{Channel, ChannelState};
 use crate::channels::Channels;
@@ -26,33 +32,36 @@ use warren_protocol::{
     RawFrame, ShortStr, UNEXPECTED_FRAME, method_id, parse_frame, write_heartbeat,
 };
 
-/// When channels have so many bytes of frames waiting for replies, the connection is not read from.
+/// Maximum total size in bytes of the channels' backlogs. At this limit the session stops consuming
+/// input.
 const BACKLOG_MAX: usize = 1024 * 1024;
 
-/// Where the connection stands.
+/// The state of the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
     /// Waits for the protocol header.
     Header,
-    /// Waits for connection.start-ok, or for the answer to its challenge.
+    /// Waits for connection.start-ok, or for connection.secure-ok after a challenge.
     StartOk,
-    /// Waits for the host's verdict on the login; the client is not listened to meanwhile.
+    /// Waits for the host to check the credentials. No input is consumed meanwhile.
     Login,
     /// Waits for connection.tune-ok.
     TuneOk,
     /// Waits for connection.open.
     Open,
-    /// In use.
+    /// The handshake is complete and channels can be used.
     Running,
-    /// The client has closed; close-ok follows when all that belonged to the connection is gone.
+    /// The client has sent connection.close. The server sends close-ok once the connection's
+    /// resources are released.
     Ending,
     /// Waits for connection.close-ok.
     Closing,
-    /// Over: write out what is left and close the socket.
+    /// The connection has ended. The host should write the remaining output and close the socket.
     Closed,
 }
 
-/// The state that channels share.
+/// Connection state that channel handlers need. It is separate from `Session` so that it can be
+/// borrowed together with a channel.
 #[derive(Debug)]
 pub(crate) struct SessionCore {
     pub(crate) out: Vec<u8>,
@@ -68,15 +77,15 @@ pub(crate) struct SessionCore {
     pub(crate) dirty: Vec<u16>,
     /// Set by a channel that has just been closed.
     pub(crate) channel_closed: bool,
-    /// The highest number that a publish of a closed channel had.
+    /// The highest publish sequence number used by any closed channel.
     pub(crate) last_sequence: u64,
-    /// Requests without an answer, or whose answer waits for an earlier one's, over all channels.
+    /// Total length of all channels' `pending` lists.
     pub(crate) pending_requests: usize,
     /// The message counts of all channels.
     pub(crate) counts: MessageCounts,
-    /// Bytes of publishes that have begun to arrive or wait for a commit, over all channels.
+    /// Total bytes, over all channels, of publishes that are partially received or uncommitted.
     pub(crate) unfinished: Arc<AtomicU64>,
-    /// Bytes of channels' frames that wait.
+    /// Total bytes in all channels' backlogs.
     backlog: usize,
     last_request: u64,
 }
@@ -88,7 +97,7 @@ impl SessionCore {
     }
 }
 
-/// A client connection.
+/// The protocol state of one client connection and its channels.
 #[derive(Debug)]
 pub struct Session {
     pub(crate) core: SessionCore,
@@ -101,17 +110,17 @@ pub struct Session {
     pub(crate) authentication_failure_close: bool,
     pub(crate) connection_blocked: bool,
     blocked: bool,
-    /// The fence whose answer ends the connection, in phase Ending.
+    /// In phase `Ending`, the id of the fence whose completion triggers close-ok.
     last_fence: Option<u64>,
     pub(crate) client: String,
     /// The client's properties: raw field table entries.
     pub(crate) client_properties: Vec<u8>,
     pub(crate) mechanism: String,
-    /// The user that the client's certificate stands for: it may log in with EXTERNAL.
+    /// The user named by the client's TLS certificate, who may log in with SASL EXTERNAL.
     pub(crate) certificate_user: Option<String>,
-    /// The user whose password connection.secure has asked for.
+    /// The user whose password connection.secure has requested.
     pub(crate) challenged_user: Option<Vec<u8>>,
-    /// A login was refused, for the log.
+    /// The reason why the login was refused, for the log.
     pub(crate) refused_login: Option<String>,
     pub(crate) login_succeeded: Option<bool>,
 }
@@ -119,12 +128,13 @@ pub struct Session {
 /// The result of [`Session::step`].
 pub(crate) enum Step {
     Consumed(usize),
-    /// Nothing: more bytes are needed, or the host must be able to take publishes again.
+    /// Nothing was consumed: more bytes are needed, or the host must first become able to accept
+    /// publishes.
     Wait,
 }
 
 impl Session {
-    /// A connection that has just been accepted.
+    /// Creates the session for a newly accepted connection.
     pub fn new(session: SessionId, identity: ServerIdentity, limits: Limits) -> Self {
         let core = SessionCore {
             out: Vec::new(),
@@ -167,29 +177,30 @@ impl Session {
         }
     }
 
-    /// The client has shown a certificate, checked by the host, that stands for this user: it may
-    /// log in with SASL EXTERNAL, which is offered to it if the host admits the user. Before the
-    /// first input.
+    /// Sets the user named by the client's TLS certificate, which the host has verified. SASL
+    /// EXTERNAL is offered if the host accepts that user. Call this before the first
+    /// [`Session::input`].
     pub fn set_certificate_user(&mut self, user: String) {
         self.certificate_user = Some(user);
     }
 
-    /// Where the connection stands.
+    /// Returns the state of the connection.
     pub fn phase(&self) -> Phase {
         self.phase
     }
 
-    /// Bytes to send; the host takes them from the front.
+    /// Returns the output buffer. The host sends and removes bytes from its front.
     pub fn out(&mut self) -> &mut Vec<u8> {
         &mut self.core.out
     }
 
-    /// The negotiated heartbeat in seconds, 0 for none; known from phase Open on.
+    /// Returns the negotiated heartbeat in seconds, or 0 if disabled. Valid from phase `Open` on.
     pub fn heartbeat_s(&self) -> u16 {
         self.heartbeat_s
     }
 
-    /// The user who has logged in, or wants to: whether it may is [`Session::login_succeeded`].
+    /// Returns the user name that the client presented. It is authenticated only if
+    /// [`Session::login_succeeded`] returns `Some(true)`.
     pub fn user(&self) -> &str {
         &self.core.user
     }
@@ -199,7 +210,7 @@ impl Session {
         &self.core.vhost
     }
 
-    /// The name that the client gives itself.
+    /// Returns the client's `connection_name` property, or else its `product` property.
     pub fn client(&self) -> &str {
         &self.client
     }
@@ -214,12 +225,12 @@ impl Session {
         &self.mechanism
     }
 
-    /// How many channels may be open and the largest frame, as agreed on; 0 for no limit.
+    /// Returns the negotiated `channel_max` and `frame_max`; 0 means unlimited.
     pub fn negotiated_limits(&self) -> (u16, u32) {
         (self.channel_max, self.core.frame_max)
     }
 
-    /// Whether the client has been told that publishing is blocked.
+    /// Returns whether connection.blocked was sent and not yet followed by connection.unblocked.
     pub fn is_blocked(&self) -> bool {
         self.blocked
     }
@@ -229,23 +240,25 @@ impl Session {
         self.refused_login.as_deref()
     }
 
-    /// Whether the login succeeded; none until there is a verdict.
+    /// Returns whether the login succeeded, or `None` if it is undecided.
     pub fn login_succeeded(&self) -> Option<bool> {
         self.login_succeeded
     }
 
-    /// Whether the client understands that the server cancels a consumer.
+    /// Returns whether the client announced the `consumer_cancel_notify` capability.
     pub fn supports_cancel_notify(&self) -> bool {
         self.core.consumer_cancel_notify
     }
 
-    /// Open channels.
+    /// Returns the number of open channels.
     pub fn channel_count(&self) -> usize {
         self.channels.len()
     }
 
-    /// Takes bytes from the client, and returns how many of them it is done with. Offer the rest again with more behind it, or, when all of it was
-    /// there already, after something has changed: a reply, or the host's ability to take publishes.
+    /// Processes bytes from the client and returns how many were consumed.
+    ///
+    /// The caller must pass the remaining bytes again when more input arrives, after a reply, and
+    /// when the host can accept publishes again.
     pub fn input(&mut self, buf: &[u8], host: &mut impl Host) -> usize {
         let mut done = 0;
         while done < buf.len() {
@@ -296,7 +309,7 @@ impl Session {
                     (0, 0),
                     host,
                 );
-                // There is no telling where the next frame begins, so close-ok cannot be waited for.
+                // The next frame boundary is unknown, so close-ok could not be parsed.
                 self.phase = Phase::Closed;
                 return Step::Consumed(buf.len());
             }
@@ -356,7 +369,7 @@ impl Session {
             Phase::Header | Phase::StartOk | Phase::Login | Phase::TuneOk => {
                 self.limits.initial_frame_max
             }
-            // No limit agreed: a whole message in one frame, with room for its frame.
+            // No limit was negotiated. Cap the payload at the size of the largest message.
             Phase::Open | Phase::Running | Phase::Ending | Phase::Closing | Phase::Closed
                 if self.core.frame_max == 0 =>
             {
@@ -368,7 +381,8 @@ impl Session {
         }
     }
 
-    /// A frame on a channel's number. `raw` is the whole frame.
+    /// Dispatches a frame with a non-zero channel number, or appends it to the channel's backlog.
+    /// `raw` is the encoded frame.
     fn handle_channel_frame(
         &mut self,
         frame: &RawFrame<'_>,
@@ -395,7 +409,8 @@ impl Session {
         FrameOutcome::Done
     }
 
-    /// Hands a frame to its channel, or opens that.
+    /// Passes a frame to its channel. If the channel does not exist, the frame must be
+    /// channel.open.
     fn dispatch(&mut self, frame: &RawFrame<'_>, host: &mut impl Host) -> FrameOutcome {
         let number = frame.channel;
         let Some(channel) = self.channels.get_mut(number) else {
@@ -455,7 +470,8 @@ impl Session {
         }
     }
 
-    /// The answer to a request of a channel; on channel 0, of the connection.
+    /// Completes request `id` of channel `number`. Channel 0 denotes a request of the connection
+    /// itself.
     pub fn reply(&mut self, number: u16, id: u64, reply: HostReply, host: &mut impl Host) {
         if self.phase == Phase::Ending && number == 0 && self.last_fence == Some(id) {
             Method::ConnectionCloseOk.write(0, &mut self.core.out);
@@ -474,7 +490,7 @@ impl Session {
         self.drain_backlog(number, host);
     }
 
-    /// Goes on with frames that waited, of all channels: after the host can take publishes again.
+    /// Retries the backlogs of all channels. Call this when the host can accept publishes again.
     pub fn resume(&mut self, host: &mut impl Host) {
         let waiting = self.channels.iter().filter(|c| !c.backlog.is_empty());
         let numbers: Vec<u16> = waiting.map(|channel| channel.number).collect();
@@ -504,14 +520,16 @@ impl Session {
                 FrameOutcome::Stall | FrameOutcome::HostBusy => break,
             }
         }
-        // A channel that is gone has taken all of it, or the connection is over.
+        // If the channel no longer exists, its backlog was consumed completely or the connection
+        // has ended.
         if let Some(channel) = self.channels.get_mut(number) {
             channel.backlog = backlog;
         }
     }
 
-    /// Whether this is a connection.close that would drop frames behind a request without an
-    /// answer, such as a declare with nowait: its client cannot know that they wait.
+    /// Returns whether `frame` is a connection.close that would drop frames queued behind a pending
+    /// no-wait request, such as a declare. The client cannot know that those frames are still
+    /// waiting, so the close must wait too.
     fn close_would_drop_backlog(&self, frame: &RawFrame<'_>) -> bool {
         let waits = |c: &Channel| !c.backlog.is_empty() && c.pending.iter().any(|p| p.no_wait);
         frame.kind == FrameKind::Method
@@ -522,12 +540,14 @@ impl Session {
             && self.channels.iter().any(waits)
     }
 
-    /// Channels with frames that wait; their confirms and replies will set them going, or [`Session::resume`].
+    /// Returns whether any channel has frames in its backlog. They are retried by
+    /// [`Session::reply`] and [`Session::resume`].
     pub fn has_backlog(&self) -> bool {
         self.channels.iter().any(|c| !c.backlog.is_empty())
     }
 
-    /// One outcome of a publish.
+    /// Records one outcome of the publish `sequence` on channel `number`.
+    /// [`Session::flush_confirms`] writes the resulting ack or nack.
     #[inline]
     pub fn confirm(&mut self, number: u16, sequence: u64, ok: bool) {
         if let Some(channel) = self.channels.get_mut(number)
@@ -567,13 +587,14 @@ impl Session {
         }
     }
 
-    /// The server closes the connection. `text` begins with the code's name.
+    /// Closes the connection from the server's side. `text` must begin with the name of the reply
+    /// code.
     pub fn close(&mut self, code: u16, text: &str, method: (u16, u16), host: &mut impl Host) {
         if matches!(self.phase, Phase::Ending | Phase::Closing | Phase::Closed) {
             return;
         }
         if self.phase == Phase::Header {
-            // Nobody there who is known to understand a close.
+            // The peer has not sent the AMQP header, so it may not understand connection.close.
             self.phase = Phase::Closed;
             return;
         }
@@ -589,7 +610,7 @@ impl Session {
         self.phase = Phase::Closing;
     }
 
-    /// An operator or the node itself ends the connection (320).
+    /// Closes the connection with 320 (CONNECTION_FORCED), on behalf of an operator or the node.
     pub fn force_close(&mut self, reason: &str, host: &mut impl Host) {
         self.close(
             CONNECTION_FORCED,
@@ -608,12 +629,13 @@ impl Session {
         (self.core.pending_requests, self.core.backlog) = (0, 0);
     }
 
-    /// Adds a heartbeat to what is to be sent.
+    /// Appends a heartbeat frame to the output.
     pub fn heartbeat(&mut self) {
         write_heartbeat(&mut self.core.out);
     }
 
-    /// An alarm starts or ends: clients that understand it are told, once each.
+    /// Sends connection.blocked (`Some`) or connection.unblocked (`None`) if the state has changed
+    /// and the client supports these methods.
     pub fn set_blocked(&mut self, reason: Option<&str>) {
         if self.phase != Phase::Running
             || !self.connection_blocked
@@ -645,7 +667,7 @@ impl Session {
         }
     }
 
-    /// A frame on channel 0, or any during the handshake.
+    /// Handles a frame on channel 0, or any frame during the handshake.
     fn handle_connection_frame(
         &mut self,
         frame: &RawFrame<'_>,
@@ -673,7 +695,8 @@ impl Session {
                 self.flush_confirms();
                 self.release_channels(host);
                 if self.phase == Phase::Running {
-                    // Close-ok says that exclusive queues are gone and what was held is back.
+                    // close-ok promises that exclusive queues are deleted and unacked messages are
+                    // requeued, so wait for a fence.
                     self.phase = Phase::Ending;
                     let id = self.core.next_request();
                     self.last_fence = Some(id);
@@ -704,7 +727,7 @@ impl Session {
 fn method_of(frame: &RawFrame<'_>) -> (u16, u16) {
     match frame.kind {
         FrameKind::Method => method_id(frame.payload).unwrap_or_default(),
-        // A fault in content is basic.publish's.
+        // Errors in content frames are attributed to basic.publish.
         FrameKind::Header | FrameKind::Body | FrameKind::Heartbeat => (60, 40),
     }
 }

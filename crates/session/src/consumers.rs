@@ -1,4 +1,14 @@
-//! The session's side of its consumers: what they are delivered, and the prefetch limit that a channel's consumers share.
+//! The session's side of its consumers: writes deliveries, handles server-side cancellation, and
+//! enforces the channel-wide prefetch limit.
+//!
+//! The host calls the `Session` methods in this module when a queue leader (the node that serves a
+//! queue) sends a message or an event for a consumer. Consumers are identified by a number that is
+//! unique within the session.
+//!
+//! Two kinds of flow control apply. *Credit* is a window in bytes per consumer, which the session
+//! replenishes as it writes deliveries. *Prefetch permits* implement basic.qos with `global`: a
+//! channel's queues may have different leaders, so each leader must obtain a permit from the
+//! session for every delivery.
 
 use crate::basic::short;
 use crate::channel::{Channel, ChannelState};
@@ -13,9 +23,10 @@ use warren_protocol::{
     BasicCancel, BasicGetOk, CLASS_BASIC, Method, RESOURCE_ERROR, write_content, write_deliver,
 };
 
-/// Credit goes back to a queue's owner in pieces of at least so many bytes.
+/// Minimum number of bytes of credit that is returned to the queue leader at a time.
 const CREDIT_BATCH_BYTES: u32 = Credit::WINDOW.bytes / 8;
-/// Bytes of a consumer's arguments that are kept at most: a connection may have many consumers.
+/// Maximum size in bytes of the consumer arguments that are kept for display. It is small because a
+/// connection may have many consumers.
 const SHOWN_ARGUMENTS_MAX: usize = 1024;
 
 /// A message for one of the session's consumers.
@@ -23,9 +34,9 @@ const SHOWN_ARGUMENTS_MAX: usize = 1024;
 pub struct ConsumerDelivery<'a> {
     /// The consumer's number.
     pub consumer: u32,
-    /// Position, to settle it by.
+    /// The message's position in its queue, used to settle it.
     pub position: u64,
-    /// It was delivered before.
+    /// Whether the message may have been delivered before.
     pub redelivered: bool,
     /// The message.
     pub message: Message<'a>,
@@ -35,23 +46,24 @@ pub struct ConsumerDelivery<'a> {
 pub(crate) struct ConsumerEntry {
     pub(crate) channel: u16,
     pub(crate) tag: Vec<u8>,
-    /// To show to operators: raw entries of a field table, none of one that is large.
+    /// The consumer's arguments as raw field table entries, for display to operators. Empty if they
+    /// are too large.
     pub(crate) arguments: Box<[u8]>,
     pub(crate) no_ack: bool,
     pub(crate) needs_permits: bool,
-    /// Subscribed; a getter never is.
+    /// Whether the consumer is subscribed. Always false for a getter.
     pub(crate) active: bool,
-    /// consume-ok is written.
+    /// Whether consume-ok has been written.
     pub(crate) consume_ok_sent: bool,
-    /// Its queue went away before consume-ok could be written.
+    /// Whether the queue was deleted or lost before consume-ok could be written.
     pub(crate) queue_lost: bool,
-    /// Gets are outside of prefetch limits.
+    /// Whether this entry tracks basic.get deliveries, which are exempt from prefetch limits.
     getter: bool,
     unacked: u32,
     credit_due: u32,
-    /// Leave that it was granted and has not used or given back.
+    /// Prefetch permits that were granted and are neither used nor returned.
     granted: u32,
-    /// Listed among those that wait for leave.
+    /// Whether the consumer is in the channel's list of consumers waiting for permits.
     waiting: bool,
 }
 
@@ -74,7 +86,7 @@ impl ConsumerEntry {
         }
     }
 
-    /// Remembers what it was declared with.
+    /// Keeps the consumer's arguments for display, unless they are too large.
     pub(crate) fn with_arguments(mut self, arguments: &[u8]) -> Self {
         if arguments.len() <= SHOWN_ARGUMENTS_MAX {
             self.arguments = arguments.into();
@@ -94,21 +106,25 @@ impl ConsumerEntry {
         self.unacked > 0
     }
 
-    /// The owner forgets leave when it hears of this, and so does the session.
+    /// Sets whether the consumer needs prefetch permits, and discards its permits. The queue leader
+    /// discards them too when it is notified of the change.
     pub(crate) fn set_needs_permits(&mut self, needs_permits: bool) {
         (self.needs_permits, self.granted, self.waiting) = (needs_permits, 0, false);
     }
 }
 
-/// basic.qos with global: at most `limit` unacknowledged deliveries over all consumers of a
-/// channel. Consumers that do not acknowledge use up none of it, and wait like the others while
-/// there is none. Owners ask for leave; all of the room is granted to one at a time, which gives
-/// back at once what it cannot use.
-/// Invariant: `granted` is the sum of the channel's consumers' own, so what a consumer that goes
-/// had of it is free again.
+/// The channel-wide prefetch limit (basic.qos with `global`): at most `limit` unacked deliveries
+/// over all consumers of a channel.
+///
+/// Queue leaders request permits. All free permits go to one consumer at a time, whose leader
+/// immediately returns those it cannot use. No-ack consumers do not count against the limit, but
+/// like the others they wait while it is exhausted.
+///
+/// Invariant: `granted` is the sum of `granted` over the channel's consumers, so removing a
+/// consumer frees its permits.
 #[derive(Debug, Default)]
 pub(crate) struct GlobalPrefetch {
-    /// 0: none.
+    /// The limit; 0 means unlimited.
     pub(crate) limit: u32,
     /// Unacknowledged deliveries to consumers.
     used: u32,
@@ -123,13 +139,14 @@ impl GlobalPrefetch {
             .saturating_sub(self.granted)
     }
 
-    /// The limit is set or lifted: whoever needs leave asks anew.
+    /// Discards all permits and permit requests when the limit is set or removed. Leaders that
+    /// still need permits request them again.
     pub(crate) fn reset_permits(&mut self) {
         self.granted = 0;
         self.waiting.clear();
     }
 
-    /// `consumer` goes.
+    /// Frees the permits of a departing consumer and removes it from the waiting list.
     fn remove_consumer(&mut self, number: u32, entry: &mut ConsumerEntry) {
         self.granted -= std::mem::take(&mut entry.granted);
         if std::mem::take(&mut entry.waiting) {
@@ -148,7 +165,7 @@ impl SessionCore {
         Ok(number)
     }
 
-    /// Grants what room there is to the first consumer that waits for it.
+    /// Grants all free permits to the first waiting consumer.
     pub(crate) fn grant_permits(&mut self, prefetch: &mut GlobalPrefetch, host: &mut impl Host) {
         while prefetch.free_permits() > 0
             && let Some(number) = prefetch.waiting.pop_front()
@@ -164,7 +181,7 @@ impl SessionCore {
         }
     }
 
-    /// A consumer is no longer subscribed; its entry stays while it holds messages.
+    /// Marks a consumer as unsubscribed. Its entry remains while it has unacked messages.
     pub(crate) fn deactivate_consumer(
         &mut self,
         number: u32,
@@ -183,7 +200,7 @@ impl SessionCore {
         self.grant_permits(prefetch, host);
     }
 
-    /// Settles a message, which may be the last that a cancelled consumer holds.
+    /// Settles one delivery. Removes a cancelled consumer if this was its last unacked message.
     #[inline]
     pub(crate) fn settle(
         &mut self,
@@ -209,8 +226,8 @@ impl SessionCore {
 }
 
 impl Session {
-    /// A message for a consumer. One for a channel that is closed is dropped, and false comes back:
-    /// its owner puts it back when it hears of the close.
+    /// Writes a delivery to a consumer. Returns false and drops the delivery if the consumer or its
+    /// channel is gone; the queue leader requeues the message when it processes the close.
     #[inline]
     pub fn deliver(&mut self, d: &ConsumerDelivery<'_>, host: &mut impl Host) -> bool {
         let core = &mut self.core;
@@ -269,7 +286,8 @@ impl Session {
         true
     }
 
-    /// The message that a [`crate::Request::Get`] found.
+    /// Writes basic.get-ok with the message that a [`crate::HostRequest::Get`] returned, and
+    /// completes that request.
     pub fn deliver_get(
         &mut self,
         channel: u16,
@@ -322,8 +340,8 @@ impl Session {
         self.reply(channel, id, HostReply::Done, host);
     }
 
-    /// Everything that waits for an acknowledgement: consumer, position and time of delivery, for a
-    /// queue's new leader that does not know.
+    /// Calls `each` with the consumer, position and delivery time of every unacked message. The
+    /// host reports these to a queue's new leader, which has no record of them.
     pub fn for_each_unacked(&self, mut each: impl FnMut(u32, u64, u64)) {
         for channel in self.channels.iter() {
             let deliveries = channel
@@ -336,8 +354,9 @@ impl Session {
         }
     }
 
-    /// A queue's leader says what a consumer does not hold of what it said it does: while its link was cut, others were given it. The client may settle it, to no
-    /// effect.
+    /// Marks deliveries that the queue leader no longer attributes to `consumer`, because they went
+    /// to other consumers while the peer link was down. The client may still settle them, which has
+    /// no effect.
     pub fn mark_deliveries_lost(&mut self, consumer: u32, positions: &[u64]) {
         let mut positions = positions.to_vec();
         positions.sort_unstable();
@@ -346,8 +365,9 @@ impl Session {
         }
     }
 
-    /// A consumer has held messages for too long, and its queue has cancelled it. A client that
-    /// cannot be told so, or that got them one by one, loses its channel instead.
+    /// Handles a consumer that its queue has cancelled for exceeding the acknowledgement timeout.
+    /// Sends basic.cancel, or closes the channel if the client does not support cancel
+    /// notifications or fetched the messages with basic.get.
     pub fn handle_consumer_timeout(
         &mut self,
         consumer: u32,
@@ -379,7 +399,7 @@ impl Session {
         }
     }
 
-    /// A queue's owner has messages for a consumer that needs leave.
+    /// Handles a queue leader's request for prefetch permits for a consumer.
     pub fn request_permits(&mut self, consumer: u32, host: &mut impl Host) {
         let Some(entry) = self.core.consumers.get_mut(&consumer) else {
             return;
@@ -387,7 +407,8 @@ impl Session {
         let Some(channel) = self.channels.get_mut(entry.channel) else {
             return;
         };
-        // If it needs none any more its owner is about to hear so.
+        // If the consumer no longer needs permits, its queue leader is about to be notified of
+        // that.
         if entry.active && entry.needs_permits && !entry.waiting {
             entry.waiting = true;
             channel.global_prefetch.waiting.push_back(consumer);
@@ -395,7 +416,8 @@ impl Session {
         self.core.grant_permits(&mut channel.global_prefetch, host);
     }
 
-    /// Leave that was granted and not used. After a change of owner, which may have taken leave with it: `u32::MAX`, all there was.
+    /// Returns unused prefetch permits to the channel. After a leader change, which may have lost
+    /// permits, pass `u32::MAX` to return all of the consumer's permits.
     pub fn return_permits(&mut self, consumer: u32, unused: u32, host: &mut impl Host) {
         let Some(entry) = self.core.consumers.get_mut(&consumer) else {
             return;
@@ -409,7 +431,8 @@ impl Session {
         self.core.grant_permits(&mut channel.global_prefetch, host);
     }
 
-    /// A consumer's queue is gone, or its owner is: the consumer is told, if the client announced that it understands.
+    /// Cancels a consumer whose queue or queue leader is gone. Sends basic.cancel if the client
+    /// supports cancel notifications.
     pub fn cancel_consumer(&mut self, consumer: u32, host: &mut impl Host) {
         let Some(entry) = self.core.consumers.get_mut(&consumer) else {
             return;
@@ -418,14 +441,14 @@ impl Session {
             return;
         }
         if !entry.consume_ok_sent {
-            // The client does not know of it yet: first consume-ok, then this.
+            // The client does not know this consumer yet, so basic.cancel must wait for consume-ok.
             entry.queue_lost = true;
             return;
         }
         let Some(channel) = self.channels.get_mut(entry.channel) else {
             return;
         };
-        // It may be this channel that deletes the queue: first delete-ok, then this.
+        // If this channel is deleting the queue, basic.cancel must wait for delete-ok.
         let first = channel.pending.front_mut().map(|p| &mut p.continuation);
         if let Some(Continuation::Deleted(lost)) = first {
             lost.push(consumer);
@@ -446,7 +469,8 @@ impl Channel {
             return;
         };
         let tag = entry.tag.clone();
-        // Not there: the client is cancelling it itself and will get its answer.
+        // If the tag is absent, the client is cancelling the consumer itself and will get
+        // cancel-ok.
         let known = self.tags.get(&tag) == Some(&consumer);
         if known {
             self.tags.remove(&tag);
@@ -461,7 +485,8 @@ impl Channel {
         }
     }
 
-    /// The getter of the get with this id, if the channel still waits for it.
+    /// Returns the consumer number and the `no_ack` flag of the pending basic.get with this request
+    /// id.
     fn pending_get(&self, id: u64) -> Option<(u32, bool)> {
         let pending = self.pending.iter().find(|p| p.id == id)?;
         if let Continuation::Get(consumer, no_ack) = pending.continuation {

@@ -1,6 +1,8 @@
-//! The handshake: protocol header, login, tuning, and the opening of the virtual host.
+//! The connection handshake: protocol header, authentication, tuning and connection.open.
 //!
-//! Each step is called in the phase that waits for it, and moves the connection on to the next phase or refuses it.
+//! `Session` calls each handler in the phase that expects its method. The handler advances to the
+//! next phase or refuses the connection. This module also closes sessions whose user or virtual
+//! host is deleted.
 
 use crate::connection::{Phase, Session, Step};
 use crate::offer::ServerIdentity;
@@ -12,10 +14,11 @@ use warren_protocol::{
     Table,
 };
 
-/// The header of 0-9. Its clients are served as those of 0-9-1, as RabbitMQ does: the two are alike enough.
+/// The protocol header of AMQP 0-9. Like RabbitMQ, the server treats such clients as 0-9-1 clients,
+/// since the two versions are close enough.
 const HEADER_0_9: [u8; 8] = *b"AMQP\x01\x01\0\x09";
 
-/// No user's name is longer.
+/// Maximum length of a user name in bytes.
 const USER_BYTES_MAX: usize = 255;
 
 impl Session {
@@ -30,8 +33,8 @@ impl Session {
         if compared < PROTOCOL_HEADER.len() {
             return Step::Wait;
         }
-        // Some clients take EXTERNAL as soon as it is offered, also those that have a password, and
-        // show a certificate for the sake of TLS alone.
+        // Some clients choose EXTERNAL whenever it is offered, even if they have a password and
+        // present a certificate only for TLS. Offer it only if it would succeed.
         let certified = self.certificate_user.as_ref();
         let may_be_external =
             certified.is_some_and(|user| host.authenticate_external(user).is_ok());
@@ -112,14 +115,11 @@ impl Session {
             let reason = format!("malformed response for mechanism {}", self.mechanism);
             return self.apply_login_result(Err(reason), host);
         };
-        // A name that a client makes up must not fill the log.
+        // Truncate the name so that a client cannot flood the log.
         let shown = &user[..user.len().min(USER_BYTES_MAX)];
         self.core.user = String::from_utf8_lossy(shown).into_owned();
         if shown.len() < user.len() {
-            let reason = format!(
-                "the user's name has {} bytes: nobody's is so long",
-                user.len()
-            );
+            let reason = format!("user name is too long ({} bytes)", user.len());
             return self.apply_login_result(Err(reason), host);
         }
         self.phase = Phase::Login;
@@ -128,15 +128,16 @@ impl Session {
         }
     }
 
-    /// The host's verdict on a login that took time; the error is for the log. Then go on with [`Session::input`].
+    /// Completes a login that the host checked asynchronously. The error text is for the log. Call
+    /// [`Session::input`] again afterwards.
     pub fn complete_login(&mut self, result: Result<(), String>, host: &mut impl Host) {
         if self.phase == Phase::Login {
             self.apply_login_result(result, host);
         }
     }
 
-    /// A user was deleted: the session ends if it is theirs (320), or is refused if it is still
-    /// logging in.
+    /// Handles the deletion of a user. Closes the connection with 320 if it belongs to that user,
+    /// or refuses the login if it is still being checked.
     pub fn user_deleted(&mut self, user: &str, host: &mut impl Host) {
         if self.core.user != user {
             return;
@@ -145,19 +146,21 @@ impl Session {
         match self.phase {
             Phase::Login => self.apply_login_result(Err(reason), host),
             Phase::TuneOk | Phase::Open | Phase::Running => self.force_close(&reason, host),
-            // Nobody has logged in, or the session ends already.
+            // No user has logged in yet, or the connection is already closing.
             Phase::Header | Phase::StartOk | Phase::Ending | Phase::Closing | Phase::Closed => {}
         }
     }
 
-    /// A virtual host was deleted: the session ends if it uses that (320).
+    /// Handles the deletion of a virtual host. Closes the connection with 320 if it uses that
+    /// virtual host.
     pub fn vhost_deleted(&mut self, vhost: &str, host: &mut impl Host) {
         if self.phase == Phase::Running && self.core.vhost == vhost {
             self.force_close(&format!("vhost '{vhost}' is deleted"), host);
         }
     }
 
-    /// Goes on to tuning, or refuses the login as far as the client understands that.
+    /// Sends connection.tune after a successful login. After a failed one, sends connection.close
+    /// if the client supports `authentication_failure_close`, and otherwise drops the connection.
     fn apply_login_result(&mut self, result: Result<(), String>, host: &mut impl Host) {
         self.login_succeeded = Some(result.is_ok());
         match result {
@@ -220,7 +223,8 @@ impl Session {
     }
 }
 
-/// Checks one tuned value against what was offered: 0 means no limit on both sides.
+/// Checks a value from connection.tune-ok against the minimum and the server's offer. For both
+/// `value` and `offered`, 0 means unlimited.
 fn check_tuned(name: &str, value: u32, minimum: u32, offered: u32) -> Result<(), ProtocolError> {
     let text = if value != 0 && value < minimum {
         format!("negotiated {name} = {value} is lower than the minimum allowed value ({minimum})")
@@ -263,7 +267,7 @@ fn server_properties(identity: &ServerIdentity) -> OwnedTable {
         ),
         ("node", &identity.node_name),
         ("platform", "Warren"),
-        // Clients choose their ways by these two; Warren's ways are RabbitMQ's.
+        // Clients select their behaviour by product and version, and Warren behaves like RabbitMQ.
         ("product", "RabbitMQ"),
         ("version", &identity.compatible_version),
         ("warren_version", &identity.version),

@@ -1,4 +1,8 @@
-//! The services that a session needs from the node that hosts it.
+//! The interface between a session and the node that hosts it.
+//!
+//! A session calls [`Host`] for authentication, routing table lookups, publishes and settlements.
+//! These calls never block. An operation that must wait, such as a Raft proposal or a call to a
+//! queue leader, is started as a [`HostRequest`] and completed later with a [`HostReply`].
 
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue};
 use warren_model::{
@@ -11,112 +15,123 @@ use warren_model::{
 pub struct Publish<'a> {
     /// Channel number.
     pub channel: u16,
-    /// The publish's number, when the channel confirms: outcomes come back through [`crate::Session::confirm`] with it. Grows by one with each publish of a
-    /// channel, and is never used twice for a channel number in a session, so that outcomes of a closed channel mean nothing to the next one of its number.
+    /// The sequence number, if the channel is in confirm mode. The host passes it to
+    /// [`crate::Session::confirm`] with each outcome.
+    ///
+    /// It increases by one per publish and is never reused for a channel number within a session,
+    /// so outcomes for a closed channel cannot affect a later channel with that number.
     pub sequence: Option<u64>,
     /// Exchange.
     pub exchange: &'a [u8],
     /// Routing key.
     pub routing_key: &'a [u8],
-    /// Properties from the flags word on; checked for form.
+    /// The property list, starting at the flags word. It is known to be well-formed.
     pub properties: &'a [u8],
     /// Body.
     pub body: &'a [u8],
 }
 
-/// The outcome of a publish.
+/// The immediate result of passing a publish to the host.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PublishStatus {
-    /// On its way to queues; so many outcomes will come back if it has a sequence.
+    /// The message was routed. If it has a sequence number, the host will report this number of
+    /// outcomes.
     Routed(u32),
-    /// No queue.
+    /// The message matched no queue.
     Unroutable,
-    /// Not allowed.
+    /// The publish was refused.
     Refused(Refusal),
-    /// Not now: offer it again.
+    /// The host cannot accept the publish now; retry it later.
     Busy,
-    /// This node may not route and has waited for as long as it may.
+    /// The node may not route at present, and the wait for that to change has timed out.
     Unavailable(String),
 }
 
-/// The local routing table's verdict on a declaration, before it is proposed.
+/// The result of checking a declaration against the local routing table before proposing it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DeclareCheck {
-    /// It changes nothing: this is its outcome. Safe to answer, since the table is current.
+    /// The declaration changes nothing and has this outcome. The table is current, so the session
+    /// can reply without a proposal.
     Equivalent(CommandOutcome),
-    /// It will change the table.
+    /// The declaration will change the table.
     New,
-    /// It will be refused.
+    /// The declaration is refused.
     Refused(Refusal),
 }
 
-/// Something whose answer comes later through [`crate::Session::reply`].
+/// An asynchronous operation, which the host completes by calling [`crate::Session::reply`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HostRequest {
-    /// A metadata command. Answer: [`Reply::Outcome`].
+    /// Proposes a metadata command. Reply: [`HostReply::Outcome`].
     Propose(Command),
-    /// Numbers of a queue. Answer: [`Reply::Counts`].
+    /// Fetches a queue's message and consumer counts. Reply: [`HostReply::Counts`].
     Count(QueueRef),
-    /// A new consumer. Answer: [`Reply::Done`] or refused.
+    /// Starts a consumer. Reply: [`HostReply::Done`] or a refusal.
     Consume {
-        /// Its number in this session.
+        /// The consumer's number in this session.
         consumer: u32,
         /// The queue.
         queue: QueueRef,
-        /// How it is served.
+        /// The acknowledgement mode, exclusivity and prefetch.
         subscription: Subscription,
-        /// The terms that its arguments set.
+        /// The options set by the consumer's arguments.
         terms: ConsumerOptions,
-        /// Its tag, to show to people.
+        /// The consumer tag, for display.
         tag: Vec<u8>,
-        /// It is to be cancelled when its queue gets another leader (`x-cancel-on-ha-failover`).
+        /// Whether to cancel the consumer when the queue's leader changes
+        /// (`x-cancel-on-ha-failover`).
         cancel_on_failover: bool,
     },
-    /// A consumer goes. Answer: [`Reply::Done`], when the queue, if it is deleted with its last consumer, is gone everywhere.
+    /// Cancels a consumer. Reply: [`HostReply::Done`]. If this auto-deletes the queue, the reply
+    /// waits until all nodes have applied the deletion.
     Cancel {
-        /// Its number.
+        /// The consumer's number.
         consumer: u32,
     },
-    /// basic.get. Answer: [`Reply::GetDelivery`], by [`crate::Session::deliver_get`].
+    /// basic.get. The host calls [`crate::Session::deliver_get`] with the message, or replies with
+    /// [`HostReply::Empty`].
     Get {
-        /// The number under which messages got from this queue are held.
+        /// The consumer number that tracks the channel's unacked gets from this queue.
         consumer: u32,
         /// The queue.
         queue: QueueRef,
-        /// Needs no acknowledgement.
+        /// Whether the message needs no acknowledgement.
         no_ack: bool,
     },
-    /// queue.purge. Answer: [`Reply::MessageCount`].
+    /// queue.purge. Reply: [`HostReply::MessageCount`].
     Purge(QueueRef),
-    /// Waits until the release of consumers is known wherever it must be, and its consequences are
-    /// carried out. Answer: [`Reply::Done`]. On channel 0: the client has closed the connection,
-    /// and all that belongs to the session alone is to go first.
+    /// Waits until all preceding consumer releases have been processed, including their
+    /// consequences. Reply: [`HostReply::Done`].
+    ///
+    /// On channel 0 it means that the client has closed the connection: the host first deletes
+    /// everything that is exclusive to the session.
     Fence,
-    /// tx.commit: the channel's staged publishes go to their queues. Answer: [`Reply::Done`] when
-    /// all have them, or refused.
+    /// tx.commit: sends the channel's staged publishes to their queues. Reply: [`HostReply::Done`]
+    /// once all queues have accepted them, or a refusal.
     Commit,
-    /// Waits until this exclusive queue is gone, or its owner's node is known to live. Answer:
-    /// [`Reply::Done`].
+    /// Waits until this exclusive queue is deleted or its owner's node is known to be alive. Reply:
+    /// [`HostReply::Done`].
     AwaitLock(String),
-    /// Whether a direct reply-to address lives. Answer: [`Reply::Counts`], or refused.
+    /// Checks whether a direct reply-to address exists. Reply: [`HostReply::Counts`] or a refusal.
     FindReplyAddress(String),
-    /// queue.delete. Answer: [`Reply::MessageCount`] with the messages deleted, or refused.
+    /// queue.delete. Reply: [`HostReply::MessageCount`] with the number of deleted messages, or a
+    /// refusal.
     Delete {
         /// The queue.
         queue: QueueRef,
-        /// Its name.
+        /// The queue's name.
         name: String,
-        /// Refuse while it has consumers.
+        /// Refuse if the queue has consumers.
         if_unused: bool,
-        /// Refuse while it has messages.
+        /// Refuse if the queue has messages.
         if_empty: bool,
     },
 }
 
-/// The answer to a [`Request`].
+/// The result of a [`HostRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HostReply {
-    /// Of a command.
+    /// The outcome of a metadata command.
     Outcome(CommandOutcome),
     /// Ready messages and consumers.
     Counts {
@@ -125,22 +140,23 @@ pub enum HostReply {
         /// Consumers.
         consumers: u32,
     },
-    /// Done.
+    /// The request succeeded.
     Done,
-    /// So many messages.
+    /// The number of messages that were purged or deleted.
     MessageCount(u64),
-    /// basic.get found nothing. (What it found comes through [`crate::Session::deliver_get`].)
+    /// basic.get found no message. A message that was found is passed to
+    /// [`crate::Session::deliver_get`] instead.
     Empty,
-    /// Refused.
+    /// The request was refused.
     Refused(Refusal),
 }
 
-/// A message that basic.get found.
+/// A message returned by basic.get.
 #[derive(Clone, Copy, Debug)]
 pub struct GetDelivery<'a> {
-    /// Position, to settle it by.
+    /// The message's position in its queue, used to settle it.
     pub position: u64,
-    /// It was delivered before.
+    /// Whether the message may have been delivered before.
     pub redelivered: bool,
     /// Ready messages that remain.
     pub remaining: u64,
@@ -148,95 +164,108 @@ pub struct GetDelivery<'a> {
     pub message: warren_model::message::Message<'a>,
 }
 
-/// The node, as a session sees it. Calls return at once.
+/// The services that a session needs from its node. No method may block.
 pub trait Host {
     /// This session's id.
     fn session(&self) -> SessionId;
-    /// Milliseconds since some start, never set back.
+    /// Returns monotonic time in milliseconds since an arbitrary origin.
     fn now_ms(&self) -> u64;
-    /// 22 characters that no other call has returned, for server-made names.
+    /// Returns a unique string of 22 characters for server-generated queue names and consumer tags.
     fn unique_name_suffix(&mut self) -> String;
-    /// Checks a login. `None`: it takes time, and the verdict comes through [`crate::Session::complete_login`]. The error is for the log: a client learns only
-    /// that it is refused.
+    /// Checks a user name and password. Returns `None` if the check continues asynchronously; the
+    /// host then calls [`crate::Session::complete_login`]. The error text is for the log only: the
+    /// client sees a generic refusal.
     fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Option<Result<(), String>>;
-    /// Checks a login without a password: the client has shown a certificate that stands for the user. The error is for the log.
+    /// Checks a SASL EXTERNAL login for the user named by the client's certificate. The error text
+    /// is for the log.
     fn authenticate_external(&mut self, user: &str) -> Result<(), String>;
-    /// Whether the user may open the virtual host; the refusal is 530's text.
+    /// Checks that the user may open the virtual host. The refusal's text is sent with code 530.
     fn open_vhost(&mut self, user: &str, vhost: &str) -> Result<(), Refusal>;
-    /// Whether one more channel may be opened beside those that are; the refusal is 530's text.
+    /// Checks that another channel may be opened in addition to the `open` existing ones. The
+    /// refusal's text is sent with code 530.
     fn open_channel(&mut self, open: usize) -> Result<(), Refusal>;
 
-    /// Whether there is memory for publishes that arrive in pieces; else those wait where they are.
+    /// Returns whether there is memory to buffer publishes that arrive frame by frame. If not,
+    /// their frames stay in the read buffer.
     fn can_buffer_content(&self) -> bool {
         true
     }
-    /// Whether look-ups can be trusted now: not while the node's table may lack what others were told. Then the method waits, and is refused when it has
-    /// waited for long.
+    /// Returns whether routing table lookups can be trusted now. They cannot while the local table
+    /// may lack changes that were already confirmed to clients. The session then retries the method
+    /// later, and the host returns a refusal once the wait times out.
     fn may_look_up(&mut self) -> Result<bool, Refusal>;
-    /// exchange.declare beforehand.
+    /// Checks an exchange.declare against the local routing table.
     fn check_exchange(&self, command: &DeclareExchange) -> DeclareCheck;
-    /// exchange.declare with passive: 403 for the default exchange and for a name with which the user may do nothing, be it there or not; 404 if there is no
-    /// such exchange.
+    /// Handles a passive exchange.declare. Returns 403 for the default exchange and for a name on
+    /// which the user has no permission, whether or not the exchange exists. Otherwise returns 404
+    /// if it does not exist.
     fn find_exchange(&self, name: &str) -> Result<(), Refusal>;
-    /// queue.declare beforehand.
+    /// Checks a queue.declare against the local routing table.
     fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck;
-    /// A queue was declared that is there as it was asked for, so that nothing is proposed.
+    /// Notifies the host of an equivalent queue redeclaration, for which no command is proposed.
     fn queue_declared(&mut self) {}
-    /// Whether the user may do anything at all with a queue, be it there or not: 403. A user who
-    /// may not learns nothing of it.
+    /// Returns 403 unless the user has some permission on the queue, whether or not it exists. This
+    /// hides a queue's existence from users without permissions.
     fn check_any_permission(&self, queue: &str) -> Result<(), Refusal>;
-    /// Whether the user may read from a queue, be it there or not: 403.
+    /// Returns 403 unless the user has read permission on the queue, whether or not it exists.
     fn check_read_permission(&self, queue: &str) -> Result<(), Refusal>;
-    /// Whether the user may delete a queue, be it there or not: 403.
+    /// Returns 403 unless the user has configure permission on the queue, whether or not it exists.
     fn check_configure_permission(&self, queue: &str) -> Result<(), Refusal>;
-    /// Whether a queue takes a consumer with these arguments (raw field table entries): 406.
+    /// Returns 406 unless the queue accepts a consumer with these arguments (raw field table
+    /// entries).
     fn check_consumer(&self, queue: &str, arguments: &[u8]) -> Result<(), Refusal>;
-    /// A queue of the session's virtual host: 404 if there is none, 405 if it belongs to another connection.
+    /// Looks up a queue in the session's virtual host. Returns 404 if it does not exist, and 405 if
+    /// it is exclusive to another connection.
     fn find_queue(&self, name: &str) -> Result<QueueRef, Refusal>;
-    /// Whether a queue is exclusive to a connection of another node, which may be dead.
+    /// Returns whether the queue is exclusive to a connection on another node, which may have
+    /// failed.
     fn is_locked_elsewhere(&self, queue: &str) -> bool;
-    /// Whether a queue goes when it is unused: its owner must hear of each declare then.
+    /// Returns whether the queue expires when unused. Its leader must then be notified of every
+    /// declare.
     fn may_expire(&self, queue: &str) -> bool;
-    /// Whether every node that routes knows of an exchange what this one knows, be it there or not.
+    /// Returns whether every node that may route has applied the local state of this exchange,
+    /// including its absence.
     fn is_exchange_known_everywhere(&self, exchange: &str) -> bool;
-    /// The same for a queue.
+    /// Returns whether every node that may route has applied the local state of this queue,
+    /// including its absence.
     fn is_queue_known_everywhere(&self, queue: &str) -> bool;
-    /// queue.bind or exchange.bind beforehand.
+    /// Checks a queue.bind or exchange.bind against the local routing table.
     fn check_bind(&self, command: &Binding) -> DeclareCheck;
-    /// queue.unbind or exchange.unbind beforehand.
+    /// Checks a queue.unbind or exchange.unbind against the local routing table.
     fn check_unbind(&self, command: &Binding) -> DeclareCheck;
-    /// A place for the contents of a queue that is about to be declared, in place of the one that
-    /// it names.
+    /// Chooses the shard or node for a queue that is about to be declared. The result replaces the
+    /// location in `queue`.
     fn choose_queue_location(
         &mut self,
         queue: &DeclareQueue,
     ) -> warren_model::command::QueueLocation;
 
-    /// Whether the user may publish messages whose `user_id` is another one.
+    /// Returns whether the user may publish messages with another user's name in `user_id`.
     fn may_impersonate(&self) -> bool;
-    /// Takes a publish.
+    /// Routes a publish and sends it to its queues.
     fn publish(&mut self, publish: &Publish<'_>) -> PublishStatus;
-    /// Checks and routes a publish of a transaction, and keeps it for [`Request::Commit`].
+    /// Checks and routes a transactional publish, and keeps it until [`HostRequest::Commit`].
     fn stage(&mut self, publish: &Publish<'_>) -> PublishStatus;
     /// Drops a channel's staged publishes.
     fn roll_back(&mut self, channel: u16);
-    /// Makes a direct reply-to address, which lives until the consumer is cancelled or released.
+    /// Creates a direct reply-to address, which exists until the consumer is cancelled or released.
     fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal>;
-    /// The consumers whose queues the user may no longer read; 530 if it may no longer use the
-    /// virtual host.
+    /// Rechecks the user's permissions. Returns the consumers whose queues the user may no longer
+    /// read, or 530 if the user has lost access to the virtual host.
     fn review_access(&self) -> Result<Vec<u32>, Refusal>;
-    /// Starts a request of a channel. `id` comes back with the answer.
+    /// Starts an asynchronous request for a channel. The host passes `id` back with the reply.
     fn request(&mut self, channel: u16, id: u64, request: HostRequest);
-    /// A message is settled.
+    /// Settles the message at `position` that was delivered to `consumer`.
     fn settle(&mut self, consumer: u32, position: u64, settlement: Settlement);
-    /// Room for so many more bytes of a consumer's messages.
+    /// Allows the queue leader to send `bytes` more bytes to the consumer.
     fn credit(&mut self, consumer: u32, bytes: u32);
-    /// Leave for so many messages.
+    /// Grants the consumer `count` permits under the channel-wide prefetch limit.
     fn grant(&mut self, consumer: u32, count: u32);
-    /// The consumer needs leave from now on, or does not.
+    /// Sets whether deliveries to the consumer require prefetch permits.
     fn set_needs_permits(&mut self, consumer: u32, needs_permits: bool);
-    /// The consumer's channel is closed: it goes, and what it holds goes back to the queue.
+    /// Removes a consumer whose channel has closed, and requeues its unacked messages.
     fn release(&mut self, consumer: u32);
-    /// The consumer is cancelled and holds nothing: its number is not used again.
+    /// Discards the state of a cancelled consumer that has no unacked messages. Its number is never
+    /// reused.
     fn forget(&mut self, consumer: u32);
 }

@@ -1,13 +1,31 @@
-//! One client connection as a state machine: bytes from the client in, bytes to the client out, questions and requests to a [`Host`]; no I/O, no clock.
+//! The server side of one AMQP 0-9-1 connection, as a state machine without I/O or a clock.
 //!
-//! Flow: the host's loop reads from the socket and calls [`Session::input`]; what the session asks for asynchronously ([`Request`]) comes back through
-//! [`Session::reply`], messages through [`Session::deliver`], outcomes of publishes through [`Session::confirm`] and [`Session::flush_confirms`];
-//! whatever is to be sent lies in [`Session::out`].
-//! Invariants: within a channel everything happens in the order of its frames: while a request is unanswered, later frames of that channel wait in its
-//! backlog (other channels go on), but for declarations that cannot get in each other's way, which follow at once so that they share a log entry.
-//! A return is written before the confirm that covers it. After a channel is closed by either side, all its frames but close and close-ok are ignored,
-//! and the client is told of the close, or of its end, when what was released is back in the queues.
-//! Cost: a publish whose frames lie whole in the read buffer is handed on without being copied or allocated for.
+//! A *session* is the state of one client connection and its channels (the term is unrelated to
+//! AMQP 1.0 sessions). The main types are [`Session`] and [`Host`], the trait through which a
+//! session calls the node that runs it. This crate may depend only on `warren-protocol` and
+//! `warren-model`.
+//!
+//! # Usage
+//!
+//! The host reads from the socket, passes the bytes to [`Session::input`], and writes the contents
+//! of [`Session::out`] back to the socket. It completes each asynchronous [`HostRequest`] with
+//! [`Session::reply`], passes messages for consumers to [`Session::deliver`], and reports publish
+//! outcomes with [`Session::confirm`] followed by [`Session::flush_confirms`].
+//!
+//! # Invariants
+//!
+//! - The frames of a channel take effect in order. While a request is pending, later frames of that
+//!   channel wait in its backlog and other channels continue. Declarations that cannot conflict are
+//!   the exception: they are pipelined so that they can share a Raft log entry.
+//! - basic.return is written before the confirm that covers the returned message.
+//! - Once either side closes a channel, all its frames except close and close-ok are ignored. The
+//!   server sends its close or close-ok only after the channel's unacked messages are back in their
+//!   queues.
+//!
+//! # Cost
+//!
+//! A publish whose frames are contiguous in the read buffer reaches the host without a copy or an
+//! allocation.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -40,7 +58,8 @@ pub use stats::{ChannelStatus, ConsumerStatus, MessageCounts};
 use warren_model::Refusal;
 use warren_protocol::{DecodeError, is_connection_error, reply_name};
 
-/// Why a frame cannot be accepted; the connection adds which method it was.
+/// The reason for rejecting a frame: an AMQP reply code and reply text. The connection adds the
+/// class and method id.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum ProtocolError {
     /// Closes the channel.
@@ -69,10 +88,11 @@ impl From<DecodeError> for ProtocolError {
 /// The outcome of handling a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FrameOutcome {
-    /// It is dealt with.
+    /// The frame was handled.
     Done,
-    /// Its channel waits for a reply: keep the frame and try again afterwards.
+    /// The channel is waiting for a reply from the host. Keep the frame and retry it after the
+    /// reply.
     Stall,
-    /// The host cannot take publishes now: stop reading and try the same bytes again when it can.
+    /// The host cannot accept the frame now. Stop reading, and retry these bytes when it can.
     HostBusy,
 }

@@ -1,9 +1,10 @@
-//! The server's side of the handshake: who it is, and its limits.
+//! The identity and the limits that the server announces during the handshake.
 
 /// The server's description of itself in connection.start.
 #[derive(Clone, Debug)]
 pub struct ServerIdentity {
-    /// Version of RabbitMQ's behaviour that clients may count on: some, kombu among them, choose by product and version.
+    /// The RabbitMQ version whose behaviour clients can rely on. Some clients, such as kombu,
+    /// select features by product and version.
     pub compatible_version: String,
     /// Warren's own version.
     pub version: String,
@@ -16,22 +17,23 @@ pub struct ServerIdentity {
 /// The limits that the server offers and enforces.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// How many channels a connection may have open; 0: no limit.
+    /// Maximum open channels per connection; 0 means unlimited.
     pub channel_max: u16,
-    /// Largest frame in bytes; 0: no limit.
+    /// Maximum frame size in bytes; 0 means unlimited.
     pub frame_max: u32,
-    /// Largest frame before tuning, which has the login and the client's properties.
+    /// Maximum frame size in bytes before tuning. It must fit the credentials and the client
+    /// properties.
     pub initial_frame_max: u32,
-    /// The login mechanism `RABBIT-CR-DEMO` is offered.
+    /// Whether to offer the SASL mechanism `RABBIT-CR-DEMO`.
     pub rabbit_cr_demo: bool,
-    /// Suggested heartbeat, in seconds; 0: none.
+    /// Suggested heartbeat in seconds; 0 disables heartbeats.
     pub heartbeat_s: u16,
     /// Largest message body in bytes.
     pub message_max: u64,
 }
 
 impl Default for Limits {
-    /// RabbitMQ's, but for more room before tuning.
+    /// Returns RabbitMQ's defaults, except for a larger `initial_frame_max`.
     fn default() -> Self {
         Self {
             channel_max: 2047,

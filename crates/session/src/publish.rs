@@ -1,7 +1,9 @@
-//! Publishing: joining method, header and body, checking what a publish may carry, and telling the client what became of it.
+//! basic.publish: assembles the method, header and body frames, validates the message, passes it to
+//! the host, and writes basic.return if it is unroutable.
 //!
-//! Two ways in: [`parse_complete_publish`] finds all frames of a publish side by side in the read buffer, which is the usual case and copies nothing;
-//! otherwise [`PartialPublish`] collects it frame by frame.
+//! There are two paths. In the common case, [`parse_complete_publish`] finds all frames of a
+//! publish next to each other in the read buffer and copies nothing. Otherwise [`PartialPublish`]
+//! collects them one by one. Both paths end in `Channel::accept_publish`.
 
 use crate::channel::{Channel, ChannelState, unexpected};
 use crate::connection::SessionCore;
@@ -16,13 +18,13 @@ use warren_protocol::{
     parse_frame, property_flags, validate_properties, write_content,
 };
 
-/// A publish that is arriving in pieces.
+/// A publish that is being assembled frame by frame.
 #[derive(Debug)]
 pub(crate) struct PartialPublish {
     exchange: Vec<u8>,
     routing_key: Vec<u8>,
     mandatory: bool,
-    /// From the header frame on.
+    /// Set once the content header has arrived.
     received: Option<ReceivedContent>,
 }
 
@@ -49,8 +51,8 @@ impl ReceivedContent {
     }
 }
 
-/// Bytes of an unfinished publish or of a transaction, which count among those of the whole session
-/// until this is dropped.
+/// Accounts for the bytes of a partial publish or a transaction. They count towards the session's
+/// total until this guard is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct BufferedBytes {
     session_total: Arc<AtomicU64>,
@@ -72,7 +74,7 @@ impl BufferedBytes {
     fn set(&mut self, bytes: usize) {
         let (before, now) = (self.bytes, bytes as u64);
         self.bytes = now;
-        // Wraps around where it has become less.
+        // A decrease relies on wrapping addition.
         self.session_total
             .fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
     }
@@ -84,7 +86,7 @@ impl Drop for BufferedBytes {
     }
 }
 
-/// A publish whose parts are all there.
+/// A publish whose method, properties and body are all available.
 pub(crate) struct CompletePublish<'a> {
     exchange: &'a [u8],
     routing_key: &'a [u8],
@@ -98,7 +100,7 @@ impl CompletePublish<'_> {
         self.exchange.len() + self.routing_key.len() + self.properties.len() + self.body.len()
     }
 
-    /// Writes basic.return with the message, without its blind copies.
+    /// Writes basic.return with the message, omitting its `BCC` header.
     pub(crate) fn write_return(&self, channel: u16, frame_max: u32, out: &mut Vec<u8>) {
         let method = BasicReturn {
             reply_code: NO_ROUTE,
@@ -120,13 +122,14 @@ impl CompletePublish<'_> {
     }
 }
 
-/// The end of a connection whose publish can neither be routed nor nacked.
+/// Returns the error that closes a connection whose publish can be neither routed nor nacked.
 pub(crate) fn unavailable(reason: &str) -> ProtocolError {
     Refusal::new(warren_protocol::CONNECTION_FORCED, reason).into()
 }
 
-/// The publish at the front of `buf`, and its length in bytes, if it starts there, is whole, and
-/// its body is in one frame. Errors in a publish are for the other way to find out.
+/// Parses the publish at the start of `buf` and returns its channel, its contents and its encoded
+/// length. Returns `None` unless the publish is complete, valid and has at most one body frame. The
+/// frame-by-frame path then handles it and reports any error.
 #[inline]
 pub(crate) fn parse_complete_publish(
     buf: &[u8],
@@ -177,7 +180,8 @@ pub(crate) fn parse_complete_publish(
 }
 
 impl Channel {
-    /// True if a publish may be handed on as soon as it is there.
+    /// Returns whether a complete publish can go to the host immediately, because nothing on this
+    /// channel precedes it.
     #[inline]
     pub(crate) fn is_ready_for_publish(&self) -> bool {
         self.state == ChannelState::Open
@@ -242,7 +246,7 @@ impl Channel {
         if !host.can_buffer_content() {
             return Ok(FrameOutcome::HostBusy);
         }
-        // The memory for a body is taken as it arrives, never as it is announced.
+        // Allocate as the body arrives; the announced size is untrusted.
         let mut received = ReceivedContent {
             properties: header.properties.to_vec(),
             body: Vec::with_capacity(header.body_size.min(64 * 1024) as usize),
@@ -296,7 +300,7 @@ impl Channel {
         if flow == FrameOutcome::HostBusy
             && let Some(received) = self.content.as_mut().and_then(|c| c.received.as_mut())
         {
-            // The same frame comes again.
+            // Undo the append, because this frame will be retried.
             received.properties = properties;
             received.body = body;
             received.body.truncate(before);
@@ -329,7 +333,7 @@ impl Channel {
         Ok((flow, body))
     }
 
-    /// Checks a publish and hands it to the host.
+    /// Validates a publish and passes it to the host.
     #[inline]
     pub(crate) fn accept_publish(
         &mut self,
@@ -384,7 +388,7 @@ impl Channel {
         Ok(FrameOutcome::Done)
     }
 
-    /// Lists the channel for the next flush of confirms.
+    /// Schedules the channel for the next flush of confirms.
     pub(crate) fn schedule_confirm_flush(&mut self, core: &mut SessionCore) {
         if !self.dirty {
             self.dirty = true;
@@ -393,10 +397,11 @@ impl Channel {
     }
 }
 
-/// RabbitMQ's limit on times: ten years, in milliseconds.
+/// RabbitMQ's maximum expiration: ten years, in milliseconds.
 const EXPIRATION_MAX: i128 = 315_360_000_000;
 
-/// Checks an expiration: milliseconds, in decimal. The reason is as Erlang prints RabbitMQ's.
+/// Validates the `expiration` property, a decimal number of milliseconds. The error text is the
+/// Erlang term that RabbitMQ reports.
 fn check_expiration(text: &str) -> Result<(), String> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let digits = unsigned.bytes().take_while(u8::is_ascii_digit).count();
@@ -407,7 +412,8 @@ fn check_expiration(text: &str) -> Result<(), String> {
     if !rest.is_empty() {
         return Err(format!("{{leftover_string,{rest:?}}}"));
     }
-    // A number of 255 digits is beyond the limit, whatever it is.
+    // The text can have up to 255 digits. A number that overflows `i128` is out of range in any
+    // case.
     match text.parse::<i128>() {
         Ok(time) if time < 0 => Err(format!("{{value_negative,{time}}}")),
         Ok(time) if time <= EXPIRATION_MAX => Ok(()),
@@ -419,7 +425,7 @@ fn check_expiration(text: &str) -> Result<(), String> {
 /// Checks a body's size against the limit, both in bytes.
 ///
 /// # Errors
-/// If it is larger (406).
+/// Returns 406 if the body is too large.
 pub fn check_size(size: u64, max: u64) -> Result<(), Refusal> {
     if size > max {
         let text = format!("message size {size} is larger than configured max size {max}");
@@ -428,11 +434,12 @@ pub fn check_size(size: u64, max: u64) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks form and content of the properties. None at all, or delivery mode alone, is the usual
-/// case and costs next to nothing.
+/// Validates the encoding and the values of a property list. The common cases, no properties or
+/// only the delivery mode, take a fast path.
 ///
 /// # Errors
-/// If they are malformed (502), or the expiration or the user id is wrong (406).
+/// Returns 501 or 502 if the list is malformed, and 406 if the expiration or the user id is
+/// invalid.
 #[inline]
 pub fn check_properties(
     raw: &[u8],
@@ -444,7 +451,7 @@ pub fn check_properties(
         return Ok(());
     }
     let flags = property_flags(raw).map_err(malformed)?;
-    // A second flag word: properties that nobody has defined, which consumers could not read.
+    // A second flags word would announce undefined properties, which consumers could not decode.
     if flags.0 & 1 != 0 {
         return Err(Refusal::new(
             SYNTAX_ERROR,

@@ -1,9 +1,9 @@
-//! Direct reply-to as a channel sees it: a consumer without a queue, and its address.
+//! The channel's side of RabbitMQ's direct reply-to: a consumer without a queue.
 //!
-//! Flow: a channel consumes from the pseudo-queue [`REPLY_TO`], for which the host makes an
-//! address. Its publishes that name the pseudo-queue as `reply_to` carry the address instead.
-//! Messages to the address come back through [`Session::deliver_reply`]. The address ends with the
-//! consumer.
+//! When a channel consumes from the pseudo-queue [`REPLY_TO`], the host creates an address for it.
+//! In that channel's publishes, a `reply_to` property that names the pseudo-queue is replaced by
+//! the address. The host passes messages for the address to [`Session::deliver_reply`]. The address
+//! exists as long as the consumer does.
 
 use crate::basic::short;
 use crate::channel::Channel;
@@ -15,26 +15,28 @@ use warren_model::Refusal;
 use warren_protocol as wire;
 use warren_protocol::{Properties, property_flags, write_deliver};
 
-/// The pseudo-queue's name. An address is this, a dot, and whatever the host chooses.
+/// The name of the direct reply-to pseudo-queue. An address consists of this name, a dot, and a
+/// suffix chosen by the host.
 pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
-/// A channel's consumer of replies.
+/// A channel's direct reply-to consumer.
 #[derive(Debug)]
 pub(crate) struct ReplyConsumer {
     pub(crate) number: u32,
     address: String,
 }
 
-/// Whether a name has the form of an address.
+/// Returns whether `name` has the syntax of a direct reply-to address.
 pub(crate) fn is_reply_address(name: &str) -> bool {
     name.strip_prefix(REPLY_TO)
         .is_some_and(|rest| rest.starts_with('.'))
 }
 
-/// A property list with the publisher's address for its `reply_to`, if that is the pseudo-queue.
+/// Returns a copy of the property list with `reply_to` set to `address`, or `None` if `reply_to`
+/// does not name the pseudo-queue.
 ///
 /// # Errors
-/// If it is, and the publisher has no address (406).
+/// Returns 406 if `reply_to` names the pseudo-queue and the publisher has no address.
 #[inline]
 pub fn with_reply_address(raw: &[u8], address: Option<&str>) -> Result<Option<Vec<u8>>, Refusal> {
     if !property_flags(raw).is_ok_and(|flags| flags.has_reply_to()) {
@@ -68,7 +70,7 @@ impl Channel {
         self.reply_consumer.as_ref().map(|c| c.address.as_str())
     }
 
-    /// basic.consume of the pseudo-queue, which takes no permission.
+    /// Handles basic.consume on the pseudo-queue, which requires no permission.
     pub(crate) fn consume_replies(
         &mut self,
         core: &mut SessionCore,
@@ -96,8 +98,8 @@ impl Channel {
         )
     }
 
-    /// queue.declare of the pseudo-queue or of an address: a server asks whether its caller is
-    /// still there.
+    /// Handles queue.declare on the pseudo-queue or on an address. RPC servers use it to check
+    /// whether their caller is still connected.
     pub(crate) fn declare_reply_queue(
         &mut self,
         core: &mut SessionCore,
@@ -131,7 +133,7 @@ impl Channel {
 }
 
 impl Session {
-    /// A message to a reply consumer's address. It is dropped if the consumer is gone.
+    /// Writes a message to a direct reply-to consumer. Drops the message if the consumer is gone.
     pub fn deliver_reply(&mut self, consumer: u32, address: &str, properties: &[u8], body: &[u8]) {
         let core = &mut self.core;
         let Some(entry) = core.consumers.get(&consumer) else {

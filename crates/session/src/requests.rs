@@ -1,6 +1,10 @@
-//! Requests of a channel that wait for an answer, and the answers.
+//! A channel's pending requests to the host, and the AMQP replies that they produce.
 //!
-//! Answers are written in the order of the requests, whatever the order in which they come.
+//! Method handlers start a request with `Channel::send_request`, and `Session::reply` passes its
+//! result to `Channel::handle_reply`. Replies are written in request order, regardless of the order
+//! of completion. A result can trigger a follow-up request, which keeps the original request's
+//! position. Bindings, and declarations of different queues, can be pipelined; all other methods
+//! wait until no request is pending.
 
 use crate::basic::short;
 use crate::channel::{Channel, ChannelState};
@@ -13,48 +17,50 @@ use warren_protocol::{
     BasicCancelOk, BasicConsumeOk, Method, QueueDeclareOk, QueueDeleteOk, QueuePurgeOk, ShortStr,
 };
 
-/// Beyond so many requests of a connection under way, none follows another before it is answered.
+/// Number of pending requests per connection at which pipelining stops.
 const PIPELINE_MAX: usize = 2048;
-/// Nor does one with more bytes of arguments: together with the above it bounds what requests under way may take.
+/// Maximum size in bytes of a pipelined request's arguments. Together with `PIPELINE_MAX`, it
+/// bounds the memory of pending requests.
 const PIPELINED_ARGUMENTS_MAX: usize = 4096;
 
-/// The answer that the client is waiting for.
+/// The action to take when a request completes.
 #[derive(Debug)]
 pub(crate) enum Continuation {
-    /// This reply, if the command is done.
+    /// Write this method if the command succeeds.
     WriteMethod(Method<'static>),
-    /// queue.declare-ok.
+    /// Write queue.declare-ok for a proposed declaration.
     DeclareQueue(Box<DeclareQueue>),
-    /// queue.declare-ok of a queue that exists.
+    /// Write queue.declare-ok with the counts of an existing queue.
     Counts(String),
-    /// The same for a declare that is made after all if the queue expires just then.
+    /// Like `Counts`, but propose the declaration if the queue has expired meanwhile.
     Redeclared(Box<DeclareQueue>),
-    /// The same, once all nodes know the queue.
+    /// Fetch the counts for queue.declare-ok once all nodes have applied the queue's declaration.
     Barrier(String, QueueRef),
-    /// A declare that is checked again when it is known whether its queue's owner lives.
+    /// Check the declaration again once it is known whether the exclusive queue's owner is alive.
     Locked(Box<DeclareQueue>),
-    /// queue.delete-ok. These consumers have lost their queue meanwhile, and are told after it.
+    /// Write queue.delete-ok, then cancel these consumers, which lost their queue meanwhile.
     Deleted(Vec<u32>),
     Purged,
     Consumer(u32),
     Cancelled(Vec<u8>, u32),
-    /// The server's cancel of a consumer that may no longer read.
+    /// Write basic.cancel for a consumer whose user has lost read permission.
     Revoked(u32),
-    /// tx.commit-ok. The publishes count as the session's memory until then.
+    /// Write tx.commit-ok. Until then, the publishes count towards the session's memory.
     Committed {
         _unfinished: BufferedBytes,
     },
     Get(u32, bool),
 }
 
-/// Requests of one class may follow each other before the first is answered: they cannot change each other's outcome.
+/// Determines which requests can be pipelined. `Binding` and `Queue` requests may follow pending
+/// requests of their own class, because they cannot affect each other's outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PipelineClass {
-    /// queue.bind, unbind, exchange.bind, unbind.
+    /// queue.bind, queue.unbind, exchange.bind and exchange.unbind.
     Binding,
-    /// queue.declare of different names.
+    /// queue.declare with distinct names.
     Queue,
-    /// All else waits its turn.
+    /// Any other request. It is never pipelined.
     Serial,
 }
 
@@ -62,7 +68,7 @@ pub(crate) enum PipelineClass {
 pub(crate) struct PendingRequest {
     pub(crate) id: u64,
     pub(crate) class: PipelineClass,
-    /// To name in a close.
+    /// The class and method id to report if the request fails.
     pub(crate) method: (u16, u16),
     pub(crate) no_wait: bool,
     pub(crate) continuation: Continuation,
@@ -75,10 +81,11 @@ fn redeclare(command: Box<DeclareQueue>) -> Box<(Continuation, HostRequest)> {
 }
 
 impl Channel {
-    /// Whether a method may be looked at although earlier requests are unanswered. Its handler still checks that it does not collide with them.
+    /// Returns whether `method` may be handled while earlier requests are pending. Its handler must
+    /// still check for conflicts with them.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "whatever else there is waits its turn"
+        reason = "no other method is pipelined"
     )]
     pub(crate) fn can_pipeline(&self, core: &SessionCore, method: &Method<'_>) -> bool {
         let (class, arguments) = match method {
@@ -93,11 +100,11 @@ impl Channel {
         };
         let fits = core.pending_requests < PIPELINE_MAX
             && arguments.as_bytes().len() <= PIPELINED_ARGUMENTS_MAX;
-        // All that is pending is of one class.
+        // All pending requests belong to one class, so checking the first is enough.
         fits && self.pending.front().is_some_and(|p| p.class == class)
     }
 
-    /// Sends a request off and remembers what is to be answered.
+    /// Sends a request to the host and records how to complete it.
     #[expect(
         clippy::too_many_arguments,
         reason = "the parts of one request, named at each of its callers"
@@ -126,7 +133,8 @@ impl Channel {
         Ok(FrameOutcome::Done)
     }
 
-    /// An answer has come: writes it, and those that waited for it. A fault names its method.
+    /// Records the reply to request `id` and completes all finished requests at the front of
+    /// `pending`. An error includes the id of the method that failed.
     pub(crate) fn handle_reply(
         &mut self,
         core: &mut SessionCore,
@@ -169,7 +177,7 @@ impl Channel {
                 if let (Continuation::DeclareQueue(command), true) =
                     (&continuation, matches!(request, HostRequest::Propose(_)))
                 {
-                    // The node that was to hold the queue went down meanwhile: choose anew.
+                    // The node chosen for the queue may have gone down meanwhile, so choose again.
                     let location = host.choose_queue_location(command);
                     let command = DeclareQueue {
                         location,
@@ -204,7 +212,7 @@ impl Channel {
         Ok(())
     }
 
-    /// Writes one answer; or says what must be asked first.
+    /// Completes one request. Either writes its AMQP reply or returns a follow-up request.
     fn complete_request(
         &mut self,
         core: &mut SessionCore,
@@ -214,7 +222,7 @@ impl Channel {
         host: &mut impl Host,
     ) -> Result<Option<Box<(Continuation, HostRequest)>>, ProtocolError> {
         if let Continuation::Committed { .. } = continuation {
-            // The rest of a transaction stays done if a queue has refused its part.
+            // The transaction's settlements take effect even if a queue refused its publishes.
             self.settle_committed(core, host);
         }
         let continuation = if let Continuation::Redeclared(command) = continuation {
@@ -356,12 +364,12 @@ impl Channel {
                 self.count(core, |counts| counts.get_empty += 1);
                 self.write_reply(core, false, Method::BasicGetEmpty)?
             }
-            // `Session::deliver_get` has written get-ok.
+            // `Session::deliver_get` has already written get-ok.
             (Continuation::Get(..), HostReply::Done) => FrameOutcome::Done,
             (continuation, reply) => {
                 return Err(Refusal::new(
                     warren_protocol::INTERNAL_ERROR,
-                    format!("answer {reply:?} does not fit request {continuation:?}"),
+                    format!("host reply {reply:?} does not match pending request {continuation:?}"),
                 )
                 .into());
             }
@@ -370,7 +378,7 @@ impl Channel {
     }
 }
 
-/// Counts are 32 bits on the wire.
+/// Saturates a count to the 32 bits that AMQP provides for it.
 pub(crate) fn clamp(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }

@@ -1,8 +1,8 @@
-//! connection.update-secret: the moment at which a connection's rights are looked at anew.
+//! connection.update-secret, which makes the server recheck the connection's permissions.
 //!
-//! Passwords do not expire, so the secret itself is not needed, as with RabbitMQ's own users. The
-//! connection ends if its user may no longer use the virtual host, and consumers are cancelled
-//! whose queues it may no longer read. They keep what they hold.
+//! Passwords do not expire, so the new secret is ignored, as it is for RabbitMQ's internal users.
+//! The connection is closed if its user has lost access to the virtual host. Consumers of queues
+//! that the user may no longer read are cancelled, and keep their unacked messages.
 
 use crate::connection::Session;
 use crate::requests::{Continuation, PipelineClass};

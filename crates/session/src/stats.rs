@@ -1,42 +1,42 @@
-//! A session's statistics: counts of what its channels did, and how they stand.
+//! Message counters and status reports for a session, its channels and its consumers.
 //!
-//! Counts only grow. Rates are the host's affair, which has a clock: now and then it calls [`Session::sample_counts`], and each channel then remembers its counts
-//! of the last two marks to tell a rate by.
+//! Counters only increase. The session has no clock, so the host computes rates: it calls
+//! [`Session::sample_counts`] periodically, and each channel keeps its last two samples.
 
 use crate::channel::ChannelState;
 use crate::connection::Session;
 use std::ops::{AddAssign, Sub};
 use std::sync::atomic::Ordering;
 
-/// How many messages went which way. The names are those of RabbitMQ's `message_stats`.
+/// Message counters. The field names match RabbitMQ's `message_stats`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MessageCounts {
-    /// Published.
+    /// Messages published.
     pub publish: u64,
     /// Publishes that were confirmed.
     pub confirm: u64,
-    /// Mandatory publishes that no queue took, given back.
+    /// Unroutable mandatory publishes, which were returned.
     pub return_unroutable: u64,
-    /// Other publishes that no queue took.
+    /// Unroutable non-mandatory publishes, which were dropped.
     pub drop_unroutable: u64,
-    /// Delivered to consumers that acknowledge.
+    /// Deliveries to consumers in manual acknowledgement mode.
     pub deliver: u64,
-    /// Delivered to consumers that do not.
+    /// Deliveries to no-ack consumers.
     pub deliver_no_ack: u64,
-    /// Got, to be acknowledged.
+    /// Messages fetched with basic.get in manual acknowledgement mode.
     pub get: u64,
-    /// Got without acknowledgement.
+    /// Messages fetched with basic.get in no-ack mode.
     pub get_no_ack: u64,
-    /// Gets that found nothing.
+    /// basic.get calls that found no message.
     pub get_empty: u64,
-    /// Delivered or got not for the first time.
+    /// Deliveries and gets with the redelivered flag.
     pub redeliver: u64,
-    /// Acknowledged.
+    /// Deliveries acknowledged by the client.
     pub ack: u64,
 }
 
 impl MessageCounts {
-    /// Names and numbers, in a fixed order.
+    /// Returns the name and value of each counter, in a fixed order.
     pub fn fields(&self) -> [(&'static str, u64); 11] {
         [
             ("publish", self.publish),
@@ -79,13 +79,13 @@ impl AddAssign for MessageCounts {
 impl Sub for MessageCounts {
     type Output = Self;
 
-    /// The counts since `earlier`; zero where that is more.
+    /// Returns the increase since `earlier`, saturating at zero.
     fn sub(self, earlier: Self) -> Self {
         self.zip_with(earlier, u64::saturating_sub)
     }
 }
 
-/// A channel's counts now and at the last two marks.
+/// A channel's current counters and their last two samples.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SampledCounts {
     pub(crate) now: MessageCounts,
@@ -99,72 +99,71 @@ impl SampledCounts {
     }
 }
 
-/// A channel as it stands.
+/// The current state of a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChannelStatus {
-    /// Its number.
+    /// The channel number.
     pub number: u16,
-    /// Publishes are confirmed.
+    /// Whether the channel is in confirm mode.
     pub confirm: bool,
     /// Publishes that wait for their outcome.
     pub unconfirmed: u64,
-    /// It is in tx mode.
+    /// Whether the channel is in transaction mode.
     pub transactional: bool,
     /// Publishes that wait for a commit.
     pub uncommitted: u64,
-    /// Acks, nacks and rejects that wait for a commit, by message.
+    /// Deliveries whose ack, nack or reject is waiting for a commit.
     pub acks_uncommitted: u64,
     /// Deliveries that wait for an acknowledgement.
     pub unacked: u64,
-    /// Consumers.
+    /// The number of consumers.
     pub consumers: u32,
-    /// Prefetch of each consumer to come; 0: no limit.
+    /// Prefetch count for new consumers; 0 means unlimited.
     pub prefetch: u32,
-    /// Prefetch that the consumers share; 0: no limit.
+    /// Channel-wide prefetch count; 0 means unlimited.
     pub global_prefetch: u32,
-    /// The server or the client is closing it.
+    /// Whether either side is closing the channel.
     pub closing: bool,
-    /// Its message counts.
+    /// The channel's message counters.
     pub counts: MessageCounts,
-    /// Its counts since the mark before the last one.
+    /// The increase of the counters since the second most recent sample.
     pub recent: MessageCounts,
 }
 
-/// A consumer as its session knows it.
+/// The session's information about a consumer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConsumerStatus<'a> {
-    /// The number under which the host knows it.
+    /// The number that identifies the consumer to the host.
     pub number: u32,
-    /// Its channel.
+    /// The channel number.
     pub channel: u16,
-    /// Its tag.
+    /// The consumer tag.
     pub tag: &'a [u8],
-    /// The arguments that it was declared with, unless they are large: raw entries of a field
-    /// table.
+    /// The consumer's arguments as raw field table entries. Empty if they were too large to keep.
     pub arguments: &'a [u8],
-    /// It does not acknowledge.
+    /// Whether the consumer is in no-ack mode.
     pub no_ack: bool,
 }
 
 impl Session {
-    /// The message counts of all channels, those that are closed by now among them.
+    /// Returns the message counters summed over all channels, including closed ones.
     pub fn counts(&self) -> MessageCounts {
         self.core.counts
     }
 
-    /// Bytes that it keeps of publishes which have not arrived whole, or are not committed.
+    /// Returns the bytes buffered for partially received and uncommitted publishes.
     pub fn unfinished_bytes(&self) -> u64 {
         self.core.unfinished.load(Ordering::Relaxed)
     }
 
-    /// Remembers each channel's counts, to tell rates by.
+    /// Samples each channel's counters, for computing rates.
     pub fn sample_counts(&mut self) {
         for channel in self.channels.iter_mut() {
             channel.counts.sample();
         }
     }
 
-    /// The channels, by number.
+    /// Returns the status of each channel, in ascending order of number.
     pub fn channels(&self) -> impl Iterator<Item = ChannelStatus> + '_ {
         self.channels.iter().map(|channel| ChannelStatus {
             number: channel.number,
@@ -183,7 +182,8 @@ impl Session {
         })
     }
 
-    /// The consumers that the client knows of, by number.
+    /// Returns the active consumers for which consume-ok has been sent, in ascending order of
+    /// number.
     pub fn consumers(&self) -> impl Iterator<Item = ConsumerStatus<'_>> {
         let entries = self.core.consumers.iter();
         entries

@@ -1,4 +1,9 @@
-//! exchange.* and queue.*: from methods to commands and requests.
+//! Channel handlers for the `exchange` and `queue` classes.
+//!
+//! A declare or bind is first checked against the node's routing table through the host. If it
+//! changes nothing or is refused, no command is proposed. Otherwise it becomes a command for the
+//! metadata Raft group, and the reply waits for the outcome. If a reply would reveal state that
+//! other nodes may not have applied yet, the handler first proposes a barrier command.
 
 use crate::channel::Channel;
 use crate::connection::SessionCore;
@@ -227,7 +232,7 @@ impl Channel {
         match check {
             DeclareCheck::Equivalent(_) if first => self.write_reply(core, no_wait, ok),
             DeclareCheck::Refused(refusal) if first => Err(refusal.into()),
-            // Requests under way may change the answer.
+            // Pending requests may change the result, so check again after they complete.
             DeclareCheck::Refused(_) => Ok(FrameOutcome::Stall),
             DeclareCheck::Equivalent(_) | DeclareCheck::New => self.send_request(
                 core,
@@ -241,8 +246,8 @@ impl Channel {
         }
     }
 
-    /// The queue that a name stands for, and the key that goes with it: an empty name is the channel's last declared queue, and then an empty key
-    /// is that queue's name (AMQP 0-9-1, queue.bind).
+    /// Resolves the queue name and binding key. An empty name means the channel's last declared
+    /// queue, and in that case an empty key means that queue's name (AMQP 0-9-1, queue.bind).
     fn queue_and_key(
         &self,
         queue: ShortStr<'_>,
@@ -281,7 +286,7 @@ impl Channel {
             if !host.may_look_up()? {
                 return Ok(FrameOutcome::HostBusy);
             }
-            // Here the empty name does not stand for the last queue.
+            // In a passive declare, an empty name does not refer to the last declared queue.
             let name = without_line_breaks(m.queue.as_str()?).into_owned();
             host.check_any_permission(&name)?;
             let queue = host.find_queue(&name)?;
@@ -321,7 +326,8 @@ impl Channel {
         {
             return Ok(FrameOutcome::Stall);
         }
-        // An exclusive queue is not durable whatever was asked for, so that its owner may declare it again either way, as in RabbitMQ.
+        // As in RabbitMQ, an exclusive queue is never durable, so that its owner can redeclare it
+        // with either value of the flag.
         let durable = m.durable && !m.exclusive;
         let mut command = DeclareQueue {
             vhost: core.vhost.clone(),
@@ -468,14 +474,15 @@ impl Channel {
     }
 }
 
-/// The refusal of a binding whose destination is a direct reply-to address.
+/// Returns a refusal if the binding's destination is a direct reply-to address.
 fn refuse_address(binding: &Binding) -> Option<DeclareCheck> {
     let text = "cannot bind or unbind to a volatile (direct reply-to) queue";
     matches!(&binding.destination, Destination::Queue(name) if is_reply_address(name))
         .then(|| DeclareCheck::Refused(Refusal::access_refused(text)))
 }
 
-/// A name as it is meant where things are declared, bound or deleted: RabbitMQ drops line breaks there, and nowhere else.
+/// Removes line breaks from a name. RabbitMQ does this in declare, bind and delete methods, and
+/// nowhere else.
 fn without_line_breaks<'a>(name: impl Into<Cow<'a, str>>) -> Cow<'a, str> {
     const BREAKS: [char; 2] = ['\r', '\n'];
     let name = name.into();

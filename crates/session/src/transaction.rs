@@ -1,11 +1,14 @@
-//! tx.*: publishes and settlements that take effect together, or not at all.
+//! AMQP transactions (the `tx` class): publishes and settlements that are deferred until tx.commit
+//! and discarded by tx.rollback.
 //!
-//! Flow: a publish is checked and routed at once and kept by the host ([`Host::stage`]); a
-//! settlement's tag is checked at once and set aside. A commit lets the host enqueue the publishes,
-//! and settles when the queues have answered: a client that moves messages from one queue to
-//! another loses none if its node dies in between.
-//! Departs from RabbitMQ: frames behind a commit wait for its answer instead of being refused, and
-//! the bytes of a connection's transactions are bounded.
+//! A publish is validated and routed immediately, and the host keeps it ([`Host::stage`]). A
+//! settlement's delivery tag is validated immediately, and the settlement is staged. On commit, the
+//! host enqueues the publishes, and the settlements are applied only after the queues have
+//! responded. A client that moves messages between queues therefore loses none if its node fails in
+//! between.
+//!
+//! Unlike in RabbitMQ, frames that follow a commit wait for its reply instead of being refused, and
+//! the size of a connection's transactions is limited.
 
 use crate::basic::unknown_tag;
 use crate::channel::Channel;
@@ -17,10 +20,11 @@ use std::sync::atomic::Ordering;
 use warren_model::{Refusal, Settlement};
 use warren_protocol::Method;
 
-/// The uncommitted publishes of a connection may take so much memory, or that of two of the largest
-/// messages if that is more.
+/// Maximum bytes of uncommitted publishes per connection. The limit is raised to twice the maximum
+/// message size if that is larger.
 const UNCOMMITTED_BYTES_MAX: u64 = 128 << 20;
-/// The host's memory for a publish besides its content, and for each of its queues.
+/// Estimated host memory per staged publish, excluding its content. The next constant is the
+/// estimate per destination queue.
 const BYTES_PER_PUBLISH: usize = 256;
 const BYTES_PER_QUEUE: usize = 16;
 
@@ -28,7 +32,7 @@ const BYTES_PER_QUEUE: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Transaction {
     pub(crate) publishes: u64,
-    /// The frames that give unroutable mandatory messages back.
+    /// Encoded basic.return frames for unroutable mandatory messages, written at commit.
     returns: Vec<u8>,
     returned: u64,
     dropped: u64,
@@ -46,7 +50,7 @@ impl Transaction {
         })
     }
 
-    /// Takes a publish of the channel.
+    /// Adds a publish to the transaction.
     pub(crate) fn stage(
         &mut self,
         core: &SessionCore,
@@ -140,7 +144,7 @@ impl Channel {
         }
     }
 
-    /// ack, nack or reject in a transaction.
+    /// Stages an ack, nack or reject until the transaction commits.
     pub(crate) fn settle_at_commit(
         &mut self,
         tag: u64,
@@ -155,7 +159,7 @@ impl Channel {
         Ok(FrameOutcome::Done)
     }
 
-    /// The queues have answered a commit's publishes: its settlements take effect.
+    /// Applies the staged settlements, after the queues have responded to the commit's publishes.
     pub(crate) fn settle_committed(&mut self, core: &mut SessionCore, host: &mut impl Host) {
         for (unacked, settlement) in self.unacked.take_staged() {
             core.settle(&unacked, settlement, &mut self.global_prefetch, host);

@@ -1,29 +1,35 @@
-//! Deliveries of one channel that wait for an acknowledgement, by delivery tag.
+//! The unacked deliveries of one channel, ordered by delivery tag.
 //!
-//! Invariant: tags grow; a settled entry in the middle stays until the front reaches it, or until most are settled and the rest is moved together.
+//! The channel pushes a delivery when it writes it, and takes it when the client settles it. In a
+//! transaction, settled deliveries are staged until the commit or rollback.
+//!
+//! Invariant: tags increase. An entry settled out of order remains as a tombstone until it reaches
+//! the front, or until most entries are tombstones and the list is compacted.
 
 use std::collections::VecDeque;
 use warren_model::Settlement;
 
-/// A delivery that waits.
+/// A delivery that the client has not settled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Unacked {
     pub(crate) tag: u64,
     pub(crate) consumer: u32,
     pub(crate) position: u64,
-    /// By [`crate::Host::now_ms`].
+    /// The delivery time, from [`crate::Host::now_ms`].
     pub(crate) since_ms: u64,
     settled: bool,
 }
 
-/// No queue has so many messages: the position of a delivery whose message is another consumer's, or gone.
+/// The position of a delivery whose message was removed or went to another consumer. No real
+/// message has this position.
 pub(crate) const LOST_POSITION: u64 = u64::MAX;
 
 #[derive(Debug, Default)]
 pub(crate) struct UnackedTags {
     list: VecDeque<Unacked>,
     settled: usize,
-    /// Settled in a transaction: their tags are used up, and their messages still held.
+    /// Deliveries settled in the current transaction. Their tags cannot be settled again, but their
+    /// messages are still unacked.
     staged: Vec<(Unacked, Settlement)>,
 }
 
@@ -39,7 +45,7 @@ impl UnackedTags {
         });
     }
 
-    /// How many wait, be they set aside or not.
+    /// Returns the number of unacked deliveries, including staged ones.
     pub(crate) fn len(&self) -> usize {
         self.list.len() - self.settled + self.staged.len()
     }
@@ -48,8 +54,8 @@ impl UnackedTags {
         self.len() == 0
     }
 
-    /// A consumer does not hold these positions, which ascend, any more: its deliveries of them can
-    /// be settled, to no effect.
+    /// Marks the consumer's deliveries at `positions`, which must be sorted, as lost. They can
+    /// still be settled, which has no effect.
     pub(crate) fn mark_lost(&mut self, consumer: u32, positions: &[u64]) {
         let staged = self.staged.iter_mut().map(|(unacked, _)| unacked);
         let deliveries = self
@@ -62,13 +68,13 @@ impl UnackedTags {
         }
     }
 
-    /// Deliveries that wait, in the order of their tags, then those that are set aside.
+    /// Iterates over the unsettled deliveries in tag order, then over the staged ones.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Unacked> {
         let staged = self.staged.iter().map(|(unacked, _)| unacked);
         self.list.iter().filter(|u| !u.settled).chain(staged)
     }
 
-    /// Takes the delivery with this tag.
+    /// Removes and returns the delivery with this tag.
     #[inline]
     pub(crate) fn take(&mut self, tag: u64) -> Option<Unacked> {
         if self
@@ -92,14 +98,15 @@ impl UnackedTags {
         Some(found)
     }
 
-    /// Whether `tag` is open, which a `multiple` settlement asks of the tag that it names.
+    /// Returns whether `tag` is unsettled. A `multiple` settlement requires this of its tag.
     pub(crate) fn contains(&self, tag: u64) -> bool {
         self.list
             .binary_search_by_key(&tag, |u| u.tag)
             .is_ok_and(|i| !self.list[i].settled)
     }
 
-    /// Takes all with tags up to `tag`, in order; all there are if `None`.
+    /// Removes the deliveries up to and including `tag`, or all if it is `None`, and passes them to
+    /// `each` in order.
     pub(crate) fn take_through(&mut self, tag: Option<u64>, mut each: impl FnMut(Unacked)) {
         while let Some(front) = self.list.front() {
             if tag.is_some_and(|tag| front.tag > tag) {
@@ -116,7 +123,7 @@ impl UnackedTags {
         self.trim();
     }
 
-    /// Sets the deliveries aside that a settlement names.
+    /// Stages the deliveries that a transactional settlement selects.
     pub(crate) fn stage(&mut self, tag: u64, multiple: bool, settlement: Settlement) {
         let mut staged = self.take_staged();
         if multiple {
@@ -135,7 +142,7 @@ impl UnackedTags {
         std::mem::take(&mut self.staged)
     }
 
-    /// Opens the tags again that are set aside.
+    /// Makes the staged deliveries unsettled again, for a rollback.
     pub(crate) fn restore(&mut self) {
         if self.staged.is_empty() {
             return;
@@ -193,7 +200,7 @@ mod tests {
             u.push(tag, consumer, position, 0);
         }
         u.mark_lost(1, &[5]);
-        // It may come again, as another delivery.
+        // The message may be delivered again under a new tag.
         u.push(4, 1, 5, 0);
         let positions: Vec<u64> = u.iter().map(|u| u.position).collect();
         assert_eq!(positions, [LOST_POSITION, 5, 6, 5]);

@@ -1,7 +1,7 @@
-//! How fast the log is: entries a second, each batch with its sync, of one group and of many at once, with what it takes of a
-//! core; and how long it takes to open with 2 GiB of log.
+//! Benchmarks the log: entries per second and CPU usage, with one sync per batch, for one group and
+//! for many concurrent groups. Also measures the time to open a log of 2 GiB.
 //!
-//! `cargo run --release -p warren-storage-log --example log_append [FOLDER [SECONDS]]`
+//! `cargo run --release -p warren-storage-log --example log_append [DIRECTORY [SECONDS]]`
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
@@ -11,15 +11,15 @@ use bytes::Bytes;
 use warren_storage::{LogEntry, StorageError};
 use warren_storage_log::{LogFiles, LogSettings};
 
-/// How many bytes of entries a group keeps.
+/// Bytes of entries that each group keeps before purging.
 const KEPT_BYTES: u64 = 32 << 20;
 const OPENED_BYTES: usize = 2 << 30;
 
 struct Load {
     groups: u64,
-    /// Entries of one append.
+    /// Entries per append.
     batch: u64,
-    /// Appends that a group has under way at once.
+    /// Appends in flight per group.
     depth: u64,
     bytes: usize,
 }
@@ -86,7 +86,7 @@ fn run(files: &LogFiles, load: &Load, time: Duration) -> Result<(f64, f64), Stor
             bytes: bytes.clone(),
         });
         let sender = sender.clone();
-        // Nobody listens once the time is up.
+        // The receiver is dropped when the time is up.
         log.append(
             group,
             entries.collect(),
@@ -113,7 +113,8 @@ fn run(files: &LogFiles, load: &Load, time: Duration) -> Result<(f64, f64), Stor
     Ok((completed * load.batch as f64 / seconds, syncs / seconds))
 }
 
-/// Fills a folder and opens it as it was closed, and as a killed process leaves it.
+/// Fills a directory, then times opening it after a clean close, after a kill, and without segment
+/// indexes.
 fn open(dir: &Path, bytes: usize) -> Result<(), Box<dyn std::error::Error>> {
     let files = LogFiles::open(dir, &LogSettings::default())?;
     let contents = contents(bytes);
@@ -138,7 +139,11 @@ fn open(dir: &Path, bytes: usize) -> Result<(), Box<dyn std::error::Error>> {
     }
     files.close()?;
     drop(files);
-    for left in ["closed", "killed in the last segment", "without outlines"] {
+    for left in [
+        "closed",
+        "killed in the last segment",
+        "without index files",
+    ] {
         let mut index_files: Vec<PathBuf> = std::fs::read_dir(dir)?
             .map(|entry| entry.map(|entry| entry.path()))
             .collect::<Result<_, _>>()?;
@@ -146,7 +151,7 @@ fn open(dir: &Path, bytes: usize) -> Result<(), Box<dyn std::error::Error>> {
         index_files.sort();
         match left {
             "closed" => {}
-            "without outlines" => index_files.iter().try_for_each(std::fs::remove_file)?,
+            "without index files" => index_files.iter().try_for_each(std::fs::remove_file)?,
             _ => index_files.last().map_or(Ok(()), std::fs::remove_file)?,
         }
         let start = Instant::now();
@@ -167,7 +172,7 @@ fn contents(bytes: usize) -> Bytes {
         .collect()
 }
 
-/// The processor time that the process has used, in seconds, where the system tells.
+/// Returns the CPU time that the process has used, in seconds, or 0 if it is unavailable.
 fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(") ").next().unwrap_or_default();
@@ -178,7 +183,7 @@ fn cpu_seconds() -> f64 {
         / 100.0
 }
 
-/// Resident memory, where the system tells.
+/// Returns the resident memory in MB, or `?` if it is unavailable.
 fn resident_mb() -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));

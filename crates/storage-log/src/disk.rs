@@ -1,11 +1,12 @@
-//! The folder of the log: its files' names, and every call that writes, with typed errors and a place to inject faults.
+//! File operations on the log directory. All segment writes go through this module, which converts
+//! failures to `StorageError` and lets tests inject faults.
 //!
 //! ```text
-//! LOCK                 held by the process that has the folder open
-//! synced-mark          the number of the last synced frame
-//! 0000001f.segment     a segment; its name is its number
-//! 0000001f.index       the tables of its frames, so that opening need not look at the frames
-//! 0000001f.spare       a dead segment, to be written over
+//! LOCK                 locked by the process that has the directory open
+//! synced-mark          the sync watermark: the number of the last synced frame
+//! 0000001f.segment     a segment, named after its number
+//! 0000001f.index       the segment's frame tables, so that recovery need not read the frames
+//! 0000001f.spare       a dead segment that is kept for reuse
 //! ```
 
 use std::fs::{File, OpenOptions, TryLockError};
@@ -15,7 +16,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::FallocateFlags;
 use warren_storage::{StorageError, StorageLocation};
 
-/// The system's limit on slices of one write.
+/// The operating system's limit on the number of slices in a vectored write.
 const SLICES_MAX: usize = 1024;
 
 pub(crate) struct LogDirectory {
@@ -23,19 +24,19 @@ pub(crate) struct LogDirectory {
     lock: File,
     #[cfg(test)]
     pub(crate) faults: parking_lot::Mutex<Faults>,
-    /// The bytes written to segments since the folder was opened, with their offsets.
+    /// The offset and bytes of each segment write since the directory was opened.
     #[cfg(test)]
     pub(crate) written: parking_lot::Mutex<Vec<(u64, Vec<u8>)>>,
 }
 
-/// The operations that fail from now on, for tests.
+/// Faults injected by tests. Each `i32` is the `errno` with which the operation fails.
 #[cfg(test)]
 #[derive(Default)]
 pub(crate) struct Faults {
     pub(crate) allocate: Option<i32>,
-    /// So many bytes are free, whatever is written.
+    /// The free space to report, in bytes, regardless of writes.
     pub(crate) free: Option<u64>,
-    /// Writes stop after so many bytes more, then fail.
+    /// Writes fail after writing this number of bytes.
     pub(crate) write: Option<(usize, i32)>,
     pub(crate) sync: Option<i32>,
 }
@@ -60,10 +61,10 @@ impl FileKind {
 }
 
 impl LogDirectory {
-    /// Creates the folder if it is not there, and locks it.
+    /// Creates the directory if necessary, and locks it.
     pub(crate) fn open(dir: &Path) -> Result<LogDirectory, StorageError> {
         std::fs::create_dir_all(dir)
-            .map_err(|error| failed(dir, "create the log's folder", &error))?;
+            .map_err(|error| failed(dir, "create the log directory", &error))?;
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(false);
         let lock = options
@@ -76,7 +77,7 @@ impl LogDirectory {
                 return Err(StorageError::Locked { path });
             }
             Err(TryLockError::Error(error)) => {
-                return Err(failed(dir, "lock the log's folder", &error));
+                return Err(failed(dir, "lock the log directory", &error));
             }
         }
         Ok(LogDirectory {
@@ -89,10 +90,10 @@ impl LogDirectory {
         })
     }
 
-    /// Lets another process open the folder.
+    /// Releases the lock, so that another process can open the directory.
     pub(crate) fn unlock(&self) {
         if let Err(error) = self.lock.unlock() {
-            tracing::warn!(%error, "the log's folder stays locked until the process ends");
+            tracing::warn!(%error, "failed to unlock the log directory; it stays locked until the process exits");
         }
     }
 
@@ -104,9 +105,9 @@ impl LogDirectory {
         self.dir.join(format!("{id:08x}.{}", kind.extension()))
     }
 
-    /// The log's files, sorted by number. Other files are left alone.
+    /// Lists the log's files, sorted by number. Other files are ignored.
     pub(crate) fn list(&self) -> Result<Vec<(u32, FileKind)>, StorageError> {
-        let failed = |error| failed(&self.dir, "list the log's folder", &error);
+        let failed = |error| failed(&self.dir, "list the log directory", &error);
         let mut found = Vec::new();
         for entry in std::fs::read_dir(&self.dir).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();
@@ -126,10 +127,10 @@ impl LogDirectory {
         options.read(true).write(true).create(true).truncate(false);
         options
             .open(self.path(FileKind::Segment, id))
-            .map_err(|error| failed(&self.dir, "open a segment to write", &error))
+            .map_err(|error| failed(&self.dir, "open a segment for writing", &error))
     }
 
-    /// Bytes that are free where the folder is, if that can be told.
+    /// Returns the free bytes on the directory's file system, or `None` if the query fails.
     pub(crate) fn free_bytes(&self) -> Option<u64> {
         #[cfg(test)]
         if let Some(free) = self.faults.lock().free {
@@ -139,7 +140,7 @@ impl LogDirectory {
         Some(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
-    /// Reserves the file's space, so that writing to it does not find a full disk.
+    /// Preallocates the file, so that writes to it cannot fail on a full disk.
     pub(crate) fn allocate(&self, file: &File, bytes: u64) -> Result<(), StorageError> {
         let allocated = || {
             #[cfg(test)]
@@ -147,12 +148,12 @@ impl LogDirectory {
                 return Err(std::io::Error::from_raw_os_error(code));
             }
             match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes) {
-                // Some file systems cannot reserve; writes then extend the file.
+                // Some file systems cannot preallocate; writes then extend the file.
                 Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
                 other => Ok(other?),
             }
         };
-        allocated().map_err(|error| failed(&self.dir, "reserve a segment", &error))
+        allocated().map_err(|error| failed(&self.dir, "preallocate a segment", &error))
     }
 
     /// Writes all slices at the file's position.
@@ -200,7 +201,7 @@ impl LogDirectory {
         self.written.lock().push((at, bytes.concat()));
     }
 
-    /// Where an injected fault tears this write.
+    /// Returns the length at which an injected fault tears this write, and its `errno`.
     #[cfg(test)]
     fn torn(&self, slices: &[IoSlice<'_>]) -> Option<(usize, i32)> {
         let (bytes, code) = self.faults.lock().write?;
@@ -218,7 +219,7 @@ impl LogDirectory {
         };
         synced().map_err(|error| {
             let detail = error.to_string();
-            // Not `Full`, whatever the system says: what a failed sync was to write may be lost.
+            // Never report `Full` here, even for ENOSPC: a failed sync may have lost data.
             io(&self.dir, "sync the log", detail)
         })
     }
@@ -227,20 +228,20 @@ impl LogDirectory {
     pub(crate) fn sync_dir(&self) -> Result<(), StorageError> {
         File::open(&self.dir)
             .and_then(|dir| dir.sync_all())
-            .map_err(|error| failed(&self.dir, "sync the log's folder", &error))
+            .map_err(|error| failed(&self.dir, "sync the log directory", &error))
     }
 
     pub(crate) fn size(&self, file: &File) -> Result<u64, StorageError> {
         let metadata = file.metadata();
         Ok(metadata
-            .map_err(|error| failed(&self.dir, "look at a segment", &error))?
+            .map_err(|error| failed(&self.dir, "read a segment's metadata", &error))?
             .len())
     }
 
-    /// Cuts a segment off.
+    /// Truncates a segment to `bytes` bytes.
     pub(crate) fn truncate(&self, file: &File, bytes: u64) -> Result<(), StorageError> {
         file.set_len(bytes)
-            .map_err(|error| failed(&self.dir, "cut a segment", &error))
+            .map_err(|error| failed(&self.dir, "truncate a segment", &error))
     }
 
     pub(crate) fn rename(
@@ -253,11 +254,11 @@ impl LogDirectory {
             .map_err(|error| failed(&self.dir, "rename a segment", &error))
     }
 
-    /// Removes a file; it need not be there.
+    /// Removes a file if it exists.
     pub(crate) fn remove(&self, kind: FileKind, id: u32) -> Result<(), StorageError> {
         match std::fs::remove_file(self.path(kind, id)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(failed(&self.dir, "remove a file of the log", &error))
+                Err(failed(&self.dir, "remove a log file", &error))
             }
             Ok(()) | Err(_) => Ok(()),
         }
@@ -298,6 +299,6 @@ fn io(dir: &Path, operation: &'static str, detail: String) -> StorageError {
         path: dir.to_owned(),
         operation,
         detail,
-        remedy: "check the disk and the folder's permissions, then restart the node",
+        remedy: "check the disk and the directory's permissions, then restart the node",
     }
 }

@@ -1,4 +1,4 @@
-//! The open log: what its parts share, and how it is opened and closed.
+//! Opens and closes the log, and defines the state that callers share with the writer thread.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +16,8 @@ use crate::segments::SegmentFiles;
 use crate::visible::LogState;
 use crate::writer::LogWriter;
 
-/// The Raft logs of a node in one folder. Keep it as long as its logs are in use: dropping it closes it.
+/// The Raft logs of a node, stored in one directory. Dropping this value closes the logs, so keep
+/// it while they are in use.
 pub struct LogFiles {
     shared: Arc<SharedLog>,
     writer: Mutex<Option<JoinHandle<()>>>,
@@ -25,11 +26,11 @@ pub struct LogFiles {
 /// The state that callers and the writer thread share.
 pub(crate) struct SharedLog {
     pub(crate) state: Mutex<LogState>,
-    /// Wakes the writer: work has come, or the end.
+    /// Wakes the writer when a write is queued or the log is closing.
     pub(crate) work: Condvar,
     pub(crate) counters: Counters,
     pub(crate) disk: LogDirectory,
-    /// The first damage that a read has found.
+    /// The first corruption that a read has detected.
     pub(crate) corruption: FirstCorruption,
     pub(crate) batch_bytes: usize,
     pub(crate) segment_bytes: u64,
@@ -43,7 +44,7 @@ pub(crate) struct Counters {
     pub(crate) log_entries: AtomicU64,
     pub(crate) log_bytes: AtomicU64,
     pub(crate) log_reads_from_disk: AtomicU64,
-    /// Entries written again to free the segments that they were in.
+    /// Entries that were copied to a new segment in order to free their old one.
     pub(crate) entries_moved: AtomicU64,
 }
 
@@ -54,12 +55,13 @@ impl Counters {
 }
 
 impl LogFiles {
-    /// Opens the folder, and creates it if it is not there. Only one process can have it open.
+    /// Opens the directory, creating it if necessary. Only one process can have it open.
     pub fn open(path: &Path, settings: &LogSettings) -> Result<LogFiles, StorageError> {
         let disk = LogDirectory::open(path)?;
         let watermark = SyncWatermark::open(&disk)?;
         let mut recovered = recover(&disk, watermark.get(&disk)?)?;
-        // Now all of it is synced. It also gives the file its room before the disk may be full.
+        // Recovery has synced all frames. This write also allocates the watermark file's space
+        // before the disk can fill up.
         watermark.set(&disk, recovered.last_number)?;
         let index = std::mem::take(&mut recovered.index);
         let segments = SegmentFiles::new(settings.open_segments);
@@ -76,7 +78,7 @@ impl LogFiles {
         let writer = LogWriter::new(shared.clone(), watermark, recovered).start();
         let writer = writer.map_err(|error| StorageError::Io {
             path: path.to_owned(),
-            operation: "start the thread of the log writer",
+            operation: "start the log writer thread",
             detail: error.to_string(),
             remedy: "raise the limit on threads (ulimit -u)",
         })?;
@@ -92,7 +94,7 @@ impl LogFiles {
         self.shared.clone()
     }
 
-    /// The log's statistics since it was opened. They count no writes of state.
+    /// Returns the log's statistics since it was opened. `state_writes` is always 0.
     #[must_use]
     pub fn stats(&self) -> StorageStats {
         let counters = &self.shared.counters;
@@ -107,25 +109,26 @@ impl LogFiles {
         }
     }
 
-    /// Entries that were written again, to free the segments that they were in, since the log was opened.
+    /// Returns the number of entries that were moved to free their segments since the log was
+    /// opened.
     #[must_use]
     pub fn entries_moved(&self) -> u64 {
         self.shared.counters.entries_moved.load(Ordering::Relaxed)
     }
 
-    /// Sets the operations that fail from now on.
+    /// Replaces the injected faults.
     #[cfg(test)]
     pub(crate) fn set_faults(&self, faults: crate::disk::Faults) {
         *self.shared.disk.faults.lock() = faults;
     }
 
-    /// The bytes written to segments since the folder was opened, with their offsets.
+    /// Returns the offset and bytes of each segment write since the directory was opened.
     #[cfg(test)]
     pub(crate) fn written(&self) -> Vec<(u64, Vec<u8>)> {
         self.shared.disk.written.lock().clone()
     }
 
-    /// Refuses all writes from now on, because what the log is kept with has failed.
+    /// Refuses all further writes. Called when the state store that accompanies the log has failed.
     pub fn stop(&self, error: &StorageError) {
         self.shared.stop(error);
     }
@@ -137,14 +140,16 @@ impl LogFiles {
         state.stopped.clone()
     }
 
-    /// The first damage that a read has found, if there was some.
+    /// Returns the first corruption that a read has detected, if any.
     #[must_use]
     pub fn corruption(&self) -> Option<StorageError> {
         self.shared.corruption.first()
     }
 
-    /// Waits until all calls are answered and releases the log; later calls report [`StorageError::Closed`]. Closing twice is
-    /// allowed. Must not be called from a `done`.
+    /// Waits for all pending writes and releases the directory. Later calls fail with
+    /// [`StorageError::Closed`].
+    ///
+    /// Closing is idempotent. It must not be called from a completion callback.
     pub fn close(&self) -> Result<(), StorageError> {
         let mut writer = self.writer.lock();
         let Some(thread) = writer.take() else {
@@ -153,7 +158,7 @@ impl LogFiles {
         self.shared.state.lock().closing = true;
         self.shared.work.notify_all();
         thread.join().map_err(|_| StorageError::Corrupt {
-            detail: "the log writer panicked, see its message".to_owned(),
+            detail: "the log writer thread panicked (see its panic message)".to_owned(),
             location: StorageLocation::Files {
                 path: self.shared.disk.dir().to_owned(),
             },
@@ -165,11 +170,11 @@ impl LogFiles {
 }
 
 impl SharedLog {
-    /// Remembers the first failure, which refuses all later writes.
+    /// Records the first failure, after which all writes are refused.
     pub(crate) fn stop(&self, error: &StorageError) {
         let mut state = self.state.lock();
         if state.stopped.is_none() {
-            tracing::error!(%error, "the log takes no more writes");
+            tracing::error!(%error, "storage write failed; the Raft log rejects all further writes");
             state.stopped = Some(error.root().clone());
         }
     }
@@ -178,7 +183,7 @@ impl SharedLog {
 impl Drop for LogFiles {
     fn drop(&mut self) {
         if let Err(error) = self.close() {
-            tracing::error!(%error, "the log did not close cleanly");
+            tracing::error!(%error, "failed to close the Raft log cleanly");
         }
     }
 }

@@ -1,26 +1,33 @@
-//! How batches lie in a segment. Numbers are little endian.
+//! The format of segment files, with a builder and a parser for frames. All numbers are little
+//! endian, and sizes are given in bytes.
+//!
+//! A *frame* is one batch of log writes. It is written and synced as a unit, and recovered
+//! completely or not at all.
 //!
 //! ```text
-//! segment  header (48 bytes), then frames
-//! header   magic (8) version (1) 0 (3) crc (4) segment (4) previous segment with frames (4) number of its first frame (8) salt (8) 0 (8)
-//! frame    header (40 bytes), table, body: one batch, written and synced as one, whole or not at all
-//! header   magic (4) crc (4) version (1) 0 (3) crc of the table (4) number (8) bytes of the table (4) 0 (4) bytes of the body (8)
-//! table    items: what the batch does, in order
-//! body     the records of the items, back to back, as in `warren_storage::record`
-//! ```
-//! Items: kind (1), group (8), then
+//! segment  header (48), then frames
+//! header   magic (8) version (1) 0 (3) crc (4) segment (4) previous segment with frames (4)
+//!          number of the first frame (8) salt (8) 0 (8)
+//! frame    header (40), table, body
+//! header   magic (4) crc (4) version (1) 0 (3) table crc (4) number (8) table size (4) 0 (4)
+//!          body size (8)
+//! table    items: the operations of the batch, in order
+//! body     the items' records, concatenated, in the format of `warren_storage::record`\n```
+//!
+//! Each item starts with its kind (1) and group (8), followed by:
+//!
 //! ```text
-//! 1 append      first index (8) count (4) count times: bytes of a record (4)
+//! 1 append      first index (8) count (4), then for each entry: record size (4)
 //! 2 truncate    last index kept (8)
 //! 3 purge       last index purged (8)
-//! 4 record      bytes of the name (2) name, bytes of the record (4)
-//! 5 bounds      last index purged (8) last index (8): what a group's log was before this frame
-//! 6 rewritten   as append: entries that are there already and have moved here
+//! 4 record      name length (2) name, record size (4)
+//! 5 bounds      last index purged (8) last index (8): the group's bounds before this frame
+//! 6 rewritten   like append, for existing entries that were moved here
 //! ```
-//! Frames are numbered without a gap over all segments. Frame n + 1 is written only once n is synced: who finds n + 1 knows
-//! that n was synced. The salt, new with each segment, goes into each frame's checksum: neither what an earlier use left in a
-//! file nor what a client sent can pass for a frame. The table has its own checksum: a bit that has rotted in a record's
-//! header does not hide the records behind it.
+//!
+//! Frames are numbered consecutively across segments. Frame n + 1 is written only after frame n is synced, so finding n + 1 proves that n was synced.
+//!
+//! Each segment has a new salt, which is part of every frame's checksum. Neither stale data in a reused file nor a client's message can therefore be mistaken for a frame. The table has its own checksum, so a corrupt record header does not hide the records after it.
 
 use bytes::Bytes;
 use warren_storage::record::{self, Address};
@@ -30,15 +37,16 @@ pub(crate) const SEGMENT_HEADER_BYTES: usize = 48;
 pub(crate) const FRAME_HEADER_BYTES: usize = 40;
 const SEGMENT_MAGIC: [u8; 8] = *b"WarrenLg";
 pub(crate) const FRAME_MAGIC: [u8; 4] = *b"\xd7Wf\xa3";
-/// Contents up to here are copied together; larger ones are written from where they are.
+/// Contents up to this size are copied into one buffer. Larger contents are written without
+/// copying.
 const COPIED_BYTES_MAX: usize = 4096;
-/// A buffer that a large call has needed is given back down to here.
+/// The capacity to which the copy buffer shrinks after a large batch.
 const KEPT_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) segment: u32,
-    /// The segment of the frame before its first one, 0 if there is none.
+    /// The segment that contains the preceding frame, or 0 if there is none.
     pub(crate) previous: u32,
     pub(crate) first_number: u64,
     pub(crate) salt: u64,
@@ -52,16 +60,16 @@ pub(crate) struct FrameHeader {
     pub(crate) body_bytes: u64,
 }
 
-/// Why bytes are no header.
+/// The reason why a header could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HeaderError {
-    /// They are no header, or a damaged one.
+    /// The bytes are not a header, or the header is corrupt.
     Invalid,
-    /// A newer release wrote it.
+    /// The header has this format version, from a newer release.
     Newer(u8),
 }
 
-/// One thing that a batch does.
+/// One operation in a frame's table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TableItem<'a> {
     Append(EntryRange<'a>),
@@ -95,7 +103,7 @@ pub(crate) struct EntryRange<'a> {
 }
 
 impl EntryRange<'_> {
-    /// Each entry's index and the bytes of its record.
+    /// Iterates over the index and record size of each entry.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, u32)> {
         let (lengths, _) = self.lengths.as_chunks::<4>();
         (self.first..).zip(lengths.iter().map(|bytes| u32::from_le_bytes(*bytes)))
@@ -167,13 +175,13 @@ impl FrameHeader {
         })
     }
 
-    /// Bytes of the whole frame.
+    /// Returns the total size of the frame in bytes.
     pub(crate) fn frame_bytes(&self) -> u64 {
         (FRAME_HEADER_BYTES as u64 + u64::from(self.table_bytes)).saturating_add(self.body_bytes)
     }
 }
 
-/// The items of a table; an error where it is malformed.
+/// Iterates over the items of a table. Yields an error and stops at the first malformed item.
 pub(crate) fn items(
     mut table: &[u8],
 ) -> impl Iterator<Item = Result<TableItem<'_>, MalformedTable>> {
@@ -189,7 +197,7 @@ pub(crate) fn items(
     })
 }
 
-/// A table whose checksum is right but that makes no sense.
+/// The error for a table that has a valid checksum but cannot be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MalformedTable;
 
@@ -268,7 +276,7 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes))
 }
 
-/// Puts a frame together. Its buffers are used again for the next one.
+/// Builds a frame. The buffers are reused for the next frame.
 #[derive(Default)]
 pub(crate) struct FrameBuilder {
     /// Header and table.
@@ -277,12 +285,12 @@ pub(crate) struct FrameBuilder {
     copied: Vec<u8>,
     parts: Vec<BodyPart>,
     body_bytes: u64,
-    /// Where the count of the entries that are being added stands.
+    /// Offset in `head` of the current item's entry count.
     count_at: usize,
 }
 
 enum BodyPart {
-    /// Up to here of `copied`, from where the part before ended.
+    /// The range of `copied` from the end of the previous copied part to `until`.
     Copied {
         until: usize,
     },
@@ -299,12 +307,12 @@ impl FrameBuilder {
         self.body_bytes = 0;
     }
 
-    /// Begins an item of consecutive entries. [`Builder::entry`] adds them.
+    /// Starts an append item. [`FrameBuilder::entry`] adds its entries.
     pub(crate) fn append(&mut self, group: u64, first: u64) {
         self.entries(APPEND, group, first);
     }
 
-    /// Begins an item of entries that have moved. [`Builder::stored`] adds them.
+    /// Starts an item of moved entries. [`FrameBuilder::stored`] adds them.
     pub(crate) fn rewritten(&mut self, group: u64, first: u64) {
         self.entries(REWRITTEN, group, first);
     }
@@ -315,7 +323,7 @@ impl FrameBuilder {
         self.contents(address, contents);
     }
 
-    /// Adds an entry's record as it is stored.
+    /// Adds an entry whose record is already encoded.
     pub(crate) fn stored(&mut self, stored: &Bytes) {
         self.count();
         self.length(stored.len());
@@ -344,14 +352,14 @@ impl FrameBuilder {
         self.contents(Address::Record { group, name }, value);
     }
 
-    /// Adds a small record as it is stored.
+    /// Adds a named record that is already encoded.
     pub(crate) fn stored_record(&mut self, group: u64, name: &str, stored: &Bytes) {
         self.name(group, name);
         self.length(stored.len());
         self.bytes(stored);
     }
 
-    /// Completes the frame, and says how many bytes it has.
+    /// Completes the frame and returns its header.
     pub(crate) fn finish(&mut self, number: u64, salt: u64) -> FrameHeader {
         let table = self.head.get(FRAME_HEADER_BYTES..).unwrap_or_default();
         let header = FrameHeader {
@@ -368,7 +376,7 @@ impl FrameBuilder {
         self.head.get(FRAME_HEADER_BYTES..).unwrap_or_default()
     }
 
-    /// The finished frame's pieces.
+    /// Returns the finished frame as slices for a vectored write.
     pub(crate) fn slices(&self) -> Vec<std::io::IoSlice<'_>> {
         let mut slices = Vec::with_capacity(1 + self.parts.len());
         slices.push(std::io::IoSlice::new(&self.head));
@@ -580,7 +588,7 @@ mod tests {
         assert!(items(table).all(|item| item.is_ok()));
         let refused =
             (1..table.len()).filter(|cut| items(&table[..*cut]).any(|item| item.is_err()));
-        // A cut between two items leaves whole ones.
+        // Truncating at an item boundary leaves a valid table.
         assert_eq!(refused.count(), table.len() - whole);
     }
 }

@@ -1,14 +1,16 @@
-//! Where everything lies: groups, their entries' and records' places in the segments, and how much of a segment is alive.
+//! The in-memory index: the location of every group's entries and named records, and the amount of
+//! live data in each segment.
 //!
-//! It is what the synced frames say, one after the other: the writer applies each frame's table once it is synced, and
-//! opening the folder applies all tables again, through the same code. Entries that are not yet synced are the tail cache's.
+//! The index is the result of applying all synced frames in order. The writer applies each frame's
+//! table after syncing it, and recovery replays all tables through that same code. Unsynced entries
+//! exist only in the tail cache.
 //!
-//! Segments in between may be gone: all that was in them was dead or had moved. Their word on
-//! groups is repeated by the bounds at the beginning of each segment, and that on entries and
-//! records that are still alive by a later frame, so the last word on each is always there. An
-//! entry whose place is not known after all is reported when it is read.
+//! Intermediate segments may be missing, because all their contents were dead or had been moved. No
+//! information is lost: each segment starts by repeating the bounds of all groups, and a later
+//! frame repeats every entry and record that is still live. If an entry's location is unknown
+//! nevertheless, reading it returns an error.
 //!
-//! Cost: 16 bytes an entry. Appending is O(log groups) an item and O(1) an entry; so are removals.
+//! Cost: 16 bytes per entry. Appends and removals take O(log groups) per item and O(1) per entry.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,12 +18,12 @@ use warren_storage::LogBounds;
 
 use crate::frame::{self, EntryRange, MalformedTable, TableItem};
 
-/// Where a record lies.
+/// The position of a record in the segment files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RecordLocation {
-    /// The segment, 0 if the place is not known.
+    /// The segment number, or 0 if the location is unknown.
     pub(crate) segment: u32,
-    /// Bytes of the record with its header.
+    /// The size of the record in bytes, including its header.
     pub(crate) bytes: u32,
     pub(crate) offset: u64,
 }
@@ -32,25 +34,26 @@ const UNKNOWN: RecordLocation = RecordLocation {
     offset: 0,
 };
 
-/// Room for entries that a group may keep without using it.
+/// Unused capacity, in entries, that a group may keep without being shrunk.
 const SPARE_ENTRIES: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(crate) struct LogIndex {
     groups: BTreeMap<u64, GroupIndex>,
-    /// The live data in each segment that is there.
+    /// The live data in each existing segment.
     live: BTreeMap<u32, LiveData>,
 }
 
 #[derive(Debug, Default)]
 struct GroupIndex {
     purged_through: u64,
-    /// From the first index that is not purged on.
+    /// The location of each entry, starting at the first unpurged index.
     entries: VecDeque<RecordLocation>,
     records: BTreeMap<String, RecordLocation>,
 }
 
-/// Entries alive in a segment. Small records do not count: each new segment repeats them.
+/// The live entries of a segment. Named records are not counted, because each new segment repeats
+/// them.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LiveData {
     pub(crate) entries: u64,
@@ -62,7 +65,8 @@ impl GroupIndex {
         self.purged_through + self.entries.len() as u64
     }
 
-    /// Where an index is, or would be, among the entries.
+    /// Returns the position in `entries` that corresponds to a log index, or `None` if the index is
+    /// purged.
     fn position(&self, index: u64) -> Option<usize> {
         let position = index.checked_sub(self.purged_through)?.checked_sub(1)?;
         usize::try_from(position).ok()
@@ -78,13 +82,13 @@ impl LogIndex {
         self.live.remove(&segment);
     }
 
-    /// The segments in which no entry is alive.
+    /// Returns the segments without live entries.
     pub(crate) fn dead_segments(&self) -> Vec<u32> {
         let dead = self.live.iter().filter(|(_, live)| live.entries == 0);
         dead.map(|(segment, _)| *segment).collect()
     }
 
-    /// Applies a frame's table, whose body begins at the offset of the segment.
+    /// Applies a frame's table. The frame's body starts at `offset` in `segment`.
     pub(crate) fn apply(
         &mut self,
         table: &[u8],
@@ -147,7 +151,8 @@ impl LogIndex {
         self.groups.get(&group)?.records.get(name).copied()
     }
 
-    /// The places of the entries from `from` on. One that is not known is none.
+    /// Iterates over the locations of the entries starting at `from`. Yields `None` for an unknown
+    /// location.
     pub(crate) fn entries_from(
         &self,
         group: u64,
@@ -162,8 +167,11 @@ impl LogIndex {
         entries.map(|location| (location.segment != 0).then_some(*location))
     }
 
-    /// All entries alive in segments with at most so many live bytes, the oldest segments first, up to a budget of bytes.
-    /// Segments above `segment_max` are left out. Looks at every entry once.
+    /// Selects entries to move, so that sparse segments can be freed.
+    ///
+    /// Returns all live entries of the segments that have at most `live_bytes_max` live bytes and
+    /// pass the `segments` filter. Older segments are chosen first, up to a total of `bytes_max`.
+    /// Visits every entry once.
     pub(crate) fn entries_to_move(
         &self,
         live_bytes_max: u64,
@@ -196,7 +204,8 @@ impl LogIndex {
 
     fn append(&mut self, entries: EntryRange<'_>, segment: u32, offset: &mut u64) {
         let group = entries.group;
-        // Where segments in between are gone, it may replace entries that a truncation there had removed.
+        // If intermediate segments are missing, this append may replace entries that a truncation
+        // in those segments removed.
         self.truncate(group, entries.first.saturating_sub(1));
         self.fill(group, entries.first.saturating_sub(1));
         let log = self.groups.entry(group).or_default();
@@ -261,7 +270,7 @@ impl LogIndex {
         }
     }
 
-    /// Makes the group's log end at `last` at least, with entries in unknown places.
+    /// Extends the group's log to `last`, if it is shorter, with entries whose location is unknown.
     fn fill(&mut self, group: u64, last: u64) {
         let log = self.groups.entry(group).or_default();
         let length = last.saturating_sub(log.purged_through);
@@ -272,7 +281,8 @@ impl LogIndex {
     }
 }
 
-/// Counts entries out of their segments. Neighbours mostly share one.
+/// Subtracts entries from their segments' live counts. Consecutive entries usually share a segment,
+/// so they are subtracted in runs.
 fn release(
     live: &mut BTreeMap<u32, LiveData>,
     locations: impl IntoIterator<Item = RecordLocation>,

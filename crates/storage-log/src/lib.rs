@@ -1,20 +1,38 @@
-//! The Raft logs of all groups of a node, in preallocated segment files that the groups share.
+//! Stores the Raft logs of all groups on a node in shared, preallocated segment files.
 //!
-//! Flow of a log call: under one lock it changes the group's bounds and the tail cache, which reads look at first, and joins the
-//! queue. The thread `warren-log-writer` turns what has queued up into one frame, syncs it, then calls the `done`s in order.
-//! While it syncs, the next frame gathers: that is the whole group commit. Large contents are written from where they are.
+//! [`LogFiles`] opens a log directory and provides the `LogStore`, and [`LogSettings`] configures
+//! it. This crate may depend only on `warren-storage`.
 //!
-//! Segments are written one after the other. Each begins with the bounds of all groups and all small records, so that neither
-//! keeps an old segment alive; what little is still alive in old segments moves into new ones, an eighth of a segment at most
-//! each time. A segment in which nothing is alive is written over or removed. The format is in `frame`, opening in `recover`.
+//! # Write path
 //!
-//! Invariants: nothing is answered before it is synced; frame n + 1 is written only once n is synced; an entry leaves the tail
-//! cache only once its place is in the index; a segment is freed only after a synced frame that no longer needs it. After a
-//! failed write, also for want of room, nothing is written until the folder is opened again.
+//! Under one lock, a write updates the group's bounds and the tail cache, which reads consult
+//! first, and joins a queue. The thread `warren-log-writer` encodes the queued writes as one frame,
+//! syncs it, and runs their callbacks in order. Writes that arrive during the sync make up the next
+//! frame, which gives group commit. Large entries are written without being copied.
 //!
-//! Memory: the tail cache of [`LogSettings`], the batch that is being written, and 16 bytes an entry that is on disk.
-//! Segments filled with zeros beforehand sync no faster than reserved ones. `crates/decisions.md`
-//! says why no library does this; `examples/log_append.rs` measures it.
+//! # Segments
+//!
+//! Segments are written sequentially. Each begins with the bounds of all groups and all named
+//! records, so that neither keeps an old segment alive. When an old segment has few live entries,
+//! they are moved to a new segment, using at most an eighth of it. A segment without live entries
+//! is reused or removed. The `frame` module defines the format, and `recover` describes how a
+//! directory is opened.
+//!
+//! # Invariants
+//!
+//! - No write is acknowledged before it is synced.
+//! - Frame n + 1 is written only after frame n is synced.
+//! - An entry leaves the tail cache only after its location is in the index.
+//! - A segment is freed only after the frame that makes it obsolete is synced.
+//! - After a failed write, including one on a full disk, nothing is written until the directory is
+//!   reopened.
+//!
+//! # Cost
+//!
+//! Memory use is the tail cache, the batch being written, and 16 bytes per entry on disk. Segments
+//! are only preallocated, because zero-filling them does not make syncs faster.
+//! `crates/decisions.md` explains why no library is used, and the `log_append` example measures
+//! throughput.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

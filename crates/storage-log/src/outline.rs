@@ -1,11 +1,15 @@
-//! A segment's outline: the tables of its frames in a file of their own, so that opening reads only what matters.
+//! The segment index: a separate file with the tables of a segment's frames, so that recovery does
+//! not have to read the segment.
 //!
 //! ```text
-//! magic (8) version (1) 0 (3) crc of all else (4) segment (4) 0 (4) salt (8) last number (8) end (8), then for each frame
-//! offset (8) bytes of the table (4) table
+//! header     magic (8) version (1) 0 (3) crc of all other bytes (4) segment (4) 0 (4) salt (8)
+//!            last frame number (8) end offset (8)
+//! per frame  offset (8) table size (4) table
 //! ```
-//! It is written, unsynced, when a segment is full and when the log is closed. It may be missing, torn or behind: then the frames
-//! themselves are looked at from where it ends. It is never ahead of them.
+//!
+//! The writer stores it, without a sync, when a segment is full and when the log is closed. It may
+//! be missing, torn or out of date; recovery then scans the frames that it does not cover. It is
+//! never ahead of the segment.
 
 use warren_storage::StorageError;
 
@@ -16,19 +20,19 @@ const MAGIC: [u8; 8] = *b"WarrenIx";
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 48;
 
-/// A summary of a segment's frames.
+/// The offsets and tables of a segment's frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SegmentIndex {
-    /// The header's place, then the frames.
+    /// The encoded file: space for the header, followed by one record per frame.
     bytes: Vec<u8>,
-    /// The number of its last frame; the one before its first if it has none.
+    /// The number of the segment's last frame, or of the preceding frame if the segment is empty.
     pub(crate) last_number: u64,
-    /// Where the next frame goes.
+    /// The offset at which the next frame will be written.
     pub(crate) end: u64,
 }
 
 impl SegmentIndex {
-    /// Of a segment without frames.
+    /// Creates the index of an empty segment.
     pub(crate) fn new(header: &SegmentHeader) -> SegmentIndex {
         SegmentIndex {
             bytes: vec![0; HEADER_BYTES],
@@ -37,7 +41,7 @@ impl SegmentIndex {
         }
     }
 
-    /// Adds the frame that lies at the end.
+    /// Adds the frame that starts at `end`.
     pub(crate) fn add(&mut self, table: &[u8], frame_bytes: u64) {
         let bytes = u32::try_from(table.len()).unwrap_or(u32::MAX);
         self.bytes.extend_from_slice(&self.end.to_le_bytes());
@@ -47,7 +51,7 @@ impl SegmentIndex {
         self.end += frame_bytes;
     }
 
-    /// The frames' tables, and where their bodies begin.
+    /// Iterates over each frame's table and the offset of its body.
     pub(crate) fn frames(&self) -> impl Iterator<Item = (&[u8], u64)> {
         let mut rest = self.bytes.get(HEADER_BYTES..).unwrap_or_default();
         std::iter::from_fn(move || {
@@ -75,10 +79,10 @@ impl SegmentIndex {
         let crc = checksum(out);
         out[12..16].copy_from_slice(&crc.to_le_bytes());
         std::fs::write(disk.path(FileKind::Index, header.segment), &*out)
-            .map_err(|error| disk.failed("write a segment's index", &error))
+            .map_err(|error| disk.failed("write a segment index", &error))
     }
 
-    /// The stored outline of this segment; one without frames if none is stored or it is no good.
+    /// Reads the segment's index file. Returns an empty index if the file is missing or invalid.
     pub(crate) fn read(disk: &LogDirectory, header: &SegmentHeader) -> SegmentIndex {
         let bytes = std::fs::read(disk.path(FileKind::Index, header.segment)).unwrap_or_default();
         SegmentIndex::decode(bytes, header).unwrap_or_else(|| SegmentIndex::new(header))

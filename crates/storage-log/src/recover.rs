@@ -1,10 +1,15 @@
-//! Opening a folder: what lies in the segments becomes the index, and what a crash cut short is left out.
+//! Recovery: rebuilds the in-memory index when the log directory is opened, and discards writes
+//! that a crash interrupted.
 //!
-//! For each segment its outline is applied, then the frames behind the outline's end, of which only headers and tables are read.
-//! At the end of the last segment three things look alike at first: the end, a frame that was being written when the power went,
-//! and a synced frame that has rotted. The synced mark, a later frame and a later segment each prove that a frame was synced:
-//! then its loss is an error. Only a last frame that nothing proves has its whole body looked at, and is written once more:
-//! after a failed sync it can be read, since the system keeps what it could not write, and yet it is not on the disk.
+//! For each segment, recovery applies the segment index and then the frames that follow it, reading
+//! only their headers and tables.
+//!
+//! Unreadable data in the last segment can be the normal end of the log, a frame torn by a power
+//! loss, or a synced frame that has become corrupt. The sync watermark, a later frame or a later
+//! segment each prove that a frame was synced. Losing such a frame is an error.
+//!
+//! Only a last frame without such proof has its whole body verified. It is then written again,
+//! because after a failed sync the page cache can serve data that never reached the disk.
 
 use std::fs::File;
 use std::io::IoSlice;
@@ -25,7 +30,7 @@ use crate::frame::{
 use crate::index::LogIndex;
 use crate::outline::SegmentIndex;
 
-/// The size of the first read of a frame: mostly its header and its table.
+/// The size of the first read of a frame, which usually covers its header and table.
 const FRAME_READ_AHEAD_BYTES: usize = 4096;
 const SEARCH_BYTES: usize = 1 << 20;
 
@@ -38,20 +43,20 @@ pub(crate) struct ActiveSegment {
     pub(crate) bytes: u64,
 }
 
-/// A folder that was opened.
+/// The result of recovering a log directory.
 pub(crate) struct RecoveredLog {
     pub(crate) index: LogIndex,
-    /// The last segment, which goes on.
+    /// The last segment, in which writing continues.
     pub(crate) active: Option<ActiveSegment>,
     /// The number of the last frame.
     pub(crate) last_number: u64,
-    /// Dead segments that may be written over.
+    /// Dead segments that are available for reuse.
     pub(crate) spares: Vec<u32>,
-    /// A number that no file has.
+    /// The next unused segment number.
     pub(crate) next_segment: u32,
 }
 
-/// A segment as it is read.
+/// Reads one segment during recovery.
 struct SegmentReader<'a> {
     disk: &'a LogDirectory,
     header: SegmentHeader,
@@ -59,7 +64,8 @@ struct SegmentReader<'a> {
     bytes: u64,
 }
 
-/// Opens what is in the folder; `synced` is the number of a frame that was certainly synced.
+/// Recovers the log in the directory. `synced` is the number of a frame that is known to have been
+/// synced.
 pub(crate) fn recover(disk: &LogDirectory, synced: u64) -> Result<RecoveredLog, StorageError> {
     let files = disk.list()?;
     let next_segment = files.last().map_or(1, |(id, _)| id + 1);
@@ -71,7 +77,7 @@ pub(crate) fn recover(disk: &LogDirectory, synced: u64) -> Result<RecoveredLog, 
     for orphan in of_kind(FileKind::Index).filter(|id| !segments.contains(id)) {
         disk.remove(FileKind::Index, orphan)?;
     }
-    // Removed only once it is certain that nothing in them is missed.
+    // Unused segments are removed only after checking that no synced frame is missing.
     let mut unused = Vec::new();
     let mut headers = Vec::new();
     for (position, id) in segments.iter().enumerate() {
@@ -95,7 +101,8 @@ pub(crate) fn recover(disk: &LogDirectory, synced: u64) -> Result<RecoveredLog, 
             check_continuity(disk, &before.header, end, header)?;
         }
         if segment_index.frames().next().is_none() && until.is_none() {
-            // It was just begun. The next one must begin anew, since the first frame says what a segment begins with.
+            // The segment was created but has no frame. Discard it: a segment's first frame must
+            // hold the bounds and records, which the writer adds only when it starts a new segment.
             unused.push(header.segment);
             continue;
         }
@@ -103,7 +110,7 @@ pub(crate) fn recover(disk: &LogDirectory, synced: u64) -> Result<RecoveredLog, 
         for (table, body) in segment_index.frames() {
             index
                 .apply(table, header.segment, body)
-                .map_err(|_| disk.corrupt(format!("{}: a table makes no sense", reader.name())))?;
+                .map_err(|_| disk.corrupt(format!("{}: malformed frame table", reader.name())))?;
         }
         last = Some((reader, segment_index));
     }
@@ -112,7 +119,7 @@ pub(crate) fn recover(disk: &LogDirectory, synced: u64) -> Result<RecoveredLog, 
         .map_or(0, |(_, segment_index)| segment_index.last_number);
     if last_number < synced {
         return Err(disk.corrupt(format!(
-            "batch {synced} was synced, but the log is readable up to batch {last_number} only"
+            "batch {synced} was synced, but the log is readable only up to batch {last_number}"
         )));
     }
     for segment in unused {
@@ -131,7 +138,8 @@ pub(crate) fn recover(disk: &LogDirectory, synced: u64) -> Result<RecoveredLog, 
     })
 }
 
-/// Whether the segment may come next: all frames up to its first one are there, unless segments in between are gone.
+/// Checks that `next` continues the frame numbers of the segment before it. A gap is allowed only
+/// if intermediate segments were removed.
 fn check_continuity(
     disk: &LogDirectory,
     before: &SegmentHeader,
@@ -145,13 +153,14 @@ fn check_continuity(
         return Ok(());
     }
     Err(disk.corrupt(format!(
-        "segment {:08x} begins with batch {}, but {:08x} before it is readable up to batch {} only",
+        "segment {:08x} begins with batch {}, but the preceding segment {:08x} is readable only up to batch {}",
         next.segment, next.first_number, before.segment, end.last_number
     )))
 }
 
 impl<'a> SegmentReader<'a> {
-    /// Opens a segment. None if it is the last one and its header never came to the disk: nothing in it was ever answered.
+    /// Opens a segment. Returns `None` for a last segment whose header never reached the disk; none
+    /// of its writes was acknowledged.
     fn open(
         disk: &'a LogDirectory,
         id: u32,
@@ -165,7 +174,7 @@ impl<'a> SegmentReader<'a> {
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
                 Err(HeaderError::Invalid)
             }
-            Err(error) => return Err(disk.failed("read a segment's header", &error)),
+            Err(error) => return Err(disk.failed("read a segment header", &error)),
         };
         match header {
             Ok(header) if header.segment == id => Ok(Some(SegmentReader {
@@ -181,9 +190,10 @@ impl<'a> SegmentReader<'a> {
                 version,
                 supported: frame::VERSION,
             }),
-            // Were anything synced in it, the synced mark would say so.
+            // If the segment contained a synced frame, the check against the sync watermark would
+            // fail later.
             Ok(_) | Err(HeaderError::Invalid) if is_last => {
-                tracing::warn!(segment = %format!("{id:08x}"), "a segment without a header is removed: it was just begun");
+                tracing::warn!(segment = %format!("{id:08x}"), "removing the last log segment: it has no valid header, probably because its creation was interrupted");
                 Ok(None)
             }
             Ok(_) | Err(HeaderError::Invalid) => {
@@ -196,18 +206,19 @@ impl<'a> SegmentReader<'a> {
         format!("segment {:08x}", self.header.segment)
     }
 
-    /// All frames of the segment, before the number where the next segment begins, if there is a next one.
+    /// Returns an index of all the segment's frames. `until` is the first frame number of the next
+    /// segment, if there is one.
     fn index_frames(&self, until: Option<u64>, synced: u64) -> Result<SegmentIndex, StorageError> {
         let mut segment_index = SegmentIndex::read(self.disk, &self.header);
         if segment_index.end > self.bytes {
             return Err(self.disk.corrupt(format!(
-                "{} has {} bytes, {} belong there",
+                "{} is truncated: found {} bytes, expected {}",
                 self.name(),
                 self.bytes,
                 segment_index.end
             )));
         }
-        // A frame is certain once the next one is there.
+        // A frame is known to be synced once the next frame is found.
         let mut pending = None;
         loop {
             let (at, number) = match &pending {
@@ -241,7 +252,8 @@ impl<'a> SegmentReader<'a> {
         Ok(segment_index)
     }
 
-    /// The frame of this number, if it is there with a good table.
+    /// Reads the header and table of frame `number` at offset `at`. Returns `None` unless both are
+    /// valid.
     fn read_frame(
         &self,
         at: u64,
@@ -275,7 +287,7 @@ impl<'a> SegmentReader<'a> {
         Ok((crc32c::crc32c(&table) == header.table_crc).then_some((header, table)))
     }
 
-    /// Whether all records of a frame are as they were written.
+    /// Returns whether all records of a frame pass their checksums.
     fn body_is_intact(&self, table: &[u8], body: u64) -> Result<bool, StorageError> {
         let mut offset = body;
         for item in frame::items(table) {
@@ -323,7 +335,8 @@ impl<'a> SegmentReader<'a> {
         Ok(record::decode(address, Bytes::from(stored)).is_ok())
     }
 
-    /// A frame behind what is readable proves that frames before it were synced, and are lost.
+    /// Fails if a later frame exists beyond the readable part of the segment. Such a frame proves
+    /// that the unreadable frames before it were synced and are lost.
     fn check_no_later_frames(&self, segment_index: &SegmentIndex) -> Result<(), StorageError> {
         let finder = memmem::Finder::new(&FRAME_MAGIC);
         let mut at = segment_index.end;
@@ -337,7 +350,7 @@ impl<'a> SegmentReader<'a> {
                     && header.number > segment_index.last_number + 1
                 {
                     return Err(self.disk.corrupt(format!(
-                        "batch {} was synced, but {} is readable up to batch {} only",
+                        "batch {} was synced, but {} is readable only up to batch {}",
                         header.number - 1,
                         self.name(),
                         segment_index.last_number
@@ -349,7 +362,8 @@ impl<'a> SegmentReader<'a> {
         Ok(())
     }
 
-    /// Where the next written bytes are from here on: what was only reserved is passed over.
+    /// Returns the offset of the next written data at or after `at`, skipping space that was only
+    /// preallocated.
     fn data_from(&self, at: u64) -> Option<u64> {
         if at >= self.bytes {
             return None;
@@ -357,12 +371,12 @@ impl<'a> SegmentReader<'a> {
         match rustix::fs::seek(&self.file, SeekFrom::Data(at)) {
             Ok(data) => Some(data),
             Err(rustix::io::Errno::NXIO) => None,
-            // A file system that does not tell.
+            // The file system does not support `SEEK_DATA`.
             Err(_) => Some(at),
         }
     }
 
-    /// Up to so many bytes, fewer at the end of the file.
+    /// Reads `bytes` bytes at offset `at`, or fewer at the end of the file.
     fn read(&self, at: u64, bytes: u64) -> Result<Vec<u8>, StorageError> {
         let bytes = bytes.min(self.bytes.saturating_sub(at));
         let mut read = vec![0; usize::try_from(bytes).unwrap_or(usize::MAX)];
@@ -372,8 +386,9 @@ impl<'a> SegmentReader<'a> {
         Ok(read)
     }
 
-    /// Makes the segment the one that is written. All that it holds is durable then: a killed process leaves frames that were
-    /// written but not yet synced, and one whose sync has failed leaves frames that the system takes for written.
+    /// Makes this the active segment and makes all its frames durable. A killed process can leave
+    /// frames that were not synced, and a failed sync can leave frames that the kernel wrongly
+    /// considers written.
     fn into_active(
         self,
         segment_index: SegmentIndex,
@@ -383,7 +398,7 @@ impl<'a> SegmentReader<'a> {
             self.rewrite_last_frame(&segment_index)?;
         }
         self.disk.sync(&self.file)?;
-        // Its name may be as new as its last frame.
+        // If the last frame is the segment's first, the directory entry may not be durable either.
         self.disk.sync_dir()?;
         self.seek(segment_index.end)?;
         Ok(ActiveSegment {
@@ -394,15 +409,17 @@ impl<'a> SegmentReader<'a> {
         })
     }
 
-    /// Writes the only frame that may not be on the disk, so that the next sync has something to do: frames before it were synced,
-    /// or it would not be there. Nor may it be cut off instead. A power loss takes the mark back: then it is one that was answered
-    /// for, and others count on its entries and votes.
+    /// Rewrites the last frame, so that the next sync really flushes it. Only this frame can be
+    /// missing from the disk: it was written after all earlier frames were synced.
+    ///
+    /// The frame cannot be discarded instead. A power loss can roll the watermark back, so the
+    /// frame may have been acknowledged, and other nodes may rely on its entries and votes.
     fn rewrite_last_frame(&self, segment_index: &SegmentIndex) -> Result<(), StorageError> {
         let Some((table, body)) = segment_index.frames().last() else {
             return Ok(());
         };
         let frame = body - (FRAME_HEADER_BYTES + table.len()) as u64;
-        // The segment's header was written with the first one.
+        // The segment header was synced together with the first frame, so rewrite it too.
         let is_first = frame == SEGMENT_HEADER_BYTES as u64;
         let mut at = if is_first { 0 } else { frame };
         self.seek(at)?;
@@ -417,9 +434,6 @@ impl<'a> SegmentReader<'a> {
     fn seek(&self, at: u64) -> Result<(), StorageError> {
         rustix::fs::seek(&self.file, SeekFrom::Start(at))
             .map(drop)
-            .map_err(|error| {
-                self.disk
-                    .failed("go to a place in a segment", &error.into())
-            })
+            .map_err(|error| self.disk.failed("seek in a segment", &error.into()))
     }
 }

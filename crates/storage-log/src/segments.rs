@@ -1,4 +1,5 @@
-//! The segments' files as readers share them: a few are kept open, the others are opened when something in them is read.
+//! A cache of open segment files, shared by readers. It keeps a limited number open and opens the
+//! others on demand.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -24,7 +25,7 @@ impl SegmentFiles {
         }
     }
 
-    /// A file that someone else keeps open, too.
+    /// Registers a file that the caller keeps open.
     pub(crate) fn add(&mut self, segment: u32, file: &Arc<File>) {
         self.files.insert(segment, Arc::downgrade(file));
     }
@@ -46,7 +47,7 @@ impl SegmentFiles {
         Ok(file)
     }
 
-    /// Lets go of a segment, and says whether a reader still uses it.
+    /// Removes a segment from the cache. Returns whether a reader still has its file open.
     pub(crate) fn remove(&mut self, segment: u32) -> bool {
         self.open.retain(|(open, _)| *open != segment);
         let file = self.files.remove(&segment);

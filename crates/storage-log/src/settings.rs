@@ -1,17 +1,19 @@
-//! How much memory and disk the log may take at a time.
+//! Memory and disk size settings for the log.
 
-/// Sizes in bytes.
+/// Size limits for the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogSettings {
-    /// Newest log entries kept in memory for replication and consumers, over all groups. Entries that wait for a sync come on top.
+    /// Size in bytes of the cache of recent entries, over all groups, which serves replication and
+    /// consumers. Entries that are waiting for a sync may exceed it.
     pub tail_cache_bytes: usize,
-    /// The most that one sync covers, unless a single call is larger.
+    /// Maximum bytes covered by one sync, unless a single write is larger.
     pub batch_bytes: usize,
-    /// A segment's size on disk. A batch that is larger gets a segment of its own.
+    /// Size of a segment in bytes. A larger batch gets a segment of its own.
     pub segment_bytes: u64,
-    /// Dead segments kept for reuse: writing over them is cheaper than into new space, and never finds a full disk.
+    /// Number of dead segments kept for reuse. Overwriting one is cheaper than allocating new space
+    /// and cannot fail on a full disk.
     pub spare_segments: usize,
-    /// Sealed segments kept open for reads.
+    /// Number of sealed segments kept open for reads.
     pub open_segments: usize,
 }
 

@@ -1,26 +1,31 @@
-//! The newest log entries of all groups in memory, so that replication does not read the disk.
+//! The tail cache: keeps the most recent entries of all groups in memory, so that replication does
+//! not read from the disk.
 //!
-//! Invariants: a group's cached entries are contiguous and end with its last entry; an entry stays until the disk has it (its
-//! call's number is at most `written`), whatever the budget; beyond the budget, what was appended first goes first.
+//! # Invariants
 //!
-//! Cost: an append is O(log groups), an eviction O(log groups) an entry.
+//! - A group's cached entries are contiguous and end with its last entry.
+//! - An entry stays cached, regardless of the size limit, until it is on disk, that is, until the
+//!   number of its write is at most `written`.
+//! - Above the size limit, entries are evicted in the order in which they were appended.
+//!
+//! Cost: O(log groups) per append and per evicted entry.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use warren_storage::LogEntry;
 
-/// The bytes that an entry takes beside its contents.
+/// Memory charged per entry in addition to its contents, in bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 48;
 
 #[derive(Debug)]
 pub(crate) struct TailCache {
     tails: BTreeMap<u64, Tail>,
-    /// The number of each tail's oldest entry, and its group.
+    /// For each tail, the write number of its oldest entry, and its group.
     oldest: BTreeSet<(u64, u64)>,
     bytes: usize,
     bytes_max: usize,
-    /// The last call that is on disk.
+    /// The number of the last write that is on disk.
     written: u64,
 }
 
@@ -28,7 +33,7 @@ pub(crate) struct TailCache {
 struct Tail {
     /// The index of the first of `entries`.
     first: u64,
-    /// The number of the call that brought the entry, and its contents.
+    /// For each entry, the number of the write that appended it, and its contents.
     entries: VecDeque<(u64, Bytes)>,
 }
 
@@ -43,7 +48,7 @@ impl TailCache {
         }
     }
 
-    /// Adds the entries of the call with this number, which follow the group's last one.
+    /// Adds the entries of write `number`. They must follow the group's last entry.
     pub(crate) fn append(&mut self, number: u64, group: u64, entries: &[LogEntry]) {
         let Some(first) = entries.first() else { return };
         let tail = self.tails.entry(group).or_default();
@@ -92,13 +97,13 @@ impl TailCache {
         });
     }
 
-    /// All calls up to this number are on disk: their entries may go.
+    /// Records that all writes up to `number` are on disk, so that their entries can be evicted.
     pub(crate) fn set_written(&mut self, number: u64) {
         self.written = number;
         self.evict();
     }
 
-    /// The first index of a group that is cached, none if no entry is.
+    /// Returns the group's first cached index, or `None` if no entry is cached.
     pub(crate) fn first(&self, group: u64) -> Option<u64> {
         self.tails
             .get(&group)
@@ -106,7 +111,8 @@ impl TailCache {
             .map(|tail| tail.first)
     }
 
-    /// Cached entries from `from` up to, but not including, `until`, while `fits` says yes.
+    /// Returns the cached entries in `from..until`, stopping at the first whose size `fits`
+    /// rejects.
     pub(crate) fn read(
         &self,
         group: u64,
@@ -145,7 +151,8 @@ impl TailCache {
         }
     }
 
-    /// Changes a tail by what returns the bytes it frees, and keeps the rest in step.
+    /// Applies `free`, which returns the number of bytes it freed, to a group's tail, and updates
+    /// the cache's bookkeeping.
     fn update_tail(&mut self, group: u64, free: impl FnOnce(&mut Tail) -> usize) {
         let Some(tail) = self.tails.get_mut(&group) else {
             return;

@@ -1,4 +1,4 @@
-//! Faults of the disk and damage to the files, and what becomes of segments.
+//! Tests for disk faults, file corruption and the life cycle of segments.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -42,7 +42,7 @@ fn entries(group: u64, indexes: std::ops::RangeInclusive<u64>) -> Vec<LogEntry> 
     indexes.map(entry).collect()
 }
 
-/// Makes a call and gives what will be its answer.
+/// Starts a write and returns a receiver for its result.
 fn begin(call: impl FnOnce(warren_storage::WriteCallback)) -> Receiver<WriteResult> {
     let (sender, receiver) = channel();
     call(Box::new(move |result| sender.send(result).unwrap()));
@@ -88,7 +88,8 @@ fn files_with_extension(dir: &Path, extension: &str) -> Vec<PathBuf> {
     paths
 }
 
-/// Copies the folder as a killed process leaves it. Dead segments may go meanwhile: then all over again.
+/// Copies the directory as a killed process would leave it. Starts over if a dead segment is
+/// removed meanwhile.
 fn copied(dir: &Path) -> tempfile::TempDir {
     loop {
         let copy = tempfile::tempdir().unwrap();
@@ -107,11 +108,11 @@ fn copy_into(dir: &Path, copy: &Path) -> std::io::Result<()> {
     for path in &paths {
         std::fs::copy(path, copy.join(path.file_name().unwrap()))?;
     }
-    // One that was renamed while it was copied may hold another segment's bytes.
+    // A file that was renamed during the copy may contain another segment's bytes.
     paths.iter().try_for_each(|path| path.metadata().map(drop))
 }
 
-/// Where the frames of a file begin.
+/// Returns the offsets of the frames in a segment file.
 fn frames(bytes: &[u8]) -> Vec<usize> {
     memchr::memmem::find_iter(bytes, &FRAME_MAGIC).collect()
 }
@@ -141,7 +142,7 @@ fn torn_frame_loses_only_that_frame() {
     let whole = std::fs::read(segment).unwrap();
     let begin = *frames(&whole).last().unwrap();
     let end = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-    // The mark is as old as it was when the power went, or lost.
+    // After the power loss, the watermark either has its earlier value or is lost.
     let watermark = std::fs::read(before.path().join("synced-mark")).unwrap();
     for cut in (begin..end).step_by(97).chain([end - 1, end]) {
         for lost in [b'\0', 0xa5] {
@@ -155,7 +156,7 @@ fn torn_frame_loses_only_that_frame() {
             assert_eq!(all(&files, 1), entries(1, 1..=last), "cut at {cut}");
             let vote = files.log().get_record(1, "vote").unwrap();
             assert_eq!(vote, Some(Bytes::from("me")));
-            // It goes on over what was left of the frame.
+            // Writing continues over the remains of the torn frame.
             append(&files, 1, last + 1..=last + 1).unwrap();
             let again = copied(after.path());
             drop(files);
@@ -185,7 +186,7 @@ fn corrupt_synced_frame_is_reported() {
     let watermark = std::fs::read(copy.path().join("synced-mark")).unwrap();
     for (frame, with_watermark) in [(10, true), (10, false), (19, true)] {
         let watermark: &[u8] = if with_watermark { &watermark } else { b"" };
-        // In a frame's header, and in its table.
+        // Corrupt the frame's header, then its table.
         for at in [20, 45] {
             let mut bad = whole.clone();
             bad[frames[frame] + at] ^= 1;
@@ -206,7 +207,7 @@ fn corrupt_synced_frame_is_reported() {
             }
         }
     }
-    // In a record: the entry has its place in the error, the others are served.
+    // Corrupt a record: the error names that entry, and the other entries remain readable.
     let mut bad = whole.clone();
     bad[frames[10] + 200] ^= 1;
     std::fs::write(segment, bad).unwrap();
@@ -252,7 +253,8 @@ fn segments_recover_with_and_without_index_files() {
         assert_eq!(all(&files, 1), entries(1, 1..=100));
         assert_eq!(all(&files, 2), entries(2, 1..=90));
     }
-    // One is gone: its entries are missing, not replaced by others.
+    // Remove one segment: its entries are reported as missing, and no other entries take their
+    // indexes.
     std::fs::remove_file(&files_with_extension(dir.path(), "segment")[2]).unwrap();
     let files = open(dir.path()).unwrap();
     assert_eq!(files.log().bounds(1).unwrap().last, 100);
@@ -266,7 +268,7 @@ fn segments_recover_with_and_without_index_files() {
     );
     assert!(missing, "{read:?}");
     drop(files);
-    // A damaged header in between is named.
+    // A corrupt header in an intermediate segment is reported.
     flip(&files_with_extension(dir.path(), "segment")[1], 20);
     let error = open(dir.path()).err().unwrap().to_string();
     assert!(error.contains("no readable header"), "{error}");
@@ -389,7 +391,7 @@ fn full_disk_refuses_writes_until_reopened() {
         faults(&files, Faults::default());
         assert!(
             append(&files, 1, last + 1..=last + 1).is_err(),
-            "{case}: it takes no more, although there is room"
+            "{case}: writes are still refused after space is freed"
         );
 
         let copy = copied(dir.path());
@@ -400,7 +402,7 @@ fn full_disk_refuses_writes_until_reopened() {
             assert_eq!(
                 all(opened, 1),
                 entries(1, 1..=last),
-                "{case}: what was refused is gone"
+                "{case}: refused writes are not recovered"
             );
         }
         let vote = files.log().get_record(1, "vote").unwrap();
@@ -433,13 +435,13 @@ fn segments_shrink_when_disk_space_is_low() {
     for index in 6..=200 {
         append(&files, 1, index..=index).unwrap();
     }
-    // The first one was begun before.
+    // The first segment was created before space ran low.
     let segments = files_with_extension(dir.path(), "segment");
     assert!(segments.len() > 5);
     for segment in &segments[1..] {
         assert!(segment.metadata().unwrap().len() <= free / 8);
     }
-    // A large call gets what it takes all the same.
+    // A large write still gets the space that it needs.
     append(&files, 1, 201..=240).unwrap();
     assert_eq!(all(&files, 1), entries(1, 1..=240));
 }
@@ -455,7 +457,7 @@ fn io_failure_refuses_writes_until_reopened() {
             },
         ),
         (
-            "sync without room",
+            "sync on a full disk",
             Faults {
                 sync: Some(ENOSPC),
                 ..Faults::default()
@@ -502,8 +504,8 @@ fn io_failure_refuses_writes_until_reopened() {
     }
 }
 
-/// The system takes pages that a failed sync could not write for written, and goes on giving them
-/// to readers: another sync does nothing.
+/// After a failed sync, the kernel marks the pages as clean and keeps serving them to readers, so
+/// another sync would not write them.
 #[test]
 fn recovery_rewrites_possibly_unsynced_frame() {
     let dir = tempfile::tempdir().unwrap();
@@ -521,7 +523,8 @@ fn recovery_rewrites_possibly_unsynced_frame() {
     drop(files);
     assert_recovered_entries_are_durable(dir.path(), on_disk.path());
 
-    // A process that was killed before it could set its first mark leaves a segment of which even the header may be missing.
+    // If a process is killed before its first watermark update, even the segment header may be
+    // missing from the disk.
     let dir = tempfile::tempdir().unwrap();
     let files = open(dir.path()).unwrap();
     append(&files, 1, 1..=5).unwrap();
@@ -534,7 +537,8 @@ fn recovery_rewrites_possibly_unsynced_frame() {
     assert_recovered_entries_are_durable(killed.path(), on_disk.path());
 }
 
-/// Opens a folder as the system shows it, and sees that what the log then says it has is on the disk, too.
+/// Opens `cached`, the directory as the page cache shows it, and asserts that all recovered entries
+/// are also in `on_disk` once recovery's writes are applied to it.
 fn assert_recovered_entries_are_durable(cached: &Path, on_disk: &Path) {
     let files = open(cached).unwrap();
     let reported = all(&files, 1);
@@ -625,7 +629,7 @@ fn headerless_last_segment_is_removed_only_if_never_synced() {
         assert_eq!(all(&files, 1), entries(1, 1..=5));
         assert!(!new_segment.exists());
     }
-    // The segment's synced entries are missed, and it is left for inspection.
+    // The loss of the segment's synced entries is reported, and the file is kept for inspection.
     let segment = &files_with_extension(dir.path(), "segment")[0];
     flip(segment, 20);
     for _ in 0..2 {

@@ -1,10 +1,13 @@
-//! The log as callers see it: bounds, tail, records and queue change under one lock, the disk follows.
+//! The `LogStore` implementation: queues writes for the writer thread and serves reads.
 //!
-//! Two views of the groups: `bounds`, `tails` and `records` are as all calls that have returned
-//! leave them; `index` is what is synced. Below a group's tail all entries are in the index, so a
-//! read takes what it needs of both under the lock, with the files, and reads the files after it.
-//! The bytes that it then reads never change: a segment is written over only once it is out of the
-//! index and no reader holds its file.
+//! A write updates the bounds, the tail cache, the named records and the queue under one lock, and
+//! reaches the disk later. `bounds`, `tails` and `records` therefore reflect all writes that have
+//! returned, while `index` reflects only synced writes.
+//!
+//! All entries before a group's cached tail are in the index. A read collects cached entries,
+//! locations and file handles under the lock, and reads the files after releasing it. Those bytes
+//! cannot change meanwhile: a segment is reused only after it has left the index and no reader
+//! holds its file.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -22,37 +25,38 @@ use crate::segments::SegmentFiles;
 use crate::tail::TailCache;
 use crate::writer::{Change, QueuedWrite};
 
-/// The most that is read at once: entries pin the piece that they were read with.
+/// Maximum size of one disk read. It is limited because each returned entry pins the buffer that it
+/// was read into.
 const RUN_BYTES_MAX: u64 = 1 << 20;
 
 /// The state that callers and the writer share under one lock.
 pub(crate) struct LogState {
     pub(crate) bounds: BTreeMap<u64, LogBounds>,
-    /// Small records put since the folder was opened, by group and name.
+    /// Named records written since the directory was opened, by group and name.
     records: BTreeMap<(u64, &'static str), Bytes>,
     pub(crate) tails: TailCache,
     pub(crate) index: LogIndex,
     pub(crate) segments: SegmentFiles,
     pub(crate) queue: VecDeque<QueuedWrite>,
-    /// The number of the newest call.
+    /// The number of the most recent write.
     last_number: u64,
     pub(crate) closing: bool,
     /// The first failure of a write.
     pub(crate) stopped: Option<StorageError>,
 }
 
-/// Records that lie back to back in a segment.
+/// Records that are contiguous in a segment and can be fetched with one read.
 struct ReadRun {
     file: Arc<File>,
     segment: u32,
     offset: u64,
     bytes: u64,
-    /// The first entry's index, and the bytes of each record.
+    /// The index of the first entry. `lengths` holds the size of each record.
     first: u64,
     lengths: Vec<u32>,
 }
 
-/// The bytes that a read may still take. The first entry always fits.
+/// The remaining byte limit of a read. The first entry always fits.
 struct ReadBudget {
     bytes: usize,
     started: bool,
@@ -61,7 +65,7 @@ struct ReadBudget {
 impl ReadBudget {
     fn fits(&mut self, bytes: usize) -> bool {
         if self.started && bytes > self.bytes {
-            // Nothing behind it is taken either.
+            // Reject all later entries too.
             self.bytes = 0;
             return false;
         }
@@ -104,8 +108,8 @@ impl SharedLog {
         Ok(state)
     }
 
-    /// Queues a call for the writer. `make` applies it to the visible; a refused call is answered
-    /// in its turn.
+    /// Queues a write for the writer thread. `make` applies it to the in-memory state. A refused
+    /// write is queued too, so that callbacks run in call order.
     fn enqueue(
         &self,
         done: WriteCallback,
@@ -134,7 +138,7 @@ impl SharedLog {
         }
     }
 
-    /// A call that is refused once the log has stopped.
+    /// Like `enqueue`, but refuses the write if the log has stopped.
     fn enqueue_write(
         &self,
         done: WriteCallback,
@@ -146,7 +150,8 @@ impl SharedLog {
         });
     }
 
-    /// Adds what lies on disk of the entries to the runs, while it fits.
+    /// Adds the on-disk locations of the entries in `indexes` to `runs`, until the budget is
+    /// exhausted.
     fn plan_reads(
         &self,
         state: &mut LogState,
@@ -324,7 +329,7 @@ impl LogStore for SharedLog {
 }
 
 impl SharedLog {
-    /// A record as it is stored.
+    /// Reads an encoded record without verifying it.
     pub(crate) fn read_stored(
         &self,
         file: &File,
@@ -346,7 +351,7 @@ impl SharedLog {
             Ok(()) => Ok(()),
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
                 Err(self.disk.corrupt(format!(
-                    "segment {segment:08x} ends before {} bytes at {offset}",
+                    "segment {segment:08x} is too short to read {} bytes at offset {offset}",
                     bytes.len()
                 )))
             }
@@ -369,7 +374,7 @@ impl ReadRun {
         run
     }
 
-    /// Whether the record follows the run's last one.
+    /// Returns whether the record directly follows the run and fits within `RUN_BYTES_MAX`.
     fn can_extend(&self, location: RecordLocation) -> bool {
         self.segment == location.segment
             && self.offset + self.bytes == location.offset
@@ -381,7 +386,7 @@ impl ReadRun {
         self.lengths.push(location.bytes);
     }
 
-    /// The index behind the run's last one.
+    /// Returns the index after the run's last entry.
     fn next(&self) -> u64 {
         self.first + self.lengths.len() as u64
     }

@@ -1,11 +1,14 @@
-//! The log writer: one thread that turns queued calls into synced frames and answers them in order.
+//! The log writer: a thread that turns queued writes into synced frames and runs their callbacks in
+//! order.
 //!
-//! Flow: take what has queued up (at most `batch_bytes`), write it as one frame, sync it, move the mark, apply the frame to the
-//! index, let the tail cache go of it, call the `done`s. Calls that arrive meanwhile are the next batch.
+//! Each iteration takes up to `batch_bytes` of queued writes, writes and syncs them as one frame,
+//! advances the sync watermark, applies the frame to the index, lets the tail cache evict its
+//! entries, and runs the callbacks. Writes that arrive meanwhile make up the next batch.
 //!
-//! A frame that does not fit into the segment begins a new one. There it starts with the bounds of all groups and all small
-//! records, so that no older segment is needed for these, and with entries moved from segments in which little is alive.
-//! Segments in which nothing is alive any more become spares, or are removed, once the frame that says so is synced.
+//! A frame that does not fit into the active segment starts a new segment. That first frame repeats
+//! the bounds of all groups and all named records, so that no older segment is needed for them. It
+//! also carries entries moved from segments with little live data. A segment without live entries
+//! is kept as a spare or removed, once the frame that makes it obsolete is synced.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -27,30 +30,32 @@ use crate::mark::SyncWatermark;
 use crate::outline::SegmentIndex;
 use crate::recover::{ActiveSegment, RecoveredLog};
 
-/// A segment with no more alive than this part of a segment may be emptied, and no more than this part of a new segment is
-/// moved into it: at most an eighth is written twice.
+/// A segment is compacted if its live data is at most the segment size divided by this number. That
+/// amount also limits the data moved into a new segment, so at most an eighth is written twice.
 const COMPACTION_DIVISOR: u64 = 8;
-/// A segment takes no more than this part of what is free, unless what it begins with does.
+/// A new segment uses at most the free disk space divided by this number, unless its first frame
+/// needs more.
 const FREE_SPACE_DIVISOR: u64 = 8;
-/// The bytes that an item takes at most beside its record, with a name of usual length.
+/// Upper bound in bytes for an item's overhead besides its contents, assuming a name of typical
+/// length.
 const ITEM_BYTES: usize = 64;
 
-/// A queued log call.
+/// A log write that is waiting for the writer thread.
 pub(crate) struct QueuedWrite {
-    /// Grows by one with each call of any group.
+    /// The write's sequence number, counted over all groups.
     pub(crate) number: u64,
     pub(crate) change: Change,
-    /// The answer, unless the write fails.
+    /// The result to report unless the disk write fails.
     pub(crate) result: Result<(), StorageError>,
     pub(crate) done: WriteCallback,
 }
 
-/// The change that a call makes on disk.
+/// The change that a write makes on disk.
 pub(crate) enum Change {
     Append {
         group: u64,
         entries: Vec<LogEntry>,
-        /// Of all contents.
+        /// The total size of the entries' contents.
         bytes: usize,
     },
     Truncate {
@@ -81,7 +86,7 @@ pub(crate) struct LogWriter {
 }
 
 impl LogWriter {
-    /// A writer that goes on where the folder ends.
+    /// Creates a writer that continues at the end of the recovered log.
     pub(crate) fn new(
         shared: Arc<SharedLog>,
         watermark: SyncWatermark,
@@ -131,7 +136,7 @@ impl LogWriter {
         let last = calls.back().map_or(0, |call| call.number);
         let bytes: usize = calls.iter().map(|call| call.change.bytes()).sum();
         if bytes > 0 {
-            // A write may have failed since these calls were taken in.
+            // The log may have stopped since these writes were queued.
             if let Some(cause) = &self.shared.state.lock().stopped {
                 return Err(cause.to_stopped());
             }
@@ -146,7 +151,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Writes and syncs the calls as one frame, and says whether it began a segment.
+    /// Writes and syncs the batch as one frame. Returns its header and whether it started a new
+    /// segment.
     fn write_frame(
         &mut self,
         calls: &VecDeque<QueuedWrite>,
@@ -182,10 +188,11 @@ impl LogWriter {
             (Ok(()), Some(new_segment)) => self.switch_segment(new_segment),
             (Ok(()), None) => {}
             (Err(error), Some(new_segment)) => {
-                // Otherwise it would be taken for a segment that has lost its frames.
+                // Remove the new segment, or recovery could mistake it for one that has lost its
+                // frames.
                 let segment = new_segment.header.segment;
                 if let Err(remove_error) = shared.disk.remove(FileKind::Segment, segment) {
-                    tracing::error!(error = %remove_error, "a segment that was begun in vain stays");
+                    tracing::error!(error = %remove_error, "failed to remove an unused log segment");
                 }
                 return Err(error);
             }
@@ -194,7 +201,7 @@ impl LogWriter {
         Ok((header, started_segment))
     }
 
-    /// The frame is durable: the index learns of it.
+    /// Advances the sync watermark and applies the frame, which is now durable, to the indexes.
     fn commit_frame(&mut self, header: &FrameHeader) -> Result<(), StorageError> {
         let shared = &self.shared;
         self.watermark.set(&shared.disk, header.number)?;
@@ -210,15 +217,13 @@ impl LogWriter {
             .index
             .apply(table, active.header.segment, body);
         active.segment_index.add(table, header.frame_bytes());
-        applied.map_err(|_| {
-            shared
-                .disk
-                .corrupt("a frame's table makes no sense".to_owned())
-        })
+        applied.map_err(|_| shared.disk.corrupt("malformed frame table".to_owned()))
     }
 
-    /// Prepares a segment, and puts into the frame what a segment begins with. It is smaller where little is free: what frees room on a disk that is nearly full
-    /// takes some first, here and in what the state is kept with.
+    /// Creates a new segment and adds its preamble to the current frame.
+    ///
+    /// The segment is smaller when disk space is low, because freeing space first requires some,
+    /// both here and in the state store.
     fn begin_segment(&mut self, needed: u64) -> Result<ActiveSegment, StorageError> {
         let free = self.shared.disk.free_bytes().unwrap_or(u64::MAX);
         let usual = self.shared.segment_bytes.min(free / FREE_SPACE_DIVISOR);
@@ -231,7 +236,7 @@ impl LogWriter {
         if created.is_err()
             && let Err(error) = self.shared.disk.remove(FileKind::Segment, segment)
         {
-            tracing::error!(%error, "a segment that was begun in vain stays");
+            tracing::error!(%error, "failed to remove an unused log segment");
         }
         created
     }
@@ -243,7 +248,8 @@ impl LogWriter {
         }
         let file = disk.open_for_writing(segment)?;
         if disk.size(&file)? > bytes {
-            // It was made for a large call.
+            // The spare is larger than needed, for example because it was created for a large
+            // write.
             disk.truncate(&file, bytes)?;
         }
         disk.allocate(&file, bytes)?;
@@ -265,7 +271,8 @@ impl LogWriter {
         })
     }
 
-    /// Adds the bounds of all groups, all small records, and the entries that move here, so many bytes of these at most. Returns about how many bytes in all.
+    /// Adds a new segment's preamble to the frame: the bounds of all groups, all named records, and
+    /// up to `move_bytes_max` bytes of moved entries. Returns the approximate total size in bytes.
     fn add_preamble(&mut self, move_bytes_max: u64) -> Result<u64, StorageError> {
         let shared = self.shared.clone();
         let mut state = shared.state.lock();
@@ -275,7 +282,8 @@ impl LogWriter {
             .map(|(group, name, location)| (group, name.to_owned(), location))
             .collect();
         let active = self.active.as_ref().map(|active| active.header.segment);
-        // The segment that is still being written into, until now, is too young.
+        // Skip the segment that was active until now; its entries are too recent to be worth
+        // moving.
         let moving = state
             .index
             .entries_to_move(move_bytes_max, move_bytes_max, |segment| {
@@ -299,7 +307,7 @@ impl LogWriter {
             bytes += ITEM_BYTES;
         }
         for (group, name, location, file) in records_with_files {
-            // As it is, also if it has rotted: then that goes on being found.
+            // Copy the record verbatim, so that any corruption remains detectable.
             let stored = shared.read_stored(&file, location)?;
             self.builder.stored_record(group, &name, &stored);
             bytes += ITEM_BYTES + name.len() + stored.len();
@@ -309,7 +317,7 @@ impl LogWriter {
             let stored = shared.read_stored(&file, location)?;
             let address = Address::Entry { group, index };
             if let Err(error) = record::decode(address, stored.clone()) {
-                tracing::error!(%error, "an entry stays in its segment");
+                tracing::error!(%error, "corrupt log entry cannot be moved; keeping its segment");
                 after = None;
                 continue;
             }
@@ -325,7 +333,7 @@ impl LogWriter {
         Ok(bytes as u64)
     }
 
-    /// The new segment's first frame is durable.
+    /// Seals the active segment and switches to the new one, whose first frame is durable.
     fn switch_segment(&mut self, new_segment: ActiveSegment) {
         let shared = &self.shared;
         let mut state = shared.state.lock();
@@ -336,14 +344,15 @@ impl LogWriter {
         drop(state);
         if let Some(mut sealed) = self.active.replace(new_segment) {
             write_segment_index(shared, &mut sealed);
-            // The rest of its room would stay unused.
+            // Release the preallocated space that will never be written.
             if let Err(error) = shared.disk.truncate(&sealed.file, sealed.segment_index.end) {
-                tracing::warn!(%error, "a full segment keeps its unused room");
+                tracing::warn!(%error, "failed to release the unused space of a sealed log segment");
             }
         }
     }
 
-    /// Frees the segments in which nothing is alive. The frames that say so are durable.
+    /// Frees the segments without live entries. The frames that made them obsolete are already
+    /// durable.
     fn reclaim(&mut self) {
         let active = self.active.as_ref().map(|active| active.header.segment);
         let shared = self.shared.clone();
@@ -367,11 +376,14 @@ impl LogWriter {
             match freed {
                 Ok(()) if reuse => self.spares.push(segment),
                 Ok(()) => {}
-                // The next opening finds it again, and tries again.
-                Err(error) => tracing::warn!(%error, "a dead segment stays"),
+                // Recovery finds the segment again after the next start, and the removal is
+                // retried.
+                Err(error) => {
+                    tracing::warn!(%error, "failed to free a dead log segment; will retry after the next restart")
+                }
             }
             if let Err(error) = disk.remove(FileKind::Index, segment) {
-                tracing::warn!(%error, "a dead segment's index stays");
+                tracing::warn!(%error, "failed to remove the index file of a dead log segment");
             }
         }
     }
@@ -383,14 +395,15 @@ impl LogWriter {
     }
 }
 
-/// Without it, opening looks at the frames.
+/// Writes the segment index. A failure is only logged, since recovery can scan the frames instead.
 fn write_segment_index(shared: &SharedLog, active: &mut ActiveSegment) {
     if let Err(error) = active.segment_index.write(&shared.disk, &active.header) {
-        tracing::warn!(%error, "a segment stays without its index");
+        tracing::warn!(%error, "failed to write a log segment's index file; the next start will scan the segment instead");
     }
 }
 
-/// Waits for calls; none: the log is closing and all is answered. To resume is a batch of its own.
+/// Waits for the next batch of writes. Returns `None` once the log is closing and the queue is
+/// empty.
 fn next_batch(shared: &SharedLog) -> Option<VecDeque<QueuedWrite>> {
     let mut state = shared.state.lock();
     while state.queue.is_empty() {
@@ -420,14 +433,14 @@ fn run_callback(call: QueuedWrite, written: &Result<(), StorageError>) {
         | Change::Record { .. } => written.clone().and(call.result),
     };
     let done = call.done;
-    // A caller's panic must not take the answers of all others with it.
+    // A panic in one callback must not prevent the others from running.
     if catch_unwind(AssertUnwindSafe(move || done(result))).is_err() {
-        tracing::error!("a log call's done panicked");
+        tracing::error!("completion callback of a log write panicked");
     }
 }
 
 impl Change {
-    /// At least what it takes in a frame; 0 if it takes no frame.
+    /// Returns an upper bound for the change's size in a frame, or 0 if it needs no frame.
     fn bytes(&self) -> usize {
         match self {
             Change::Append { entries, bytes, .. } => {
@@ -439,7 +452,7 @@ impl Change {
         }
     }
 
-    /// Whether entries may be dead now.
+    /// Returns whether the change can remove entries.
     fn removes(&self) -> bool {
         match self {
             Change::Truncate { .. } | Change::Purge { .. } => true,

@@ -1,4 +1,4 @@
-//! The suite on the log's files. The state, which they do not hold, is the in-memory engine's.
+//! Runs the conformance suite on the file-based log. The in-memory engine supplies the state store.
 
 #![allow(clippy::unwrap_used)]
 
@@ -16,7 +16,7 @@ use warren_storage_log::{LogFiles, LogSettings};
 
 struct Files {
     parent: TempDir,
-    /// The folder in use; the next one is a copy.
+    /// The directory in use. Each simulated kill replaces it with a copy.
     dir: Mutex<PathBuf>,
     copies: AtomicUsize,
     settings: LogSettings,
@@ -67,7 +67,7 @@ impl Harness for Files {
         })
     }
 
-    /// Copies the folder while it is in use: the files as a killed process leaves them.
+    /// Simulates a killed process by copying the directory while it is in use.
     fn interrupt(&self, storage: Arc<dyn Storage>) -> Arc<dyn Storage> {
         let copies = self.copies.fetch_add(1, Ordering::Relaxed) + 1;
         let copy = self.parent.path().join(copies.to_string());
@@ -87,7 +87,8 @@ impl Harness for Files {
     }
 }
 
-/// The mark first, then the outlines: neither may name what the copy of a segment lacks.
+/// Copies the sync watermark first, then the segment indexes, so that neither refers to frames that
+/// the copied segments lack.
 fn rank(name: &str) -> u32 {
     match name {
         "synced-mark" => 0,
@@ -103,7 +104,7 @@ mod cached {
     }));
 }
 
-/// With next to no tail cache, reads come from the disk as soon as they can.
+/// Without a tail cache, reads go to the disk as soon as the entries are synced.
 mod uncached {
     warren_storage::conformance_tests!(super::Files::new(super::LogSettings {
         tail_cache_bytes: 0,

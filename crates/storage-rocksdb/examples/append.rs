@@ -1,7 +1,8 @@
-//! How fast the log is: entries of 1 KiB a second, each batch with its sync, and many groups at once; and how long a state
-//! write takes meanwhile (median and 99th percentile), as it must not wait for the log's syncs.
+//! Benchmarks the log: 1 KiB entries per second, with one sync per batch, for one group and for
+//! many concurrent groups. Also measures the median and 99th percentile latency of concurrent state
+//! writes, which must not wait for the log's syncs.
 //!
-//! `cargo run --release -p warren-storage-rocksdb --example append [FOLDER [SECONDS]]`
+//! `cargo run --release -p warren-storage-rocksdb --example append [DIRECTORY [SECONDS]]`
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,14 +14,14 @@ use warren_storage::{LogEntry, Space, Storage, StorageError, Write};
 use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 
 const ENTRY_BYTES: usize = 1024;
-/// How far a group's log grows before it is purged.
+/// Number of entries that each group keeps before purging.
 const KEPT: u64 = 20_000;
 
 struct Load {
     groups: u64,
-    /// Entries of one append.
+    /// Entries per append.
     batch: u64,
-    /// Appends that a group has under way at once.
+    /// Appends in flight per group.
     depth: u64,
 }
 
@@ -87,7 +88,7 @@ fn run(storage: &RocksStorage, load: &Load, time: Duration) -> Result<(f64, f64)
             bytes: bytes.clone(),
         });
         let sender = sender.clone();
-        // Nobody listens once the time is up.
+        // The receiver is dropped when the time is up.
         log.append(
             group,
             entries.collect(),
@@ -115,7 +116,8 @@ fn run(storage: &RocksStorage, load: &Load, time: Duration) -> Result<(f64, f64)
     Ok((completed * batch / seconds, syncs / seconds))
 }
 
-/// Writes the state about once a millisecond and returns the median and the 99th percentile of how long a write took.
+/// Writes to the state about once per millisecond. Returns the median and 99th percentile latency
+/// in microseconds.
 fn state_writes_us(
     storage: &RocksStorage,
     stop: &AtomicBool,
@@ -142,7 +144,7 @@ fn state_writes_us(
     Ok((at(50), at(99)))
 }
 
-/// Resident memory, where the system tells.
+/// Returns the resident memory in MB, or `?` if it is unavailable.
 fn resident_mb() -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));

@@ -1,4 +1,5 @@
-//! The database of one folder: opening it, its column families, and reads and writes with typed errors.
+//! A wrapper around the RocksDB database: opens it, checks its layout version, and converts the
+//! errors of reads and writes to `StorageError`.
 
 use std::path::{Path, PathBuf};
 
@@ -9,19 +10,19 @@ use warren_storage::{FirstCorruption, Space, StorageError, StorageLocation, key}
 use crate::RocksSettings;
 use crate::failure::to_storage_error;
 
-/// RocksDB insists on a family of this name. It holds the layout's version.
+/// The column family that RocksDB requires. It holds the layout version.
 const LAYOUT_FAMILY: &str = "default";
-/// How keys and column families are laid out; in the database under [`key::LAYOUT`].
+/// The version of the layout of keys and column families, stored under [`key::LAYOUT`].
 const LAYOUT: u8 = 1;
 
 pub(crate) struct Database {
     db: DB,
     path: PathBuf,
-    /// The first damage that a read has found.
+    /// The first corruption that a read has detected.
     corruption: FirstCorruption,
 }
 
-/// Which column family.
+/// Identifies a column family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Family {
     Layout,
@@ -30,8 +31,8 @@ pub(crate) enum Family {
     Message,
 }
 
-/// Where a space's keys are. Data that changes at very different rates, or differs much in size, is
-/// better compacted apart.
+/// Returns the column family of a space. Data that differs greatly in size or rate of change is
+/// compacted more efficiently in separate families.
 pub(crate) fn family_of(space: Space) -> Family {
     match space {
         Space::Table | Space::Node => Family::State,
@@ -55,9 +56,9 @@ impl Database {
     pub(crate) fn open(path: &Path, settings: &RocksSettings) -> Result<Database, StorageError> {
         std::fs::create_dir_all(path).map_err(|error| StorageError::Io {
             path: path.to_owned(),
-            operation: "create the data folder",
+            operation: "create the data directory",
             detail: error.to_string(),
-            remedy: "check the folder's parent and its permissions",
+            remedy: "check that the parent directory exists and is writable",
         })?;
         let [state, queue, message] = settings.families();
         let families = [
@@ -76,7 +77,8 @@ impl Database {
             path: path.to_owned(),
         };
         database.check_layout()?;
-        // RocksDB has written what it replayed into synced files: a killed process leaves nothing that we serve but could lose.
+        // RocksDB has flushed the replayed writes to synced files, so all data served from now on
+        // is durable, even after a kill.
         Ok(database)
     }
 
@@ -120,7 +122,7 @@ impl Database {
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    /// The error of a failed read; noted if it is damage.
+    /// Converts the error of a failed read, and records it if it indicates corruption.
     pub(crate) fn read_error(
         &self,
         operation: &'static str,
@@ -131,7 +133,7 @@ impl Database {
         error
     }
 
-    /// The first damage that a read has found, if there was some.
+    /// Returns the first corruption that a read has detected, if any.
     pub(crate) fn corruption(&self) -> Option<StorageError> {
         self.corruption.first()
     }
@@ -140,8 +142,8 @@ impl Database {
         let Some(stored) = self.get(Family::Layout, key::LAYOUT)? else {
             let mut batch = WriteBatch::default();
             batch.put_cf(self.family(Family::Layout)?, key::LAYOUT, [LAYOUT]);
-            self.write(batch, "mark the layout")?;
-            return self.sync("mark the layout");
+            self.write(batch, "store the layout version")?;
+            return self.sync("store the layout version");
         };
         let location = StorageLocation::Files {
             path: self.path.clone(),
@@ -154,7 +156,7 @@ impl Database {
                 supported: LAYOUT,
             }),
             _ => Err(StorageError::Corrupt {
-                detail: format!("layout mark {stored:?}"),
+                detail: format!("invalid layout version {stored:?}"),
                 location,
             }),
         }

@@ -1,4 +1,5 @@
-//! The open engine: what its parts share, and how it is opened and closed.
+//! Opens and closes the engine, and implements `Storage` by combining the RocksDB database with the
+//! file-based log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,10 +12,11 @@ use warren_storage_log::LogFiles;
 use crate::RocksSettings;
 use crate::database::Database;
 
-/// The folder of the Raft logs, within the engine's.
+/// The subdirectory of the storage directory that holds the Raft logs.
 const LOG_DIR: &str = "raft-log";
 
-/// A node's storage in one folder. Keep it as long as its logs and state are in use: dropping it closes it.
+/// A node's storage in one directory. Dropping this value closes it, so keep it while its logs and
+/// state are in use.
 pub struct RocksStorage {
     shared: Arc<SharedEngine>,
 }
@@ -28,7 +30,7 @@ pub(crate) struct SharedEngine {
 }
 
 impl RocksStorage {
-    /// Opens the folder, and creates it if it is not there. Only one process can have it open.
+    /// Opens the directory, creating it if necessary. Only one process can have it open.
     pub fn open(path: &Path, settings: &RocksSettings) -> Result<RocksStorage, StorageError> {
         let database = Database::open(path, settings)?;
         let log = LogFiles::open(&path.join(LOG_DIR), &settings.log)?;
@@ -47,7 +49,7 @@ impl SharedEngine {
         self.database.read().clone().ok_or(StorageError::Closed)
     }
 
-    /// The database, unless a write has failed, be it of the log or of the state.
+    /// Returns the database, or an error if a write to the log or the state has failed.
     pub(crate) fn writable(&self) -> Result<Arc<Database>, StorageError> {
         let database = self.database()?;
         match self.log.stopped() {
@@ -87,14 +89,14 @@ impl Storage for RocksStorage {
         let Some(database) = self.shared.database.write().take() else {
             return Ok(());
         };
-        log.and_then(|()| database.sync("sync before closing"))
+        log.and_then(|()| database.sync("sync the state before closing"))
     }
 }
 
 impl Drop for RocksStorage {
     fn drop(&mut self) {
         if let Err(error) = self.close() {
-            tracing::error!(%error, "the storage did not close cleanly");
+            tracing::error!(%error, "failed to close the storage cleanly");
         }
     }
 }

@@ -1,11 +1,11 @@
-//! RocksDB's errors, which carry a kind and a sentence, as typed ones.
+//! Converts RocksDB errors, which consist of a kind and a message, to `StorageError`.
 
 use std::path::Path;
 
 use rocksdb::ErrorKind;
 use warren_storage::{StorageError, StorageLocation};
 
-/// The typed form of an error from RocksDB.
+/// Converts a RocksDB error that occurred during `operation`.
 pub(crate) fn to_storage_error(
     path: &Path,
     operation: &'static str,
@@ -21,7 +21,8 @@ fn from_parts(
     detail: String,
 ) -> StorageError {
     let path = path.to_owned();
-    // The only sign of these two is the sentence: strerror's for ENOSPC, and RocksDB's own about its file LOCK.
+    // These two cases can only be recognised by the message: strerror's text for ENOSPC, and
+    // RocksDB's text about its LOCK file.
     if detail.contains("No space left on device") {
         return StorageError::Full { path };
     }
@@ -29,13 +30,13 @@ fn from_parts(
         return StorageError::Locked { path };
     }
     if kind == ErrorKind::Corruption {
-        let description = format!("{operation}: {detail}");
+        let description = format!("failed to {operation}: {detail}");
         return StorageError::Corrupt {
             detail: description,
             location: StorageLocation::Files { path },
         };
     }
-    let remedy = "check the disk and the folder's permissions, then restart the node";
+    let remedy = "check the disk and the directory's permissions, then restart the node";
     StorageError::Io {
         path,
         operation,

@@ -1,14 +1,27 @@
-//! The storage engine that ships: the applied state in RocksDB, the Raft logs in [`warren_storage_log`]'s files beside it.
+//! The production storage engine: the applied state in RocksDB, and the Raft logs in the segment
+//! files of [`warren_storage_log`].
 //!
-//! State writes go to RocksDB from the calling thread without a sync; `sync` is one sync of its write-ahead log. Nothing of it
-//! waits for the logs, which have files, thread and syncs of their own.
+//! [`RocksStorage`] implements the `Storage` trait, and [`RocksSettings`] configures it. This crate
+//! may depend only on `warren-storage` and `warren-storage-log`.
 //!
-//! Layout: the logs in the folder `log`; column families `state` (what is small and long-lived), `queue` and `message`, with keys as
-//! in [`warren_storage::key`]. Applied state has no checksum of ours: RocksDB checks each block and each write-ahead record.
+//! State writes go to RocksDB on the calling thread, without a sync. `sync` syncs RocksDB's
+//! write-ahead log. Neither waits for the Raft logs, which have their own files, thread and syncs.
 //!
-//! Invariants: after the first failed write, of the logs or of the state, nothing is written until the folder is opened again.
+//! # Layout
 //!
-//! Cost: memory is the write buffers and the block cache of [`RocksSettings`] and what its `log` says, whatever is stored.
+//! The logs are in the subdirectory `raft-log`. The state is in the column families `state` (small,
+//! long-lived data), `queue` and `message`, with keys as defined in [`warren_storage::key`]. Warren
+//! adds no checksum to the state, because RocksDB verifies every block and write-ahead log record.
+//!
+//! # Invariants
+//!
+//! After the first failed write, to either the logs or the state, nothing is written until the
+//! directory is reopened.
+//!
+//! # Cost
+//!
+//! Memory use is independent of the amount of stored state. It consists of the write buffers, the
+//! block cache, and the memory of the logs, as configured in [`RocksSettings`].
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

@@ -1,6 +1,8 @@
-//! A scan that owns its database: RocksDB's iterator borrows, and a caller must be able to take it anywhere.
+//! A state scan that owns a reference to its database. RocksDB's iterator only borrows the
+//! database, but callers need a `'static` iterator that they can move between threads.
 //!
-//! RocksDB's iterator looks at the keys as of its creation. While it lives, the files that it needs stay.
+//! The iterator sees the keys as of its creation, and keeps the files that it needs from being
+//! deleted.
 
 use std::sync::Arc;
 
@@ -38,7 +40,7 @@ pub(crate) fn start(
             return None;
         }
         let next = cell.with_dependent_mut(|database, iterator| next(database, iterator));
-        // An error ends the scan too: RocksDB's iterator is of no use after it.
+        // An error also ends the scan, because it invalidates RocksDB's iterator.
         ended = !matches!(next, Some(Ok(_)));
         next
     })))

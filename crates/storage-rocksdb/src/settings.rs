@@ -1,27 +1,29 @@
-//! How much memory the engine may take, and what that means in RocksDB's own options.
+//! The engine's memory limits, and their translation to RocksDB options.
 
 use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel, Options};
 
-/// So many neighbouring keys of a file are looked at for deletions.
+/// Size in keys of the sliding window in which RocksDB counts deletions in a file.
 const DELETIONS_WINDOW: usize = 4096;
-/// The part of a whole file's keys that makes it mostly deletions.
+/// The fraction of deletions among a file's keys that triggers its compaction.
 const DELETIONS_RATIO: f64 = 0.5;
-/// Values from here on lie in blob files.
+/// Values of at least this size are stored in blob files.
 const BLOB_BYTES_MIN: u64 = 4096;
 const BLOB_FILE_BYTES: u64 = 64 << 20;
 
-/// Sizes in bytes. The defaults keep the state well under 100 MB; the log's tail cache comes on top.
+/// Resource limits for the engine. The defaults keep the state's memory well under 100 MB, plus the
+/// log's tail cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RocksSettings {
-    /// The Raft logs' own.
+    /// The settings of the Raft logs.
     pub log: warren_storage_log::LogSettings,
-    /// Blocks of files kept in memory.
+    /// Size of the block cache in bytes.
     pub block_cache_bytes: usize,
-    /// Newest writes that RocksDB keeps in memory, over all column families.
+    /// Total size of the write buffers of all column families, in bytes.
     pub write_buffers_bytes: usize,
-    /// The write-ahead log's size that makes RocksDB write its buffers out. Bounds how long opening takes.
+    /// Size in bytes of the write-ahead log at which RocksDB flushes its write buffers. It bounds
+    /// the time to open the database.
     pub wal_bytes: u64,
-    /// Files that RocksDB keeps open.
+    /// Maximum number of files that RocksDB keeps open.
     pub open_files: i32,
 }
 
@@ -43,8 +45,8 @@ impl RocksSettings {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
-        // Replay ends at the first bad record. A power loss can leave any garbage behind the last
-        // sync, and no node may refuse to start for it. Lost writes are replayed from the Raft
+        // Stop replay at the first bad record. A power loss can leave garbage after the last sync,
+        // which must not prevent the node from starting. Lost writes are replayed from the Raft
         // logs.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         options.set_max_total_wal_size(self.wal_bytes);
@@ -67,7 +69,8 @@ impl RocksSettings {
         let family = |buffer_bytes: usize| {
             let mut blocks = BlockBasedOptions::default();
             blocks.set_block_cache(&cache);
-            // Otherwise they are held outside the cache and grow with what is stored.
+            // Otherwise index and filter blocks live outside the cache and grow with the stored
+            // data.
             blocks.set_cache_index_and_filter_blocks(true);
             blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
             blocks.set_block_size(16 << 10);
@@ -78,8 +81,8 @@ impl RocksSettings {
             options.set_max_write_buffer_number(3);
             options
         };
-        // Queues are written at one end and deleted at the other: files that are mostly deletions are compacted soon, since
-        // scans of what is left would step over each of them.
+        // Queues are appended at one end and deleted at the other. Compact files that are mostly
+        // tombstones early, because scans would have to skip every tombstone.
         let short_lived = |buffer_bytes: usize| {
             let mut options = family(buffer_bytes);
             options.add_compact_on_deletion_collector_factory(
@@ -90,8 +93,9 @@ impl RocksSettings {
             options.set_level_compaction_dynamic_level_bytes(true);
             options
         };
-        // Bodies lie in files of their own, so that compaction moves keys only. Most of them die in the order in which they
-        // came: the oldest files are the emptiest, and are freed first.
+        // Store message bodies in blob files, so that compaction moves only keys. Most bodies are
+        // deleted in arrival order, so the oldest files have the least live data and are collected
+        // first.
         let mut message = short_lived(self.write_buffers_bytes / 3);
         message.set_enable_blob_files(true);
         message.set_min_blob_size(BLOB_BYTES_MIN);

@@ -1,4 +1,5 @@
-//! The applied state: unsynced atomic writes from the calling thread, reads, and scans of a fixed view.
+//! The `StateStore` implementation: unsynced atomic writes on the calling thread, point reads, and
+//! snapshot scans. A failed write or sync also stops the Raft logs.
 
 use std::sync::atomic::Ordering;
 
@@ -43,7 +44,7 @@ impl StateStore for SharedEngine {
             Some(until) => key::state(space, until),
             None => key::state_end(space).to_vec(),
         });
-        // A scan is read once, front to back: it must not push the working set out of the block cache.
+        // A scan reads each block once, so it must not evict the working set from the block cache.
         options.fill_cache(false);
         scan::start(self.database()?, family_of(space), options)
     }
@@ -69,7 +70,7 @@ fn add_to(
         Write::DeleteRange(from, until) if from < until => {
             batch.delete_range_cf(state, key::state(space, from), key::state(space, until));
         }
-        // RocksDB refuses a range that ends before it begins; it holds nothing.
+        // The range is empty, and RocksDB would refuse one that ends before it begins.
         Write::DeleteRange(..) => {}
         Write::DeleteAll => {
             batch.delete_range_cf(

@@ -1,4 +1,4 @@
-//! The suite on RocksDB.
+//! Runs the conformance suite on the RocksDB engine.
 
 #![allow(clippy::unwrap_used)]
 
@@ -15,7 +15,7 @@ use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 
 struct Rocks {
     parent: TempDir,
-    /// The folder in use; the next one is a copy.
+    /// The directory in use. Each simulated kill replaces it with a copy.
     dir: Mutex<PathBuf>,
     copies: AtomicUsize,
     settings: RocksSettings,
@@ -48,7 +48,7 @@ impl Harness for Rocks {
         Arc::new(RocksStorage::open(&self.dir.lock(), &self.settings).unwrap())
     }
 
-    /// Copies the folder while it is in use: the files as a killed process leaves them.
+    /// Simulates a killed process by copying the directory while it is in use.
     fn interrupt(&self, storage: Arc<dyn Storage>) -> Arc<dyn Storage> {
         let copies = self.copies.fetch_add(1, Ordering::Relaxed) + 1;
         let copy = self.parent.path().join(copies.to_string());
@@ -69,7 +69,8 @@ impl Harness for Rocks {
     }
 }
 
-/// The log's mark first, then its outlines: neither may name what the copy of a segment lacks.
+/// Copies the sync watermark first, then the segment indexes, so that neither refers to frames that
+/// the copied segments lack.
 fn rank(name: &str) -> u32 {
     match name {
         "synced-mark" => 0,
@@ -82,7 +83,7 @@ mod cached {
     warren_storage::conformance_tests!(super::Rocks::new(1 << 20));
 }
 
-/// With next to no tail cache, reads come from the disk as soon as they can.
+/// Without a tail cache, reads go to the disk as soon as the entries are synced.
 mod uncached {
     warren_storage::conformance_tests!(super::Rocks::new(0));
 }

@@ -1,4 +1,4 @@
-//! Damage to the files, and who may open them.
+//! Tests for lost files, the directory lock, and persistence across reopening.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,7 +1,7 @@
-//! Tests that need a process of their own: a real kill, the folder's lock, and a disk that takes no
-//! more.
+//! Tests that need a child process: a real kill, the directory lock, and a failing disk.
 //!
-//! The children are this test program again, asked for one of the `child_` tests, with the folder in `DIR_VARIABLE`.
+//! Each child is this test binary, running one of the `child_` tests. It gets its directory from
+//! the environment variable named by `DIR_VARIABLE`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -26,11 +26,12 @@ fn child_dir() -> Option<PathBuf> {
     std::env::var_os(DIR_VARIABLE).map(PathBuf::from)
 }
 
-/// A command that runs one of the `child_` tests in the folder.
+/// Spawns one of the `child_` tests on the directory. `shell` holds shell commands that set
+/// resource limits.
 fn child(name: &str, dir: &Path, shell: Option<&str>) -> Child {
     let program = std::env::current_exe().unwrap();
     let mut command = match shell {
-        // The shell sets limits, then becomes the program.
+        // The shell sets the limits and then execs the test binary.
         Some(limits) => {
             let mut command = Command::new("sh");
             command
@@ -55,9 +56,9 @@ fn child(name: &str, dir: &Path, shell: Option<&str>) -> Child {
         .unwrap()
 }
 
-/// Lines like `answered 3 17` of a child: group and index.
+/// Parses the group and index from a child's output line such as `acked 3 17`.
 fn parse_acked(line: &str) -> Option<(u64, u64)> {
-    let (_, numbers) = line.split_once("answered ")?;
+    let (_, numbers) = line.split_once("acked ")?;
     let (group, index) = numbers.trim().split_once(' ')?;
     Some((group.parse().ok()?, index.parse().ok()?))
 }
@@ -89,7 +90,7 @@ fn killed_process_keeps_acknowledged_writes() {
                     .is_some(),
             );
         }
-        let locked = open(dir.path()).err().expect("the child has it open");
+        let locked = open(dir.path()).err().expect("the child holds the lock");
         assert!(matches!(locked, StorageError::Locked { .. }), "{locked}");
         assert!(
             locked.to_string().contains("another process uses"),
@@ -97,7 +98,7 @@ fn killed_process_keeps_acknowledged_writes() {
         );
         child.kill().unwrap();
         child.wait().unwrap();
-        // Lines that it printed before it died count, too.
+        // Acknowledgements that the child printed just before it died count too.
         for line in lines.map_while(Result::ok) {
             if let Some((group, index)) = parse_acked(&line) {
                 last[group as usize] = index;
@@ -109,7 +110,7 @@ fn killed_process_keeps_acknowledged_writes() {
             let acked = last[group as usize];
             assert!(
                 end >= acked,
-                "round {round}: group {group} ends at {end}, {acked} was answered"
+                "round {round}: group {group} ends at {end}, but {acked} was acknowledged"
             );
             let entries = storage.log().read(group, 1, end + 1, usize::MAX).unwrap();
             assert_eq!(entries.len() as u64, end);
@@ -124,7 +125,7 @@ fn killed_process_keeps_acknowledged_writes() {
 }
 
 #[test]
-#[ignore = "run by a_killed_process_loses_nothing_that_it_answered"]
+#[ignore = "run by killed_process_keeps_acknowledged_writes"]
 fn child_appends_until_it_is_killed() {
     let Some(dir) = child_dir() else { return };
     let storage = open(&dir).unwrap();
@@ -139,7 +140,7 @@ fn child_appends_until_it_is_killed() {
         let sender = sender.clone();
         let done = move |result: Result<(), StorageError>| {
             result.unwrap();
-            println!("answered {group} {index}");
+            println!("acked {group} {index}");
             sender.send(group).unwrap();
         };
         log.append(group, vec![entry(group, index, 100)], Box::new(done));
@@ -153,7 +154,8 @@ fn child_appends_until_it_is_killed() {
 #[test]
 fn disk_failure_is_reported_and_keeps_acknowledged_writes() {
     let dir = tempfile::tempdir().unwrap();
-    // No file may grow beyond 4 MiB: the stand-in for a disk that fails, which needs no privileges. A log segment may.
+    // A file size limit of 4 MiB simulates a failing disk and needs no privileges. A normal log
+    // segment fits within it.
     let limits = "trap '' XFSZ; ulimit -f 8192";
     let child = child(
         "child_appends_until_the_disk_refuses",
@@ -171,7 +173,10 @@ fn disk_failure_is_reported_and_keeps_acknowledged_writes() {
         .unwrap();
     let storage = open(dir.path()).unwrap();
     let end = storage.log().bounds(0).unwrap().last;
-    assert!(end >= last, "{end} is there, {last} was answered");
+    assert!(
+        end >= last,
+        "the log ends at {end}, but {last} was acknowledged"
+    );
     assert_eq!(
         storage.log().read(0, last, last + 1, 0).unwrap(),
         [entry(0, last, 64 << 10)]
@@ -179,7 +184,7 @@ fn disk_failure_is_reported_and_keeps_acknowledged_writes() {
 }
 
 #[test]
-#[ignore = "run by a_disk_that_takes_no_more_is_reported_and_nothing_answered_is_lost"]
+#[ignore = "run by disk_failure_is_reported_and_keeps_acknowledged_writes"]
 fn child_appends_until_the_disk_refuses() {
     let Some(dir) = child_dir() else { return };
     let log = warren_storage_log::LogSettings {
@@ -200,9 +205,9 @@ fn child_appends_until_the_disk_refuses() {
     };
     for index in 1..=100 {
         append(index, 64 << 10).unwrap();
-        println!("answered 0 {index}");
+        println!("acked 0 {index}");
     }
-    // This one needs a segment that is larger than the limit.
+    // This entry needs a segment that is larger than the limit.
     let error = append(101, 5 << 20).unwrap_err();
     assert!(matches!(error, StorageError::Io { .. }), "{error}");
     let later = append(102, 64 << 10).unwrap_err();
@@ -218,7 +223,7 @@ fn child_appends_until_the_disk_refuses() {
     assert_eq!(
         log.read(0, 1, 2, 0).unwrap(),
         [entry(0, 1, 64 << 10)],
-        "reads go on"
+        "reads keep working"
     );
     assert!(storage.close().is_err());
 }

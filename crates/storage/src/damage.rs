@@ -1,15 +1,15 @@
-//! An engine's memory of damage.
+//! Records the first corruption that an engine's reads detect, so that the node can query it later.
 
 use std::sync::OnceLock;
 
 use crate::StorageError;
 
-/// The first damage that an engine's reads have found.
+/// The first corruption that an engine's reads have detected.
 #[derive(Debug, Default)]
 pub struct FirstCorruption(OnceLock<StorageError>);
 
 impl FirstCorruption {
-    /// Notes an error that a read has ended with, if it is damage and the first.
+    /// Records a read error if it is the first [`StorageError::Corrupt`].
     pub fn record(&self, error: &StorageError) {
         if matches!(error, StorageError::Corrupt { .. }) {
             // Only the first is kept.
@@ -17,7 +17,7 @@ impl FirstCorruption {
         }
     }
 
-    /// The first damage, if there was some.
+    /// Returns the first corruption, if any.
     #[must_use]
     pub fn first(&self) -> Option<StorageError> {
         self.0.get().cloned()

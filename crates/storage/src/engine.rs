@@ -1,4 +1,5 @@
-//! The trait of a whole engine: one node's folder, with its logs and its state.
+//! The [`Storage`] trait, which gives access to one node's Raft logs and applied state, and its
+//! statistics.
 
 use std::sync::Arc;
 
@@ -15,34 +16,36 @@ pub trait Storage: Send + Sync + 'static {
     /// The engine's statistics since it was opened.
     fn stats(&self) -> StorageStats;
 
-    /// The failure since which the engine takes no more writes, if there was one.
+    /// Returns the write failure that has stopped the engine, if any.
     fn failure(&self) -> Option<StorageError> {
         None
     }
 
-    /// The first damage that a read has found since the engine was opened, if there was some.
-    /// Undamaged data is still served and written.
+    /// Returns the first corruption that a read has detected since the engine was opened. Intact
+    /// data can still be read and written.
     fn corruption(&self) -> Option<StorageError> {
         None
     }
 
-    /// Waits until all calls are answered, syncs, and releases the folder; later calls report [`StorageError::Closed`].
-    /// Closing twice is allowed. Must not be called from a `done`.
+    /// Waits for all pending writes, syncs, and releases the directory. Later calls fail with
+    /// [`StorageError::Closed`].
+    ///
+    /// Closing is idempotent. It must not be called from a completion callback.
     fn close(&self) -> Result<(), StorageError>;
 }
 
 /// Counters of an engine since it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StorageStats {
-    /// Writing calls of the log that were answered, well or badly.
+    /// Log writes that have completed, successfully or not.
     pub log_calls: u64,
-    /// Syncs that they took. Far fewer than calls where many wait at once.
+    /// Syncs performed for those writes. Under concurrency there are far fewer syncs than writes.
     pub log_syncs: u64,
     /// Entries appended.
     pub log_entries: u64,
-    /// Bytes of their contents.
+    /// Total size of the appended entries' contents, in bytes.
     pub log_bytes: u64,
-    /// Reads of the log that had to go to the disk, because the tail cache did not hold their beginning.
+    /// Log reads that went to the disk because their first entry was not in the tail cache.
     pub log_reads_from_disk: u64,
     /// Atomic writes of the state.
     pub state_writes: u64,

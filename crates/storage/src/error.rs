@@ -1,17 +1,17 @@
-//! A storage engine's errors: what went wrong, where, and what a person can do about it.
+//! Storage errors. Each names the failure, its location and, where there is one, the remedy.
 
 use std::fmt;
 use std::path::PathBuf;
 
 use crate::Space;
 
-/// A storage engine's failure. Cloneable, because one failed sync answers many waiting calls.
+/// A storage engine's failure. It is `Clone` because one failed sync completes many pending writes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
-    /// The operating system refused a read, a write or a sync.
-    #[error("{operation} failed at {}: {detail}; {remedy}", path.display())]
+    /// A read, write or sync failed in the operating system.
+    #[error("failed to {operation} ({}): {detail}; {remedy}", path.display())]
     Io {
-        /// The folder of the storage.
+        /// The storage directory.
         path: PathBuf,
         /// The operation that failed, for example `append to the log`.
         operation: &'static str,
@@ -21,51 +21,52 @@ pub enum StorageError {
         remedy: &'static str,
     },
     /// No space is left for a write.
-    #[error("no space is left at {}; free space or enlarge the volume, then restart the node", path.display())]
+    #[error("no space left in {}; free disk space or enlarge the volume, then restart the node", path.display())]
     Full {
-        /// The folder of the storage.
+        /// The storage directory.
         path: PathBuf,
     },
-    /// Stored bytes are not what was written. They are never served.
+    /// Stored bytes differ from those that were written. They are never served.
     #[error(
-        "corrupt {location}: {detail}; restore this node from its peers: wipe its data folder and let it join again"
+        "corrupt {location}: {detail}; to restore this node from its peers, delete its data directory and let it rejoin the cluster"
     )]
     Corrupt {
-        /// The defect in the bytes.
+        /// A description of the defect.
         detail: String,
-        /// Where they are.
+        /// The location of the corrupt bytes.
         location: StorageLocation,
     },
     /// A record was written by a newer release in a format that this one does not know.
     #[error(
-        "{location} has format version {version}, this release knows up to {supported}; run the newer release again"
+        "{location} has format version {version}, but this release supports versions up to {supported}; run the newer release again"
     )]
     NewerFormat {
-        /// Where the record is.
+        /// The location of the record.
         location: StorageLocation,
-        /// Its version.
+        /// The record's format version.
         version: u8,
         /// The newest version that this release reads.
         supported: u8,
     },
-    /// Another process has the folder open.
-    #[error("another process uses {}; stop it first, or give this node its own data folder", path.display())]
+    /// Another process has the directory open.
+    #[error("another process uses {}; stop it, or configure a separate data directory for this node", path.display())]
     Locked {
-        /// The folder of the storage.
+        /// The storage directory.
         path: PathBuf,
     },
-    /// An earlier write failed, and the engine refuses all later ones until it is opened again.
-    #[error("the storage takes no more writes since one failed: {cause}")]
+    /// An earlier write failed, and the engine refuses all writes until it is reopened.
+    #[error("storage rejects writes after an earlier failure: {cause}")]
     Stopped {
-        /// The failure that stopped it.
+        /// The failure that stopped the engine.
         cause: Box<StorageError>,
     },
     /// The storage was closed, or its (simulated) process died.
     #[error("the storage is closed")]
     Closed,
-    /// An append does not continue its group's log. The caller is at fault: nothing was written.
+    /// An append is not contiguous with its group's log. This is a bug in the caller; nothing was
+    /// written.
     #[error(
-        "group {group}: an append of index {got} does not follow: index {expected} is next (indexes start at 1)"
+        "failed to append index {got} to the log of group {group}: expected index {expected} (indexes start at 1)"
     )]
     OutOfOrder {
         /// The Raft group.
@@ -75,12 +76,14 @@ pub enum StorageError {
         /// The index that was given.
         got: u64,
     },
-    /// A value is beyond what a record can hold.
-    #[error("{location} has {bytes} bytes, a record holds at most {bytes_max}; split it")]
+    /// A value exceeds the maximum record size.
+    #[error(
+        "{location} has {bytes} bytes, which exceeds the record limit of {bytes_max} bytes; split the value"
+    )]
     TooLarge {
-        /// The place that was to be written.
+        /// The location that was to be written.
         location: StorageLocation,
-        /// Its size in bytes.
+        /// The value's size in bytes.
         bytes: usize,
         /// The largest size in bytes.
         bytes_max: usize,
@@ -88,7 +91,7 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    /// The first cause: unwraps [`StorageError::Stopped`].
+    /// Returns the root cause, unwrapping [`StorageError::Stopped`].
     #[must_use]
     pub fn root(&self) -> &StorageError {
         let mut error = self;
@@ -98,7 +101,7 @@ impl StorageError {
         error
     }
 
-    /// The error that later calls get once this one has stopped the engine.
+    /// Returns the error that later writes receive once this error has stopped the engine.
     #[must_use]
     pub fn to_stopped(&self) -> StorageError {
         StorageError::Stopped {
@@ -107,7 +110,7 @@ impl StorageError {
     }
 }
 
-/// Where in a storage something is.
+/// The location of stored data, for error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StorageLocation {
     /// An entry of a group's log.
@@ -117,7 +120,7 @@ pub enum StorageLocation {
         /// The entry's index.
         index: u64,
     },
-    /// A small record of a group.
+    /// A named record of a group, such as its vote.
     Record {
         /// The Raft group.
         group: u64,
@@ -131,7 +134,7 @@ pub enum StorageLocation {
     },
     /// The engine's own files.
     Files {
-        /// The folder of the storage.
+        /// The storage directory.
         path: PathBuf,
     },
 }

@@ -1,8 +1,8 @@
-//! The keys of engines that store the state as sorted keys.
+//! The key encoding for engines that store the applied state as sorted keys.
 //!
 //! ```text
-//! layout   0                                   -> layout      version of the whole layout, 1 byte
-//! state    space (1) key                       -> value       as the caller gave it
+//! layout   0                -> version of the database layout (1 byte)
+//! state    space (1) key    -> value, as passed by the caller
 //! ```
 
 use crate::Space;
@@ -10,13 +10,13 @@ use crate::Space;
 /// The key of the layout's version.
 pub const LAYOUT: &[u8] = &[0];
 
-/// The key of a piece of state.
+/// Returns the stored key for `key` in `space`.
 #[must_use]
 pub fn state(space: Space, key: &[u8]) -> Vec<u8> {
     [&[space.byte()][..], key].concat()
 }
 
-/// The first key behind all keys of a space.
+/// Returns the exclusive upper bound of the stored keys of `space`.
 #[must_use]
 pub fn state_end(space: Space) -> [u8; 1] {
     [space.byte() + 1]

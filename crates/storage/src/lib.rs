@@ -1,24 +1,33 @@
-//! A node's data on disk: the storage traits, the record and key formats, and an in-memory engine
+//! The storage interface of a node: the traits, the record and key formats, and an in-memory engine
 //! for simulation.
 //!
-//! Two kinds of data, with opposite needs:
-//! - [`LogStore`]: the Raft logs of all groups of a node. Every call is made durable, and calls that wait share one sync.
-//! - [`StateStore`]: applied state as sorted keys. Not synced at each write: it can be replayed from the synced log.
+//! A [`Storage`] engine holds two kinds of data:
+//! - [`LogStore`]: the logs of all Raft groups on the node. Every write is synced, and concurrent
+//!   writes share one sync.
+//! - [`StateStore`]: the applied state, as sorted keys. Writes are not synced individually, because
+//!   they can be replayed from the log.
 //!
-//! Two engines implement them: `warren-storage-rocksdb`, which ships, and [`memory`], whose [`memory::Disk`] outlives
-//! simulated processes and forgets unsynced writes in a simulated crash. The suite in `conformance` (feature
-//! `conformance`) runs on both.
+//! There are two engines: `warren-storage-rocksdb` for production, and [`memory`], whose
+//! [`memory::Disk`] outlives simulated processes and loses unsynced writes in a simulated crash.
+//! The test suite in `conformance` (feature `conformance`) runs on both. This crate may depend only
+//! on `warren-model`.
 //!
-//! Every engine's guarantees after a crash:
-//! - each log call whose `done` said `Ok`, and each state write before a [`StateStore::sync`] that returned `Ok`;
-//! - of the log calls after those, a prefix in call order, and of the first one beyond it at most a prefix of its entries;
-//! - of the state writes after those, a prefix in call order, each whole. Nothing orders state against the log: either may
-//!   be ahead of the other, so state carries the index that it has applied, and the log is purged only behind a synced state;
-//! - whatever a freshly opened storage serves is durable.
+//! # Crash guarantees
 //!
-//! The first write or sync that fails stops the engine, and every later one reports
-//! [`StorageError::Stopped`] until the folder is opened again. A failed sync may have lost any
-//! unsynced page, so going on could acknowledge what is not there. Reads go on.
+//! - Every log write whose callback received `Ok` survives, as does every state write that preceded
+//!   a successful [`StateStore::sync`].
+//! - Of the later log writes, a prefix in call order survives. The first write after that prefix
+//!   may leave a prefix of its entries.
+//! - Of the later state writes, a prefix in call order survives, each write atomically.
+//! - State and log are not ordered relative to each other, so either may be ahead. The state
+//!   therefore records its applied index, and the log is purged only up to a synced state.
+//! - All data that a newly opened engine serves is durable.
+//!
+//! # Write failures
+//!
+//! The first failed write or sync stops the engine. All later writes fail with
+//! [`StorageError::Stopped`] until the directory is reopened. A failed sync may have lost any
+//! unsynced page, so continuing could acknowledge data that is not on disk. Reads keep working.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

@@ -1,11 +1,15 @@
-//! The trait of the Raft logs of one node.
+//! The [`LogStore`] trait, through which the consensus layer stores the Raft logs of all groups on
+//! a node.
 
 use bytes::Bytes;
 
 use crate::StorageError;
 
-/// Called once, from any thread, when a log call is durable or has failed. It must not block: other calls wait behind it.
-/// Dropped without being called only when the (simulated) process dies.
+/// The completion callback of a log write. It is called once, from any thread, when the write is
+/// durable or has failed.
+///
+/// It must not block, because other callbacks run after it. It is dropped without being called only
+/// if the (simulated) process dies.
 pub type WriteCallback = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
 /// One entry of a Raft log. Indexes start at 1, so that 0 can mean "nothing yet" in [`LogBounds`].
@@ -13,21 +17,22 @@ pub type WriteCallback = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 pub struct LogEntry {
     /// The entry's index, 1 or more.
     pub index: u64,
-    /// The entry's contents. The engine may keep them in its tail cache: give it bytes that do not pin a larger buffer.
+    /// The entry's contents. The engine may keep them in its tail cache, so they should not pin a
+    /// larger buffer.
     pub bytes: Bytes,
 }
 
-/// Where a group's log begins and ends.
+/// The range of indexes in a group's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogBounds {
     /// The last index that was purged, 0 if none was.
     pub purged_through: u64,
-    /// The last index that is there, `purged_through` if none is.
+    /// The last stored index, or `purged_through` if the log is empty.
     pub last: u64,
 }
 
 impl LogBounds {
-    /// The first index that is there, or would be.
+    /// Returns the first stored index, or the index that the first entry would have.
     #[must_use]
     pub fn first(self) -> u64 {
         self.purged_through + 1
@@ -39,34 +44,43 @@ impl LogBounds {
         self.last + 1
     }
 
-    /// Whether no entry is there.
+    /// Returns whether the log has no entries.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.last == self.purged_through
     }
 }
 
-/// The Raft logs of all groups of one node (group 0 is the metadata group, shards follow).
+/// The Raft logs of all groups on one node. Group 0 is the metadata group, and the shards follow.
 ///
-/// Writing calls return at once and are seen by reads at once; their `done` comes when they are durable. Calls of one group
-/// take effect, and their `done`s come, in call order. Calls that wait at the same time, of whatever groups, share one sync.
-/// Nothing bounds what may be queued: the caller bounds what it has in flight.
+/// Writes return immediately and are immediately visible to reads. Their `done` callback runs once
+/// they are durable. Within a group, writes take effect and complete in call order. Concurrent
+/// writes share one sync, even across groups.
+///
+/// The write queue is unbounded, so callers must limit the writes that they have in flight.
 pub trait LogStore: Send + Sync + 'static {
-    /// Appends entries with consecutive indexes that continue the group's log; otherwise `done` gets
-    /// [`StorageError::OutOfOrder`] and nothing is written. No entries at all is allowed: `done` then marks a place in the order.
+    /// Appends entries, whose indexes must be consecutive and continue the group's log. Otherwise
+    /// nothing is written and `done` receives [`StorageError::OutOfOrder`].
+    ///
+    /// An empty append acts as a barrier: `done` runs after the callbacks of the group's earlier
+    /// writes.
     fn append(&self, group: u64, entries: Vec<LogEntry>, done: WriteCallback);
 
-    /// Removes all entries with an index above `last_kept` (an index below the purged ones removes all that are left).
+    /// Removes all entries with an index above `last_kept`. If `last_kept` is in the purged range,
+    /// all remaining entries are removed.
     fn truncate_after(&self, group: u64, last_kept: u64, done: WriteCallback);
 
-    /// Removes all entries with an index up to `through` and remembers it. It may lie beyond the last entry: after a
-    /// snapshot from the leader the log goes on from there. Purging less than before does nothing.
+    /// Removes all entries up to and including index `through`, and persists that index.
+    ///
+    /// `through` may be beyond the last entry, as after installing a snapshot; the log then
+    /// continues from there. Purging up to an already purged index has no effect.
     fn purge(&self, group: u64, through: u64, done: WriteCallback);
 
-    /// Entries `from <= index < until`, in order and without gaps, as many as fit into `bytes_max`
-    /// but at least one where one is there. Entries that are purged or not yet written are absent
-    /// at the beginning or the end. Sees an append as soon as `append` has returned, before it is
-    /// durable.
+    /// Reads the entries with `from <= index < until`, in order and without gaps.
+    ///
+    /// Returns as many as fit into `bytes_max`, but at least one if any exists. The range is
+    /// clipped to the entries that are stored. An append is visible as soon as `append` has
+    /// returned, before it is durable.
     fn read(
         &self,
         group: u64,
@@ -75,12 +89,15 @@ pub trait LogStore: Send + Sync + 'static {
         bytes_max: usize,
     ) -> Result<Vec<LogEntry>, StorageError>;
 
-    /// Where the group's log begins and ends, with all calls that have returned. A group that is new has an empty log.
+    /// Returns the bounds of the group's log, including the effect of all writes that have
+    /// returned. An unknown group has an empty log.
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError>;
 
-    /// Replaces a small durable record of the group (vote, membership, last purged log id), in order with its other calls.
+    /// Replaces a small named record of the group (vote, membership, last purged log id). The write
+    /// is durable and ordered with the group's other writes.
     fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: WriteCallback);
 
-    /// A record's newest value, seen as soon as `put_record` has returned.
+    /// Returns a named record's latest value, which is visible as soon as `put_record` has
+    /// returned.
     fn get_record(&self, group: u64, name: &'static str) -> Result<Option<Bytes>, StorageError>;
 }

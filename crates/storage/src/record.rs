@@ -1,4 +1,5 @@
-//! How a log entry or record lies on disk: a header with format version, length and checksum, then the contents.
+//! The on-disk format of log entries and named records: a header with format version, length and
+//! checksum, followed by the contents.
 //!
 //! ```text
 //! byte 0      format version, 1
@@ -6,9 +7,11 @@
 //! bytes 5-8   CRC-32C of: version, length, address, contents; little endian
 //! bytes 9-    contents
 //! ```
-//! The address (what the record is: group and index, or group and name) is part of the checksum but is not stored: a record
-//! that turns up under another key is as corrupt as one with a flipped bit. The length tells a torn record, which is
-//! shorter than it says, from one that has rotted.
+//!
+//! The address (group and index, or group and name) is included in the checksum but is not stored.
+//! A record found at the wrong address therefore fails its checksum, just like one with a flipped
+//! bit. The length distinguishes a torn record, which is shorter than its header claims, from a
+//! corrupt one.
 
 use bytes::{Buf, Bytes};
 
@@ -18,9 +21,9 @@ use crate::{StorageError, StorageLocation};
 
 /// The format version that this release writes, and the newest it reads.
 pub const VERSION: u8 = 1;
-/// Bytes before the contents.
+/// The size of the record header in bytes.
 pub const HEADER_BYTES: usize = 9;
-/// The largest contents of one record.
+/// The maximum size of a record's contents in bytes.
 pub const CONTENTS_BYTES_MAX: usize = 1 << 30;
 
 /// A record's identity; covered by its checksum.
@@ -33,7 +36,7 @@ pub enum Address<'a> {
         /// The entry's index.
         index: u64,
     },
-    /// A small record of a group.
+    /// A named record of a group, such as its vote.
     Record {
         /// The Raft group.
         group: u64,
@@ -43,7 +46,7 @@ pub enum Address<'a> {
 }
 
 impl Address<'_> {
-    /// The same, for an error.
+    /// Converts the address to a location for error messages.
     #[must_use]
     pub fn location(&self) -> StorageLocation {
         match *self {
@@ -73,7 +76,7 @@ impl Address<'_> {
     }
 }
 
-/// Refuses contents that no record can hold.
+/// Returns [`StorageError::TooLarge`] if `contents` exceeds the maximum record size.
 pub fn check_size(address: Address<'_>, contents: &[u8]) -> Result<(), StorageError> {
     if contents.len() <= CONTENTS_BYTES_MAX {
         return Ok(());
@@ -85,8 +88,8 @@ pub fn check_size(address: Address<'_>, contents: &[u8]) -> Result<(), StorageEr
     })
 }
 
-/// The header that stands before the contents, for an engine that writes them from where they are.
-/// They must have passed [`check_size`].
+/// Returns the record header for `contents`, for engines that write the contents without copying
+/// them. The contents must have passed [`check_size`].
 #[must_use]
 pub fn header(address: Address<'_>, contents: &[u8]) -> [u8; HEADER_BYTES] {
     debug_assert!(
@@ -107,7 +110,7 @@ pub fn encode_into(address: Address<'_>, contents: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(contents);
 }
 
-/// A record as bytes of its own.
+/// Encodes a record into a new buffer.
 #[must_use]
 pub fn encode(address: Address<'_>, contents: &[u8]) -> Bytes {
     let mut out = Vec::new();
@@ -115,7 +118,8 @@ pub fn encode(address: Address<'_>, contents: &[u8]) -> Bytes {
     Bytes::from(out)
 }
 
-/// The contents of a stored record, which share its memory, once version, length and checksum are right.
+/// Verifies a stored record's version, length and checksum, and returns its contents without
+/// copying them.
 pub fn decode(address: Address<'_>, mut stored: Bytes) -> Result<Bytes, StorageError> {
     let corrupt = |detail: String| StorageError::Corrupt {
         detail,
@@ -124,7 +128,7 @@ pub fn decode(address: Address<'_>, mut stored: Bytes) -> Result<Bytes, StorageE
     let bytes = stored.len();
     if bytes < HEADER_BYTES {
         return Err(corrupt(format!(
-            "torn: {bytes} bytes are shorter than a header"
+            "torn record: {bytes} bytes are too few for a header"
         )));
     }
     let (version, length, crc) = (stored.get_u8(), stored.get_u32_le(), stored.get_u32_le());
@@ -138,19 +142,20 @@ pub fn decode(address: Address<'_>, mut stored: Bytes) -> Result<Bytes, StorageE
     }
     if length as usize != stored.len() {
         return Err(corrupt(format!(
-            "torn: {} bytes of {length} are there",
+            "torn record: found {} of {length} bytes",
             stored.len()
         )));
     }
     if (crc != expected || version != VERSION) && !planted!(ChecksumIgnored) {
         return Err(corrupt(format!(
-            "checksum {crc:08x} stands where {expected:08x} belongs (version {version})"
+            "checksum mismatch: stored {crc:08x}, computed {expected:08x} (version {version})"
         )));
     }
     Ok(stored)
 }
 
-/// Whether a stored record is shorter than it says, as a write that a crash cut short leaves it.
+/// Returns whether a stored record is shorter than its header claims, as happens when a crash
+/// interrupts a write.
 #[must_use]
 pub fn is_torn(stored: &[u8]) -> bool {
     let Some(length) = stored

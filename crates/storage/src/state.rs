@@ -1,15 +1,16 @@
-//! The trait of the applied state of one node.
+//! The [`StateStore`] trait: a sorted key-value store for the state that a node has applied from
+//! its Raft logs.
 
 use bytes::Bytes;
 
 use crate::StorageError;
 
-/// Which part of the applied state a key belongs to. The number is the first byte of the stored key, so it never changes
-/// and is never reused.
+/// A key space of the applied state. The discriminant is the first byte of each stored key, so it
+/// must never change or be reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Space {
-    /// The routing table and what was applied to it. Key: chosen by `routing`'s encoding.
+    /// The routing table and its applied position. The `routing` crate defines the keys.
     Table = 1,
     /// The node's identity: its id, incarnation, cluster.
     Node = 2,
@@ -35,7 +36,7 @@ impl Space {
 pub enum Write {
     /// Sets a key's value.
     Put(Bytes, Bytes),
-    /// Removes a key, if it is there.
+    /// Removes a key if it exists.
     Delete(Bytes),
     /// Removes all keys from the first one up to, but not including, the second one.
     DeleteRange(Bytes, Bytes),
@@ -43,30 +44,34 @@ pub enum Write {
     DeleteAll,
 }
 
-/// Keys and values in key order, from a view that later writes do not change. It keeps its engine's files open: drop it
-/// before the storage is to be opened again.
+/// An iterator over keys and values in key order, reading from a snapshot that later writes do not
+/// affect. It keeps the engine's files open, so drop it before reopening the storage.
 pub type Scan = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StorageError>> + Send>;
 
-/// The applied state of one node as sorted keys. Writes are seen at once but durable only after [`StateStore::sync`]: after
-/// a crash a prefix of the later ones may be there, each whole, and the rest is replayed from the log.
+/// The applied state of one node, as sorted keys.
+///
+/// Writes are visible immediately but durable only after [`StateStore::sync`]. After a crash, a
+/// prefix of the unsynced writes may survive, each atomically, and the rest is replayed from the
+/// log.
 pub trait StateStore: Send + Sync + 'static {
-    /// Applies the writes in order, all or none.
+    /// Applies the writes atomically and in order.
     fn write(&self, space: Space, batch: Vec<Write>) -> Result<(), StorageError> {
         self.write_spaces(vec![(space, batch)])
     }
 
-    /// Applies the writes of several spaces in order, all or none.
+    /// Applies writes to several spaces atomically and in order.
     fn write_spaces(&self, batches: Vec<(Space, Vec<Write>)>) -> Result<(), StorageError>;
 
-    /// A key's value.
+    /// Returns a key's value.
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
 
-    /// All keys of a space, as of this call.
+    /// Scans all keys of a space, as of this call.
     fn scan(&self, space: Space) -> Result<Scan, StorageError> {
         self.scan_range(space, &[], None)
     }
 
-    /// The keys of a space from `from` up to, but not including, `until` (to the end without one), as of this call.
+    /// Scans the keys of a space from `from` (inclusive) to `until` (exclusive, or to the end if
+    /// `None`), as of this call.
     fn scan_range(
         &self,
         space: Space,
@@ -74,6 +79,6 @@ pub trait StateStore: Send + Sync + 'static {
         until: Option<&[u8]>,
     ) -> Result<Scan, StorageError>;
 
-    /// Makes everything written before durable; blocks until it is.
+    /// Blocks until all earlier writes are durable.
     fn sync(&self) -> Result<(), StorageError>;
 }

@@ -1,4 +1,4 @@
-//! The suite on the in-memory engine, in two of its completion modes.
+//! Runs the conformance suite on the in-memory engine, with inline and with queued completion.
 
 #![allow(clippy::unwrap_used)]
 

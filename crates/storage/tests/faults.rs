@@ -1,4 +1,5 @@
-//! The simulated disk's faults: what a crash leaves, failing syncs, a full disk, a slow one.
+//! Tests for the simulated disk's faults: crashes, failing syncs, a full disk, a slow disk and
+//! corruption.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,7 +13,7 @@ use warren_storage::{LogEntry, Space, Storage, StorageError, Write, WriteCallbac
 
 type WriteResult = Result<(), StorageError>;
 
-/// Collects answers by the name of the call.
+/// Collects the results of writes, each with a name.
 #[derive(Clone, Default)]
 struct Completions(Arc<Mutex<Vec<(&'static str, WriteResult)>>>);
 
@@ -84,7 +85,11 @@ fn power_loss_discards_unsynced_writes_and_drops_callbacks() {
         Some(Bytes::from("1"))
     );
     disk.pump();
-    assert_eq!(completions.take(), [], "a dead process hears nothing");
+    assert_eq!(
+        completions.take(),
+        [],
+        "callbacks of a dead process never run"
+    );
     assert_eq!(storage.log().bounds(1), Err(StorageError::Closed));
     storage
         .log()
@@ -92,8 +97,8 @@ fn power_loss_discards_unsynced_writes_and_drops_callbacks() {
     assert_eq!(completions.take(), [("dead", Err(StorageError::Closed))]);
 }
 
-/// The survivors, after a crash with the seed, of six unsynced entries in three calls and three
-/// unsynced state writes.
+/// Crashes a disk that has six unsynced entries in three appends and three unsynced state writes.
+/// Returns the last surviving log index and the number of surviving keys.
 fn crashed(seed: u64) -> (u64, u64) {
     let disk = queued();
     let storage = disk.open();
@@ -145,11 +150,11 @@ fn crash_keeps_prefixes_and_is_deterministic() {
     }
     assert!(
         lasts[4..].iter().all(|count| *count > 0),
-        "also torn appends happen: {lasts:?}"
+        "every prefix, including torn appends, must occur: {lasts:?}"
     );
     assert!(
         state_ahead > 0 && log_ahead > 0,
-        "neither is ordered against the other"
+        "either the state or the log can be ahead"
     );
 }
 
@@ -162,7 +167,7 @@ fn reopened_disk_serves_only_durable_data() {
     assert_eq!(
         last(&disk.open()),
         3,
-        "a killed process's writes are with the operating system"
+        "the operating system keeps a killed process's writes"
     );
     disk.power_off();
     assert_eq!(last(&disk.open()), 3);
@@ -207,7 +212,7 @@ fn failed_sync_stops_engine() {
         assert_eq!(
             storage.log().read(1, 1, 2, 0).unwrap(),
             entries(1..=1),
-            "reads go on"
+            "reads keep working"
         );
         disk.power_off();
         let storage = disk.open();
@@ -248,7 +253,7 @@ fn full_disk_stops_engine_until_reopened() {
 
     disk.set_capacity(None);
     let storage = disk.open();
-    assert_eq!(last(&storage), 2, "nothing of a refused append is there");
+    assert_eq!(last(&storage), 2, "a refused append leaves no entries");
     storage
         .log()
         .append(1, entries(3..=3), completions.done("fits now"));
@@ -351,7 +356,7 @@ fn injected_corruption_is_detected_and_can_be_undone() {
         storage.corruption(),
         Some(StorageError::Corrupt { .. })
     ));
-    // A later process has not found it yet.
+    // A new process has not detected the corruption yet.
     let storage = disk.open();
     assert_eq!(storage.corruption(), None);
     storage.log().truncate_after(1, 3, completions.done("cut"));

@@ -1,7 +1,7 @@
-//! Measures one link on loopback: messages a second one way, and round trips.
+//! Measures one-way throughput and round-trip latency of a link over loopback.
 //!
-//! `cargo run --release -p warren-transport --example throughput [message bytes] [seconds]`;
-//! `STREAM_WINDOW` overrides a stream's window in bytes.
+//! Run `cargo run --release -p warren-transport --example throughput [message bytes]
+//! [seconds]`. `STREAM_WINDOW` overrides the stream window, in bytes.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 use bytes::Bytes;
@@ -72,7 +72,7 @@ async fn main() {
     flood.await.unwrap();
 }
 
-/// Two nodes of ids 1 and 2, linked.
+/// Starts two linked nodes with ids 1 and 2.
 async fn link() -> (Transport, Transport, Arc<CountingHandler>) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -173,7 +173,7 @@ async fn one_way(
 async fn round_trips(a: &Transport, b: &Transport, count: usize) -> String {
     let mut took = Vec::with_capacity(count);
     for n in 0..count {
-        // The nodes take turns to ask.
+        // Alternate the requesting node.
         let (from, to) = if n % 2 == 0 {
             (a, NodeId(2))
         } else {

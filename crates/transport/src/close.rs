@@ -1,23 +1,24 @@
-//! Why connections end: the codes both sides understand, and words for what QUIC and TLS report.
+//! Application close codes for peer connections, and the translation of QUIC and TLS errors into
+//! messages for operators.
 
 use quinn::{ConnectionError, VarInt};
 
-/// The code in a connection's close; its reason travels beside it as text.
+/// The application error code sent when a connection is closed. A text reason accompanies it.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
 pub(crate) enum CloseCode {
-    /// The node shuts down.
+    /// The node is shutting down.
     Shutdown,
-    /// The node does not want this peer, for the reason given.
+    /// The node rejects this peer, for the accompanying reason.
     Refused,
-    /// A newer link of the same peer has come up.
+    /// A newer link to the same peer replaces this one.
     Replaced,
-    /// The peer's bytes make no sense.
+    /// The peer violated the link protocol.
     Protocol,
-    /// The peer takes nothing in.
+    /// The peer stopped reading, and the send queue overflowed.
     Stalled,
-    /// The node's user wants the link down.
+    /// The application closed the link.
     Requested,
-    /// Not an error: a knock was heard.
+    /// A dial-back request was accepted. This is not an error.
     DialBackAccepted,
 }
 
@@ -35,14 +36,15 @@ impl CloseCode {
     }
 }
 
-/// How a connection ended, as far as what follows depends on it.
+/// The reason a connection ended, classified by how the caller should react.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Disconnect {
-    /// The peer refused us, or TLS did on either side: trying again helps only when something is changed.
+    /// One side rejected the other, in TLS or in the handshake. Retrying fails until the
+    /// configuration changes.
     Refused(String),
-    /// The peer heard our knock.
+    /// The peer accepted this node's dial-back request.
     DialBackAccepted,
-    /// Anything else.
+    /// Any other failure. A retry may succeed.
     Lost(String),
 }
 
@@ -60,10 +62,10 @@ impl Disconnect {
                 Disconnect::Refused(String::from_utf8_lossy(&close.reason).into_owned())
             }
             ConnectionError::ApplicationClosed(close) if close.reason.is_empty() => {
-                Disconnect::Lost("the peer closed it".into())
+                Disconnect::Lost("closed by the peer".into())
             }
             ConnectionError::ApplicationClosed(close) => Disconnect::Lost(format!(
-                "the peer closed it: {}",
+                "closed by the peer: {}",
                 String::from_utf8_lossy(&close.reason)
             )),
             ConnectionError::TransportError(error) => match tls_alert(error.code) {
@@ -79,15 +81,15 @@ impl Disconnect {
                 )),
                 None => Disconnect::Lost(close.to_string()),
             },
-            ConnectionError::Reset => Disconnect::Lost(
-                "the peer does not know the link any more: it was restarted, or gave it up".into(),
-            ),
+            ConnectionError::Reset => {
+                Disconnect::Lost("connection reset: the peer restarted or dropped the link".into())
+            }
             ConnectionError::TimedOut => {
-                Disconnect::Lost("nothing was heard of the peer for the idle timeout".into())
+                Disconnect::Lost("no packets received from the peer within the idle timeout".into())
             }
             ConnectionError::LocallyClosed => Disconnect::Lost("closed by this node".into()),
             ConnectionError::VersionMismatch => {
-                Disconnect::Refused("the peer speaks another version of QUIC".into())
+                Disconnect::Refused("the peer uses an incompatible QUIC version".into())
             }
             ConnectionError::CidsExhausted => {
                 Disconnect::Lost("QUIC ran out of connection ids".into())
@@ -98,25 +100,26 @@ impl Disconnect {
     pub(crate) fn into_message(self) -> String {
         match self {
             Disconnect::Refused(text) | Disconnect::Lost(text) => text,
-            Disconnect::DialBackAccepted => "the peer heard the knock".into(),
+            Disconnect::DialBackAccepted => "the peer accepted the dial-back request".into(),
         }
     }
 }
 
-/// The TLS alert in a QUIC error code (RFC 9001, section 4.8), in words that lead to the cause.
+/// Describes the TLS alert in a QUIC error code (RFC 9001, section 4.8) in terms of its likely
+/// cause.
 fn tls_alert(code: quinn::TransportErrorCode) -> Option<String> {
     let alert = u8::try_from(u64::from(code).checked_sub(0x100)?).ok()?;
     Some(match alert {
         42 => "bad certificate".into(),
         45 => "expired certificate".into(),
-        46 => "certificate that cannot be used for this".into(),
-        48 => "certificate of an unknown CA".into(),
+        46 => "certificate not valid for this purpose".into(),
+        48 => "certificate signed by an unknown CA".into(),
         51 => {
-            "certificate of an unknown CA: a CA of the same name, with another key, has signed it"
+            "certificate signed by an unknown CA that has the name of the trusted CA but a different key"
                 .into()
         }
-        116 => "no certificate was shown, and one is required".into(),
-        120 => "the other side is not a Warren node's cluster port".into(),
+        116 => "a certificate is required, but none was presented".into(),
+        120 => "the remote address is not the cluster port of a Warren node".into(),
         other => format!("TLS alert {other}"),
     })
 }

@@ -1,40 +1,41 @@
-//! How a transport is set up.
+//! Transport configuration and its validation.
 
 use crate::{Hello, Tls};
 use std::{net::SocketAddr, time::Duration};
 
-/// Another node, as this one is told about it.
+/// The name and address of a peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerAddress {
-    /// The name that the node must call itself.
+    /// The name that the peer must present.
     pub name: String,
-    /// `host:port`, resolved anew at each dial.
+    /// The peer's `host:port`, resolved on every dial.
     pub address: String,
 }
 
-/// Everything a transport needs to know.
+/// The configuration of a transport.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Local UDP address, for dialling and accepting.
     pub bind: SocketAddr,
-    /// This node's description of itself.
+    /// The identity that this node sends to peers.
     pub hello: Hello,
     /// This node's certificate and the cluster's CA.
     pub tls: Tls,
-    /// Nodes to be linked with; this node itself may be among them and is skipped.
+    /// The peers to connect to. An entry for this node is ignored.
     pub peers: Vec<PeerAddress>,
-    /// Period of QUIC keep-alives on an otherwise silent link.
+    /// The interval between QUIC keep-alives on an idle link.
     pub heartbeat: Duration,
-    /// A link is down when nothing was heard for so long: a killed process says nothing.
+    /// The time without incoming packets after which a link is considered down. This detects killed
+    /// processes, which send no close.
     pub idle_timeout: Duration,
-    /// Seed of QUIC's own randomness; for simulation. None: the system's.
+    /// The seed for QUIC's random number generator, for simulation. `None` uses system randomness.
     pub rng_seed: Option<[u8; 32]>,
-    /// Bounds on what is kept and accepted.
+    /// Resource limits.
     pub limits: TransportLimits,
 }
 
 impl Config {
-    /// A configuration with the usual periods and limits.
+    /// Creates a configuration with default timeouts and limits.
     pub fn new(bind: SocketAddr, hello: Hello, tls: Tls, peers: Vec<PeerAddress>) -> Self {
         Self {
             bind,
@@ -51,13 +52,13 @@ impl Config {
     pub(crate) fn validate(&self) -> Result<(), String> {
         if self.heartbeat.is_zero() || self.heartbeat * 2 > self.idle_timeout {
             return Err(format!(
-                "heartbeat {:?} must be above zero and at most half of idle timeout {:?}",
+                "heartbeat interval {:?} must be greater than zero and at most half the idle timeout {:?}",
                 self.heartbeat, self.idle_timeout
             ));
         }
         if self.idle_timeout > Duration::from_secs(3_600) {
             return Err(format!(
-                "idle timeout {:?} is longer than an hour",
+                "idle timeout {:?} must not exceed one hour",
                 self.idle_timeout
             ));
         }
@@ -65,23 +66,25 @@ impl Config {
     }
 }
 
-/// Bounds on what is kept and accepted.
+/// Limits on frame sizes, buffers, handshakes and redial delays.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TransportLimits {
-    /// Longest frame, head and bulk together with 17 bytes before them. Must be equal on all nodes.
+    /// The maximum frame size, including head, bulk and the 17-byte prefix. Must be equal on all
+    /// nodes.
     pub frame_bytes_max: usize,
-    /// When so much waits on one stream of one link, the peer is stuck and the link closed.
+    /// The maximum number of bytes queued on one stream. Beyond this, the peer is considered
+    /// stalled and the link is closed.
     pub queued_bytes_max: usize,
-    /// Bytes of one stream that may be on their way to a receiver that has not read them yet.
-    /// Divided by the round trip it bounds a stream's throughput; and as what is on its way stands
-    /// in the receiver's socket before an urgent packet, it bounds that one's delay.
+    /// The flow-control window of each stream. The window divided by the round-trip time bounds the
+    /// stream's throughput. The window also bounds the delay of an urgent packet, which may wait
+    /// behind in-flight data in the receiver's socket buffer.
     pub stream_window_bytes: u32,
-    /// Connections that are not links yet and are looked at at once; for one more, the one is given
-    /// up that has been silent for longest.
+    /// The maximum number of concurrent incoming handshakes. At the limit, a new connection evicts
+    /// the oldest handshake of the host that has the most.
     pub handshakes_max: usize,
-    /// First pause before a failed dial is repeated; doubled each time.
+    /// The initial delay before redialling. It doubles after each attempt.
     pub redial_min: Duration,
-    /// Longest pause before a failed dial is repeated.
+    /// The maximum delay before redialling.
     pub redial_max: Duration,
 }
 
@@ -102,19 +105,19 @@ impl TransportLimits {
     fn validate(&self) -> Result<(), String> {
         if self.frame_bytes_max > u32::MAX as usize || self.frame_bytes_max < 1_024 {
             return Err(format!(
-                "frames of at most {} bytes: between 1 KiB and 4 GiB is possible",
+                "maximum frame size of {} bytes must be between 1 KiB and 4 GiB",
                 self.frame_bytes_max
             ));
         }
         if !(64 << 10..=128 << 20).contains(&self.stream_window_bytes) {
             return Err(format!(
-                "a class's window of {} bytes: between 64 KiB and 128 MiB is possible",
+                "stream window of {} bytes must be between 64 KiB and 128 MiB",
                 self.stream_window_bytes
             ));
         }
         if self.redial_min.is_zero() || self.redial_min > self.redial_max {
             return Err(format!(
-                "pauses of {:?} to {:?} between dials",
+                "minimum redial delay {:?} must be greater than zero and at most the maximum {:?}",
                 self.redial_min, self.redial_max
             ));
         }

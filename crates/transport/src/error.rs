@@ -3,68 +3,68 @@
 use std::{io, net::SocketAddr};
 use warren_model::NodeId;
 
-/// Why a transport did not start.
+/// An error in starting a transport.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The node's own greeting cannot be sent.
-    #[error("this node cannot introduce itself to others: {0}")]
+    /// This node's name or address is invalid.
+    #[error("invalid node name or address: {0}")]
     Hello(String),
-    /// The UDP socket could not be had.
-    #[error("cannot listen for other nodes on UDP {address}: {source}")]
+    /// The UDP socket could not be bound.
+    #[error("failed to listen for other nodes on UDP {address}: {source}")]
     Bind {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
         /// The system's error.
         source: io::Error,
     },
-    /// A limit or period is out of range.
-    #[error("the transport's configuration is out of range: {0}")]
+    /// A limit or timeout is out of range.
+    #[error("invalid transport configuration: {0}")]
     Config(String),
 }
 
-/// Why a frame was not queued.
+/// An error in queueing a frame for a peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SendFrameError {
-    /// There is no link to the node now; one is sought if it is a peer.
-    #[error("there is no link to node {node}")]
+    /// There is currently no link to the node. If it is a configured peer, the transport keeps
+    /// dialling.
+    #[error("no link to node {node}")]
     NoLink {
-        /// The node addressed.
+        /// The destination node.
         node: NodeId,
     },
-    /// The frame is longer than the peers accept.
-    #[error("a frame of {bytes} bytes for node {node} is over the limit of {limit}")]
+    /// The frame exceeds the maximum frame size.
+    #[error("frame of {bytes} bytes for node {node} exceeds the limit of {limit} bytes")]
     TooLarge {
-        /// The node addressed.
+        /// The destination node.
         node: NodeId,
-        /// Bytes of the frame on the wire.
+        /// The frame's size on the wire.
         bytes: usize,
-        /// Bytes allowed.
+        /// The maximum frame size.
         limit: usize,
     },
-    /// More is waiting on the stream than allowed: the peer takes nothing in. The link is being
-    /// closed.
-    #[error("node {node} takes nothing in: {queued} bytes wait for it; its link is closed")]
+    /// The send queue is full because the peer is not reading. The link is being closed.
+    #[error("node {node} is not reading: {queued} bytes are queued; closing the link")]
     Stalled {
-        /// The node addressed.
+        /// The destination node.
         node: NodeId,
-        /// Bytes waiting on the stream.
+        /// The number of bytes queued on the stream.
         queued: usize,
     },
 }
 
-/// Why a request got no reply.
+/// The reason a request received no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// There was no link to the node, or the frame could not be queued; the request was not sent.
-    #[error("the node cannot be reached")]
+    #[error("the node is unreachable")]
     Unreachable,
-    /// The link went down after the request was queued; whether the peer has seen it is unknown.
-    #[error("the link was lost before a reply came")]
+    /// The link went down after the request was queued. The peer may have received it.
+    #[error("the link was lost before the reply arrived")]
     LinkLost,
-    /// No reply came within the deadline; whether the peer has seen the request is unknown.
-    #[error("no reply came within the deadline")]
+    /// No reply arrived within the timeout. The peer may have received the request.
+    #[error("timed out waiting for the reply")]
     TimedOut,
-    /// The peer got the request and gave no reply.
-    #[error("the node gave no answer to the request")]
+    /// The peer received the request and dropped it without replying.
+    #[error("the node dropped the request without replying")]
     Refused,
 }

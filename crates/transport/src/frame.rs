@@ -1,34 +1,40 @@
-//! Frames: what a stream carries, and how it looks there.
+//! Traffic classes, and the wire format of frames on a link's streams.
 //!
-//! On the wire, integers little-endian: `u32 total` (bytes that follow), `u8 kind`, `u64 id` (0 for one-way messages), `u32 head_len`,
-//! head, bulk. [`Encoder`] gathers frames into pieces worth writing, [`Decoder`] cuts them out of what arrives.
+//! A frame consists of `u32 total` (the number of bytes that follow), `u8 kind`, `u64 id` (0 for
+//! one-way messages), `u32 head_len`, the head and the bulk. Integers are little-endian.
+//!
+//! A stream's writer uses [`Encoder`] to coalesce frames into large chunks. Its reader uses
+//! [`Decoder`] to split received bytes into frames.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use std::fmt;
 
-/// How many classes there are.
+/// The number of traffic classes.
 pub(crate) const CLASSES: usize = 6;
 
-/// A class of traffic, with a stream of its own on each link. Each is ordered in itself; there is
-/// no order among classes.
+/// A class of traffic that has its own stream on each link. Frames are ordered within a class, but
+/// not across classes.
 #[derive(Copy, Clone, Eq, PartialEq, Hash, Debug)]
 pub enum TrafficClass {
-    /// Consensus: heartbeats, votes, appends. Goes before everything else.
+    /// Heartbeats, votes and appends of the metadata Raft group. Has the highest priority.
     Raft,
-    /// Commands, queries, leases, flow control: small and awaited by someone.
+    /// Commands, queries, leases and flow control, which are small and latency-sensitive.
     Control,
-    /// Publishes on their way to queue owners. Goes last: what is already in the cluster is delivered before more is let in.
+    /// Publishes sent to queue leaders. Has the lowest priority, so that the cluster delivers
+    /// existing messages before it admits more.
     Publish,
-    /// Deliveries on their way to consumers.
+    /// Deliveries sent to consumers.
     Delivery,
-    /// Heartbeats, votes and hand-over of the shards' groups: small, and late ones cost elections.
+    /// Heartbeats, votes and leadership transfers of the shard groups. These are small, and
+    /// delaying them causes elections.
     ShardHeartbeat,
-    /// Entries and views of the shards' groups: bulk, whose writers wait for its being stored.
+    /// Log entries and snapshots of the shard groups. This is bulk traffic on which publisher
+    /// confirms wait.
     Shard,
 }
 
 impl TrafficClass {
-    /// Every class, by its byte on the wire.
+    /// All classes, indexed by their wire byte.
     pub const ALL: [TrafficClass; CLASSES] = [
         TrafficClass::Raft,
         TrafficClass::Control,
@@ -38,7 +44,7 @@ impl TrafficClass {
         TrafficClass::Shard,
     ];
 
-    /// The name that people and monitoring know it by.
+    /// Returns the name used in metrics and the management API.
     pub fn name(self) -> &'static str {
         match self {
             TrafficClass::Raft => "raft",
@@ -76,7 +82,8 @@ impl TrafficClass {
         TrafficClass::ALL.get(usize::from(byte)).copied()
     }
 
-    /// QUIC stream priority: of the streams with something to send, only those of the greatest priority get into a packet.
+    /// Returns the QUIC stream priority. A packet is filled from the highest-priority streams that
+    /// have data.
     pub(crate) fn priority(self) -> i32 {
         match self {
             TrafficClass::Raft => 4,
@@ -91,14 +98,14 @@ impl TrafficClass {
 /// The contents of one message, request or reply.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Frame {
-    /// The caller's archive, small.
+    /// The serialized message, which should be small.
     pub head: Bytes,
-    /// Payload that is not worth copying into an archive; may be empty.
+    /// A payload that is too large to copy into the head. May be empty.
     pub bulk: Bytes,
 }
 
 impl Frame {
-    /// A frame of a head and bulk.
+    /// Creates a frame from a head and a bulk payload.
     pub fn new(head: impl Into<Bytes>, bulk: impl Into<Bytes>) -> Self {
         Self {
             head: head.into(),
@@ -106,7 +113,7 @@ impl Frame {
         }
     }
 
-    /// A frame with a head only.
+    /// Creates a frame without a bulk payload.
     pub fn from_head(head: impl Into<Bytes>) -> Self {
         Self {
             head: head.into(),
@@ -114,26 +121,26 @@ impl Frame {
         }
     }
 
-    /// Bytes that this frame takes on the wire.
+    /// Returns the frame's size on the wire.
     pub fn wire_len(&self) -> usize {
         PREFIX_LEN + self.head.len() + self.bulk.len()
     }
 }
 
-/// Shows lengths only: contents may be large, and are nobody's business.
+/// Prints only lengths, because the contents may be large or sensitive.
 impl fmt::Debug for Frame {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Frame({} + {} bytes)", self.head.len(), self.bulk.len())
     }
 }
 
-/// The meaning of a frame to its receiver.
+/// The role of a frame in the request-reply protocol.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
 pub(crate) enum FrameKind {
     Message,
     Request,
     Reply,
-    /// The receiver of a request gave no answer and will not; the frame is empty.
+    /// The peer dropped the request and will not reply. The frame is empty.
     NoReply,
 }
 
@@ -158,7 +165,7 @@ impl FrameKind {
     }
 }
 
-/// A frame with what stands before it on the wire.
+/// A frame with its kind and request id.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Envelope {
     pub kind: FrameKind,
@@ -167,16 +174,17 @@ pub(crate) struct Envelope {
 }
 
 const TOTAL_LEN: usize = 4;
-/// kind, id and head_len: counted in `total`.
+/// The size of `kind`, `id` and `head_len`, which `total` includes.
 const FIXED_LEN: usize = 1 + 8 + 4;
 const PREFIX_LEN: usize = TOTAL_LEN + FIXED_LEN;
 
-/// Size of the pieces that small frames are copied into: QUIC searches its unacknowledged pieces for every packet, so few large ones beat many small ones.
+/// The size of the chunks into which small frames are copied. QUIC searches its unacknowledged
+/// chunks for every packet, so a few large chunks are faster than many small ones.
 const CHUNK_LEN: usize = 64 * 1024;
-/// Bulk of at least this is handed to QUIC as it is, not copied.
+/// Bulk payloads of at least this size are passed to QUIC without copying.
 const ZERO_COPY_MIN_LEN: usize = 16 * 1024;
 
-/// Gathers frames into pieces for one write.
+/// Coalesces frames into chunks for one write.
 #[derive(Default)]
 pub(crate) struct Encoder {
     chunks: Vec<Bytes>,
@@ -185,7 +193,8 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
-    /// Adds a frame. The caller has checked it against the limit, which fits in a `u32`.
+    /// Appends a frame. The caller must have checked it against the size limit, which fits in a
+    /// `u32`.
     pub(crate) fn push(&mut self, envelope: Envelope) {
         let Envelope { kind, id, frame } = envelope;
         self.len += frame.wire_len();
@@ -216,12 +225,12 @@ impl Encoder {
         }
     }
 
-    /// Bytes gathered.
+    /// Returns the number of buffered bytes.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// The pieces gathered, to be written in order.
+    /// Takes the buffered chunks, which must be written in order.
     pub(crate) fn take(&mut self) -> Vec<Bytes> {
         self.finish_chunk();
         self.len = 0;
@@ -240,14 +249,14 @@ fn wire_u32(len: usize) -> u32 {
         .expect("the frame limit fits in a u32 and is checked before a frame is queued")
 }
 
-/// Cuts frames out of the bytes of one stream.
+/// Splits the bytes of one stream into frames.
 pub(crate) struct Decoder {
     buffer: BytesMut,
     total_max: usize,
 }
 
 impl Decoder {
-    /// A decoder that refuses frames of more than `frame_bytes_max` on the wire.
+    /// Creates a decoder that rejects frames larger than `frame_bytes_max` on the wire.
     pub(crate) fn new(frame_bytes_max: usize) -> Self {
         Self {
             buffer: BytesMut::new(),
@@ -255,17 +264,19 @@ impl Decoder {
         }
     }
 
-    /// Takes in what arrived.
+    /// Appends received bytes.
     pub(crate) fn push(&mut self, received: &[u8]) {
         let spare = self.buffer.capacity() - self.buffer.len();
         if spare < received.len() {
-            // At least doubles when a frame is longer than the buffer: what it may take is known only from what has come.
+            // Grow by the bytes received, never by the announced length. The buffer at least
+            // doubles when a frame outgrows it.
             self.buffer.reserve(received.len().max(CHUNK_LEN));
         }
         self.buffer.extend_from_slice(received);
     }
 
-    /// The next whole frame, if it is here. An error says what is wrong with the peer's bytes; the stream is of no use then.
+    /// Returns the next frame if it is complete. An error describes a protocol violation, after
+    /// which the stream is unusable.
     pub(crate) fn next(&mut self) -> Result<Option<Envelope>, String> {
         let Some((total, kind, head_len)) = self.peek()? else {
             return Ok(None);
@@ -284,7 +295,7 @@ impl Decoder {
         }))
     }
 
-    /// total, kind and head_len, each checked as soon as it is here.
+    /// Parses `total`, `kind` and `head_len`, validating each as soon as its bytes are available.
     fn peek(&self) -> Result<Option<(usize, FrameKind, usize)>, String> {
         let Some(prefix) = self.buffer.get(..TOTAL_LEN) else {
             return Ok(None);
@@ -292,7 +303,7 @@ impl Decoder {
         let total = u32::from_le_bytes(array(prefix)) as usize;
         if total < FIXED_LEN || total > self.total_max {
             return Err(format!(
-                "a frame of {total} bytes was announced; allowed are {FIXED_LEN} to {}",
+                "invalid frame length of {total} bytes; expected {FIXED_LEN} to {}",
                 self.total_max
             ));
         }
@@ -300,18 +311,18 @@ impl Decoder {
             return Ok(None);
         };
         let kind = FrameKind::from_byte(prefix[4])
-            .ok_or_else(|| format!("a frame of unknown kind {} arrived", prefix[4]))?;
+            .ok_or_else(|| format!("unknown frame kind {}", prefix[4]))?;
         let head_len = u32::from_le_bytes(array(&prefix[13..17])) as usize;
         if head_len > total - FIXED_LEN {
             return Err(format!(
-                "a frame of {total} bytes announced a head of {head_len}"
+                "frame of {total} bytes is too short for a head of {head_len} bytes"
             ));
         }
         Ok(Some((total, kind, head_len)))
     }
 }
 
-/// The first N bytes of a slice that has them.
+/// Copies the first `N` bytes of `bytes`, which must be long enough.
 fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
     let mut array = [0; N];
     array.copy_from_slice(&bytes[..N]);
@@ -413,7 +424,7 @@ mod tests {
         assert_eq!(decoder.next(), Ok(None));
         assert!(
             decoder.buffer.capacity() < 1 << 20,
-            "a large frame announced allocates nothing"
+            "announcing a large frame must not allocate"
         );
     }
 }

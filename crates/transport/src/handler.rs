@@ -1,42 +1,50 @@
-//! A transport's calls to its user, and how the user answers requests.
+//! The callbacks through which a transport reports events to the application, and the handle for
+//! replying to requests.
 
 use crate::{Frame, Hello, LinkId, RequestError, TrafficClass, link::Link};
 use std::{fmt, sync::Arc};
 use tokio::sync::oneshot;
 use warren_model::NodeId;
 
-/// The user of a transport. Calls come from the transport's own tasks and must return soon: while
-/// one runs, its stream stands still.
+/// Receives link events, messages and requests from a transport.
+///
+/// Methods are called on the transport's tasks and must return quickly, because a stream is not
+/// read while its callback runs.
 pub trait Handler: Send + Sync + 'static {
-    /// Whether to be linked with this peer. An error refuses the link; its text reaches the peer. Asked at each attempt, also
-    /// when a peer only asks to be dialled.
+    /// Decides whether to accept a link with `peer`. An error refuses the link, and its text is
+    /// sent to the peer. Called on every attempt, including dial-back requests.
     fn admit(&self, peer: &Hello) -> Result<(), String>;
 
-    /// A link to the peer is up: sending works from now on, and nothing of this link has been received before.
+    /// Called when a link comes up, before any of its frames are delivered. Sending to the peer
+    /// works from now on.
     fn link_up(&self, peer: &Hello, link: LinkId);
 
-    /// The link is down: nothing of it is received any more, its open requests have failed, what was queued on it is lost.
+    /// Called when a link goes down. No more of its frames are delivered, its pending requests have
+    /// failed, and its queued frames are lost.
     fn link_down(&self, peer: &Hello, link: LinkId);
 
-    /// A one-way message; in order per class.
+    /// Handles a one-way message. Calls are ordered within a class.
     fn message(&self, from: NodeId, class: TrafficClass, frame: Frame);
 
-    /// A request; in order per class, together with messages. The reply may be given later and from
-    /// anywhere.
+    /// Handles a request. Requests and messages of one class arrive in order. The reply may be sent
+    /// later, from any task.
     fn request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo);
 
-    /// The peer at this address refused our dial, or we refused the peer found there. Called once a reason, not at each retry.
+    /// Called when an outgoing connection to `peer_address` is refused by either side. Called once
+    /// per distinct reason, not on every retry.
     fn dial_refused(&self, peer_address: &str, reason: String) {
         let _ = (peer_address, reason);
     }
 
-    /// Somebody who connected from this address, as far as is known who, was not let in. Called once a reason, not at each attempt.
+    /// Called when an incoming connection from `address` is refused. `peer` describes the remote
+    /// node as far as it is known. Called once per distinct reason, not on every attempt.
     fn incoming_refused(&self, peer: &str, address: &str, reason: &str) {
         let _ = (peer, address, reason);
     }
 }
 
-/// Answers one request. Dropping it tells the requester at once that no reply will come.
+/// A handle for replying to one request. Dropping it immediately notifies the requester that there
+/// will be no reply.
 pub struct ReplyTo(Option<ReplyRoute>);
 
 enum ReplyRoute {
@@ -57,12 +65,11 @@ impl ReplyTo {
         Self(Some(ReplyRoute::Loopback(requester)))
     }
 
-    /// Sends the reply, on the stream that the request came on. It is lost if the link is down by
-    /// now.
+    /// Sends the reply on the request's stream. The reply is lost if the link has gone down.
     pub fn send(mut self, frame: Frame) {
         match self.0.take() {
             Some(ReplyRoute::Link { link, class, id }) => link.reply(class, id, frame),
-            // The requester may have given up.
+            // The requester may have timed out or been cancelled.
             Some(ReplyRoute::Loopback(requester)) => drop(requester.send(Ok(frame))),
             None => {}
         }
@@ -87,8 +94,8 @@ impl fmt::Debug for ReplyTo {
             Some(ReplyRoute::Link { link, class, id }) => {
                 write!(f, "ReplyTo({}, {class:?}, {id})", link.hello.name)
             }
-            Some(ReplyRoute::Loopback(_)) => write!(f, "ReplyTo(own)"),
-            None => write!(f, "ReplyTo(answered)"),
+            Some(ReplyRoute::Loopback(_)) => write!(f, "ReplyTo(loopback)"),
+            None => write!(f, "ReplyTo(replied)"),
         }
     }
 }

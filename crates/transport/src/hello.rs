@@ -1,31 +1,32 @@
-//! The greeting that two nodes exchange when a link opens.
+//! The hello message that two nodes exchange when a link opens.
 //!
-//! On the wire, integers little-endian, and first of all the version, so that even versions that
-//! share nothing else can name each other: `u32 version`, `u16 len` (bytes that follow),
-//! `u8 has_cluster`, `u128 cluster`, `u64 node`, `u64 incarnation`, `u16 len` name, `u16 len`
-//! address, `u8 level`. Further bytes are of a newer release, and passed over.
+//! The wire format is `u32 version`, `u16 len` (the number of bytes that follow), `u8 has_cluster`,
+//! `u128 cluster`, `u64 node`, `u64 incarnation`, the name and the address (each with a `u16`
+//! length), and `u8 level`. Integers are little-endian.
+//!
+//! The version comes first so that incompatible releases can still report the mismatch. Trailing
+//! bytes added by newer releases are ignored.
 
 use bytes::BufMut;
 use quinn::RecvStream;
 use warren_model::{FeatureLevel, Incarnation, NodeId};
 
-/// A node's description of itself when a link opens; both sides check the other's.
+/// The identity that a node sends when a link opens. Each side validates the other's.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// The cluster that the node belongs to; none before it has joined one.
+    /// The id of the node's cluster, or `None` if it has not joined one.
     pub cluster: Option<u128>,
-    /// Identity of the node's data.
+    /// The node's id, which is tied to its data directory.
     pub node: NodeId,
-    /// Name of the node, unique in a cluster. Decides who dials.
+    /// The node's name, unique in the cluster. The node with the greater name dials.
     pub name: String,
-    /// Which start of the node this is.
+    /// The node's incarnation, which increases with each start.
     pub incarnation: Incarnation,
     /// `host:port` at which the other nodes reach this one.
     pub address: String,
-    /// Version of the protocol of links, of their frames and streams; links are opened between
-    /// equal versions only.
+    /// The version of the link protocol. Only nodes with equal versions can connect.
     pub version: u32,
-    /// The newest level that the node knows of what is said over links.
+    /// The highest feature level that the node supports.
     pub level: FeatureLevel,
 }
 
@@ -33,23 +34,23 @@ pub struct Hello {
 pub(crate) const NAME_LEN_MAX: usize = 255;
 /// Longest address, in bytes.
 pub(crate) const ADDRESS_LEN_MAX: usize = 1_024;
-/// Room for what newer releases say.
+/// Space reserved for fields added by newer releases.
 const EXTENSION_LEN_MAX: usize = 256;
 const BODY_LEN_MAX: usize =
     1 + 16 + 8 + 8 + 2 + NAME_LEN_MAX + 2 + ADDRESS_LEN_MAX + 1 + EXTENSION_LEN_MAX;
 
 impl Hello {
-    /// Whether it can be sent at all: names and addresses have limits.
+    /// Checks that the name and address are within their length limits.
     pub(crate) fn validate(&self) -> Result<(), String> {
         if self.name.is_empty() || self.name.len() > NAME_LEN_MAX {
             return Err(format!(
-                "a node's name has 1 to {NAME_LEN_MAX} bytes, this one has {}",
+                "node name must be 1 to {NAME_LEN_MAX} bytes long, but has {}",
                 self.name.len()
             ));
         }
         if self.address.len() > ADDRESS_LEN_MAX {
             return Err(format!(
-                "a node's address has at most {ADDRESS_LEN_MAX} bytes, this one has {}",
+                "node address must be at most {ADDRESS_LEN_MAX} bytes long, but has {}",
                 self.address.len()
             ));
         }
@@ -63,7 +64,7 @@ impl Hello {
         body.put_u64_le(self.node.0);
         body.put_u64_le(self.incarnation.0);
         for text in [&self.name, &self.address] {
-            // `validate` has bounded both.
+            // `validate` has checked both lengths.
             body.put_u16_le(u16::try_from(text.len()).unwrap_or(u16::MAX));
             body.put_slice(text.as_bytes());
         }
@@ -75,7 +76,7 @@ impl Hello {
         bytes
     }
 
-    /// Reads a peer's Hello. `own_version` is what it must speak.
+    /// Reads a peer's hello and checks that its protocol version equals `own_version`.
     pub(crate) async fn read(
         stream: &mut RecvStream,
         own_version: u32,
@@ -88,13 +89,13 @@ impl Hello {
         let version = u32::from_le_bytes([prefix[0], prefix[1], prefix[2], prefix[3]]);
         if version != own_version {
             return Err(HelloError::Unacceptable(format!(
-                "protocol versions differ: one node speaks version {version}, the other {own_version}; run neighbouring releases of Warren"
+                "protocol version mismatch: one node uses version {version}, the other {own_version}; run adjacent releases of Warren"
             )));
         }
         let len = usize::from(u16::from_le_bytes([prefix[4], prefix[5]]));
         if len > BODY_LEN_MAX {
             return Err(HelloError::Unacceptable(format!(
-                "a greeting of {len} bytes was announced; allowed are {BODY_LEN_MAX}"
+                "hello message of {len} bytes exceeds the limit of {BODY_LEN_MAX}"
             )));
         }
         let mut body = vec![0; len];
@@ -103,7 +104,7 @@ impl Hello {
             .await
             .map_err(HelloError::stream)?;
         Self::decode(version, &body)
-            .ok_or_else(|| HelloError::Unacceptable("the peer's greeting is malformed".into()))
+            .ok_or_else(|| HelloError::Unacceptable("the peer's hello message is malformed".into()))
     }
 
     fn decode(version: u32, mut body: &[u8]) -> Option<Hello> {
@@ -130,11 +131,11 @@ impl Hello {
     }
 }
 
-/// Why no Hello could be read.
+/// An error in reading a peer's hello.
 pub(crate) enum HelloError {
     /// The stream or connection ended.
     Lost(String),
-    /// It came, and the link cannot be.
+    /// The hello is malformed or has an incompatible version.
     Unacceptable(String),
 }
 
@@ -183,7 +184,7 @@ mod tests {
         assert_eq!(
             Hello::decode(9, &[body, vec![0]].concat()),
             Some(hello()),
-            "what a newer release adds is passed over"
+            "fields added by a newer release are ignored"
         );
         let unnamed = Hello {
             name: String::new(),

@@ -1,8 +1,8 @@
-//! The identity of a certificate's holder.
+//! Extracts a node's identity from its certificate, for the link handshake.
 //!
-//! The cluster's CA may have signed certificates of others than nodes, and one node's certificate
-//! does not make its holder another node: so a node's carries the DNS name [`SERVER_NAME`], and the
-//! node's own beside it, and is not a client's alone.
+//! The cluster CA may also sign certificates that are not for nodes, and one node must not be able
+//! to impersonate another. A node certificate must therefore contain both the DNS name
+//! [`SERVER_NAME`] and the node's own name, and must not be restricted to client authentication.
 
 use crate::SERVER_NAME;
 use quinn::Connection;
@@ -10,17 +10,18 @@ use rustls::pki_types::CertificateDer;
 use std::net::IpAddr;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// The holder of a certificate that was checked before, as the certificate names it.
+/// The subject and names in a certificate that has already been verified.
 #[derive(Clone, Debug)]
 pub(crate) struct CertificateIdentity {
     subject: String,
-    /// DNS names, and addresses: a node may be called like one, and its certificate has it as such.
+    /// The DNS names and IP addresses. A node may be named after an IP address, which its
+    /// certificate then lists as one.
     names: Vec<String>,
-    /// Good for a client's end of a connection only.
+    /// Whether the certificate is valid only for client authentication.
     is_client_only: bool,
 }
 
-/// Names that are told when something is wrong with them.
+/// The maximum number of names listed in an error message.
 const DISPLAYED_NAMES_MAX: usize = 8;
 
 impl CertificateIdentity {
@@ -50,13 +51,14 @@ impl CertificateIdentity {
         })
     }
 
-    /// The holder at the other end. An error is why it cannot be a node, in words for both ends.
+    /// Returns the identity of the connection's peer. If the certificate is not a node certificate,
+    /// the error explains why and is suitable for both sides' logs.
     pub(crate) fn from_connection(connection: &Connection) -> Result<Self, String> {
         let presented = connection
             .peer_identity()
             .and_then(|presented| presented.downcast::<Vec<CertificateDer<'static>>>().ok());
         let leaf = presented.as_ref().and_then(|chain| chain.first());
-        let identity = Self::from_der(leaf.ok_or("no certificate was shown")?)?;
+        let identity = Self::from_der(leaf.ok_or("no certificate was presented")?)?;
         let problem = if !identity.has_name(SERVER_NAME) {
             format!("it lacks the DNS name {SERVER_NAME:?}")
         } else if identity.is_client_only {
@@ -65,13 +67,12 @@ impl CertificateIdentity {
             return Ok(identity);
         };
         Err(format!(
-            "the certificate of {:?} is not a node's: {problem}",
+            "the certificate of {:?} is not a node certificate: {problem}",
             identity.subject
         ))
     }
 
-    /// Whether the certificate carries that name; its case does not matter, nor how an address is
-    /// written.
+    /// Returns whether the certificate contains `name`, ignoring case and IP address notation.
     pub(crate) fn has_name(&self, name: &str) -> bool {
         let name = name
             .parse::<IpAddr>()
@@ -79,7 +80,7 @@ impl CertificateIdentity {
         self.names.iter().any(|own| own.eq_ignore_ascii_case(&name))
     }
 
-    /// The names that it carries, to be told.
+    /// Formats the certificate's names for an error message.
     pub(crate) fn display_names(&self) -> String {
         let quoted = self.names.iter().take(DISPLAYED_NAMES_MAX);
         let quoted: Vec<String> = quoted.map(|name| format!("{name:?}")).collect();

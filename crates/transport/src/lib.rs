@@ -1,37 +1,46 @@
-//! Links between the nodes of a cluster: QUIC with mutual TLS, one connection a pair of nodes, one
-//! stream a class.
+//! Peer links between cluster nodes: QUIC with mutual TLS, with one connection per pair of nodes
+//! and one stream per traffic class.
 //!
-//! # Flow
-//! [`Transport::start`] binds one UDP socket that both dials and accepts. Of two nodes the one with
-//! the greater name dials (`peers`); the lesser one, when it has no link, knocks: a short
-//! connection that says "dial me at this address", so that a link comes up even if only one of the
-//! two was told about the other. The dialler proves its address first, and its name by its
-//! certificate (`holder`). Both sides say [`Hello`] and judge the other's (`opening`), then the
-//! dialler opens one bidirectional stream a [`TrafficClass`], and the [`Handler`] is told
-//! `link_up`. From then on frames go both ways on the streams (`link`) until either side closes or
-//! nothing is heard for the idle timeout.
+//! The main types are [`Transport`], which sends [`Frame`]s, and the [`Handler`] trait, which
+//! receives them. Within the workspace this crate may depend only on `warren-model`.
+//!
+//! # Opening a link
+//!
+//! [`Transport::start`] binds one UDP socket for both dialling and accepting. Of two nodes, the one
+//! with the greater name dials. If the other has no link, it opens a short connection to request a
+//! dial-back, so a link comes up even if only one node is configured with the other's address.
+//!
+//! The dialler proves its address with a QUIC retry, and its name with its certificate. Both sides
+//! exchange and validate a [`Hello`]. The dialler then opens one bidirectional stream per
+//! [`TrafficClass`], and [`Handler::link_up`] is called. Frames flow in both directions until
+//! either side closes the link or the idle timeout expires.
 //!
 //! # Invariants
-//! - For one peer, calls of the handler are ordered: `link_up`, then messages and requests, then `link_down`; a newer link's
-//!   `link_up` comes after the older one's `link_down`, and never are two links of one node up at once.
-//! - On one stream of one link frames arrive in the order they were sent, or the link is down.
-//!   Nothing is ever sent again on another link: what was queued when a link broke is lost, and
-//!   `link_down` is how the sender learns of it.
-//! - A request ends: with a reply, with the peer's refusal, with its link or at its deadline, whichever comes first.
-//! - Bulk streams cannot hold up the urgent ones: streams have strict priorities, and the
-//!   connection's windows are the sum of the streams' windows, so a stream that fills its own
-//!   window leaves the others' untouched.
-//! - A peer's announced lengths allocate nothing: buffers grow with the bytes that have come.
+//!
+//! - Handler calls for one peer are ordered: `link_up`, then messages and requests, then
+//!   `link_down`. A new link's `link_up` follows the old link's `link_down`, so a peer never has
+//!   two links at once.
+//! - Frames on one stream arrive in the order they were sent, or the link goes down. Frames are
+//!   never resent on another link. Queued frames are lost when a link fails, and `link_down`
+//!   notifies the sender.
+//! - Every request completes: with a reply, a refusal, the loss of its link or a timeout.
+//! - Bulk streams cannot block urgent ones. Streams have strict priorities, and the connection's
+//!   flow-control windows are the sum of the stream windows, so a full stream does not affect the
+//!   others.
+//! - A length announced by a peer causes no allocation. Buffers grow only as bytes arrive.
 //!
 //! # Cost
-//! A frame of up to 16 KiB is copied once when sent (into a piece of up to 64 KiB, written to QUIC
-//! whole) and once when received (into a read buffer that frames are sliced from); larger bulk is
-//! not copied when sent. A frame that is sliced from one read buffer keeps that buffer alive: a
-//! receiver that stores small frames for long copies them.
+//!
+//! A frame of up to 16 KiB is copied once on sending, into a chunk of up to 64 KiB that is passed
+//! to QUIC whole. Larger payloads are sent without copying. Received bytes are copied once into a
+//! read buffer from which frames are sliced. A frame keeps its read buffer alive, so a receiver
+//! should copy small frames that it stores for long.
 //!
 //! # Runtime
-//! All tasks of a transport run on the tokio runtime that [`Transport::start`] was called on, whoever calls its other methods:
-//! start it on a runtime of its own and links stay alive while other runtimes are busy.
+//!
+//! All tasks run on the tokio runtime on which [`Transport::start`] was called, regardless of where
+//! other methods are called. Use a dedicated runtime to keep links alive while other runtimes are
+//! busy.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod close;

@@ -1,8 +1,8 @@
-//! One link that is up: its streams' readers and writers, its open requests, its end.
+//! An established peer link: its stream readers and writers, and its pending requests.
 //!
-//! Flow: [`Link::run`] starts a reader and a writer a stream and waits until the first of them
-//! ends: that ends the connection, thereby all of them, then the open requests, and then the link
-//! is told down. A link is always ended by closing its connection.
+//! The transport calls [`Link::run`], which starts one reader and one writer per stream. When any
+//! of them exits, the connection is closed, which stops the others. Pending requests then fail, and
+//! the transport reports the link as down. Closing the connection is the only way a link ends.
 
 use crate::{
     Frame, Handler, Hello, RequestError, SendFrameError, TrafficClass,
@@ -28,7 +28,7 @@ use std::{
 use tokio::{sync::oneshot, task::JoinSet, time::Instant};
 use warren_model::NodeId;
 
-/// Number of a link, counted from 1 within a transport's life.
+/// Identifies a link. Ids start at 1 and are unique within one transport.
 #[derive(Copy, Clone, Eq, PartialEq, Ord, PartialOrd, Hash, Debug)]
 pub struct LinkId(pub u64);
 
@@ -41,31 +41,31 @@ impl fmt::Display for LinkId {
 /// The status of a link that is up.
 #[derive(Clone, Debug)]
 pub struct LinkInfo {
-    /// The peer's description of itself when the link opened.
+    /// The hello that the peer sent when the link opened.
     pub hello: Hello,
-    /// The link's number.
+    /// The link's id.
     pub link: LinkId,
-    /// QUIC's estimate of the round trip.
+    /// QUIC's estimate of the round-trip time.
     pub rtt: Duration,
-    /// Since when the link is up.
+    /// The time at which the link came up.
     pub since: Instant,
     /// Whether this node dialled.
     pub dialled: bool,
-    /// Bytes that wait to be written, over all streams.
+    /// Bytes queued for sending, across all streams.
     pub queued_bytes: usize,
-    /// Bytes of datagrams that came over it.
+    /// UDP bytes received.
     pub received_bytes: u64,
-    /// Bytes of datagrams that went over it.
+    /// UDP bytes sent.
     pub sent_bytes: u64,
-    /// Packets that QUIC takes for lost and has sent again.
+    /// Packets that QUIC declared lost.
     pub lost_packets: u64,
     /// The traffic of each stream.
     pub classes: [ClassTraffic; CLASSES],
 }
 
-/// The bytes that a writer gathers at most before it writes.
+/// The number of buffered bytes at which a writer flushes.
 const WRITE_LEN: usize = 256 * 1024;
-/// Pieces taken from QUIC in one read.
+/// The maximum number of chunks taken from QUIC per read.
 const READ_CHUNKS: usize = 64;
 
 /// The streams of a connection, indexed by [`TrafficClass::index`].
@@ -81,9 +81,9 @@ pub(crate) struct Link {
     queues: [SendQueue; CLASSES],
     counters: Counters,
     requests: Mutex<PendingRequests>,
-    /// Set as soon as the end is known, before the link is taken off the list of links.
+    /// Set as soon as the link starts closing, before it is removed from the link map.
     closing: AtomicBool,
-    /// Why this side closed it, if it did.
+    /// The close reason, if this node closed the link.
     local_close_reason: OnceLock<String>,
 }
 
@@ -117,7 +117,8 @@ impl Link {
         }
     }
 
-    /// Serves the link until its end and says why it ended. All that belongs to the link is over when this returns.
+    /// Runs the link until it closes and returns the reason. On return, all its tasks have exited
+    /// and all its requests have completed.
     pub(crate) async fn run(
         self: &Arc<Self>,
         streams: Streams,
@@ -132,8 +133,8 @@ impl Link {
         }
         while let Some(ended) = tasks.join_next().await {
             if let Err(error) = ended {
-                // A handler's panic: what it was told is in an unknown state, so the peer must not go on.
-                tracing::error!(peer = %self.hello.name, %error, "a task of the link broke");
+                // The handler panicked and its state is unknown, so the link must close.
+                tracing::error!(peer = %self.hello.name, %error, "link task failed; closing the link");
             }
             self.close(CloseCode::Protocol, "a stream ended");
         }
@@ -143,7 +144,7 @@ impl Link {
             std::mem::take(&mut requests.pending)
         };
         for requester in pending.into_values() {
-            // The requester may have given up.
+            // The requester may have timed out or been cancelled.
             let _ = requester.send(Err(RequestError::LinkLost));
         }
         self.close_reason()
@@ -156,14 +157,14 @@ impl Link {
         ) {
             (Some(quinn::ConnectionError::LocallyClosed) | None, Some(own)) => own.clone(),
             (Some(error), _) => Disconnect::from_error(&error).into_message(),
-            (None, None) => "it ended".into(),
+            (None, None) => "connection closed".into(),
         }
     }
 
-    /// Ends the link; the first reason given stands.
+    /// Closes the link. If it is called more than once, the first reason is kept.
     pub(crate) fn close(&self, code: CloseCode, reason: &str) {
         self.closing.store(true, Ordering::Release);
-        // A connection that has ended already ended for its own reason.
+        // If the connection has already closed, keep its original reason.
         if self.connection.close_reason().is_none()
             && self.local_close_reason.set(reason.to_owned()).is_ok()
         {
@@ -209,7 +210,8 @@ impl Link {
         )
     }
 
-    /// Queues a request. The receiver gets its outcome; [`Link::cancel_request`] gives it up.
+    /// Queues a request and returns its id and a receiver for the result. [`Link::cancel_request`]
+    /// abandons it.
     pub(crate) fn request(
         &self,
         class: TrafficClass,
@@ -234,7 +236,7 @@ impl Link {
                 frame,
             },
         ) {
-            tracing::debug!(peer = %self.hello.name, %error, "a request was not sent");
+            tracing::debug!(peer = %self.hello.name, %error, "failed to send request");
             self.cancel_request(id);
             return Err(RequestError::Unreachable);
         }
@@ -256,17 +258,17 @@ impl Link {
         ) {
             Ok(()) | Err(SendFrameError::NoLink { .. }) => {}
             Err(error @ SendFrameError::Stalled { .. }) => {
-                tracing::debug!(peer = %self.hello.name, %error, "a reply was not sent")
+                tracing::debug!(peer = %self.hello.name, %error, "failed to send reply")
             }
             Err(error @ SendFrameError::TooLarge { .. }) => {
-                tracing::warn!(peer = %self.hello.name, %error, "a reply was not sent");
+                tracing::warn!(peer = %self.hello.name, %error, "failed to send reply");
                 self.send_no_reply(class, id);
             }
         }
     }
 
     pub(crate) fn send_no_reply(&self, class: TrafficClass, id: u64) {
-        // When the link is down, the requester knows.
+        // If the link is down, the request fails on the requester's side anyway.
         let _ = self.push(
             class,
             Envelope {
@@ -289,14 +291,15 @@ impl Link {
             Err(PushError::Full(queued)) => {
                 self.close(
                     CloseCode::Stalled,
-                    &format!("{queued} bytes wait on class {class:?} and are not taken"),
+                    &format!("send queue overflow: {queued} bytes queued on class {class:?}"),
                 );
                 Err(SendFrameError::Stalled { node, queued })
             }
         }
     }
 
-    /// Writes what is queued, in as large pieces as there are, and never waits for more.
+    /// Writes queued frames to the stream. Coalesces the frames that are already queued, but never
+    /// waits for more.
     async fn write_stream(&self, class: TrafficClass, mut stream: SendStream) {
         let queue = &self.queues[class.index()];
         let sent = &self.counters.sent[class.index()];
@@ -373,9 +376,11 @@ impl Link {
     fn complete_request(&self, id: u64, outcome: Result<Frame, RequestError>) {
         let requester = self.requests.lock().pending.remove(&id);
         match requester {
-            // The requester may have given up between.
+            // The requester may have timed out or been cancelled.
             Some(requester) => drop(requester.send(outcome)),
-            None => tracing::trace!(peer = %self.hello.name, id, "a reply came too late"),
+            None => {
+                tracing::trace!(peer = %self.hello.name, id, "ignoring reply to a request that is no longer pending")
+            }
         }
     }
 }

@@ -1,5 +1,7 @@
-//! A node's frames to itself: delivered to its own handler by a task a class, in order, never from
-//! within the sender's call.
+//! Delivers the frames that a node sends to itself.
+//!
+//! One task per traffic class calls the handler in order. The handler is never called from within
+//! the sender's call.
 
 use crate::{
     Frame, Handler, ReplyTo, RequestError, SendFrameError, TrafficClass,
@@ -116,7 +118,8 @@ impl Loopback {
         let node = self.node_id;
         let (bytes, limit) = (envelope.frame.wire_len(), self.limits.frame_bytes_max);
         if bytes > limit {
-            // As if it were for another node: what works must not depend on where a queue lives.
+            // Apply the limit as for a remote node, so that behavior does not depend on which node
+            // leads a queue.
             return Err(SendFrameError::TooLarge { node, bytes, limit });
         }
         self.queues[class.index()]

@@ -1,26 +1,28 @@
-//! The seam between QUIC and the world: sockets, name look-up, timers and tasks. Everything above it is the same in simulation.
+//! The interface between QUIC and the operating system: sockets, name resolution, timers and tasks.
+//! The simulator replaces only this layer.
 
 use futures::future::{BoxFuture, FutureExt};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::{io, net::SocketAddr, sync::Arc};
 
-/// Where a transport gets its socket, names and timers from.
+/// Provides a transport's socket, name resolution and timers.
 pub trait Network: Send + Sync + 'static {
     /// Binds a UDP socket for QUIC.
     fn bind_udp(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Arc<dyn AsyncUdpSocket>>>;
 
-    /// The runtime that QUIC spawns its tasks and makes its timers with.
+    /// Returns the runtime on which QUIC spawns tasks and creates timers.
     fn runtime(&self) -> Arc<dyn Runtime>;
 
-    /// The addresses of a `host:port`, the preferred first.
+    /// Resolves `host:port` to socket addresses, in order of preference.
     fn resolve<'a>(&'a self, host_port: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>>;
 }
 
-/// The network that ships: the system's UDP with segmentation offload, on tokio.
+/// The production network: system UDP sockets with segmentation offload, on tokio.
 #[derive(Clone, Debug)]
 pub struct TokioNetwork {
-    /// Bytes of the socket's send and receive buffers asked for. The system may grant less (`net.core.rmem_max`, `wmem_max`).
+    /// The requested size of the socket's send and receive buffers. The kernel may grant less (see
+    /// `net.core.rmem_max` and `wmem_max`).
     pub socket_buffer_bytes: usize,
 }
 
@@ -42,7 +44,7 @@ impl TokioNetwork {
         if address.is_ipv6() {
             socket.set_only_v6(false)?;
         }
-        // Small buffers cost packets under load but still work.
+        // Failure is not fatal: small buffers only drop packets under load.
         for (direction, result) in [
             (
                 "receive",
@@ -54,7 +56,7 @@ impl TokioNetwork {
             ),
         ] {
             if let Err(error) = result {
-                tracing::debug!(%error, "the {direction} buffer of UDP {address} stays as it is");
+                tracing::debug!(%error, "failed to resize the {direction} buffer of UDP socket {address}");
             }
         }
         socket.set_nonblocking(true)?;

@@ -1,10 +1,12 @@
-//! How a link opens: greetings, their judgement, and the streams.
+//! The handshake that turns a QUIC connection into a peer link.
 //!
-//! Dialler: connects, opens a stream, sends a purpose byte and its Hello, reads the acceptor's
-//! Hello, judges it, opens the streams (each begins with the class's byte). Acceptor: reads,
-//! judges, answers with its Hello, takes the classes. The side that refuses closes the connection
-//! with the reason. A knock stops after the acceptor's judgement: it closes the connection and
-//! dials the knocker.
+//! The dialler connects, opens a stream, and sends a purpose byte and its [`Hello`]. The acceptor
+//! validates the hello and replies with its own. The dialler validates that, then opens one stream
+//! per traffic class, each starting with the class byte. A side that refuses the link closes the
+//! connection with the reason.
+//!
+//! A dial-back request ends after the acceptor's validation: the acceptor closes the connection and
+//! dials the requester.
 
 use crate::{
     Hello, TrafficClass,
@@ -22,12 +24,12 @@ use quinn::{Connection, Incoming, RecvStream, SendStream};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
-/// The purpose that a connection is opened for.
+/// The reason for opening a connection.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
 pub(crate) enum Purpose {
-    /// To be a link. Only the node with the greater name dials.
+    /// Establish a link. Sent only by the node with the greater name.
     Link,
-    /// To be dialled: only by the node with the lesser name.
+    /// Ask the peer to dial back. Sent only by the node with the lesser name.
     DialBack,
 }
 
@@ -48,7 +50,7 @@ impl Purpose {
     }
 }
 
-/// Dials a peer until the link is up (or the knock was heard).
+/// Connects to a peer once. Succeeds when the link is up or the dial-back request was accepted.
 pub(crate) async fn dial(
     inner: &Arc<TransportState>,
     name: &str,
@@ -76,7 +78,7 @@ pub(crate) async fn dial(
         Ok(Err(Disconnect::DialBackAccepted)) if purpose == Purpose::DialBack => Ok(()),
         Ok(result) => result,
         Err(_) => Err(Disconnect::Lost(format!(
-            "no link within {:?}",
+            "handshake timed out after {:?}",
             inner.handshake_timeout
         ))),
     }
@@ -87,17 +89,19 @@ async fn connect(inner: &TransportState, address: &str) -> Result<Connection, Di
         .network
         .resolve(address)
         .await
-        .map_err(|e| Disconnect::Lost(format!("cannot resolve {address:?}: {e}")))?;
+        .map_err(|e| Disconnect::Lost(format!("failed to resolve {address:?}: {e}")))?;
     let target: SocketAddr = resolved
         .iter()
         .copied()
         .find(|a| a.is_ipv4() == inner.local.is_ipv4())
         .or(resolved.first().copied())
-        .ok_or_else(|| Disconnect::Lost(format!("{address:?} resolves to nothing")))?;
+        .ok_or_else(|| {
+            Disconnect::Lost(format!("failed to resolve {address:?}: no addresses found"))
+        })?;
     let connecting = inner
         .endpoint
         .connect(target, SERVER_NAME)
-        .map_err(|e| Disconnect::Lost(format!("cannot dial {target}: {e}")))?;
+        .map_err(|e| Disconnect::Lost(format!("failed to dial {target}: {e}")))?;
     connecting.await.map_err(|e| Disconnect::from_error(&e))
 }
 
@@ -125,7 +129,7 @@ async fn dialler_handshake(
     };
     if hello.name != name {
         let problem = format!(
-            "the node at this address calls itself {:?}, but {name:?} was expected there: correct the peers' names or addresses",
+            "the node at this address is named {:?}, but {name:?} was expected; correct the peer names or addresses",
             hello.name
         );
         return Err(refuse(connection, problem));
@@ -149,24 +153,23 @@ async fn dialler_handshake(
     }
     let streams = streams
         .try_into()
-        .map_err(|_| Disconnect::Lost("classes are missing".into()))?;
+        .map_err(|_| Disconnect::Lost("traffic class streams are missing".into()))?;
     Ok((hello, streams))
 }
 
-/// Says no to the peer, and why.
+/// Closes the connection and sends `problem` to the peer as the reason.
 pub(crate) fn refuse(connection: &Connection, problem: String) -> Disconnect {
     connection.close(CloseCode::Refused.value(), problem.as_bytes());
     Disconnect::Refused(problem)
 }
 
-/// Takes connections until the endpoint is closed.
+/// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept_loop(inner: Arc<TransportState>) {
     let slots = HandshakeSlots::new(inner.limits.handshakes_max);
     while let Some(incoming) = inner.endpoint.accept().await {
         if !incoming.remote_address_validated() {
-            // The sender is not known yet. A peer that answers from that address comes again at
-            // once, with a token; until then nothing is kept of it. That is a round trip for each
-            // link.
+            // The source address may be spoofed, so send a QUIC retry and keep no state. A real
+            // peer reconnects at once with the token. This costs one round trip per link.
             let _ = incoming.retry();
             continue;
         }
@@ -178,7 +181,8 @@ pub(crate) async fn accept_loop(inner: Arc<TransportState>) {
     }
 }
 
-/// Looks at a connection for as long as it has its place, and says what was wrong with it.
+/// Runs the handshake of an incoming connection until it completes, times out or loses its slot,
+/// and reports any failure.
 async fn handle_incoming(
     inner: Arc<TransportState>,
     incoming: Incoming,
@@ -191,7 +195,7 @@ async fn handle_incoming(
         biased;
         ended = timeout(handshake_timeout, accept(&inner, incoming, &mut peer_label)) => ended,
         () = slot.evicted() => {
-            let reason = "others came, and it had been silent for longest";
+            let reason = "evicted by a newer connection: too many pending handshakes";
             Ok(Err(Disconnect::Lost(reason.into())))
         }
     };
@@ -199,25 +203,25 @@ async fn handle_incoming(
     let problem = match result {
         Ok(Ok(()) | Err(Disconnect::DialBackAccepted)) => return,
         Ok(Err(Disconnect::Lost(problem))) => {
-            tracing::debug!(%address, "a connection of another node did not become a link: {problem}");
+            tracing::debug!(%address, "incoming peer connection failed during the handshake: {problem}");
             return;
         }
         Ok(Err(Disconnect::Refused(problem))) => problem,
-        Err(_) => format!("it did not introduce itself within {handshake_timeout:?}"),
+        Err(_) => format!("handshake timed out after {handshake_timeout:?}"),
     };
     let peer_label = peer_label.unwrap_or_else(|| "a node".to_owned());
     if inner.record_error(&format!("from {peer_label} {}", address.ip()), &problem) {
-        tracing::warn!("no link with {peer_label} that connects from {address}: {problem}");
+        tracing::warn!("refused link from {peer_label} at {address}: {problem}");
         let address = address.to_string();
         inner
             .handler
             .incoming_refused(&peer_label, &address, &problem);
     } else {
-        tracing::debug!("no link with {peer_label} that connects from {address}: {problem}");
+        tracing::debug!("refused link from {peer_label} at {address}: {problem}");
     }
 }
 
-/// Takes one connection; `who` gets a name for it once there is one.
+/// Accepts one connection. Sets `peer_label` as soon as the peer's name is verified.
 async fn accept(
     inner: &Arc<TransportState>,
     incoming: Incoming,
@@ -241,7 +245,8 @@ async fn acceptor_handshake(
     peer_label: &mut Option<String>,
 ) -> Result<Option<(Hello, Streams)>, Disconnect> {
     let lost = |e: &dyn std::fmt::Display| Disconnect::Lost(e.to_string());
-    // Before anything is read: TLS has only asked for a certificate of the cluster's CA.
+    // Check this before reading any data. TLS only verified that the cluster CA signed the
+    // certificate.
     let identity = CertificateIdentity::from_connection(connection)
         .map_err(|problem| refuse(connection, problem))?;
     let (mut send, mut recv) = connection
@@ -269,24 +274,24 @@ async fn acceptor_handshake(
         (Some(Purpose::Link), false) => {
             return Err(refuse(
                 connection,
-                "of two nodes the one with the greater name dials".into(),
+                "only the node with the greater name may dial".into(),
             ));
         }
         (Some(Purpose::DialBack), true) => {
             return Err(refuse(
                 connection,
-                "of two nodes the one with the lesser name knocks".into(),
+                "only the node with the lesser name may request a dial-back".into(),
             ));
         }
         (None, _) => {
             return Err(refuse(
                 connection,
-                format!("unknown purpose {}", purpose[0]),
+                format!("unknown connection purpose {}", purpose[0]),
             ));
         }
     }
     send.write_all(&own.encode()).await.map_err(|e| lost(&e))?;
-    // The peer may have refused us and be gone.
+    // The peer may already have refused the link and closed the connection.
     let _ = send.finish();
     Ok(Some((hello, accept_streams(connection).await?)))
 }
@@ -303,7 +308,7 @@ async fn accept_streams(connection: &Connection) -> Result<Streams, Disconnect> 
             .await
             .map_err(|e| Disconnect::Lost(e.to_string()))?;
         let class = TrafficClass::from_byte(byte[0])
-            .ok_or_else(|| refuse(connection, format!("unknown class {}", byte[0])))?;
+            .ok_or_else(|| refuse(connection, format!("unknown traffic class {}", byte[0])))?;
         send.set_priority(class.priority())
             .map_err(|e| Disconnect::Lost(e.to_string()))?;
         streams[class.index()] = Some((send, recv));
@@ -311,10 +316,10 @@ async fn accept_streams(connection: &Connection) -> Result<Streams, Disconnect> 
     let streams: Vec<_> = streams.into_iter().flatten().collect();
     streams
         .try_into()
-        .map_err(|_| Disconnect::Lost("classes are missing".into()))
+        .map_err(|_| Disconnect::Lost("traffic class streams are missing".into()))
 }
 
-/// Whether the peer is who it says it is, by the certificate that it has shown.
+/// Checks that the peer's certificate contains the name in its hello.
 fn verify_peer_name(
     inner: &TransportState,
     identity: &CertificateIdentity,
@@ -324,13 +329,14 @@ fn verify_peer_name(
         return Ok(());
     }
     Err(format!(
-        "who calls itself node {:?} has shown a certificate that does not carry this name, but {}: each node needs one with its own (until all have theirs: tls.check_names = false)",
+        "node {:?} presented a certificate that does not carry this name, but {}; issue each node a certificate with its own name, and set tls.check_names = false until all have one",
         peer.name,
         identity.display_names()
     ))
 }
 
-/// Whether this node may be linked with that peer at all.
+/// Checks that this node may link with `peer`: names and ids must differ, clusters must match, and
+/// the handler must admit the peer.
 pub(crate) fn validate_peer(
     inner: &TransportState,
     own: &Hello,
@@ -338,13 +344,13 @@ pub(crate) fn validate_peer(
 ) -> Result<(), String> {
     if peer.name == own.name {
         return Err(format!(
-            "two nodes are called {:?} (at {:?} and {:?}): names must be unique in a cluster, rename one",
+            "two nodes are named {:?} (at {:?} and {:?}); names must be unique in a cluster, so rename one",
             own.name, own.address, peer.address
         ));
     }
     if peer.node == own.node {
         return Err(format!(
-            "nodes {:?} and {:?} have the same identity {}: one runs on a copy of the other's data folder",
+            "nodes {:?} and {:?} have the same identity {}: one is running on a copy of the other's data directory",
             own.name, peer.name, own.node
         ));
     }
@@ -360,7 +366,7 @@ pub(crate) fn validate_peer(
     inner.handler.admit(peer)
 }
 
-/// Time for a link to open, from the first packet to the last stream.
+/// Returns the time allowed for a handshake, from the first packet to the last stream.
 pub(crate) fn handshake_timeout(idle_timeout: Duration) -> Duration {
     idle_timeout * 2
 }

@@ -1,9 +1,11 @@
-//! The dialling of peers: which ones, and when.
+//! Keeps a link open to each peer.
 //!
-//! One task a peer waits while a link to it is up, else dials (greater name) or knocks (lesser
-//! name), with pauses that double up to a limit. A knock from a node that is not on the list starts
-//! a task too, which ends when it fails for long. A node may have several addresses, which are
-//! tried in turn: nodes that have all moved know of each other only by their configuration.
+//! One task per peer waits while the link is up. Otherwise it dials, or requests a dial-back if
+//! this node has the lesser name, with capped exponential backoff. A dial-back request from an
+//! unconfigured node also starts a task, which exits after repeated failures.
+//!
+//! A peer may have several addresses, which are tried in rotation. This lets nodes find each other
+//! through their configuration after all their addresses have changed.
 
 use crate::{
     Hello, PeerAddress,
@@ -18,9 +20,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// Nodes not on the list that are dialled because they knocked.
+/// The maximum number of unconfigured nodes that are dialled at their own request.
 const UNLISTED_PEERS_MAX: usize = 64;
-/// Failures in a row after which a knocker is forgotten: it knocks again if it lives.
+/// The number of consecutive failures after which an unconfigured node is no longer dialled. If it
+/// is alive, it sends another dial-back request.
 const UNLISTED_FAILURES_MAX: u32 = 10;
 
 #[derive(Default)]
@@ -31,13 +34,13 @@ pub(crate) struct Peers {
 
 struct PeerTask {
     addresses: Vec<String>,
-    /// On the list, not only a knocker.
+    /// Whether the peer is configured, rather than known only from a dial-back request.
     listed: bool,
     wake: Arc<Notify>,
     abort: AbortHandle,
 }
 
-/// Makes the list the nodes to be linked with. Links that are up stay up.
+/// Replaces the list of configured peers. Established links stay up.
 pub(crate) fn set(inner: &Arc<TransportState>, list: Vec<PeerAddress>) {
     let own = &inner.name;
     let mut peers = inner.peers.lock();
@@ -57,7 +60,7 @@ pub(crate) fn set(inner: &Arc<TransportState>, list: Vec<PeerAddress>) {
     }
 }
 
-/// A node asks to be dialled.
+/// Handles a dial-back request from `peer`.
 pub(crate) fn handle_dial_back(inner: &Arc<TransportState>, peer: &Hello) {
     inner.close_if_restarted(peer);
     let mut peers = inner.peers.lock();
@@ -92,7 +95,7 @@ pub(crate) fn handle_dial_back(inner: &Arc<TransportState>, peer: &Hello) {
                 );
             } else {
                 tracing::debug!(
-                    "node {:?} is not dialled: too many unknown nodes knock",
+                    "ignoring dial-back request from node {:?}: too many requests from unknown nodes",
                     peer.name
                 );
             }
@@ -100,7 +103,7 @@ pub(crate) fn handle_dial_back(inner: &Arc<TransportState>, peer: &Hello) {
     }
 }
 
-/// Ends all tasks, for good.
+/// Aborts all dial tasks and prevents new ones from starting.
 pub(crate) fn close(inner: &TransportState) {
     let mut peers = inner.peers.lock();
     peers.closed = true;
@@ -145,7 +148,7 @@ fn start(
     );
 }
 
-/// Keeps a link to the peer.
+/// Dials the peer whenever there is no link to it.
 async fn maintain_link(
     inner: Arc<TransportState>,
     name: String,
@@ -171,7 +174,8 @@ async fn maintain_link(
             }
             failures = 0;
         }
-        // A peer that is restarted gets a moment, and a knock the chance to be needless.
+        // Wait before dialling. A restarting peer needs time, and the peer may dial first, which
+        // makes a dial-back request unnecessary.
         tokio::select! {
             biased;
             () = inner.wait_linked(&name) => continue,
@@ -209,12 +213,14 @@ fn report_dial_failure(
     };
     let first = inner.record_error(&format!("to {name}"), &problem);
     match (first, refused) {
-        (true, true) => tracing::warn!("no link with node {name:?} at {address}: {problem}"),
+        (true, true) => tracing::warn!("link to node {name:?} at {address} was refused: {problem}"),
         (true, false) => {
-            tracing::info!("no link with node {name:?} at {address}, trying on: {problem}")
+            tracing::info!("failed to connect to node {name:?} at {address}; retrying: {problem}")
         }
         (false, _) => {
-            tracing::debug!("{purpose:?} of node {name:?} at {address} failed again: {problem}")
+            tracing::debug!(
+                "{purpose:?} connection to node {name:?} at {address} failed again: {problem}"
+            )
         }
     }
     if first && refused {

@@ -1,9 +1,11 @@
-//! Places for connections that are not links yet.
+//! Limits the number of concurrent incoming handshakes, each of which costs memory and CPU.
 //!
-//! Each costs memory and a handshake, so there are only so many. A peer that has answered from its
-//! address gets one, always: when none is free, the host that has most of them loses its oldest. A
-//! link opens within a few round trips, so the oldest has fallen silent, and a host that opens
-//! connections and leaves them so keeps nobody out, from the same host neither.
+//! The accept loop acquires a slot for every connection whose address has been validated. This
+//! always succeeds: if no slot is free, the host that holds the most slots loses its oldest.
+//!
+//! A handshake takes only a few round trips, so the oldest is probably stalled. A host that opens
+//! connections and abandons them therefore cannot lock out other nodes, even those on the same
+//! host.
 
 use parking_lot::Mutex;
 use std::{
@@ -14,7 +16,7 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// All places of a transport.
+/// The handshake slots of a transport.
 pub(crate) struct HandshakeSlots {
     max: usize,
     taken: Mutex<OccupiedSlots>,
@@ -23,17 +25,17 @@ pub(crate) struct HandshakeSlots {
 #[derive(Default)]
 struct OccupiedSlots {
     last: u64,
-    /// By number, so the oldest come first.
+    /// Keyed by sequence number, so the oldest slot comes first.
     slots: BTreeMap<u64, SlotOccupant>,
 }
 
 struct SlotOccupant {
     host: IpAddr,
-    /// Dropped with the place.
+    /// Dropping this sender signals eviction.
     _alive: oneshot::Sender<()>,
 }
 
-/// One place; dropping it gives it back.
+/// One handshake slot. Dropping it releases the slot.
 pub(crate) struct HandshakeSlot {
     slots: Arc<HandshakeSlots>,
     number: u64,
@@ -48,7 +50,7 @@ impl HandshakeSlots {
         })
     }
 
-    /// A place for a connection from that address.
+    /// Acquires a slot for a connection from `address`, evicting another connection if necessary.
     pub(crate) fn acquire(self: &Arc<Self>, address: IpAddr) -> HandshakeSlot {
         let (alive, eviction) = oneshot::channel();
         let mut taken = self.taken.lock();
@@ -75,8 +77,8 @@ impl HandshakeSlots {
 }
 
 impl OccupiedSlots {
-    /// The oldest place of the host that has most; of two with as many, the one who has had one for
-    /// longer.
+    /// Returns the oldest slot of the host that holds the most. Ties go to the host with the oldest
+    /// slot.
     fn eviction_candidate(&self) -> Option<u64> {
         let mut hosts: BTreeMap<IpAddr, (usize, Reverse<u64>)> = BTreeMap::new();
         for (number, occupant) in &self.slots {
@@ -88,9 +90,9 @@ impl OccupiedSlots {
 }
 
 impl HandshakeSlot {
-    /// Returns when the place has been given to somebody else.
+    /// Completes when another connection has taken this slot.
     pub(crate) async fn evicted(&mut self) {
-        // Nothing is ever sent: the sender is dropped.
+        // No value is ever sent. Eviction drops the sender.
         let _ = (&mut self.eviction).await;
     }
 }
@@ -101,8 +103,8 @@ impl Drop for HandshakeSlot {
     }
 }
 
-/// The host that an address counts for: a whole network of IPv6's smallest size (RFC 4291) belongs
-/// to one.
+/// Maps an address to the host that it is counted against. An IPv6 /64 network (RFC 4291) counts as
+/// one host.
 fn host(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         v4 @ IpAddr::V4(_) => v4,
@@ -114,7 +116,7 @@ fn host(address: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
-    /// Which of these have lost their places.
+    /// Returns the indexes of the slots that have been evicted.
     fn evicted(slots: &mut [HandshakeSlot]) -> Vec<usize> {
         let is_evicted = |slot: &mut HandshakeSlot| {
             let closed = Err(oneshot::error::TryRecvError::Closed);
@@ -139,12 +141,16 @@ mod tests {
         assert_eq!(
             evicted(&mut taken),
             [0],
-            "as many each: the one that came first"
+            "on a tie, the oldest slot is evicted"
         );
         taken.push(slots.acquire(address("10.0.0.1")));
         assert_eq!(evicted(&mut taken), [0, 1]);
         taken.push(slots.acquire(address("10.0.0.1")));
-        assert_eq!(evicted(&mut taken), [0, 1, 3], "its own");
+        assert_eq!(
+            evicted(&mut taken),
+            [0, 1, 3],
+            "a host can evict its own slot"
+        );
     }
 
     #[test]

@@ -1,5 +1,4 @@
-//! The frames that wait to be written on one stream of one link: filled from anywhere, emptied by
-//! the stream's writer.
+//! The send queue of one stream. Any task may push frames, and only the stream's writer takes them.
 
 use crate::frame::Envelope;
 use parking_lot::Mutex;
@@ -9,19 +8,20 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Why nothing was queued.
+/// The reason a frame was not queued.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
 pub(crate) enum PushError {
     /// The link is down.
     Closed,
-    /// So many bytes wait that the peer must be stuck.
+    /// The queue is over its limit, so the peer is considered stalled. Holds the number of queued
+    /// bytes.
     Full(usize),
 }
 
 #[derive(Default)]
 pub(crate) struct SendQueue {
     state: Mutex<QueueState>,
-    /// Bytes queued and not yet taken over by QUIC, those that the writer holds included.
+    /// Bytes not yet passed to QUIC, including those that the writer has taken from the queue.
     bytes: AtomicUsize,
     filled: Notify,
 }
@@ -33,7 +33,7 @@ struct QueueState {
 }
 
 impl SendQueue {
-    /// Queues at the end. A single frame may exceed `bytes_max`; a second one behind it may not.
+    /// Appends a frame. A frame may exceed `bytes_max` only if the queue is empty.
     pub(crate) fn push(&self, envelope: Envelope, bytes_max: usize) -> Result<(), PushError> {
         let len = envelope.frame.wire_len();
         {
@@ -52,7 +52,7 @@ impl SendQueue {
         Ok(())
     }
 
-    /// All that waits, as soon as something does; none when the queue is closed.
+    /// Waits for frames and takes all of them. Returns `None` once the queue is closed.
     pub(crate) async fn take(&self) -> Option<VecDeque<Envelope>> {
         loop {
             {
@@ -68,7 +68,7 @@ impl SendQueue {
         }
     }
 
-    /// QUIC has taken so many bytes over.
+    /// Records that `bytes` have been passed to QUIC.
     pub(crate) fn written(&self, bytes: usize) {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
@@ -77,7 +77,7 @@ impl SendQueue {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Drops what waits and takes nothing more.
+    /// Discards the queued frames and rejects new ones.
     pub(crate) fn close(&self) {
         let dropped = {
             let mut state = self.state.lock();
@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(
             queue.push(envelope(1), 100),
             Err(PushError::Full(queued)),
-            "what the writer holds counts"
+            "bytes taken by the writer still count"
         );
         queue.written(queued);
         queue.push(envelope(1), 100).unwrap();

@@ -1,12 +1,14 @@
-//! QUIC's stateless reset, which lets peers notice a restart at once.
+//! Keys for QUIC stateless resets, which let peers detect a restart immediately.
 //!
-//! A process that was killed says nothing, but the one started in its place does: packets of the
-//! old links reach it, it does not know their connection, and answers each with a reset token,
-//! which the peer accepts if it is the one it was told when the link opened. For that the tokens'
-//! key must outlive the process: it is derived from the node's TLS key, as is the key of connection
-//! ids, which differ from start to start and need no randomness. So is the key of what a peer shows
-//! to prove its address: who was told to by the killed process shows it to the new one, and would
-//! not follow a second request.
+//! A killed process sends no close. Its replacement receives packets for connections that it does
+//! not know, and responds to each with a reset token. The peer accepts the token only if it equals
+//! the one issued when the link opened. The token key must therefore survive restarts, so it is
+//! derived from the node's TLS key.
+//!
+//! Two other keys are derived from the TLS key. The connection id key makes ids differ between
+//! starts without needing randomness. The address validation key keeps retry tokens valid across a
+//! restart: a peer presents the old process's token to the new one, and would not follow a second
+//! retry.
 
 use crate::{Hello, Tls};
 use quinn::{
@@ -16,7 +18,7 @@ use quinn::{
 use ring::hkdf;
 use std::{sync::Arc, time::Duration};
 
-/// The key of a node's reset tokens.
+/// Derives the key for stateless reset tokens.
 pub(crate) fn reset_key(tls: &Tls) -> Arc<dyn HmacKey> {
     Arc::new(ResetKey(blake3::derive_key(
         "warren transport: stateless reset",
@@ -24,7 +26,7 @@ pub(crate) fn reset_key(tls: &Tls) -> Arc<dyn HmacKey> {
     )))
 }
 
-/// The key of the tokens that prove addresses.
+/// Derives the key for address validation tokens.
 pub(crate) fn address_key(tls: &Tls) -> Arc<dyn HandshakeTokenKey> {
     let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, b"warren transport: addresses");
     Arc::new(salt.extract(&tls.secret))
@@ -52,7 +54,7 @@ impl HmacKey for ResetKey {
     }
 }
 
-/// Connection ids of one start of a node.
+/// Generates connection ids that are unique to one incarnation of a node.
 #[derive(Clone)]
 pub(crate) struct ConnectionIds {
     key: [u8; 32],

@@ -1,7 +1,8 @@
 //! The simulator's network: QUIC over turmoil's UDP, with simulated time.
 //!
-//! turmoil pauses tokio's clock, so tokio's timers and tasks serve as they are; the socket and `now` are replaced. Datagrams that
-//! turmoil cannot deliver (partition, crashed host) are lost like on a wire.
+//! turmoil pauses tokio's clock, so tokio's timers and tasks work unchanged. Only the socket and
+//! `now` are replaced. Datagrams that turmoil cannot deliver because of a partition or a crashed
+//! host are dropped, as on a real network.
 
 use crate::Network;
 use futures::future::{BoxFuture, FutureExt};
@@ -22,7 +23,7 @@ use std::{
 };
 use turmoil::net::UdpSocket;
 
-/// The network inside a turmoil simulation. Hosts are found by their names in the simulation.
+/// The network inside a turmoil simulation. Host names resolve to simulated hosts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimNetwork;
 
@@ -62,7 +63,7 @@ impl Network for SimNetwork {
     }
 }
 
-/// tokio, whose clock turmoil has paused.
+/// The tokio runtime, using the clock that turmoil has paused.
 #[derive(Debug)]
 struct SimRuntime;
 
@@ -78,7 +79,7 @@ impl Runtime for SimRuntime {
     fn wrap_udp_socket(&self, _: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         Err(io::Error::new(
             io::ErrorKind::Unsupported,
-            "a simulation has no system sockets",
+            "system sockets are not available in a simulation",
         ))
     }
 
@@ -92,7 +93,8 @@ type Readable = Pin<Box<dyn Future<Output = ()> + Send>>;
 struct SimUdp {
     socket: Arc<UdpSocket>,
     local: SocketAddr,
-    /// turmoil's `readable` holds the socket's receiving half until it is done, so it is finished before anything is received.
+    /// turmoil's `readable` future holds the socket's receive half, so it must complete before the
+    /// next receive.
     readable: Mutex<Option<Readable>>,
 }
 
@@ -138,7 +140,7 @@ impl AsyncUdpSocket for SimUdp {
             .max(1);
         for datagram in transmit.contents.chunks(segment) {
             if let Err(error) = self.socket.try_send_to(datagram, transmit.destination) {
-                tracing::trace!(%error, "a datagram to {} is lost", transmit.destination);
+                tracing::trace!(%error, "dropping datagram to {}", transmit.destination);
             }
         }
         Ok(())
@@ -162,7 +164,7 @@ impl AsyncUdpSocket for SimUdp {
             }
             let socket = self.socket.clone();
             *readable = Some(Box::pin(async move {
-                // An error shows again when something is received.
+                // Any error recurs on the next receive.
                 let _ = socket.readable().await;
             }));
         }

@@ -1,13 +1,13 @@
-//! Mutual TLS between nodes: who may talk to whom.
+//! Loads and validates the mutual TLS configuration for peer links.
 //!
-//! Every node shows a certificate of the cluster's CA, as server and as client. It carries the DNS
-//! name [`SERVER_NAME`], which makes its holder a node, and the node's own, which must be the one
-//! in its [`crate::Hello`]: a node is found by address, so what it is called is known only then
-//! (`holder`, `opening`). Errors in a node's own files are found when they are loaded, not by its
-//! peers' refusals.
+//! Every node presents a certificate signed by the cluster CA, both as server and as client. The
+//! certificate must contain the DNS name [`SERVER_NAME`], which marks it as a node certificate, and
+//! the name in the node's [`crate::Hello`]. Peers are dialled by address, so the node name is
+//! checked in the link handshake rather than by TLS. Problems in a node's own files are reported
+//! when they are loaded, before a peer can refuse them.
 //!
-//! Earlier releases did not look for the node's name. [`Tls::with_any_name`] does not either, for
-//! the time in which certificates that lack it are replaced.
+//! Earlier releases did not check the node name. [`Tls::with_any_name`] disables the check while
+//! certificates that lack the name are being replaced.
 
 use crate::holder::CertificateIdentity;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -22,11 +22,11 @@ use rustls::{
 };
 use std::{fmt, fs, io, path::Path, sync::Arc};
 
-/// The DNS name that every node's certificate carries.
+/// The DNS name that every node certificate must contain.
 pub const SERVER_NAME: &str = "warren-node";
 const ALPN: &[u8] = b"warren/1";
 
-/// A node's certificate and the CA it trusts, checked and ready.
+/// A node's validated certificate, private key and trusted CAs.
 #[derive(Clone)]
 pub struct Tls {
     pub(crate) server: Arc<QuicServerConfig>,
@@ -34,7 +34,8 @@ pub struct Tls {
     identity: CertificateIdentity,
     any_name: bool,
     authorities: Vec<String>,
-    /// Known to this node alone and the same at each start; what must survive a restart without being stored is derived from it.
+    /// A secret that is private to this node and stable across restarts. Keys that must survive a
+    /// restart without being stored are derived from it.
     pub(crate) secret: [u8; 32],
 }
 
@@ -48,25 +49,25 @@ impl fmt::Debug for Tls {
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
-    #[error("cannot read {file}: {source}")]
+    #[error("failed to read {file}: {source}")]
     Read {
         /// The file.
         file: String,
         /// The system's error.
         source: io::Error,
     },
-    /// A file holds something else than it should.
-    #[error("{file} is not what it should be, {expected} in PEM form: {problem}")]
+    /// A file does not have the expected contents.
+    #[error("invalid contents in {file}: expected {expected} in PEM format: {problem}")]
     Content {
         /// The file.
         file: String,
-        /// The contents that it should have.
+        /// A description of the expected contents.
         expected: &'static str,
-        /// The problem, in words.
+        /// A description of the problem.
         problem: String,
     },
-    /// The key is not the certificate's.
-    #[error("the key in {key} is not the one of the certificate in {certificate}")]
+    /// The private key does not match the certificate.
+    #[error("the key in {key} does not match the certificate in {certificate}")]
     KeyMismatch {
         /// The key's file.
         key: String,
@@ -82,13 +83,14 @@ pub enum TlsError {
         certificate: String,
         /// The CA's file.
         ca: String,
-        /// The problem, in words.
+        /// A description of the problem.
         problem: String,
     },
 }
 
 impl Tls {
-    /// Reads and checks a node's certificate (with intermediates, if any), its key and the cluster's CA from PEM files.
+    /// Reads and checks a node's certificate (with intermediates, if any), its key and the
+    /// cluster's CA from PEM files.
     pub fn load(
         certificate: impl AsRef<Path>,
         key: impl AsRef<Path>,
@@ -108,7 +110,7 @@ impl Tls {
         )
     }
 
-    /// The same of PEM text.
+    /// Like [`Tls::load`], but takes the PEM data directly.
     pub fn from_pem(certificate: &[u8], key: &[u8], ca: &[u8]) -> Result<Tls, TlsError> {
         let named = |name: &str, bytes: &[u8]| Pem {
             file: name.into(),
@@ -173,37 +175,36 @@ impl Tls {
         })
     }
 
-    /// The certificates of the CAs whose nodes are linked with: their SHA-256 fingerprints, in
-    /// hexadecimal digits.
+    /// Returns the hex-encoded SHA-256 fingerprints of the trusted CA certificates.
     pub fn authorities(&self) -> &[String] {
         &self.authorities
     }
 
-    /// Whether the certificate carries a node's name.
+    /// Returns whether this node's certificate contains `name`.
     pub fn has_name(&self, name: &str) -> bool {
         self.identity.has_name(name)
     }
 
-    /// Lets whoever has a node's certificate go by any name: while certificates that lack the
-    /// nodes' names are replaced.
+    /// Accepts any node certificate under any node name. Intended for use while certificates that
+    /// lack node names are being replaced.
     #[must_use]
     pub fn with_any_name(mut self) -> Tls {
         self.any_name = true;
         self
     }
 
-    /// Whether the node of this name asks others for certificates that carry their names. The log
-    /// has what is wrong with its own, or with that.
+    /// Returns whether peer certificates must contain the peer's name. Logs a warning if this
+    /// node's certificate lacks `own_name` or if the check is disabled.
     pub(crate) fn checks_peer_names(&self, own_name: &str) -> bool {
         if !self.identity.has_name(own_name) {
             tracing::warn!(
-                "other nodes refuse this one unless tls.check_names is false there: its certificate lacks its name {own_name:?}, and carries {}",
+                "this node's certificate lacks its name {own_name:?} and carries {}; other nodes will refuse it unless they set tls.check_names = false",
                 self.identity.display_names()
             );
         }
         if self.any_name {
             tracing::warn!(
-                "tls.check_names is false: whoever has the certificate of any node may link under any name"
+                "tls.check_names is false: any holder of a node certificate can connect under any node name"
             );
         }
         !self.any_name
@@ -216,13 +217,13 @@ fn fingerprint(certificate: &[u8]) -> String {
     bytes.map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Checks this node's certificate as peers will, whatever the node is called.
+/// Verifies this node's certificate as peers will, except for the node name.
 fn verify_own_certificate(
     chain: &[CertificateDer<'_>],
     server: &dyn ServerCertVerifier,
     client: &dyn ClientCertVerifier,
 ) -> Result<CertificateIdentity, String> {
-    let (own, intermediates) = chain.split_first().ok_or("there is none")?;
+    let (own, intermediates) = chain.split_first().ok_or("no certificate found")?;
     let name = ServerName::try_from(SERVER_NAME).map_err(|e| e.to_string())?;
     server
         .verify_server_cert(own, intermediates, &name, &[], UnixTime::now())
@@ -244,7 +245,7 @@ fn server_config(
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, key)?;
     config.alpn_protocols = vec![ALPN.to_vec()];
-    // Every link shows its certificate: no resumption.
+    // Disable resumption, so that every link presents its certificate.
     config.send_tls13_tickets = 0;
     Ok(QuicServerConfig::try_from(config)?)
 }
@@ -264,7 +265,7 @@ fn client_config(
     Ok(QuicClientConfig::try_from(config)?)
 }
 
-/// PEM text and what it is called in errors.
+/// PEM data and the name that identifies it in errors.
 struct Pem {
     file: String,
     bytes: Vec<u8>,
@@ -279,7 +280,7 @@ impl Pem {
             .collect::<Result<_, _>>()
             .map_err(|e| self.content_error(expected, e))?;
         if all.is_empty() {
-            return Err(self.content_error(expected, "there is no certificate in it"));
+            return Err(self.content_error(expected, "no certificate found"));
         }
         Ok(all)
     }

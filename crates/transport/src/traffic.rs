@@ -1,21 +1,21 @@
-//! The traffic counts of a link's streams.
+//! Per-stream traffic counters of a link, reported in `LinkInfo`.
 //!
-//! Each number is written by one task, a stream's reader or writer, once for all that it took at a
-//! time; any task may read them.
+//! Each counter is updated by one task, the stream's reader or writer, once per batch. Any task may
+//! read it.
 
 use crate::{TrafficClass, frame::CLASSES};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Frames and their bytes, as they are on the class's stream.
+/// A count of frames and their size on the wire.
 #[derive(Copy, Clone, Eq, PartialEq, Default, Debug)]
 pub struct TrafficVolume {
-    /// Frames.
+    /// The number of frames.
     pub frames: u64,
-    /// Bytes.
+    /// The number of bytes.
     pub bytes: u64,
 }
 
-/// The traffic of one stream since the link is up.
+/// The traffic on one stream since the link came up.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
 pub struct ClassTraffic {
     /// The class.

@@ -1,4 +1,8 @@
-//! The transport itself: the endpoint, the links that are up, and what its user calls.
+//! The [`Transport`] handle and the state that its tasks share: the QUIC endpoint and the map of
+//! established links.
+//!
+//! There is at most one link per peer. A new link is installed only after the previous one has been
+//! closed and reported to the handler.
 
 use crate::{
     Config, Frame, Handler, Hello, LinkId, LinkInfo, Network, PeerAddress, RequestError,
@@ -34,7 +38,8 @@ use tokio::{
 };
 use warren_model::NodeId;
 
-/// A node's links to the others. Clones are handles of one transport, which lives until [`Transport::shutdown`].
+/// A handle to a node's peer links. Clones share one transport, which runs until
+/// [`Transport::shutdown`].
 #[derive(Clone)]
 pub struct Transport {
     inner: Arc<TransportState>,
@@ -46,10 +51,11 @@ impl fmt::Debug for Transport {
     }
 }
 
-/// Remembered problems; more are forgotten all at once, which only repeats a warning.
+/// The maximum number of errors remembered for log deduplication. At the limit all are cleared,
+/// which at worst repeats a warning.
 const REPORTED_ERRORS_MAX: usize = 1_024;
-const SHUTTING_DOWN: &str = "the node shuts down";
-/// Time that goodbyes are given to leave at shutdown.
+const SHUTTING_DOWN: &str = "the node is shutting down";
+/// The time that shutdown waits for close frames to reach the peers.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The state that all tasks of a transport share.
@@ -68,19 +74,20 @@ pub(crate) struct TransportState {
     pub peers: Mutex<Peers>,
     hello: Mutex<Hello>,
     links: RwLock<BTreeMap<NodeId, Arc<Link>>>,
-    /// Counts changes of `links`.
+    /// Incremented on every change to `links`.
     changes: watch::Sender<u64>,
-    /// Held while a link is put in place, so that an older one of the same peer is gone before; true once shut down.
+    /// Held while a link is installed, so that the peer's previous link is removed first. The value
+    /// is `true` after shutdown.
     install_lock: tokio::sync::Mutex<bool>,
     last_link: AtomicU64,
-    /// The last problem reported of each peer: what is told again is told quietly.
+    /// The last error reported for each peer. Repeats are logged at debug level.
     reported_errors: Mutex<BTreeMap<String, String>>,
     loopback: Arc<Loopback>,
 }
 
 impl Transport {
-    /// Binds the socket and begins to dial and accept. All tasks run on the runtime that this is called on.
-    // Boxed, so that crates that await it do not compile QUIC once more.
+    /// Binds the socket and starts dialling and accepting. All tasks run on the caller's runtime.
+    // Boxed so that crates that await this future do not compile QUIC again.
     pub fn start(
         config: Config,
         network: Arc<dyn Network>,
@@ -146,21 +153,20 @@ impl Transport {
         self.inner.local
     }
 
-    /// The node has become part of this cluster: links that open from now on say so.
+    /// Sets the cluster id that this node sends in future handshakes.
     pub fn set_cluster(&self, cluster: u128) {
         self.inner.hello.lock().cluster = Some(cluster);
     }
 
-    /// Makes these the nodes to be linked with; this node itself is skipped. One that is named
-    /// several times is looked for at each address in turn. Links that are up stay up: see
+    /// Replaces the list of peers to connect to. An entry for this node is ignored. If a name
+    /// occurs several times, its addresses are tried in rotation. Established links stay up; see
     /// [`Transport::close_link`].
     pub fn set_peers(&self, peers: Vec<PeerAddress>) {
         peers::set(&self.inner, peers);
     }
 
-    /// Queues a one-way message and returns at once. Frames queued for one node and class arrive in
-    /// this order, or their link goes down. A node's messages to itself go to its own handler, in
-    /// order too.
+    /// Queues a one-way message without waiting. Frames for one node and class arrive in order, or
+    /// the link goes down. Messages to this node go to its own handler, also in order.
     pub fn send(
         &self,
         to: NodeId,
@@ -176,8 +182,8 @@ impl Transport {
         }
     }
 
-    /// Sends a request, in order with the stream's messages, and waits for its reply. Giving up the
-    /// future gives up the request.
+    /// Sends a request, in order with the messages of its class, and waits for the reply. Dropping
+    /// the future cancels the request.
     pub async fn request(
         &self,
         to: NodeId,
@@ -202,7 +208,7 @@ impl Transport {
         }
     }
 
-    /// The links that are up, by node id.
+    /// Returns the established links, sorted by node id.
     pub fn links(&self) -> Vec<LinkInfo> {
         self.inner
             .links
@@ -213,14 +219,15 @@ impl Transport {
             .collect()
     }
 
-    /// How many datagrams came from that node over its link; none without a link. While the node lives, its heartbeats make this grow.
+    /// Returns the number of datagrams received on the link to a node, or `None` if there is no
+    /// link. Keep-alives increase the count while the node is running.
     pub fn datagrams_received(&self, from: NodeId) -> Option<u64> {
         let link = self.inner.link(from)?;
         Some(link.connection.stats().udp_rx.datagrams)
     }
 
-    /// Bytes that wait to be written to that node on that stream: grows when the node takes in less
-    /// than it is sent.
+    /// Returns the number of bytes queued for a node and class. It grows when the node reads more
+    /// slowly than this node sends.
     pub fn queued_bytes(&self, to: NodeId, class: TrafficClass) -> usize {
         if to == self.inner.node_id {
             return self.inner.loopback.queued_bytes(class);
@@ -230,14 +237,16 @@ impl Transport {
             .map_or(0, |link| link.queued_bytes(class))
     }
 
-    /// Takes the link to that node down, if there is one; it comes up again while the node is a peer and both admit each other.
+    /// Closes the link to a node, if there is one. The link is reopened if the node is still a peer
+    /// and both sides admit each other.
     pub fn close_link(&self, to: NodeId, reason: &str) {
         if let Some(link) = self.inner.link(to) {
             link.close(CloseCode::Requested, reason);
         }
     }
 
-    /// Takes all links down with a word to the peers, and frees the socket. The handler has heard `link_down` of all links when this returns.
+    /// Closes all links, notifies the peers and releases the socket. On return, the handler has
+    /// received `link_down` for every link.
     pub async fn shutdown(&self) {
         let inner = &self.inner;
         *inner.install_lock.lock().await = true;
@@ -247,17 +256,17 @@ impl Transport {
         }
         inner.loopback.close();
         let mut changes = inner.changes.subscribe();
-        // The sender lives in `inner`.
+        // This cannot fail, because `inner` owns the sender.
         let _ = changes.wait_for(|_| inner.links.read().is_empty()).await;
         inner
             .endpoint
             .close(CloseCode::Shutdown.value(), SHUTTING_DOWN.as_bytes());
-        // Peers that do not answer the goodbye are not waited for.
+        // Do not wait long for peers that fail to acknowledge the close.
         let _ = timeout(SHUTDOWN_TIMEOUT, inner.endpoint.wait_idle()).await;
     }
 }
 
-/// Gives a request up however its waiting ends.
+/// Cancels a pending request on drop, whether it completed, timed out or was abandoned.
 struct RequestGuard<'a> {
     link: &'a Link,
     id: u64,
@@ -283,25 +292,25 @@ impl TransportState {
             .cloned()
     }
 
-    /// Why a peer cannot be linked beside the links that are up.
+    /// Checks that `peer` does not conflict with an established link by name, id or incarnation.
     pub(crate) fn check_conflicts(&self, peer: &Hello) -> Result<(), String> {
         for link in self.links.read().values().filter(|l| !l.is_closing()) {
             let up = &link.hello;
             if up.name == peer.name && up.node != peer.node {
                 return Err(format!(
-                    "two nodes are called {:?} (at {:?} and {:?}): names must be unique in a cluster, rename one",
+                    "two nodes are named {:?} (at {:?} and {:?}); names must be unique in a cluster, so rename one",
                     up.name, up.address, peer.address
                 ));
             }
             if up.node == peer.node && up.name == peer.name && up.incarnation > peer.incarnation {
                 return Err(format!(
-                    "a later start of node {:?} is linked already ({} after {})",
+                    "a newer incarnation of node {:?} is already connected ({} is newer than {})",
                     up.name, up.incarnation.0, peer.incarnation.0
                 ));
             }
             if up.node == peer.node && up.name != peer.name {
                 return Err(format!(
-                    "nodes {:?} and {:?} have the same identity {}: one runs on a copy of the other's data folder",
+                    "nodes {:?} and {:?} have the same identity {}: one is running on a copy of the other's data directory",
                     up.name, peer.name, up.node
                 ));
             }
@@ -309,7 +318,8 @@ impl TransportState {
         Ok(())
     }
 
-    /// Puts a link in place, after the older one of the same peer is gone. An error is why not.
+    /// Installs a link after closing any previous link to the peer. Fails if the transport has shut
+    /// down or the peer conflicts with another link.
     pub(crate) async fn establish(
         self: &Arc<Self>,
         connection: Connection,
@@ -326,9 +336,9 @@ impl TransportState {
             .map_err(|problem| opening::refuse(&connection, problem))?;
         let older = self.links.read().get(&hello.node).cloned();
         if let Some(older) = older {
-            older.close(CloseCode::Replaced, "a newer link has come up");
+            older.close(CloseCode::Replaced, "replaced by a newer link");
             let mut changes = self.changes.subscribe();
-            // The sender lives in `self`.
+            // This cannot fail, because `self` owns the sender.
             let _ = changes
                 .wait_for(|_| !self.links.read().contains_key(&hello.node))
                 .await;
@@ -345,7 +355,7 @@ impl TransportState {
             ..
         } = &link.hello;
         tracing::info!(
-            "link with node {name:?} is up: {id}, identity {node}, start {}, at {}",
+            "link with node {name:?} is up: {id}, identity {node}, incarnation {}, address {}",
             incarnation.0,
             link.connection.remote_address()
         );
@@ -354,7 +364,7 @@ impl TransportState {
         Ok(())
     }
 
-    /// Serves a link until its end, then takes it off the list.
+    /// Runs a link until it closes, then notifies the handler and removes it from the link map.
     async fn serve(self: Arc<Self>, link: Arc<Link>, streams: Streams) {
         let reason = link.run(streams, self.handler.clone()).await;
         tracing::info!(
@@ -367,7 +377,8 @@ impl TransportState {
         self.changes.send_modify(|n| *n += 1);
     }
 
-    /// A knock of a later start of a linked peer proves the link dead.
+    /// Closes the link to `peer` if its dial-back request has a newer incarnation, which proves
+    /// that the link is dead.
     pub(crate) fn close_if_restarted(&self, peer: &Hello) {
         if let Some(link) = self.link(peer.node)
             && link.hello.incarnation < peer.incarnation
@@ -381,7 +392,7 @@ impl TransportState {
     }
 
     pub(crate) async fn wait_linked(&self, name: &str) {
-        // The sender lives in `self`.
+        // This cannot fail, because `self` owns the sender.
         let _ = self
             .changes
             .subscribe()
@@ -390,7 +401,7 @@ impl TransportState {
     }
 
     pub(crate) async fn wait_unlinked(&self, name: &str) {
-        // The sender lives in `self`.
+        // This cannot fail, because `self` owns the sender.
         let _ = self
             .changes
             .subscribe()
@@ -398,7 +409,8 @@ impl TransportState {
             .await;
     }
 
-    /// Whether this problem of this peer is new since the last link with it.
+    /// Records an error for a peer. Returns whether it differs from the last one recorded since the
+    /// peer was last linked.
     pub(crate) fn record_error(&self, peer_key: &str, problem: &str) -> bool {
         let mut problems = self.reported_errors.lock();
         if problems.get(peer_key).is_some_and(|last| last == problem) {
@@ -419,28 +431,36 @@ impl TransportState {
     }
 }
 
-/// Largest UDP payload tried; smaller networks are found out by probing. quinn hands up to ten packets to the system as one segmented send,
-/// which fails above 65,507 bytes, and quinn takes that failure for a lost probe: with a payload above 6,550 every full batch is lost.
+/// The upper bound for MTU discovery.
+///
+/// quinn passes up to ten packets to the kernel in one segmented send. Such a send fails above
+/// 65,507 bytes, and quinn treats the failure as a lost probe. With a payload above 6,550 bytes,
+/// every full batch would be lost.
 const MTU_MAX: u16 = 6_500;
 
-/// A packet counts as lost when one that was sent so many later has come. The three of RFC 9002 are
-/// far exceeded where packets take ways of different length: bonded links, receive queues on
-/// several cores, jitter in virtual networks. Packets that are only late would shrink the window
-/// again and again then, to the least that there is. A packet that is lost is noticed by time
-/// instead, up to a round trip later than at the usual 9/8.
+/// A packet is declared lost once a packet sent this many packets later is acknowledged.
+///
+/// RFC 9002 recommends 3, but reordering far exceeds that on bonded links, multi-core receive
+/// queues and virtual networks. Late packets would then repeatedly shrink the congestion window to
+/// its minimum. Real losses are detected by the time threshold instead, up to one round trip later
+/// than with the usual 9/8.
 const REORDERED_PACKETS_MAX: u32 = 64;
-/// Or so many round trips after it was sent, if a later one has come: jitter of the size of the round trip is not loss.
+/// A packet is also declared lost this many round trips after it was sent, if a later packet was
+/// acknowledged. This tolerates jitter of up to one round trip.
 const REORDERED_ROUND_TRIPS_MAX: f32 = 2.0;
-/// Four bursts of losses without a large packet between them that comes count as a network that takes only small ones, which jitter looks like, too. That guess
-/// is looked at again after this time: small packets cost several times as much, and a link may carry less than it has to meanwhile. Where the guess was right,
-/// looking costs a few packets that nobody waits for.
+/// The delay before MTU discovery restarts after a suspected black hole.
+///
+/// quinn assumes a black hole after four loss bursts with no large packet delivered in between,
+/// which jitter can also cause. Small packets cost several times as much and may leave the link
+/// with too little throughput, so the delay is short. If the black hole is real, probing again only
+/// wastes a few packets.
 const BLACK_HOLE_COOLDOWN: Duration = Duration::from_secs(1);
 
 const CLASSES: u32 = TrafficClass::ALL.len() as u32;
 
 fn quic_config(config: &Config) -> Result<Arc<TransportConfig>, StartError> {
     let window = config.limits.stream_window_bytes;
-    // Room for every stream's full window and the greetings, so that no stream waits for another's.
+    // Allow a full window for every stream plus the handshake, so that no stream blocks another.
     let all = window * CLASSES + (64 << 10);
     let mut quic = TransportConfig::default();
     let idle = config
@@ -452,14 +472,15 @@ fn quic_config(config: &Config) -> Result<Arc<TransportConfig>, StartError> {
         .black_hole_cooldown(BLACK_HOLE_COOLDOWN);
     quic.max_idle_timeout(Some(idle))
         .keep_alive_interval(Some(config.heartbeat))
-        // The greeting's stream and one for each class.
+        // One stream for the handshake and one per traffic class.
         .max_concurrent_bidi_streams(VarInt::from_u32(CLASSES + 1))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
         .stream_receive_window(VarInt::from_u32(window))
         .receive_window(VarInt::from_u32(all))
         .send_window(u64::from(all))
-        // The default of 333 ms is for the Internet, and makes the first lost packet of a dial cost a second.
+        // The default of 333 ms suits the Internet, and would make the first lost packet of a dial
+        // cost one second.
         .initial_rtt(Duration::from_millis(50))
         .packet_threshold(REORDERED_PACKETS_MAX)
         .time_threshold(REORDERED_ROUND_TRIPS_MAX)

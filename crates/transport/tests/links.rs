@@ -1,4 +1,4 @@
-//! How links come and go: restarts, losses, refusals, knocks.
+//! Tests of the link lifecycle: restarts, lost peers, refusals and dial-back requests.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod common;
@@ -13,7 +13,7 @@ use warren_transport::{
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A node with a runtime of its own that can be killed: it says nothing more then.
+/// A node on its own runtime, which can be killed without notifying its peers.
 struct Killable {
     node: Node,
     runtime: Option<tokio::runtime::Runtime>,
@@ -33,7 +33,7 @@ impl Killable {
         }
     }
 
-    /// All tasks vanish between two polls, and with them the socket's last reader; the handle goes too.
+    /// Drops all tasks between two polls, along with the socket and the transport handle.
     fn kill(mut self) {
         self.runtime.take().unwrap().shutdown_background();
     }
@@ -47,7 +47,7 @@ async fn shutdown_notifies_peer_and_fails_pending_requests() {
         a.transport
             .request(b.id, TrafficClass::Control, text("keep"), LONG_TIMEOUT),
         async {
-            until("the request is there", || {
+            until("the request has arrived", || {
                 b.log.pending_replies.lock().len() == 1
             })
             .await;
@@ -61,7 +61,7 @@ async fn shutdown_notifies_peer_and_fails_pending_requests() {
         began.elapsed()
     );
     assert_eq!(b.log.downs(), 1, "shutdown returns after link_down");
-    until("a is told", || a.log.downs() == 1).await;
+    until("a sees the link go down", || a.log.downs() == 1).await;
     assert_eq!(
         a.transport.send(b.id, TrafficClass::Control, text("x")),
         Err(SendFrameError::NoLink { node: b.id })
@@ -124,7 +124,7 @@ async fn restarted_peer_reconnects_before_idle_timeout() {
         .await
         {
             Ok(transport) => break (log, transport),
-            // The killed node's socket is closed by its runtime's thread.
+            // The killed node's runtime thread may not have closed the socket yet.
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -176,11 +176,11 @@ async fn restarted_dialler_replaces_old_link() {
         matches!(&events[..], [HandlerEvent::Up(_, first), HandlerEvent::Down(_, down), HandlerEvent::Up(_, second)] if first == down && first != second),
         "{events:?}"
     );
-    // The earlier start is not let in any more.
+    // The previous incarnation is now refused.
     let earlier = Node::start(config(ca.tls("b"), "b", 2, vec![a.peer()])).await;
     until("it is refused", || !earlier.log.refusals().is_empty()).await;
     assert!(
-        earlier.log.refusals()[0].contains("later start"),
+        earlier.log.refusals()[0].contains("newer incarnation"),
         "{:?}",
         earlier.log.refusals()
     );
@@ -205,15 +205,14 @@ async fn closed_link_is_reopened() {
     b.transport.close_link(a.id, "for a test");
     until("it is down", || a.log.downs() == 3 && b.log.downs() == 3).await;
     tokio::time::sleep(Duration::from_millis(400)).await;
-    assert!(!b.is_linked(&a), "a is no peer any more");
+    assert!(!b.is_linked(&a), "a is no longer a configured peer");
     b.transport.set_peers(vec![a.peer(), b.peer()]);
     b.transport.set_peers(vec![a.peer(), b.peer()]);
     until("it is up", || b.is_linked(&a)).await;
     assert_eq!(b.transport.links().len(), 1);
 }
 
-/// As after a move of all nodes: what they know of each other is no longer true, what they are
-/// configured with is.
+/// Simulates moving all nodes: the stored addresses are stale, and the configured ones are correct.
 #[tokio::test]
 async fn peer_is_dialled_at_each_address() {
     let ca = Ca::new();
@@ -238,7 +237,7 @@ async fn foreign_ca_is_refused_on_both_sides() {
         "{:?}",
         b.log.refusals()
     );
-    // A node that trusts us, but whom we do not trust: its certificate is the foreign CA's.
+    // This node trusts a's CA, but its own certificate is signed by the foreign CA.
     let (certificate, key) = theirs.issue("c");
     let both = format!("{}{}", theirs.pem(), ours.pem());
     let tls = Tls::from_pem(certificate.as_bytes(), key.as_bytes(), both.as_bytes()).unwrap();
@@ -250,7 +249,11 @@ async fn foreign_ca_is_refused_on_both_sides() {
         c.log.refusals()
     );
     assert_eq!((a.log.ups(), b.log.ups(), c.log.ups()), (0, 0, 0));
-    assert_eq!(b.log.refusals().len(), 1, "told once, not at each retry");
+    assert_eq!(
+        b.log.refusals().len(),
+        1,
+        "a refusal is reported once, not on every retry"
+    );
 }
 
 #[tokio::test]
@@ -265,11 +268,12 @@ async fn duplicate_node_name_is_refused() {
     })
     .await;
     assert!(
-        second_b.log.refusals()[0].contains("two nodes are called \"b\""),
+        second_b.log.refusals()[0].contains("two nodes are named \"b\""),
         "{:?}",
         second_b.log.refusals()
     );
-    // A node that is told of another one under a wrong name, and finds its own name there.
+    // A node dials a peer that is configured under the wrong name and turns out to have the
+    // dialler's name.
     let second_a = Node::start(config(ca.tls("a"), "a", 4, vec![])).await;
     let misled = PeerAddress {
         name: "A".into(),
@@ -278,7 +282,7 @@ async fn duplicate_node_name_is_refused() {
     a.transport.set_peers(vec![misled]);
     until("a is refused", || !a.log.refusals().is_empty()).await;
     assert!(
-        a.log.refusals()[0].contains("two nodes are called \"a\""),
+        a.log.refusals()[0].contains("two nodes are named \"a\""),
         "{:?}",
         a.log.refusals()
     );
@@ -322,7 +326,7 @@ async fn copied_data_dir_other_cluster_or_other_version_is_refused() {
     refused(&|c| c.hello.version = 2, &["version 2", "other 1"]).await;
     refused(
         &|c| c.peers[0].name = "aa".into(),
-        &["calls itself \"a\"", "\"aa\" was expected"],
+        &["is named \"a\"", "\"aa\" was expected"],
     )
     .await;
     let joined = Node::start(config(ca.tls("b"), "b", 2, vec![])).await;

@@ -1,4 +1,4 @@
-//! The transport on turmoil's network: partitions, repairs and crashes, with simulated time.
+//! Tests of partitions, repairs and crashes on turmoil's simulated network.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod common;
@@ -58,7 +58,10 @@ fn simulation(seed: u64) -> turmoil::Sim<'static> {
 async fn until(description: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + LONG_TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "not in time: {description}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting until {description}"
+        );
         sleep(Duration::from_millis(10)).await;
     }
 }
@@ -171,7 +174,7 @@ fn crashed_node_reconnects_after_restart() {
             log_b.clone(),
         )
         .await?;
-        until("the second start is linked", || {
+        until("the second incarnation is linked", || {
             transport
                 .links()
                 .iter()
@@ -198,7 +201,7 @@ fn crashed_node_reconnects_after_restart() {
     sim.run().unwrap();
 }
 
-/// The events at b, with their times, in a run with faults.
+/// Runs a simulation with faults and returns the timestamped events at node b.
 fn history(seed: u64, tls_a: Tls, tls_b: Tls) -> Vec<String> {
     let mut sim = simulation(seed);
     let history: Arc<parking_lot::Mutex<Vec<String>>> = Arc::default();
@@ -257,7 +260,7 @@ fn simulation_is_deterministic_per_seed() {
     let first = run(5);
     assert!(
         first.last().unwrap().contains("Down"),
-        "the partition must have been felt"
+        "the partition must have closed the link"
     );
     assert_eq!(first, run(5));
     assert_ne!(first, run(6));

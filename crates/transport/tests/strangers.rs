@@ -1,5 +1,5 @@
-//! A peer that is no node of the cluster, or another one than it says, stays out, and keeps nobody
-//! out.
+//! Tests that a peer without a node certificate, or with another node's, is refused and cannot lock
+//! out real nodes.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod common;
@@ -16,7 +16,8 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::net::UdpSocket;
 use warren_transport::{SERVER_NAME, Tls};
 
-/// Dials as a node does, with a certificate for these names and uses.
+/// Creates an endpoint that dials like a node, with a certificate for the given names and key
+/// usages.
 fn foreign_endpoint(ca: &Ca, names: &[&str], uses: &[rcgen::ExtendedKeyUsagePurpose]) -> Endpoint {
     let names = names.iter().map(ToString::to_string).collect();
     let (certificate, key) = ca.issue_for(names, uses);
@@ -40,9 +41,9 @@ fn foreign_endpoint(ca: &Ca, names: &[&str], uses: &[rcgen::ExtendedKeyUsagePurp
     endpoint
 }
 
-/// Dials the node through a relay that passes so many of its answers on and no more, and returns
-/// when the next one has come: for the node, the dialler has fallen silent. It stays so while what
-/// is returned is kept.
+/// Starts a handshake through a relay that forwards only the first `after` responses from the node,
+/// and returns when the next response arrives. The handshake stays stalled until the returned
+/// values are dropped.
 async fn stall_handshake(
     stranger: &Endpoint,
     node: SocketAddr,
@@ -72,13 +73,14 @@ async fn stall_handshake(
 async fn stalled_handshakes_do_not_block_real_node() {
     let ca = Ca::new();
     let mut config_a = config(ca.tls("a"), "a", 1, vec![]);
-    // Nobody is given up for its silence while this test runs.
+    // Prevent stalled handshakes from timing out during the test.
     config_a.idle_timeout = Duration::from_secs(60);
     config_a.limits.handshakes_max = 8;
     let a = Node::start(config_a).await;
     let stranger = foreign_endpoint(&ca, &["alice"], &[ClientAuth]);
     let mut stalled = Vec::new();
-    // Peers whose address may not be their own hear nothing; others answer once.
+    // With 0 responses the dialler never validates its address. With 1 it completes the retry and
+    // then stalls.
     for after in [0, 1] {
         for _ in 0..10 {
             stalled.push(stall_handshake(&stranger, a.transport.local_address(), after).await);
@@ -90,7 +92,8 @@ async fn stalled_handshakes_do_not_block_real_node() {
 
 #[tokio::test]
 async fn first_response_to_dialler_is_retry() {
-    /// The bits of a packet's first byte that say "long header, Retry" (RFC 9000, 17.2.5).
+    /// The bits in a packet's first byte that indicate a long header of type Retry (RFC 9000,
+    /// 17.2.5).
     const RETRY: u8 = 0b1011_0000;
     let ca = Ca::new();
     let a = Node::start(config(ca.tls("a"), "a", 1, vec![])).await;
@@ -131,7 +134,7 @@ async fn non_node_certificate_from_cluster_ca_is_refused() {
 #[tokio::test]
 async fn node_certificate_is_valid_only_for_its_name() {
     let ca = Ca::new();
-    // Of two nodes the one with the greater name dials.
+    // The node with the greater name dials, so "b" requests a dial-back and "d" dials.
     let c = Node::start(config(ca.tls("c"), "c", 3, vec![])).await;
     for name in ["b", "d"] {
         let other = config(ca.tls("colleague"), name, 2, vec![c.peer()]);
@@ -143,7 +146,7 @@ async fn node_certificate_is_valid_only_for_its_name() {
             "{reason}"
         );
     }
-    // The other way round: whoever dials looks, too.
+    // The connecting side also checks the name in the acceptor's certificate.
     let posing = Node::start(config(ca.tls("colleague"), "a", 4, vec![])).await;
     c.transport.set_peers(vec![posing.peer()]);
     until("it is refused", || !c.log.refusals().is_empty()).await;
@@ -151,12 +154,12 @@ async fn node_certificate_is_valid_only_for_its_name() {
     assert_eq!(c.log.ups(), 0);
 }
 
-/// Node names are free, and certificates made for one that is an address have it as such.
+/// A node may be named after an IP address, which its certificate then lists as an IP address.
 #[tokio::test]
 async fn node_name_may_be_ip_address() {
     let ca = Ca::new();
     let a = Node::start(config(ca.tls("10.0.0.1"), "10.0.0.1", 1, vec![])).await;
-    // It looks for the name of the other, since its own certificate has its own.
+    // Node b checks the name in a's certificate.
     let b = Node::start(config(ca.tls("b"), "b", 2, vec![a.peer()])).await;
     until("both are linked", || a.is_linked(&b) && b.is_linked(&a)).await;
 }
@@ -172,7 +175,8 @@ async fn nameless_certificate_is_accepted_only_without_name_check() {
     let b = config(any_node().with_any_name(), "b", 2, vec![a.peer()]);
     let b = Node::start(b).await;
     until("both are linked", || a.is_linked(&b) && b.is_linked(&a)).await;
-    // One that has its new certificate has to be told to let them in as well.
+    // A node that already has a named certificate must also disable the check to link with the
+    // others.
     let c = Node::start(config(ca.tls("c"), "c", 3, vec![a.peer()])).await;
     until("a is refused", || !c.log.refusals().is_empty()).await;
     c.transport.shutdown().await;

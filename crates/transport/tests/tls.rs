@@ -1,4 +1,4 @@
-//! A node's own TLS files: what is wrong with them is named before any peer sees them.
+//! Tests that problems in a node's TLS files are reported when the files are loaded.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod common;
@@ -63,7 +63,7 @@ fn load_error_names_file_and_cause() {
     assert!(
         missing
             .problem()
-            .starts_with("cannot read /nowhere/node.key: "),
+            .starts_with("failed to read /nowhere/node.key: "),
         "{}",
         missing.problem()
     );
@@ -78,12 +78,12 @@ fn load_error_names_file_and_cause() {
         (
             files(&certificate, &other_key, &ca.pem()),
             "node.key",
-            "not the one of the certificate",
+            "does not match the certificate",
         ),
         (
             files(&other_certificate, &key, &ca.pem()),
             "node.pem",
-            "not the one of the certificate",
+            "does not match the certificate",
         ),
         (
             files(&certificate, &key, &Ca::new().pem()),

@@ -1,4 +1,5 @@
-//! Traffic on a link that is up: order, requests, large bulk, priorities, limits.
+//! Tests of traffic on an established link: ordering, requests, large payloads, priorities and
+//! limits.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod common;
@@ -16,7 +17,7 @@ async fn frames_stay_ordered_per_class_in_both_directions() {
     let (a, b) = pair().await;
     for n in 0..2_000u32 {
         for class in TrafficClass::ALL {
-            // Sizes on both sides of every boundary that the encoder knows.
+            // Use sizes on both sides of each encoder threshold.
             let bulk = vec![n as u8; [0, 100, 5_000, 16_384, 40_000][n as usize % 5]];
             for (from, to) in [(&a, &b), (&b, &a)] {
                 from.transport
@@ -30,7 +31,7 @@ async fn frames_stay_ordered_per_class_in_both_directions() {
         }
     }
     for (from, to) in [(&a, &b), (&b, &a)] {
-        until("all has come", || {
+        until("all frames have arrived", || {
             to.log.messages().len() == 2_000 * TrafficClass::ALL.len()
         })
         .await;
@@ -83,7 +84,7 @@ async fn traffic_is_counted_per_class_at_both_ends() {
         | TrafficClass::Shard => TrafficVolume::default(),
     };
     let classes = |node: &Node| node.transport.links()[0].classes;
-    until("all is counted", || {
+    until("all frames are counted", || {
         let sent = classes(&a).iter().all(|l| l.sent == of_class(l.class));
         sent && classes(&b).iter().all(|l| l.received == of_class(l.class))
     })
@@ -140,7 +141,7 @@ async fn dropped_request_fails_at_once_and_pending_request_times_out() {
         Err(RequestError::TimedOut)
     );
     assert!(began.elapsed() >= request_timeout && began.elapsed() < LONG_TIMEOUT / 2);
-    // The late reply harms nobody.
+    // A late reply is ignored.
     let late = b.log.pending_replies.lock().pop().unwrap();
     late.send(text("late"));
     assert_eq!(
@@ -203,7 +204,7 @@ async fn saturated_publish_class_does_not_delay_raft_class() {
     .await;
     let (mut raft, mut publish) = (Vec::new(), Vec::new());
     for _ in 0..5 {
-        // At the end of the full class, as a measure of this machine's pace.
+        // A request behind the full publish queue gives a baseline for this machine's speed.
         publish.push(round_trip(TrafficClass::Publish).await);
         for _ in 0..20 {
             raft.push(round_trip(TrafficClass::Raft).await);
@@ -226,7 +227,8 @@ async fn saturated_publish_class_does_not_delay_raft_class() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-// The guard is what keeps the stream still; whoever waits for it gives its thread up first.
+// The guard blocks the publish stream. The handler waits for it in `block_in_place`, so other tasks
+// keep running.
 #[allow(clippy::await_holding_lock)]
 async fn blocked_publish_class_does_not_block_other_classes() {
     let (a, b) = pair().await;
@@ -242,7 +244,7 @@ async fn blocked_publish_class_does_not_block_other_classes() {
             )
             .unwrap();
     }
-    // The window is 2 MiB, and what QUIC has taken is counted in writes of 256 KiB.
+    // The window is 2 MiB, and the queued byte count drops in writes of 256 KiB.
     until("the window is full", || {
         a.transport.queued_bytes(b.id, TrafficClass::Publish) < sent - (3 << 19)
     })
@@ -264,10 +266,10 @@ async fn blocked_publish_class_does_not_block_other_classes() {
     }
     assert!(
         a.transport.queued_bytes(b.id, TrafficClass::Publish) > sent / 2,
-        "it must have stood still all the time"
+        "the publish stream must have stayed blocked"
     );
     drop(closed_gate);
-    until("it moves on", || {
+    until("the publish queue drains", || {
         a.transport.queued_bytes(b.id, TrafficClass::Publish) == 0
     })
     .await;
@@ -286,7 +288,10 @@ async fn loopback_delivers_in_order() {
             )
             .unwrap();
     }
-    until("all has come", || node.log.messages().len() == 1_000).await;
+    until("all frames have arrived", || {
+        node.log.messages().len() == 1_000
+    })
+    .await;
     for class in TrafficClass::ALL {
         let got: Vec<u32> = node
             .log
@@ -411,7 +416,7 @@ async fn send_queue_overflow_closes_link() {
     tight.limits.queued_bytes_max = 1 << 20;
     let b = Node::start(tight).await;
     until("both are linked", || a.is_linked(&b) && b.is_linked(&a)).await;
-    // Nothing runs between these sends, so nothing is written.
+    // The loop never yields, so the writer cannot drain the queue.
     let error = loop {
         if let Err(error) = b.transport.send(
             a.id,
@@ -425,7 +430,7 @@ async fn send_queue_overflow_closes_link() {
         matches!(error, SendFrameError::Stalled { node, queued } if node == a.id && queued > 900_000 && queued <= 1 << 20),
         "{error:?}"
     );
-    until("both have heard of it", || {
+    until("both sides see the link go down", || {
         a.log.downs() == 1 && b.log.downs() == 1
     })
     .await;

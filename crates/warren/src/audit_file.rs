@@ -1,4 +1,5 @@
-//! The file of the audit log: lines are appended to it, and it is opened anew when it was moved away, as logrotate does.
+//! The audit log file. The tracing subscriber appends lines to it, and it is reopened after it has
+//! been moved, for example by logrotate.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Result, Write};
@@ -8,10 +9,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// How often it is looked whether the file was moved away.
+/// How often to check whether the file has been moved.
 const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The audit log's file.
+/// An append-only audit log file that follows rotation.
 pub(crate) struct AuditFile {
     path: PathBuf,
     open: Mutex<OpenFile>,
@@ -22,11 +23,11 @@ struct OpenFile {
     last_checked: Instant,
 }
 
-/// Writes one line.
+/// Holds the file's lock while one line is written.
 pub(crate) struct AuditLineWriter<'a>(MutexGuard<'a, OpenFile>);
 
 impl AuditFile {
-    /// Opens the file to append to it; only the server's user may read one that is made.
+    /// Opens the file for appending. A new file is accessible only to the server's user.
     pub(crate) fn open(path: &Path) -> Result<Self> {
         Ok(Self {
             path: path.to_owned(),
@@ -44,8 +45,7 @@ fn append_to(path: &Path) -> Result<File> {
 }
 
 impl OpenFile {
-    /// Reopens a file that was moved, so that later lines go to a new one. If that fails, they go
-    /// on to the old one.
+    /// Reopens `path` if the file has been moved. If that fails, writing continues to the old file.
     fn reopen_if_rotated(&mut self, path: &Path) {
         if self.last_checked.elapsed() < ROTATION_CHECK_INTERVAL {
             return;

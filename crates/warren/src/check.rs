@@ -1,6 +1,7 @@
-//! `warren --check`: the files that a configuration names, read as a start would read them.
+//! `warren --check`: validates the files and addresses that a configuration refers to, as startup
+//! would.
 //!
-//! Nothing is written and no port is opened, so a check can run beside the node.
+//! The check writes nothing and opens no port, so it can run while the node is running.
 
 use crate::config::{ConfigFile, line_of};
 use crate::tls::{ClientTls, ClientTlsError, read_certificates};
@@ -9,17 +10,17 @@ use std::net::SocketAddr;
 use std::path::Path;
 use warren_transport::{Tls, TlsError};
 
-/// A key whose file cannot be used.
+/// A configuration key whose value cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{location}: {key}: {problem}")]
 pub(crate) struct CheckError {
-    /// The configuration file, with the key's line.
+    /// The configuration file's path and the key's line number.
     location: String,
     key: String,
     problem: String,
 }
 
-/// Checks what [`File::load`] has not, which read `file` from `path`.
+/// Runs the checks that [`ConfigFile::load`] does not, on the `file` that it read from `path`.
 pub(crate) fn check_config(file: &ConfigFile, path: &Path) -> Result<(), CheckError> {
     let config_dir = crate::config_dir(Some(path));
     let first_problem = check_peer_tls(file, &config_dir)
@@ -40,7 +41,7 @@ pub(crate) fn check_config(file: &ConfigFile, path: &Path) -> Result<(), CheckEr
     })
 }
 
-/// A key and its problem, if there is one.
+/// The first invalid key and a description of its problem, if any.
 type KeyProblem = Option<(String, String)>;
 
 fn check_peer_tls(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
@@ -50,7 +51,9 @@ fn check_peer_tls(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
     let error = match Tls::load(&certificate, &key, &ca) {
         Ok(tls) => {
             let checks_names = section.check_names && file.cluster.peers.len() > 1;
-            let problem = format!("other nodes would refuse it: it lacks the name \"{name}\"");
+            let problem = format!(
+                "the certificate does not contain the node name \"{name}\", so other nodes would reject it"
+            );
             return (checks_names && !tls.has_name(name))
                 .then(|| ("tls.certificate".into(), problem));
         }
@@ -84,7 +87,7 @@ fn check_client_tls(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
     Some((format!("client_tls.{key}"), error.to_string()))
 }
 
-/// Two listeners that want the same TCP port.
+/// Finds two listeners that would bind the same TCP port.
 fn check_listeners(file: &ConfigFile) -> KeyProblem {
     let all = [
         ("amqp.listen", Some(file.amqp.listen)),
@@ -106,7 +109,7 @@ fn check_listeners(file: &ConfigFile) -> KeyProblem {
         if let Some((other, _)) = earlier.iter().find(collides) {
             return Some((
                 key.into(),
-                format!("{other} has port {}, too", address.port()),
+                format!("port {} is also used by {other}", address.port()),
             ));
         }
         earlier.push((key, address));
@@ -114,7 +117,7 @@ fn check_listeners(file: &ConfigFile) -> KeyProblem {
     None
 }
 
-/// Two nodes at one address.
+/// Finds two peers with the same address.
 fn check_peers(file: &ConfigFile) -> KeyProblem {
     let mut names = BTreeMap::new();
     file.cluster.peers.iter().find_map(|peer| {
@@ -129,7 +132,7 @@ fn check_paths(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
     if data.exists() && !data.is_dir() {
         return Some((
             "node.data_dir".into(),
-            format!("{} is no folder", data.display()),
+            format!("{} is not a directory", data.display()),
         ));
     }
     if let Some(ca) = &file.tracing.otlp_ca
@@ -137,8 +140,8 @@ fn check_paths(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
     {
         return Some(("tracing.otlp_ca".into(), problem));
     }
-    // A relative path depends on where the node is started.
+    // A relative path cannot be checked, because it depends on the node's working directory.
     let dir = file.audit.file.as_ref()?.parent()?;
-    let problem = format!("there is no folder {}", dir.display());
+    let problem = format!("directory {} does not exist", dir.display());
     (dir.is_absolute() && !dir.is_dir()).then(|| ("audit.file".into(), problem))
 }

@@ -1,26 +1,27 @@
-//! Data that is damaged, or older than it was: set aside, so that the node starts without any,
-//! joins its cluster again under a new identity, and is given everything by the others.
+//! Quarantines corrupt or rolled-back data by moving it into a subdirectory. The node then restarts
+//! empty, rejoins its cluster under a new identity and resyncs from its peers.
 //!
-//! Nothing is deleted: what was there lies in [`QUARANTINE_DIR`] until somebody has looked at it. While it
-//! does, data is not set aside again by itself, since a disk that rots or forgets twice should be
-//! looked at, and the node founds no cluster, since it has belonged to one.
+//! Nothing is deleted: the data stays in [`QUARANTINE_DIR`] until an operator removes it. While
+//! that directory exists, the node does not quarantine again, because a disk that fails twice needs
+//! attention. It also does not bootstrap a cluster, because it already belonged to one.
 
 use anyhow::Context;
 use std::fmt::Display;
 use std::fs;
 use std::path::Path;
 
-/// Where such data goes, within the data folder.
+/// The quarantine directory, within the data directory.
 const QUARANTINE_DIR: &str = "damaged";
-/// That folder's name until all of the data is there.
+/// The quarantine directory's name until all data has been moved.
 const PARTIAL_DIR: &str = "damaged.part";
 
-/// Whether data was set aside in this data folder, and is still there.
+/// Whether the data directory contains quarantined data.
 pub(crate) fn has_quarantined_data(data_dir: &Path) -> bool {
     data_dir.join(QUARANTINE_DIR).exists()
 }
 
-/// Goes on with what an earlier process had begun and not brought to its end. Half of a data folder must not be used.
+/// Completes a quarantine that an earlier process did not finish, since a partly moved data
+/// directory must not be used.
 pub(crate) fn finish_interrupted(data_dir: &Path) -> anyhow::Result<()> {
     if data_dir.join(PARTIAL_DIR).exists() {
         move_all(data_dir).with_context(|| error_context(data_dir))?;
@@ -28,16 +29,17 @@ pub(crate) fn finish_interrupted(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Moves all that is in the data folder into a folder of its own.
+/// Moves the entire contents of the data directory into quarantine. Fails if it already contains
+/// quarantined data.
 pub(crate) fn quarantine(data_dir: &Path, reason: &dyn Display) -> anyhow::Result<()> {
     let quarantine_dir = data_dir.join(QUARANTINE_DIR);
     if quarantine_dir.exists() {
         anyhow::bail!(
-            "{reason}. Data was set aside before, in {}: look at the disk, then remove that folder, and this node restores itself from the others",
+            "{reason}; cannot quarantine the data because {} already exists: check the disk, then remove that directory so that this node can resync from its peers",
             quarantine_dir.display()
         );
     }
-    tracing::error!(%reason, aside = %quarantine_dir.display(), "stored data cannot be used: it is set aside, and this node is restored from the others; remove the folder when you have looked at the disk");
+    tracing::error!(%reason, aside = %quarantine_dir.display(), "quarantining unusable data; this node will resync from its peers; check the disk, then remove the quarantine directory");
     fs::create_dir(data_dir.join(PARTIAL_DIR))
         .and_then(|()| move_all(data_dir))
         .with_context(|| error_context(data_dir))
@@ -45,7 +47,7 @@ pub(crate) fn quarantine(data_dir: &Path, reason: &dyn Display) -> anyhow::Resul
 
 fn error_context(data_dir: &Path) -> String {
     format!(
-        "cannot set data aside in {}",
+        "failed to move data to quarantine in {}",
         data_dir.join(QUARANTINE_DIR).display()
     )
 }
@@ -93,7 +95,7 @@ mod tests {
         fs::write(path.join("CURRENT"), b"three").unwrap();
         let refused = quarantine(&path, &corruption).unwrap_err().to_string();
         assert!(
-            refused.contains("rot") && refused.contains("set aside before"),
+            refused.contains("rot") && refused.contains("already exists"),
             "{refused}"
         );
         assert_eq!(fs::read(path.join("CURRENT")).unwrap(), b"three");

@@ -1,4 +1,5 @@
-//! The AMQP listeners.
+//! TCP listeners. Binds the server's sockets and runs the AMQP and AMQPS accept loops, which pass
+//! each connection to the node.
 
 use crate::tls::ClientTls;
 use anyhow::Context;
@@ -9,10 +10,10 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use warren_node::{ConnectionOrigin, Node};
 
-/// Connections that may wait to be accepted.
+/// Maximum connections waiting to be accepted.
 const BACKLOG: i32 = 4096;
 
-/// Binds a TCP socket, with an error that says which.
+/// Binds a TCP listener. The error names the address.
 pub fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     let listen = || -> std::io::Result<TcpListener> {
         let socket = Socket::new(
@@ -26,11 +27,12 @@ pub fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
         socket.listen(BACKLOG)?;
         TcpListener::from_std(socket.into())
     };
-    listen()
-        .with_context(|| format!("cannot listen on {address}: is another process using that port?"))
+    listen().with_context(|| {
+        format!("failed to listen on {address}; check whether another process is using the port")
+    })
 }
 
-/// The kind of listener that clients connect to.
+/// The protocol that a listener accepts.
 #[derive(Clone)]
 pub enum ListenerKind {
     /// AMQP.
@@ -39,26 +41,26 @@ pub enum ListenerKind {
     Tls(Arc<ClientTls>),
 }
 
-/// Accepts clients until it is dropped: from when the node routes for the first time. Before, it knows no users, or old ones; clients that
-/// connect meanwhile wait.
+/// Accepts clients until the future is dropped. Accepting starts once the node can route, because
+/// its users may be missing or stale before that. Clients that connect earlier wait in the backlog.
 pub async fn serve(node: Arc<Node>, listener: TcpListener, kind: ListenerKind) {
     while !node.metadata().wait_routable(Duration::from_secs(10)).await {
-        tracing::info!(
-            "clients are not accepted yet: the node has not found a majority of its cluster"
-        );
+        tracing::info!("not accepting clients yet: waiting for a cluster quorum");
     }
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
-                // Batching comes from what is there already, never from waiting.
+                // Warren batches the data that is already available and never delays a write to
+                // fill a packet.
                 if let Err(error) = stream.set_nodelay(true) {
-                    tracing::debug!(%peer, %error, "TCP_NODELAY could not be set");
+                    tracing::debug!(%peer, %error, "failed to set TCP_NODELAY");
                 }
                 tokio::spawn(serve_connection(node.clone(), stream, peer, kind.clone()));
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
-                // Out of file descriptors, most likely: accepting at once would only fail again.
+                tracing::warn!(%error, "failed to accept a connection");
+                // The process is probably out of file descriptors, so an immediate retry would fail
+                // again.
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -84,13 +86,13 @@ async fn serve_connection(
                 let tls = tls.peer(&stream, is_user);
                 let user = tls.user.as_deref();
                 if let Some(Err(reason)) = user.map(|user| node.access().admit(user, peer.ip())) {
-                    tracing::info!(%peer, reason, "the client's certificate is no login, and EXTERNAL is not offered to it");
+                    tracing::info!(%peer, reason, "client certificate does not map to a user who may log in; not offering EXTERNAL");
                 }
                 let tls = Some(tls);
                 node.serve_from(stream, ConnectionOrigin { tls, ..origin })
                     .await;
             }
-            Err(error) => tracing::info!(%peer, %error, "a TLS handshake failed"),
+            Err(error) => tracing::info!(%peer, %error, "TLS handshake failed"),
         },
     }
 }

@@ -1,10 +1,10 @@
-//! Requests to a node without a login, on its own machine: a socket in the data folder, which only
-//! the node's user and root can use.
+//! The local admin socket: a Unix socket in the data directory that accepts requests without a
+//! login, from the node's user and root only. `warren recover-admin` uses it.
 //!
-//! Flow: [`open`] makes it when the storage is open, so that no two processes share it;
-//! [`LocalSocket::serve`] takes one [`Request`] a connection and gives one [`LocalResponse`], both JSON, until
-//! the node stops. [`connect`] and [`send_request`] are the other end, in another process. Where no socket
-//! can be made, the node runs without one and says so.
+//! [`open`] creates the socket after the storage has been opened and locked, so two processes never
+//! share it. [`LocalSocket::serve`] reads one JSON [`LocalRequest`] per connection and writes one
+//! JSON [`LocalResponse`]. [`connect`] and [`send_request`] implement the client side. If the
+//! socket cannot be created, the node logs a warning and runs without it.
 
 use anyhow::{Context as _, bail};
 use rustix::process::geteuid;
@@ -21,23 +21,23 @@ use tokio::net::{UnixListener, UnixStream};
 use warren_node::Node;
 use warren_node::audit::Actor;
 
-/// The socket, within the data folder.
+/// The socket's file name within the data directory.
 const SOCKET_NAME: &str = "local.sock";
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
-/// How long the answer may take: a password is hashed, and the cluster has to agree.
+/// How long the client waits for a response, which requires hashing a password and a Raft commit.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long no connection is taken after one could not be.
+/// The delay before accepting again after an error.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A request to the node.
+/// A request on the local socket.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum LocalRequest {
-    /// Make a user an administrator with this password.
+    /// Makes a user an administrator with this password.
     RecoverAdministrator { name: String, password: String },
 }
 
-/// The node's answer.
+/// The node's response to a [`LocalRequest`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum LocalResponse {
@@ -45,7 +45,7 @@ enum LocalResponse {
     Refused(String),
 }
 
-/// The open socket; its file goes with it.
+/// The listening socket. Dropping it removes the socket file.
 pub(crate) struct LocalSocket {
     listener: UnixListener,
     path: PathBuf,
@@ -53,24 +53,24 @@ pub(crate) struct LocalSocket {
 
 impl Drop for LocalSocket {
     fn drop(&mut self) {
-        // Left behind, it only is in the way of the next one, which removes it.
+        // A leftover file is harmless, because the next start removes it.
         let _ = std::fs::remove_file(&self.path);
     }
 }
 
-/// Where the socket of a data folder is. Its path may have 107 bytes at most, and that of a data
-/// folder may be longer: the folder is named by its open file, as long as that is kept.
+/// Returns a short path to the socket in the open directory `data_dir`. Socket paths are limited to
+/// 107 bytes, so the directory is addressed through its file descriptor, which must stay open.
 fn socket_path(data_dir: &File) -> PathBuf {
     let dir = Path::new("/proc/self/fd").join(data_dir.as_raw_fd().to_string());
     dir.join(SOCKET_NAME)
 }
 
-/// Makes the socket in a data folder that no other process uses.
+/// Creates the socket in a data directory that no other process is using.
 pub(crate) fn open(data_dir: &Path) -> std::io::Result<LocalSocket> {
     let path = data_dir.join(SOCKET_NAME);
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        // A killed process has left one.
+        // A killed process may have left its socket file behind.
         Ok(()) | Err(_) => {}
     }
     let dir = File::open(data_dir)?;
@@ -79,7 +79,7 @@ pub(crate) fn open(data_dir: &Path) -> std::io::Result<LocalSocket> {
 }
 
 impl LocalSocket {
-    /// Answers until it is dropped.
+    /// Serves requests until the future is dropped.
     pub(crate) async fn serve(self, node: Arc<Node>) {
         loop {
             match self.listener.accept().await {
@@ -87,12 +87,12 @@ impl LocalSocket {
                     let node = node.clone();
                     tokio::spawn(async move {
                         if let Err(error) = serve_connection(&node, stream).await {
-                            tracing::warn!(%error, "a request on the local socket was not answered");
+                            tracing::warn!(%error, "failed to serve a request on the local socket");
                         }
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the local socket takes no connection");
+                    tracing::warn!(%error, "failed to accept a connection on the local socket");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
@@ -103,9 +103,9 @@ impl LocalSocket {
 async fn serve_connection(node: &Arc<Node>, mut stream: UnixStream) -> anyhow::Result<()> {
     let uid = stream.peer_cred()?.uid();
     if !is_authorized(uid, geteuid().as_raw()) {
-        bail!("user {uid} of the system may ask nothing");
+        bail!("uid {uid} is not allowed to use the local socket");
     }
-    // The caller may have to think of a password first.
+    // There is no read timeout, because the operator may still be typing the password.
     let mut text = Vec::new();
     let mut request = (&mut stream).take(REQUEST_BYTES_MAX);
     request.read_to_end(&mut text).await?;
@@ -127,7 +127,7 @@ async fn serve_connection(node: &Arc<Node>, mut stream: UnixStream) -> anyhow::R
             tracing::warn!(
                 uid,
                 user = name,
-                "an administrator was made without a login"
+                "administrator recovered through the local socket"
             );
             LocalResponse::Done(done)
         }
@@ -137,39 +137,40 @@ async fn serve_connection(node: &Arc<Node>, mut stream: UnixStream) -> anyhow::R
     Ok(())
 }
 
-/// The node's own user and root can read and change what is stored anyway.
+/// Allows the node's own user and root, who can read and modify the stored data anyway.
 fn is_authorized(uid: u32, own_uid: u32) -> bool {
     uid == own_uid || uid == 0
 }
 
-/// Finds the node that runs on a data folder, or says why there is none to ask.
+/// Connects to the node that is running on `data_dir`.
 pub(crate) fn connect(data_dir: &Path) -> anyhow::Result<Connection> {
     let shown = data_dir.display();
     let connected = File::open(data_dir).and_then(|dir| Connection::connect(socket_path(&dir)));
     match connected {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => bail!(
-            "only the node's user and root may do that: run it as whoever {shown} belongs to, or with sudo"
+            "permission denied: only the node's user and root may use this command; run it as the owner of {shown} or with sudo"
         ),
         Err(error)
             if [ErrorKind::NotFound, ErrorKind::ConnectionRefused].contains(&error.kind()) =>
         {
             bail!(
-                "no node runs with its data in {shown}: start it first, or name the configuration of one that runs on this machine with --config, or its data folder with --data-dir"
+                "no node is running with data directory {shown}; start the node, or select a running one on this machine with --config or --data-dir"
             )
         }
-        connected => connected.with_context(|| format!("cannot ask the node in {shown}")),
+        connected => connected
+            .with_context(|| format!("failed to connect to the node with data directory {shown}")),
     }
 }
 
-/// Returns a report of what the node has done, or why it has not.
+/// Sends a request and returns the node's report of the result. A refusal becomes an error.
 pub(crate) fn send_request(mut node: Connection, request: &LocalRequest) -> anyhow::Result<String> {
     node.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     node.write_all(&serde_json::to_vec(request)?)?;
     node.shutdown(std::net::Shutdown::Write)?;
     let mut text = Vec::new();
     let read = node.read_to_end(&mut text);
-    read.context("the node does not answer; its log may say why")?;
-    match serde_json::from_slice(&text).context("the node has not answered; its log says why")? {
+    read.context("failed to read the node's response; check its log")?;
+    match serde_json::from_slice(&text).context("the node sent no valid response; check its log")? {
         LocalResponse::Done(done) => Ok(done),
         LocalResponse::Refused(reason) => bail!(reason),
     }
@@ -182,12 +183,12 @@ mod tests {
     #[tokio::test]
     async fn socket_file_exists_until_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        // Longer than a socket's path may be.
+        // This exceeds the maximum length of a socket path.
         let data_dir = dir.path().join("d".repeat(150));
         std::fs::create_dir(&data_dir).unwrap();
         let error = connect(&data_dir).unwrap_err().to_string();
-        assert!(error.contains("no node runs"), "{error}");
-        // The socket that a killed process has left.
+        assert!(error.contains("no node is running"), "{error}");
+        // Simulate a socket left behind by a killed process.
         std::mem::forget(open(&data_dir).unwrap());
         let socket = open(&data_dir).unwrap();
         connect(&data_dir).unwrap();

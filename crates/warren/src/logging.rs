@@ -1,4 +1,5 @@
-//! Logging: lines for operators on standard error, and the audit log in a file of its own.
+//! Sets up the tracing subscriber: the operator log on standard error, the audit log in its own
+//! file, and span export.
 
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_sdk::trace::SdkTracerProvider;
@@ -17,11 +18,12 @@ use crate::audit_file::AuditFile;
 use crate::config::{ConfigFile, LogFormat, LogLevel};
 use crate::traces::TraceExporter;
 
-/// Libraries that speak of their own affairs; `RUST_LOG` shows them. Errors that openraft's front
-/// logs reach its caller, too, and concern nobody else when a group is stopped.
+/// Filter directives that silence noisy libraries; `RUST_LOG` overrides them. Errors logged by
+/// openraft's `raft_inner` are also returned to the caller, and are expected when a group stops.
 const LIBRARY_FILTERS: &str = "openraft=error,openraft::raft::raft_inner=off,quinn=warn,quinn_proto=warn,rustls=warn,h2=warn,hyper=warn";
 
-/// Starts logging as the configuration says; `RUST_LOG` stands above it.
+/// Installs the global subscriber as configured. `RUST_LOG` takes precedence over the configured
+/// level.
 pub(crate) fn start(file: &ConfigFile, traces: Option<&TraceExporter>) -> std::io::Result<()> {
     let level = match file.log.level {
         LogLevel::Error => "error",
@@ -43,28 +45,29 @@ pub(crate) fn start(file: &ConfigFile, traces: Option<&TraceExporter>) -> std::i
     Ok(())
 }
 
-/// The subscriber of all logging. Disabled spans and events must cost nothing: the libraries below
-/// make spans for everything they do.
+/// Builds the subscriber. Disabled spans and events must cost nothing, because the libraries create
+/// spans for everything they do.
 fn subscriber(
     filter: EnvFilter,
     format: LogFormat,
     audit: Option<AuditFile>,
     traces: Option<&SdkTracerProvider>,
 ) -> std::io::Result<impl Subscriber + Send + Sync + use<>> {
-    // The audit log and spans have places of their own.
+    // Audit events and exported spans have their own layers.
     let mut filter = filter;
     for target in [audit::TARGET, spans::TARGET] {
         let directive = format!("{target}=off").parse();
         let directive = directive.map_err(|error| Error::new(ErrorKind::InvalidInput, error))?;
         filter = filter.add_directive(directive);
     }
-    // The last lines are kept, too, for people who ask over HTTP.
+    // Recent lines are also kept in memory for the HTTP API.
     let log = fmt::layer().with_writer(std::io::stderr.and(|| LogWriter));
     let log = match format {
         LogFormat::Text => log.with_ansi(false).with_filter(filter).boxed(),
         LogFormat::Json => log.json().with_filter(filter).boxed(),
     };
-    // A list, not a layer that may be `None`: such a layer wants each span of each library to be made.
+    // Use a list rather than optional layers, because a `None` layer would enable every library's
+    // spans.
     let mut layers: Vec<Box<dyn Layer<Registry> + Send + Sync>> = vec![log];
     if let Some(audit) = audit {
         let audit_filter =

@@ -1,4 +1,12 @@
-//! The Warren server: reads its configuration, opens its sockets and runs a node until it is told to stop.
+//! The Warren server. It loads the configuration (`ConfigFile`), binds the listeners, opens the
+//! storage and runs a `Node` until it receives SIGTERM or SIGINT.
+//!
+//! It also supervises the node's storage. After a write failure it restarts the process once enough
+//! disk space is free. It quarantines corrupt or rolled-back data and restarts, so that the node
+//! resyncs from its peers.
+//!
+//! This binary may depend on any of the workspace's library crates. It supplies the real clock,
+//! network and storage, and leaves all broker logic to `warren-node` and `warren-management`.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -38,41 +46,41 @@ use warren_storage::{Storage as _, StorageError};
 use warren_storage_rocksdb::RocksStorage;
 use warren_transport::{PeerAddress, Tls, TokioNetwork};
 
-/// sysexits: the configuration is unusable.
+/// sysexits: the configuration is invalid.
 const EX_CONFIG: u8 = 78;
-/// sysexits: something that the server needs is not to be had (a port, its data folder).
+/// sysexits: a required resource, such as a port or the data directory, is unavailable.
 const EX_UNAVAILABLE: u8 = 69;
 const EX_SOFTWARE: u8 = 70;
 
-/// A clustered message broker that every RabbitMQ client already speaks to.
+/// A clustered AMQP 0-9-1 message broker, compatible with RabbitMQ clients.
 #[derive(Parser)]
 #[command(
     version,
-    after_help = "Example: warren --config cluster-config/node1.toml\nWithout a configuration: a single node on 127.0.0.1:5672 with its data in ./warren-data"
+    after_help = "Example: warren --config cluster-config/node1.toml\nWithout --config, runs a single node on 127.0.0.1:5672 with its data in ./warren-data"
 )]
 struct Arguments {
     /// Configuration file (TOML).
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Data folder, instead of the configuration's node.data_dir.
+    /// Data directory; overrides node.data_dir in the configuration.
     #[arg(long, global = true, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Say whether the configuration and the certificates that it names are right, and run no node.
+    /// Validate the configuration and its certificates, then exit.
     #[arg(long, requires = "config")]
     check: bool,
-    /// Without one, a node is run.
+    /// Without a subcommand, runs a node.
     #[command(subcommand)]
     command: Option<Command>,
 }
 
-/// Commands for a node that runs on this machine.
+/// Commands for a node that is running on this machine.
 #[derive(Subcommand)]
 enum Command {
-    /// Make a user an administrator with a new password, when nobody can log in any more.
+    /// Make a user an administrator with a new password, to recover from a lockout.
     ///
-    /// Run it on the machine of a node that runs, as the node's user or root, with the
-    /// node's --config. The password is asked for, or is the first line of standard input. A user
-    /// that is not there yet is made; others stay as they are.
+    /// Run this on the machine of a running node, as the node's user or root, with the node's
+    /// --config. The password is prompted for, or read from the first line of standard input. The
+    /// user is created if it does not exist. Other users are not changed.
     #[command(
         after_help = "Example: sudo warren recover-admin alice --config /etc/warren/warren.toml"
     )]
@@ -80,25 +88,26 @@ enum Command {
         /// The user's name.
         name: String,
     },
-    /// Write this program's manual pages into a folder.
+    /// Write the manual pages to a directory.
     #[command(hide = true)]
     Manual { folder: PathBuf },
 }
 
-/// The warning about an empty configuration file, which a failed template leaves behind.
-const EMPTY_CONFIG_WARNING: &str = "sets nothing: this node is on its own, with the usual values";
+/// The warning for an empty configuration file, such as one left by a failed template.
+const EMPTY_CONFIG_WARNING: &str = "is empty; a standalone node with default settings will be used";
 
-/// How often the storage is asked whether it has failed.
+/// How often the storage is checked for failures, corruption and rollback.
 const STORAGE_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How soon a node whose storage has failed starts again, if there is room.
+/// How often free disk space is checked before restarting after a storage failure.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// The disk space that must be free for that, whatever the configuration says: enough for the
-/// storage to open.
+/// The minimum free disk space for that restart, regardless of the configuration. It is enough to
+/// open the storage.
 const RESTART_FREE_BYTES_MIN: u64 = 32 << 20;
-/// How long such a node may take to stop.
+/// How long shutdown may take when the node cannot rely on its storage.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A task that panics leaves its part of the node's state broken: the node must not go on without it. The others take over.
+/// Aborts the process on any panic. A panicked task leaves its part of the node's state broken, so
+/// it is safer to let the other nodes take over.
 fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -107,7 +116,7 @@ fn abort_on_panic() {
     }));
 }
 
-/// Plants the bug that the environment names, if any.
+/// Enables the mutant named in the environment, if any.
 #[cfg(feature = "planted-bugs")]
 fn enable_mutant_from_env() -> Result<(), String> {
     use warren_model::planted;
@@ -116,7 +125,7 @@ fn enable_mutant_from_env() -> Result<(), String> {
     };
     match planted::plant(&name) {
         Some(mutant) => {
-            eprintln!("warren: WITH A PLANTED BUG: {}", mutant.what());
+            eprintln!("warren: RUNNING WITH A MUTANT: {}", mutant.what());
             Ok(())
         }
         None => {
@@ -125,7 +134,7 @@ fn enable_mutant_from_env() -> Result<(), String> {
                 .map(|mutant| mutant.name())
                 .collect();
             Err(format!(
-                "no bug is called '{name}'; there are: {}",
+                "unknown mutant '{name}'; available mutants: {}",
                 names.join(", ")
             ))
         }
@@ -157,7 +166,7 @@ fn main() -> ExitCode {
         let verdict = if file.is_empty {
             EMPTY_CONFIG_WARNING
         } else {
-            "is right"
+            "is valid"
         };
         println!("{} {verdict}", path.display());
         return ExitCode::SUCCESS;
@@ -183,14 +192,14 @@ fn main() -> ExitCode {
     if let Err(error) = logging::start(&file, traces.as_ref()) {
         let path = file.audit.file.as_deref().unwrap_or(Path::new(""));
         let message = format!(
-            "the audit log {} cannot be opened ({error}); check audit.file in the configuration, and its folder",
+            "failed to open the audit log {}: {error}; check audit.file in the configuration and that its directory is writable",
             path.display()
         );
         return fail(EX_UNAVAILABLE, &message);
     }
     if file.is_empty {
         let path = arguments.config.as_deref().unwrap_or(Path::new(""));
-        tracing::warn!(config = %path.display(), "the configuration file {EMPTY_CONFIG_WARNING}");
+        tracing::warn!(config = %path.display(), "configuration file {EMPTY_CONFIG_WARNING}");
     }
     let tls = match peer_tls(&file, arguments.config.as_deref()) {
         Ok(tls) => tls,
@@ -224,7 +233,8 @@ fn fail(code: u8, error: &(impl std::fmt::Display + ?Sized)) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Consensus and links have a runtime of their own, so that heartbeats and leases are kept while queues and clients use up the rest.
+/// Builds the control and work runtimes. Consensus and peer links have their own, so that
+/// heartbeats and leases stay on time when queues and clients saturate the other.
 fn runtimes() -> std::io::Result<(Runtime, Runtime)> {
     let control = Builder::new_multi_thread()
         .worker_threads(1)
@@ -247,7 +257,8 @@ async fn run(
     work: tokio::runtime::Handle,
 ) -> anyhow::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
-    // SIGHUP asks to read certificates again. Where there are none, or not yet, it must not end the process, as it would if nobody waited for it.
+    // SIGHUP reloads certificates. Register a handler now, so that the signal does not terminate
+    // the process when the certificate watcher is not running.
     let _hangup = signal(SignalKind::hangup())?;
     let listener = listener::bind(file.amqp.listen)?;
     let http = listener::bind(file.http.listen)?;
@@ -273,7 +284,7 @@ async fn run(
     );
     let node = match (node.await, storage.corruption()) {
         (Err(error), Some(corruption)) => {
-            tracing::error!(%error, "the node cannot be started");
+            tracing::error!(%error, "failed to start the node");
             return Err(quarantine_and_restart(&file, corruption));
         }
         (Err(NodeError::Storage(corruption @ StorageError::Corrupt { .. })), None) => {
@@ -291,7 +302,7 @@ async fn run(
             serving.spawn_on(socket.serve(node.clone()), work);
         }
         Err(error) => {
-            tracing::warn!(%error, "there is no socket in the data folder: `warren recover-admin` does not work on this machine");
+            tracing::warn!(%error, "failed to create the local socket in the data directory; `warren recover-admin` is unavailable on this machine");
         }
     }
     serving.spawn_on(
@@ -320,7 +331,7 @@ async fn run(
             api.spawn_on(
                 async move {
                     if let Err(error) = tls.watch(&node).await {
-                        tracing::error!(%error, "changes of certificates cannot be watched for");
+                        tracing::error!(%error, "failed to watch for certificate changes");
                     }
                 },
                 work,
@@ -350,8 +361,7 @@ async fn run(
             Ok(())
         }
         StopReason::StorageFailed => {
-            // The node may shut down in order as far as it still can; its storage cannot be trusted
-            // to answer.
+            // Attempt a graceful shutdown, but with a timeout, because the storage may not respond.
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
             Err(restart())
         }
@@ -363,32 +373,37 @@ async fn run(
             node.shutdown().await;
             let quarantined = heal::quarantine(
                 &file.node.data_dir,
-                &"this node's data is older than it was",
+                &"data rollback detected (restored backup?)",
             );
             Err(quarantined.err().unwrap_or_else(restart))
         }
         StopReason::RolledBack(RecoveryAction::Restart) => {
-            // It may promise nothing more, and so can do nothing in order.
+            // The node may no longer vote or acknowledge entries, so a graceful shutdown cannot
+            // complete.
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
             Err(restart())
         }
     }
 }
 
-/// Why a node no longer runs.
+/// Why a node stops running.
 enum StopReason {
-    /// It was told to stop.
+    /// The process received a stop signal.
     Signal,
-    /// Its storage takes no more writes, and there is room for it again.
+    /// The storage stopped accepting writes, and enough disk space is free to restart.
     StorageFailed,
-    /// Its stored data is damaged, and the others can do without it.
+    /// The stored data is corrupt, and the other nodes can continue without this one.
     Corrupt(StorageError),
-    /// Its stored data is older than it was.
+    /// The stored data has been rolled back.
     RolledBack(RecoveryAction),
 }
 
-/// Sets damaged data aside and starts again, to be given everything by the other nodes; returns only if that cannot be. A node that cannot start with that data asks nobody
-/// before: it takes part in nothing either way, and its new identity becomes a member only with the votes of a majority of the old ones.
+/// Quarantines corrupt data and restarts, so that the node resyncs from its peers. Returns only if
+/// that is impossible.
+///
+/// A node that cannot start with its data does not consult its peers first. It cannot participate
+/// in Raft either way, and its new identity becomes a member only with the votes of a quorum of the
+/// existing members.
 fn quarantine_and_restart(file: &ConfigFile, corruption: StorageError) -> anyhow::Error {
     if file.cluster.peers.len() < 2 {
         return corruption.into();
@@ -399,7 +414,8 @@ fn quarantine_and_restart(file: &ConfigFile, corruption: StorageError) -> anyhow
     }
 }
 
-/// Waits until damage has been found, and the others can do without this node while it is given everything anew.
+/// Waits until corruption has been detected and the other nodes can continue while this one
+/// resyncs.
 async fn wait_for_corruption(node: &Arc<Node>, file: &ConfigFile) -> StorageError {
     let mut logged = false;
     loop {
@@ -408,22 +424,21 @@ async fn wait_for_corruption(node: &Arc<Node>, file: &ConfigFile) -> StorageErro
             continue;
         };
         let resync_blocker = if file.cluster.peers.len() < 2 {
-            "there is no other node to restore it from"
+            "there is no peer to resync from"
         } else if heal::has_quarantined_data(&file.node.data_dir) {
-            "damaged data was set aside here before: look at the disk, and remove that folder"
+            "quarantined data already exists; check the disk, then remove the `damaged` directory"
         } else if !node.placement().has_quorum_without_self().await {
-            "the others cannot do without this node yet: once all are up and have caught up, it restores itself from them"
+            "the cluster still needs this node; it will resync once all peers are up and have caught up"
         } else {
             return corruption;
         };
         if !std::mem::replace(&mut logged, true) {
-            tracing::error!(%corruption, resync_blocker, "stored data is damaged; what is damaged is not served, and this node goes on with the rest");
+            tracing::error!(%corruption, resync_blocker, "stored data is corrupt; serving only the intact data until this node can resync");
         }
     }
 }
 
-/// Waits until the node's data has turned out to be older than it was, and something can be done
-/// about it.
+/// Waits until a data rollback has been detected and a recovery action is possible.
 async fn wait_for_rollback(node: &Arc<Node>, file: &ConfigFile) -> RecoveryAction {
     let mut logged = false;
     loop {
@@ -437,13 +452,13 @@ async fn wait_for_rollback(node: &Arc<Node>, file: &ConfigFile) -> RecoveryActio
         }
         if !std::mem::replace(&mut logged, true) {
             tracing::error!(
-                "this node's data is older than it was, and data was set aside here before: look at the disk, and remove that folder; this node takes part in nothing until then"
+                "data rollback detected (restored backup?), but quarantined data already exists; not participating in Raft; check the disk, then remove the `damaged` directory"
             );
         }
     }
 }
 
-/// Waits until the storage has failed and there is room for it again.
+/// Waits until the storage has failed and enough disk space is free to restart.
 async fn wait_for_storage_failure(node: &Arc<Node>, file: &ConfigFile) -> StorageError {
     let free = free_disk(file.node.data_dir.clone());
     let needed = file.limits.disk_free_bytes_min.max(RESTART_FREE_BYTES_MIN);
@@ -453,7 +468,7 @@ async fn wait_for_storage_failure(node: &Arc<Node>, file: &ConfigFile) -> Storag
             break failure;
         }
     };
-    tracing::error!(%failure, "the storage has failed: this node takes part in nothing until it can start again");
+    tracing::error!(%failure, "storage failed; not participating in Raft; will restart once enough disk space is free");
     loop {
         tokio::time::sleep(RESTART_DELAY).await;
         if free.free_bytes().is_none_or(|free| free >= needed) {
@@ -462,10 +477,11 @@ async fn wait_for_storage_failure(node: &Arc<Node>, file: &ConfigFile) -> Storag
     }
 }
 
-/// Starts this program again in this process, from what is on the disk. Returns only if that fails.
+/// Re-executes this program in the same process, so that the node starts again from the data on
+/// disk. Returns only on failure.
 fn restart() -> anyhow::Error {
     use std::os::unix::process::CommandExt;
-    tracing::warn!("starting again");
+    tracing::warn!("restarting");
     match std::env::current_exe() {
         Ok(program) => std::process::Command::new(program)
             .args(std::env::args_os().skip(1))
@@ -487,19 +503,20 @@ async fn stop_signal() -> std::io::Result<&'static str> {
     })
 }
 
-/// The certificate of the links between nodes, to be watched over; nobody else has to trust the one that a node on its own makes itself.
+/// Returns the peer link certificates, for expiry monitoring. The self-signed certificate of a
+/// standalone node is omitted, because no peer relies on it.
 fn link_certificates(file: &ConfigFile, config: Option<&Path>) -> Vec<Certificate> {
     let Some(section) = &file.tls else {
         return Vec::new();
     };
     let path = config_dir(config).join(&section.certificate);
     let chain = CertificateDer::pem_file_iter(&path);
-    // Any error in it was found when it was loaded.
+    // Errors in the file were already reported when it was loaded.
     let chain: Vec<_> = chain.into_iter().flatten().flatten().collect();
     tls::describe(&chain, &path)
 }
 
-/// TLS for clients, where there is any.
+/// Loads the TLS configuration for clients, if there is one.
 fn client_tls(
     file: &ConfigFile,
     config: Option<&Path>,
@@ -512,7 +529,7 @@ fn client_tls(
     Ok(Some(Arc::new(tls)))
 }
 
-/// The folder that paths in the configuration are relative to.
+/// Returns the directory that paths in the configuration are relative to.
 fn config_dir(config: Option<&Path>) -> PathBuf {
     config
         .and_then(Path::parent)
@@ -520,7 +537,7 @@ fn config_dir(config: Option<&Path>) -> PathBuf {
         .to_owned()
 }
 
-/// Where clients connect with TLS.
+/// Returns the protocol and address of each TLS listener.
 fn tls_listeners(file: &ConfigFile) -> Vec<(String, String)> {
     let all = [
         ("amqp/ssl", file.amqp.tls_listen),
@@ -532,7 +549,7 @@ fn tls_listeners(file: &ConfigFile) -> Vec<(String, String)> {
         .collect()
 }
 
-/// The files that this process reads and writes, to show to people.
+/// Returns the absolute paths of the files that this process uses, for display.
 fn files(file: &ConfigFile, config: Option<&Path>) -> ProcessFiles {
     let shown = |path: &Path| {
         let absolute = std::path::absolute(path);
@@ -613,7 +630,7 @@ fn node_config(file: &ConfigFile, files: ProcessFiles, tls: Tls) -> Config {
     }
 }
 
-/// The certificates of the links between nodes. A node on its own makes itself some: nobody else has to trust them.
+/// Loads the certificates for peer links. A standalone node without any generates its own.
 fn peer_tls(file: &ConfigFile, config: Option<&Path>) -> anyhow::Result<Tls> {
     let Some(section) = &file.tls else {
         return self_signed_tls(&file.node.name);
@@ -657,13 +674,14 @@ fn self_signed_tls(name: &str) -> anyhow::Result<Tls> {
     )?)
 }
 
-/// The size of the disk that the data lies on.
+/// Returns the size of the file system that contains `dir`.
 fn disk_bytes(dir: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(dir).ok()?;
     Some(disk.f_blocks * disk.f_frsize)
 }
 
-/// Free space for whoever runs the server, where the data lies.
+/// Returns a probe for the space available to the server's user on the file system that contains
+/// `dir`.
 fn free_disk(dir: PathBuf) -> FreeDiskProbe {
     FreeDiskProbe::new(move || {
         let stats = rustix::fs::statvfs(&dir).ok()?;

@@ -1,11 +1,13 @@
-//! How much memory the process may take: the machine's, or what its control groups leave it, as a container's limit or systemd's `MemoryMax`.
+//! Determines how much memory the process may use: the machine's total, or a lower cgroup limit
+//! such as a container's limit or systemd's `MemoryMax`. The memory watermark is a fraction of
+//! this.
 
 use std::path::Path;
 
-/// Where nothing can be told.
+/// The value assumed if the machine's memory cannot be determined.
 const FALLBACK_BYTES: u64 = 1 << 30;
 
-/// Bytes of memory that this process may take.
+/// Returns the bytes of memory that this process may use.
 pub fn available() -> u64 {
     memory_limit(
         Path::new("/proc/meminfo"),
@@ -31,7 +33,8 @@ fn parse_mem_total(meminfo: &str) -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// The limits of the process's control group and of those that it is in. Only version 2 has one tree for everything, without a name (`0::/path`).
+/// Returns the memory limits of the process's cgroup and its ancestors. Only cgroup v2 is
+/// supported, whose unified hierarchy is listed as `0::/path`.
 fn cgroup_limits(own_cgroup: &str, groups: &Path) -> impl Iterator<Item = u64> {
     let path = own_cgroup
         .lines()
@@ -42,7 +45,7 @@ fn cgroup_limits(own_cgroup: &str, groups: &Path) -> impl Iterator<Item = u64> {
         .take_while(|group| group.starts_with(groups))
         .map(|group| group.join("memory.max"))
         .collect();
-    // Files that say `max`, or nothing, bound nothing.
+    // A missing file, or one that contains `max`, sets no limit.
     all.into_iter()
         .filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok())
 }
@@ -68,7 +71,7 @@ mod tests {
         fs::write(service.join("memory.max"), "max\n").unwrap();
         assert_eq!(now(), 4096 * 1024);
         fs::write(groups.join("system.slice/memory.max"), "2097152\n").unwrap();
-        assert_eq!(now(), 2_097_152, "a group around it bounds it, too");
+        assert_eq!(now(), 2_097_152, "a parent cgroup's limit also applies");
         fs::write(service.join("memory.max"), "1048576\n").unwrap();
         assert_eq!(now(), 1_048_576);
         fs::write(&own_cgroup, "0::/\n").unwrap();

@@ -1,9 +1,10 @@
-//! Closes the data folder to others on the machine, since messages and password hashes are in it.
+//! Restricts the permissions of the data directory at startup, because it contains messages and
+//! password hashes.
 //!
-//! Nothing that this process makes is for everybody, whatever umask it was started with. Earlier
-//! releases left that to whoever started them, so what is stored already is closed at each start. A
-//! folder that a group alone may enter beside its owner was opened to that group by somebody, for
-//! backups perhaps: the group keeps what it may do.
+//! Files that this process creates are never world-accessible, regardless of the inherited umask.
+//! Earlier releases relied on that umask, so existing files are restricted at each start too. If
+//! the directory is accessible to its group but not to others, an operator is assumed to have
+//! chosen that, for example for backups, and the group keeps its permissions.
 
 use rustix::fs::Mode;
 use rustix::process::{geteuid, umask};
@@ -14,34 +15,33 @@ use std::path::{Path, PathBuf};
 
 const GROUP: u32 = 0o070;
 const OTHERS: u32 = 0o007;
-/// Of folders like `/tmp`, which are everybody's.
+/// The sticky bit, set on shared directories such as `/tmp`.
 const STICKY: u32 = 0o1000;
 
-/// Closes a data folder and what is stored in it, if it is there, and from here on all that this
-/// process makes.
+/// Restricts an existing data directory and its stored files, and sets the umask for new files.
 pub(crate) fn restrict(data_dir: &Path) {
     let metadata = fs::metadata(data_dir);
     let mask = bits_to_clear(metadata.as_ref().map_or(0, Metadata::mode));
     let before = umask(Mode::RWXG | Mode::RWXO);
     umask(before | Mode::from_bits_truncate(mask));
     if metadata.is_err() {
-        // It will be made, or whoever needs it says why it cannot be.
+        // The directory is created later, and any failure is reported then.
         return;
     }
     let dir = data_dir.display();
     let mut restrictor = Restrictor::new(mask);
     if let Err(error) = restrictor.restrict_data_dir(data_dir) {
-        tracing::warn!(%dir, %error, "other users of this machine may be able to read stored data");
+        tracing::warn!(%dir, %error, "failed to restrict data directory permissions; other local users may be able to read stored data");
     }
     if let Some(path) = restrictor.first_denied {
-        tracing::warn!(path = %path.display(), "others can read this, and it belongs to another user: give all that is in the data folder to the node's user");
+        tracing::warn!(path = %path.display(), "file is readable by other users and owned by another user; change the owner of the data directory's contents to the node's user");
     }
     if restrictor.changed > 0 {
-        tracing::info!(%dir, changed = restrictor.changed, "the data folder is closed to other users of this machine");
+        tracing::info!(%dir, changed = restrictor.changed, "restricted data directory permissions");
     }
 }
 
-/// The rights that nobody has to what is stored in a folder of this mode.
+/// Returns the permission bits to clear from the contents of a directory with this mode.
 fn bits_to_clear(dir_mode: u32) -> u32 {
     if dir_mode & OTHERS == 0 && dir_mode & GROUP != 0 {
         OTHERS
@@ -50,13 +50,13 @@ fn bits_to_clear(dir_mode: u32) -> u32 {
     }
 }
 
-/// Takes rights away from files and folders.
+/// Clears permission bits from files and directories.
 struct Restrictor {
-    /// The rights that are taken.
+    /// The permission bits to clear.
     mask: u32,
-    /// How many had any of them.
+    /// The number of files and directories changed.
     changed: usize,
-    /// The first that belongs to somebody else.
+    /// The first path that could not be changed because another user owns it.
     first_denied: Option<PathBuf>,
 }
 
@@ -69,24 +69,25 @@ impl Restrictor {
         }
     }
 
-    /// Closes the stored files in a data folder, and the folder itself.
+    /// Restricts the storage's files in a data directory, and the directory itself.
     fn restrict_data_dir(&mut self, data: &Path) -> Result<()> {
         for entry in fs::read_dir(data)? {
             let entry = entry?;
-            // Other files beside them are none of ours.
+            // Leave files alone that Warren did not create.
             if entry.file_name().to_str().is_some_and(is_storage_file) {
                 self.restrict_tree(&entry.path())?;
             }
         }
         let dir = fs::metadata(data)?;
-        // One that is everybody's, or a container's volume, may stay open: what is in it is closed.
+        // A shared directory or a container volume may stay accessible, since its contents are
+        // restricted.
         if dir.mode() & STICKY == 0 && dir.uid() == geteuid().as_raw() {
             self.restrict_path(data, &dir)?;
         }
         Ok(())
     }
 
-    /// A file, or a folder with all that is in it.
+    /// Restricts a file, or a directory recursively. Symbolic links are skipped.
     fn restrict_tree(&mut self, path: &Path) -> Result<()> {
         let metadata = fs::symlink_metadata(path)?;
         if metadata.is_symlink() {
@@ -116,7 +117,7 @@ impl Restrictor {
     }
 }
 
-/// Whether the storage, or what sets damaged data aside, makes files or folders of this name.
+/// Whether the storage engine or the quarantine creates files or directories with this name.
 fn is_storage_file(name: &str) -> bool {
     const NAMES: [&str; 7] = [
         "CURRENT",
@@ -153,7 +154,7 @@ mod tests {
         "000007.sst",
     ];
 
-    /// A data folder of this mode, and in it what everybody may read.
+    /// Creates a data directory with this mode and world-readable contents.
     fn data_dir(own: u32) -> tempfile::TempDir {
         let data = tempfile::tempdir().unwrap();
         let path = |name| data.path().join(name);
@@ -174,7 +175,7 @@ mod tests {
         for (own, own_after, file, inner) in [
             (0o755, 0o700, 0o600, 0o700),
             (0o700, 0o700, 0o600, 0o700),
-            // Somebody has opened it to a group.
+            // An operator has granted access to a group.
             (0o2750, 0o2750, 0o640, 0o750),
             (0o1777, 0o1777, 0o600, 0o700),
         ] {

@@ -1,8 +1,10 @@
-//! A file by which a data folder shows that it is a copy of itself.
+//! The copy marker: a file by which a node detects at startup that its data directory is a copy,
+//! such as a restored backup.
 //!
-//! The file says when it was made, as its file system has it, or else which inode it is. No program
-//! that copies files can keep either. It is made anew at each start and each stop in order, so that a
-//! copy shows also if it is written over the files that are there. A snapshot of a volume or of a machine keeps both.
+//! The file contains its own creation time, or its inode number if the file system records none. No
+//! copying tool can preserve either. The marker is recreated at each start and each graceful stop,
+//! so a copy is detected even if it was written over the existing files. Volume and machine
+//! snapshots preserve both values and are not detected.
 
 use futures::FutureExt as _;
 use std::fs::{self, File, Metadata};
@@ -14,10 +16,11 @@ use std::time::UNIX_EPOCH;
 use warren_node::Node;
 
 const MARKER_FILE: &str = "seal";
-/// Its name until it is whole.
+/// The temporary name used while the marker is written.
 const PARTIAL_FILE: &str = "seal.part";
 
-/// Whether the data was copied to where it is. Not so without a seal, which earlier releases lack.
+/// Whether the data directory is a copy. Returns false if there is no marker, since earlier
+/// releases did not write one.
 pub(crate) fn is_copy(data_dir: &Path) -> bool {
     let path = data_dir.join(MARKER_FILE);
     match fs::read(&path) {
@@ -28,16 +31,16 @@ pub(crate) fn is_copy(data_dir: &Path) -> bool {
     }
 }
 
-/// Seals the data as soon as it has all that the node may have promised. A node that starts again
-/// before that is on a copy again.
+/// Renews the marker once the data is known to contain everything that the node may have
+/// acknowledged. If the node restarts before that, its data still counts as a copy.
 pub(crate) async fn renew_when_complete(node: Arc<Node>, data_dir: PathBuf) {
     node.metadata().wait_data_complete().await;
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || renew(&data_dir)).await {
-        tracing::warn!(%error, "the data folder cannot be sealed: a copy of it may not be known for one");
+        tracing::warn!(%error, "failed to write the copy marker; a restored copy of the data directory may go undetected");
     }
 }
 
-/// Seals the data of a node that has stopped, unless it is still a copy that may lack something.
+/// Renews the marker of a stopped node, unless its data is still a possibly incomplete copy.
 pub(crate) async fn renew_if_complete(node: Arc<Node>, data_dir: PathBuf) {
     if node
         .metadata()
@@ -59,7 +62,7 @@ fn renew(data_dir: &Path) -> Result<()> {
 }
 
 fn file_identity(file: &Metadata) -> String {
-    // Inodes come second, since those of removed files are used again at once.
+    // The inode number is only a fallback, because inodes of deleted files are reused immediately.
     match file
         .created()
         .map(|created| created.duration_since(UNIX_EPOCH))
@@ -74,7 +77,7 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt as _;
 
-    /// A file system's clock stands still for milliseconds.
+    /// Waits for the file system's clock, which has a resolution of milliseconds, to advance.
     fn wait_for_clock_tick(data_dir: &Path) {
         let marker = fs::read(data_dir.join(MARKER_FILE)).unwrap();
         let now = || file_identity(&tempfile::tempfile_in(data_dir).unwrap().metadata().unwrap());
@@ -86,7 +89,10 @@ mod tests {
         let within = tempfile::tempdir().unwrap();
         let [data_dir, moved] = ["data", "moved"].map(|name| within.path().join(name));
         fs::create_dir(&data_dir).unwrap();
-        assert!(!is_copy(&data_dir), "as an earlier release has left it");
+        assert!(
+            !is_copy(&data_dir),
+            "a directory without a marker is not a copy"
+        );
         renew(&data_dir).unwrap();
         wait_for_clock_tick(&data_dir);
         fs::rename(&data_dir, &moved).unwrap();

@@ -1,5 +1,8 @@
-//! Names in certificates, as RabbitMQ writes them: `CN=name,O=organisation`, the most specific part
-//! first (RFC 4514), and the users that they stand for.
+//! Formats the names in X.509 certificates as RabbitMQ does, and maps client certificates to user
+//! names for `EXTERNAL` logins.
+//!
+//! Distinguished names follow RFC 4514, with the most specific part first:
+//! `CN=name,O=organisation`.
 
 use crate::config::LoginFrom;
 use std::time::{Duration, SystemTime};
@@ -9,20 +12,20 @@ use x509_parser::prelude::{FromDer as _, X509Certificate, X509Name};
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::AttributeTypeAndValue;
 
-/// The names that are reported of a certificate.
+/// The fields of a certificate that are shown to operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateInfo {
     /// The subject's distinguished name.
     pub subject: String,
-    /// The issuer's.
+    /// The issuer's distinguished name.
     pub issuer: String,
-    /// From when to when it is valid.
+    /// The validity period, formatted as `start - end`.
     pub validity: String,
-    /// The last moment at which it is.
+    /// The end of the validity period.
     pub not_after: SystemTime,
 }
 
-/// Reads a certificate in DER form. None if it is none.
+/// Parses a DER certificate. Returns `None` if it is malformed.
 pub fn read(certificate: &[u8]) -> Option<CertificateInfo> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let validity = certificate.validity();
@@ -39,8 +42,9 @@ pub fn read(certificate: &[u8]) -> Option<CertificateInfo> {
     })
 }
 
-/// The users that a certificate may log in as, the one first that RabbitMQ takes it for: another is
-/// what earlier releases made of the same name, and stands where there is no user of the first.
+/// Returns the user names that a certificate may log in as, in order of preference. The first is
+/// the name that RabbitMQ derives. A second one is the spelling of earlier Warren releases, used if
+/// no user has the first name.
 pub fn user_names(certificate: &[u8], login_from: LoginFrom) -> Vec<String> {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
         return Vec::new();
@@ -64,17 +68,17 @@ pub fn user_names(certificate: &[u8], login_from: LoginFrom) -> Vec<String> {
     users
 }
 
-/// How a distinguished name is written.
+/// How a distinguished name is formatted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum NameStyle {
-    /// As RabbitMQ does.
+    /// As RabbitMQ formats it.
     RabbitMq,
-    /// As earlier releases did, which had other names for some kinds, and left what is beyond ASCII
-    /// as it is.
+    /// As earlier Warren releases formatted it: some attribute types have other names, and
+    /// non-ASCII characters are not escaped.
     Legacy,
 }
 
-/// RabbitMQ's names of what a distinguished name is made of; others are written as numbers.
+/// RabbitMQ's names for attribute types, by OID. Other types are written as their OID.
 const ATTRIBUTE_NAMES: [(&str, &str); 16] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.4", "SN"),
@@ -126,12 +130,12 @@ fn format_name(name: &X509Name<'_>, style: NameStyle) -> String {
     parts.join(",")
 }
 
-/// The text of any of ASN.1's string types. None if it is something else.
+/// Decodes a value of any ASN.1 string type. Returns `None` for other types.
 fn decode_string(value: &AttributeTypeAndValue<'_>) -> Option<String> {
     let value = value.attr_value();
     let data = value.data;
     match value.tag() {
-        // Its own alphabet is used by nobody; what stands there is Latin-1.
+        // In practice these strings contain Latin-1, not the T.61 character set.
         Tag::T61String => Some(data.iter().copied().map(char::from).collect()),
         Tag::BmpString => {
             let (units, rest) = data.as_chunks::<2>();
@@ -151,8 +155,8 @@ fn decode_string(value: &AttributeTypeAndValue<'_>) -> Option<String> {
     }
 }
 
-/// A character that a reader would misread gets a backslash; one that is not printable ASCII is
-/// written as bytes, and so is `~`, since RabbitMQ does it.
+/// Escapes the special characters of RFC 4514 with a backslash. In RabbitMQ's style, `~` and all
+/// characters outside printable ASCII are written as hexadecimal bytes.
 fn escape(text: &str, style: NameStyle) -> String {
     let last = text.chars().count().saturating_sub(1);
     let mut out = String::with_capacity(text.len());
@@ -172,7 +176,7 @@ fn escape(text: &str, style: NameStyle) -> String {
     out
 }
 
-/// As in `2030-01-31T12:00:00Z`.
+/// Formats a time like `2030-01-31T12:00:00Z`.
 fn format_time(time: ASN1Time) -> String {
     let time = time.to_datetime();
     let (date, (hour, minute, second)) = (time.date(), time.to_hms());
@@ -185,7 +189,7 @@ mod tests {
     use rcgen::string::{BmpString, TeletexString};
     use rcgen::{CertificateParams, DnType, DnValue, KeyPair, PKCS_ED25519};
 
-    /// A certificate with this subject.
+    /// Creates a self-signed certificate with this subject.
     fn certificate(subject: &[(DnType, DnValue)]) -> Vec<u8> {
         let mut parameters = CertificateParams::default();
         parameters.distinguished_name = rcgen::DistinguishedName::new();
@@ -225,7 +229,7 @@ mod tests {
         assert!(user_names(b"no certificate", LoginFrom::DistinguishedName).is_empty());
     }
 
-    /// Compared with what RabbitMQ's own code makes of such a certificate.
+    /// The expected name is the output of RabbitMQ's own code for such a certificate.
     #[test]
     fn attribute_names_and_escaping_match_rabbitmq() {
         let teletex = TeletexString::try_from("J~rg").unwrap();

@@ -1,8 +1,9 @@
-//! TLS for clients: AMQPS and HTTPS, with certificates that can be replaced while connections go on.
+//! TLS for AMQPS and HTTPS clients, with certificates that can be replaced without a restart.
 //!
-//! Flow: [`ClientTls::load`] reads the files and refuses what clients could not use; [`ClientTls::accept`] makes one handshake with the files as they
-//! were read last; [`ClientTls::watch`] reads them again on SIGHUP and when they change. Connections keep what they were accepted with. Files that
-//! cannot be used change nothing: the log says why, and what was read before stays.
+//! [`ClientTls::load`] reads and validates the files. [`ClientTls::accept`] performs a handshake
+//! with the most recently loaded certificates. [`ClientTls::watch`] reloads them on SIGHUP and when
+//! the files change. Existing connections are unaffected by a reload. If a reload fails, the error
+//! is logged and the previous certificates stay in use.
 
 use crate::config::{ClientTlsSection, TlsVersion, VerifyMode};
 use crate::subject;
@@ -24,15 +25,15 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use warren_node::{Certificate, Node, TlsPeer};
 
-/// For the handshake; a client that does not get on with it is dropped.
+/// A client that does not complete the handshake within this time is disconnected.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between looks at the files.
+/// How often the files are checked for changes.
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Why the files cannot be used.
+/// Why the `[client_tls]` files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientTlsError {
-    /// A file cannot be read, or is not what it should be.
+    /// A file is unreadable or has invalid contents.
     #[error("[client_tls] {key} = {path}: {problem}")]
     File {
         /// The key in the configuration.
@@ -42,10 +43,10 @@ pub enum ClientTlsError {
         /// A description of the problem.
         problem: String,
     },
-    /// The files do not go together.
+    /// The certificate and the private key are unusable or do not match.
     #[error("[client_tls] certificate and key: {0}")]
     Pair(rustls::Error),
-    /// The CA's certificates cannot be used to check clients.
+    /// The CA certificates cannot be used to verify clients.
     #[error("[client_tls] ca = {path}: {problem}")]
     Authority {
         /// The file.
@@ -55,17 +56,17 @@ pub enum ClientTlsError {
     },
 }
 
-/// The TLS side of the listeners for clients.
+/// The reloadable TLS configuration of the client listeners.
 #[derive(Debug)]
 pub struct ClientTls {
     section: ClientTlsSection,
-    /// The folder that the section's paths are relative to.
+    /// The directory that the section's paths are relative to.
     config_dir: PathBuf,
     current: RwLock<LoadedTls>,
     links: Vec<Certificate>,
 }
 
-/// The files as they were read last.
+/// The result of the last successful load.
 #[derive(Clone, Debug)]
 struct LoadedTls {
     config: Arc<ServerConfig>,
@@ -74,7 +75,8 @@ struct LoadedTls {
 }
 
 impl ClientTls {
-    /// Reads the files of a section. `links` are the node's other certificates, to be told with these.
+    /// Loads the files named in `section`. `links` are the node's peer link certificates, which are
+    /// reported together with these.
     pub fn load(
         section: ClientTlsSection,
         config_dir: PathBuf,
@@ -89,25 +91,23 @@ impl ClientTls {
         })
     }
 
-    /// Tells the node of its certificates, for health checks.
+    /// Passes all certificates to the node, for its expiry health checks.
     pub fn report_certificates(&self, node: &Node) {
         let own = self.current.read().certificates.clone();
         node.set_certificates(self.links.iter().cloned().chain(own).collect());
     }
 
-    /// Makes the handshake of a connection.
+    /// Performs the TLS handshake on a new connection.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let config = self.current.read().config.clone();
         let handshake = TlsAcceptor::from(config).accept(stream);
         tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
-            .map_err(|_| {
-                io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long")
-            })?
+            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out"))?
     }
 
-    /// The peer as the handshake shows it. Of the users that a certificate may stand for it is the
-    /// first that there is.
+    /// Describes the client of a completed handshake. Its user is the first of the certificate's
+    /// candidate names for which `is_user` is true, or else the first candidate.
     pub fn peer(&self, stream: &TlsStream<TcpStream>, is_user: impl Fn(&str) -> bool) -> TlsPeer {
         let (_, connection) = stream.get_ref();
         let version = connection.protocol_version();
@@ -136,7 +136,7 @@ impl ClientTls {
         peer
     }
 
-    /// Reads the files again on SIGHUP and when they have changed, until it is dropped.
+    /// Reloads the files on SIGHUP and when they change, until the future is dropped.
     pub async fn watch(&self, node: &Node) -> io::Result<()> {
         use tokio::signal::unix::{SignalKind, signal};
         let mut hangup = signal(SignalKind::hangup())?;
@@ -153,13 +153,14 @@ impl ClientTls {
                 Ok(loaded) => {
                     *self.current.write() = loaded;
                     self.report_certificates(node);
-                    tracing::info!("certificates for clients were read again");
+                    tracing::info!("reloaded client TLS certificates");
                 }
                 Err(error) => {
-                    // Said once for each change.
+                    // Record the new modification times, so that the error is logged once per
+                    // change.
                     self.current.write().modified_times =
                         modified_times(&self.section, &self.config_dir);
-                    tracing::error!(%error, "certificates for clients cannot be read again: those read before stay in use");
+                    tracing::error!(%error, "failed to reload client TLS certificates; keeping the previous ones");
                 }
             }
         }
@@ -184,7 +185,7 @@ fn modified_times(section: &ClientTlsSection, config_dir: &Path) -> Vec<Option<S
 }
 
 fn read(section: &ClientTlsSection, config_dir: &Path) -> Result<LoadedTls, ClientTlsError> {
-    // Before the files: what changes meanwhile is read again.
+    // Take the times before reading, so that a concurrent change triggers another reload.
     let modified_times = modified_times(section, config_dir);
     let provider = Arc::new(ring::default_provider());
     let path = config_dir.join(&section.certificate);
@@ -193,8 +194,8 @@ fn read(section: &ClientTlsSection, config_dir: &Path) -> Result<LoadedTls, Clie
     let private = PrivateKeyDer::from_pem_file(&key).map_err(|error| ClientTlsError::File {
         key: "key",
         path: key,
-        // The error does not show what is in the file.
-        problem: format!("no private key in PEM form can be read: {error}"),
+        // The error does not include the file's contents, so it cannot leak the key.
+        problem: format!("failed to read a PEM private key: {error}"),
     })?;
     let own = CertifiedKey::from_der(chain, private, &provider).map_err(ClientTlsError::Pair)?;
     let versions: &[&SupportedProtocolVersion] = match section.min_version {
@@ -225,18 +226,18 @@ fn certificates(
     })
 }
 
-/// All certificates in a PEM file, or what is wrong with it.
+/// Reads all certificates in a PEM file. The error describes the problem.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let all = CertificateDer::pem_file_iter(path)
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| format!("no certificates in PEM form can be read: {error}"))?;
+        .map_err(|error| format!("failed to read PEM certificates: {error}"))?;
     if all.is_empty() {
-        return Err("there is no certificate in PEM form in it".into());
+        return Err("the file contains no PEM certificate".into());
     }
     Ok(all)
 }
 
-/// The certificates of a file as operators see them.
+/// Summarizes the certificates of a file for display and expiry checks.
 pub fn describe(chain: &[CertificateDer<'_>], path: &Path) -> Vec<Certificate> {
     let known = chain
         .iter()

@@ -1,7 +1,8 @@
-//! Spans that go to a collector: OTLP over HTTP or HTTPS, in protobuf.
+//! Exports spans to an OpenTelemetry collector, using OTLP with protobuf over HTTP or HTTPS.
 //!
-//! Spans that have ended wait in a queue of bounded length for a thread of their own, which sends them in batches. When the collector is slow or away, what
-//! the queue has no room for is dropped, and nothing else waits. The log says when sending begins to fail and when it works again.
+//! Finished spans wait in a bounded queue, and a dedicated thread sends them in batches. If the
+//! collector is slow or unreachable, excess spans are dropped and no other task is blocked. The log
+//! records when exporting starts to fail and when it recovers.
 
 use async_trait::async_trait;
 use opentelemetry::KeyValue;
@@ -20,31 +21,31 @@ use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use crate::config::ConfigFile;
 use crate::tls::read_certificates;
 
-/// How long the collector may take to take a batch.
+/// Timeout for sending one batch to the collector.
 const SEND_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long spans wait for others to be sent with.
+/// How long spans wait to be batched.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
-/// Spans that wait; more are dropped.
+/// Maximum queued spans. Further ones are dropped.
 const QUEUED_SPANS_MAX: usize = 2048;
-/// Spans that are sent together.
+/// Maximum spans per batch.
 const BATCH_MAX: usize = 512;
-/// The largest answer of a collector that is read.
+/// Maximum size of a response from the collector.
 const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
-/// How long the last spans may take when the node stops.
+/// Timeout for sending the remaining spans when the node stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether a collector could be at an address.
+/// Whether `endpoint` is an HTTP or HTTPS URL with a host.
 pub(crate) fn is_valid_endpoint(endpoint: &str) -> bool {
     let uri: Result<Uri, _> = endpoint.parse();
     uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some())
 }
 
-/// The traces of a node that exports them.
+/// The node's span exporter.
 pub(crate) struct TraceExporter(SdkTracerProvider);
 
 impl TraceExporter {
-    /// The exporter that sends spans where the configuration says; none if it says nothing. The
-    /// path of the CA is relative to `beside`.
+    /// Creates the configured exporter, or returns `None` if no endpoint is set. The CA path is
+    /// relative to `config_dir`.
     pub(crate) fn from_config(
         file: &ConfigFile,
         config_dir: &Path,
@@ -86,15 +87,15 @@ impl TraceExporter {
         &self.0
     }
 
-    /// Sends what waits, if that can be done soon.
+    /// Sends the queued spans, waiting at most `FLUSH_TIMEOUT`.
     pub(crate) fn finish(self) {
         if let Err(error) = self.0.shutdown_with_timeout(FLUSH_TIMEOUT) {
-            tracing::info!(%error, "the last spans were not sent");
+            tracing::info!(%error, "failed to export the remaining spans at shutdown");
         }
     }
 }
 
-/// Sends batches, on the thread that they are gathered on.
+/// A blocking HTTP client for the collector. It runs on the batch processor's thread.
 #[derive(Debug)]
 struct CollectorClient {
     agent: ureq::Agent,
@@ -125,11 +126,11 @@ impl CollectorClient {
     }
 }
 
-/// Trusts this CA, and nobody else.
+/// Builds a TLS configuration that trusts only this CA.
 fn tls_config_for_ca(ca: &Path) -> Result<TlsConfig, HttpError> {
     let roots = read_certificates(ca).map_err(|problem| {
         format!(
-            "tracing.otlp_ca: {} cannot be used: {problem}",
+            "tracing.otlp_ca: failed to load {}: {problem}",
             ca.display()
         )
     })?;
@@ -150,10 +151,10 @@ impl HttpClient for CollectorClient {
         let result = self.send(request);
         match &result {
             Ok(_) if self.is_failing.swap(false, Ordering::Relaxed) => {
-                tracing::info!(to, "spans are exported again");
+                tracing::info!(to, "span export recovered");
             }
             Err(error) if !self.is_failing.swap(true, Ordering::Relaxed) => {
-                tracing::warn!(to, %error, "spans cannot be exported: they are dropped until the collector takes them");
+                tracing::warn!(to, %error, "failed to export spans; dropping them until the collector recovers");
             }
             Ok(_) | Err(_) => {}
         }
@@ -188,7 +189,7 @@ mod tests {
                 .unwrap()
                 .is_none()
         );
-        // A port that was just free and is closed again.
+        // Find a free port and close it, so that connections are refused.
         let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = closed.local_addr().unwrap();
         drop(closed);

@@ -1,4 +1,8 @@
-//! The command line: global options, and one enum of nouns.
+//! Command-line definition: the global options and the top-level subcommands.
+//!
+//! Commands have the form `warrenctl NOUN VERB`; each noun's module defines its verbs. The doc
+//! comments on these types are the `--help` text. Tests check that every command has an example and
+//! that every command line in the manual parses.
 
 use std::time::Duration;
 
@@ -12,53 +16,55 @@ use crate::commands::{
     policy, queue, ring, routing, topic_permission, user, vhost,
 };
 
-/// Look at and administer a Warren cluster through the HTTP API of any of its nodes.
+/// Inspect and manage a Warren cluster through the HTTP API of any node.
 #[derive(Debug, Parser)]
 #[command(name = "warrenctl", version, after_help = EXIT_CODES, arg_required_else_help = true)]
 pub struct Arguments {
-    /// Where and as whom to ask.
+    /// Node address and credentials.
     #[command(flatten)]
     pub connection: ConnectionOptions,
-    /// How to print the answer.
+    /// Output format.
     #[arg(long, global = true, value_enum, default_value_t = Format::Table)]
     pub output: Format,
-    /// Of a list, only these columns, in this order.
+    /// Show only these columns of a list, in this order.
     #[arg(long, global = true, value_delimiter = ',', value_name = "NAME,…")]
     pub columns: Vec<String>,
-    /// Sort a list by a column; with a minus before it, from the greatest on.
+    /// Sort a list by COLUMN; prefix it with a minus sign for descending order.
     #[arg(long, global = true, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
-    /// Print only what was asked for: no headings, no word about what was done.
+    /// Suppress headers and status messages.
     #[arg(long, short, global = true)]
     pub quiet: bool,
-    /// Delete, purge, close, drain and overwrite without asking first.
+    /// Delete, purge, close, drain and overwrite without a confirmation prompt.
     #[arg(long, short, global = true)]
     pub yes: bool,
-    /// Look again every so many seconds, until interrupted; of commands that only look.
+    /// Repeat every SECONDS until interrupted (read-only commands).
     #[arg(long, global = true, value_name = "SECONDS", value_parser = seconds)]
     pub watch: Option<Duration>,
-    /// Give a node so long to take the connection and to begin its answer [default: 2, and 15 for changes, 130 for definitions].
+    /// Timeout for connecting and for the first response byte [default: 2; 15 for changes, 130 for
+    /// definitions].
     #[arg(long, global = true, value_name = "SECONDS", value_parser = seconds)]
     pub deadline: Option<Duration>,
-    /// The extra options of rabbitmqctl's commands.
+    /// Additional options of the rabbitmqctl-compatible commands.
     #[arg(skip)]
     pub alike: alias::Options,
-    /// Whether the command line has a password to log in with, and not whose: it may be meant for another user.
+    /// Whether the command line has `--password` but no `--user`. The operator may then have meant
+    /// the password for the user being created or changed.
     #[arg(skip)]
     pub lone_password: bool,
-    /// The noun to act on.
+    /// The command to run.
     #[command(subcommand)]
     pub noun: Noun,
 }
 
-const EXIT_CODES: &str = "Exit codes: 0 done, 64 usage, 65 the request is wrong, 69 node or API unavailable, 70 the cluster broke an \
-invariant, 66 input cannot be read, 74 cannot write the answer, 76 not Warren's API, 77 user or permission, 78 address unusable.
+const EXIT_CODES: &str = "Exit codes: 0 success, 64 usage error, 65 invalid request, 69 node or API unavailable, 70 server error or violated \
+invariant, 66 cannot read input, 74 cannot write output, 76 not Warren's API, 77 login or permission refused, 78 invalid address or profile.
 
 Example: warrenctl --url http://127.0.0.1:15673 cluster status";
 
-/// A time in seconds.
+/// Parses a duration in seconds, at least 0.1.
 pub fn seconds(text: &str) -> Result<Duration, String> {
-    let invalid = || "a number of seconds from 0.1 on".to_owned();
+    let invalid = || "expected a number of seconds, at least 0.1".to_owned();
     let seconds: f64 = text.parse().map_err(|_| invalid())?;
     let duration = Duration::try_from_secs_f64(seconds).map_err(|_| invalid())?;
     if duration < Duration::from_millis(100) {
@@ -67,10 +73,11 @@ pub fn seconds(text: &str) -> Result<Duration, String> {
     Ok(duration)
 }
 
-/// How many similar commands are worth reading.
+/// Maximum number of subcommands suggested after a typo.
 const SUGGESTIONS_MAX: usize = 3;
 
-/// The error with the few commands that are most like what was written, the nearest first: clap names all that are somewhat like it, the nearest last.
+/// Keeps only the closest subcommand suggestions in `error`, best match first. By default clap
+/// lists every similar name, best match last.
 pub fn rank_suggestions(mut error: clap::Error) -> clap::Error {
     let kind = ContextKind::SuggestedSubcommand;
     if let Some(ContextValue::Strings(names)) = error.get(kind) {
@@ -81,13 +88,13 @@ pub fn rank_suggestions(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// The whole command line.
+/// Builds the complete clap command, including the rabbitmqctl options.
 pub fn command() -> clap::Command {
     alias::add_common_options(Arguments::command())
 }
 
 impl Arguments {
-    /// The arguments on the command line.
+    /// Extracts the arguments from parsed matches.
     pub fn from_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
         let mut arguments = Self::from_arg_matches(matches)?;
         arguments.alike = alias::parse_common_options(matches)?;
@@ -98,7 +105,7 @@ impl Arguments {
     }
 }
 
-/// The node that is asked, and the user that asks.
+/// The node to connect to and the credentials to use.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ConnectionOptions {
     /// HTTP address of any node of the cluster [default: http://127.0.0.1:15672].
@@ -107,16 +114,17 @@ pub struct ConnectionOptions {
     /// User name [default: guest].
     #[arg(long, global = true, env = "WARREN_USER")]
     pub user: Option<String>,
-    /// Password [default: guest]; the environment variable and profiles keep it out of the process list.
+    /// Password [default: guest]; use the environment variable or a profile to keep it out of the
+    /// process list.
     #[arg(long, global = true, env = "WARREN_PASSWORD", hide_env_values = true)]
     pub password: Option<String>,
-    /// CA of the nodes' certificates, in PEM form, for https.
+    /// PEM file with the CA that signed the nodes' certificates; required for https.
     #[arg(long, global = true, env = "WARREN_CA", value_name = "FILE")]
     pub ca: Option<std::path::PathBuf>,
-    /// Take what is not said here from the profile of this name.
+    /// Read unspecified connection options from this profile.
     #[arg(long, global = true, env = "WARREN_PROFILE", value_name = "NAME")]
     pub profile: Option<String>,
-    /// The file with the profiles [default: ~/.config/warren/profiles.toml].
+    /// Profiles file [default: ~/.config/warren/profiles.toml].
     #[arg(long, global = true, env = "WARREN_PROFILES", value_name = "FILE")]
     pub profiles: Option<std::path::PathBuf>,
 }
@@ -124,99 +132,99 @@ pub struct ConnectionOptions {
 /// Output formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// Aligned columns, for people.
+    /// Aligned columns.
     Table,
-    /// The API's own JSON, for programs.
+    /// JSON as returned by the API.
     Json,
-    /// Comma-separated values with a heading.
+    /// Comma-separated values with a header row.
     Csv,
-    /// Columns divided by tabs, as rabbitmqctl has them.
+    /// Tab-separated columns, as printed by rabbitmqctl.
     #[value(skip)]
     Tabs,
 }
 
-/// The nouns to act on; each noun's verbs are in its own module.
+/// Top-level subcommands. Each noun's verbs are defined in its own module.
 #[derive(Debug, Subcommand)]
 pub enum Noun {
-    /// The nodes and the metadata group's leader.
+    /// Create a cluster, show its status, and add, drain or remove nodes.
     #[command(subcommand)]
     Cluster(cluster::Verb),
-    /// The placement ring: which node owns which shards.
+    /// Inspect and rebalance the placement of shards on nodes.
     #[command(subcommand)]
     Ring(ring::Verb),
-    /// The replicated routing table.
+    /// Compare routing tables across nodes and explain how a message is routed.
     #[command(subcommand)]
     Routing(routing::Verb),
-    /// Exchanges.
+    /// Manage exchanges.
     #[command(subcommand)]
     Exchange(exchange::Verb),
-    /// Queues.
+    /// Manage queues.
     #[command(subcommand)]
     Queue(queue::Verb),
-    /// Bindings.
+    /// Manage bindings.
     #[command(subcommand)]
     Binding(binding::Verb),
-    /// Virtual hosts.
+    /// Manage virtual hosts.
     #[command(subcommand)]
     Vhost(vhost::Verb),
-    /// Users, their passwords and tags.
+    /// Manage users, their passwords and their tags.
     #[command(subcommand)]
     User(user::Verb),
-    /// Users' permissions in virtual hosts.
+    /// Manage user permissions in virtual hosts.
     #[command(subcommand)]
     Permission(permission::Verb),
-    /// Which routing keys users may use with topic exchanges.
+    /// Restrict the routing keys that users may use with topic exchanges.
     #[command(subcommand)]
     TopicPermission(topic_permission::Verb),
-    /// Arguments for all queues and exchanges whose names match.
+    /// Manage policies, which apply settings to queues and exchanges by name pattern.
     #[command(subcommand)]
     Policy(policy::Verb),
-    /// Bounds that operators set to policies.
+    /// Manage operator policies, which cap the values of policies.
     #[command(subcommand)]
     OperatorPolicy(policy::Verb),
-    /// How many connections, queues and channels virtual hosts and users may have.
+    /// Manage connection, queue and channel limits of virtual hosts and users.
     #[command(subcommand)]
     Limit(limit::Verb),
-    /// Parameters: JSON under a name, of the cluster or of a component in a virtual host.
+    /// Manage global parameters and the component parameters of virtual hosts.
     #[command(subcommand)]
     Parameter(parameter::Verb),
-    /// Client connections.
+    /// List and close client connections.
     #[command(subcommand)]
     Connection(connection::Verb),
-    /// Channels of client connections.
+    /// Inspect channels.
     #[command(subcommand)]
     Channel(channel::Verb),
-    /// Consumers.
+    /// List consumers.
     #[command(subcommand)]
     Consumer(consumer::Verb),
-    /// The nodes' processes.
+    /// Show the state and resource usage of nodes.
     #[command(subcommand)]
     Node(node::Verb),
-    /// Single messages: for tests and for looking into things.
+    /// Publish, inspect and move messages, for testing and troubleshooting.
     #[command(subcommand)]
     Message(message::Verb),
-    /// Everything that is declared, as one file.
+    /// Export and import definitions.
     #[command(subcommand)]
     Definitions(definitions::Verb),
-    /// Run a health check of the node.
+    /// Run a health check on the node.
     Check(check::Options),
-    /// Passwords for definitions files.
+    /// Hash passwords for definitions files.
     #[command(subcommand)]
     Password(password::Verb),
-    /// Certificates for the links between nodes, and for clients.
+    /// Generate TLS certificates for nodes and clients.
     #[command(subcommand)]
     Cert(cert::Verb),
-    /// The log of a node.
+    /// Read a node's log.
     #[command(subcommand)]
     Log(log::Verb),
-    /// A node's configuration file.
+    /// Print an example configuration file.
     #[command(subcommand)]
     Config(config::Verb),
-    /// Write manual pages.
+    /// Generate manual pages.
     Manual(manual::Options),
-    /// Print completions for a shell.
+    /// Print a shell completion script.
     Completions(completions::Options),
-    /// The common commands by rabbitmqctl's names.
+    /// Commands compatible with rabbitmqctl.
     #[command(flatten)]
     Alias(alias::Command),
 }
@@ -225,7 +233,8 @@ pub enum Noun {
 mod tests {
     use super::*;
 
-    /// The words of a command as a shell divides them, up to a comment or to where its input and output go.
+    /// Splits a command line into words as a shell would, stopping at a comment, redirection or
+    /// pipe.
     fn shell_words(line: &str) -> Vec<String> {
         let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
         for c in line.chars() {
@@ -245,7 +254,7 @@ mod tests {
         words
     }
 
-    /// Which command a line calls, by the last of its names; or why it is refused.
+    /// Parses a command line and returns the name of its innermost subcommand.
     fn parse_verb(line: &str) -> Result<String, clap::Error> {
         let matches = command().try_get_matches_from(shell_words(line))?;
         Arguments::from_matches(&matches)?;
@@ -283,7 +292,7 @@ mod tests {
         for line in lines {
             if let Err(error) = parse_verb(line) {
                 use clap::error::ErrorKind;
-                // A noun alone stands for what can be done with it.
+                // The manual may name a noun without a verb to refer to the whole command group.
                 let names_a_noun =
                     error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
                 assert!(names_a_noun, "`{line}`: {error}");
@@ -294,7 +303,7 @@ mod tests {
     #[test]
     fn typo_suggests_closest_command_first() {
         let Err(error) = command().try_get_matches_from(["warrenctl", "list_quees"]) else {
-            unreachable!("there is no such command");
+            unreachable!("the misspelled command must not parse");
         };
         let error = rank_suggestions(error);
         let suggested = error.get(ContextKind::SuggestedSubcommand);
@@ -316,7 +325,7 @@ mod tests {
             let long = sub.get_long_about().map(ToString::to_string);
             assert!(long.is_none_or(|long| long.starts_with(&about)));
             let other = seen.insert(about, sub.get_name());
-            assert_eq!(other, None, "the same description as {}", sub.get_name());
+            assert_eq!(other, None, "duplicate description: {}", sub.get_name());
         }
     }
 
@@ -351,11 +360,11 @@ mod tests {
                 assert!(!examples.is_empty(), "`{path}` has no example in its help");
                 for example in examples {
                     let verb = parse_verb(example).unwrap_or_else(|error| {
-                        panic!("the example of `{path}`, `{example}`, is refused: {error}")
+                        panic!("the example of `{path}`, `{example}`, does not parse: {error}")
                     });
                     assert_eq!(verb, command.get_name(), "`{path}`: `{example}`");
                 }
-                // Such an argument would take the global one's value.
+                // An argument with the id of a global option would receive that option's value.
                 let mut own = command.get_arguments().map(clap::Arg::get_id);
                 let clash = own.find(|id| global.contains(id));
                 assert_eq!(clash, None, "`{path}` has a global option's name");

@@ -1,53 +1,55 @@
-//! Failures, and the exit code of `sysexits.h` that a script sees for each.
+//! The error type of all commands and its mapping to `sysexits.h` exit codes.
+//!
+//! Scripts depend on the exit codes, so they must not change.
 
-/// The exit code for a command line that cannot be understood.
+/// Exit code for an invalid command line.
 pub const EX_USAGE: u8 = 64;
 
-/// A command that did not do what was asked. The text says what, where, and what to do.
+/// A command failure. The message states what failed, the cause and the remedy.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Failure {
-    /// The node understood the request and says that it is wrong: no such queue, a bad argument.
+    /// The request is invalid, for example because of an unknown queue or a bad argument.
     #[error("{0}")]
     Data(String),
-    /// The node or its API cannot be reached, or does not serve now.
+    /// The node is unreachable or temporarily unable to serve the request.
     #[error("{0}")]
     Unavailable(String),
-    /// The cluster is in a state that it should never be in.
+    /// The node had an internal error, or the cluster violated an invariant.
     #[error("{0}")]
     Software(String),
-    /// Something answers at the address, but not Warren's HTTP API.
+    /// The server at the address does not speak Warren's HTTP API.
     #[error("{0}")]
     Protocol(String),
-    /// User and password do not fit.
+    /// The user name or password is wrong.
     #[error("{refused}; {hint}")]
     Login {
-        /// The refusal, which names the node and the user.
+        /// The error message, which names the node and the user.
         refused: String,
         /// The remedy.
         hint: &'static str,
     },
-    /// The user may not do this.
+    /// The user lacks a required permission.
     #[error("{0}")]
     NoPermission(String),
-    /// The address of the node is unusable as it was given.
+    /// The node address, CA file or profile is invalid.
     #[error("{0}")]
     Config(String),
-    /// The command line asks for something that does not fit together, or was not confirmed.
+    /// The command line is invalid, or the operator declined the confirmation prompt.
     #[error("{0}")]
     Usage(String),
-    /// Something that the command needs from this machine cannot be read.
+    /// A local input, such as a file or standard input, is unreadable or unusable.
     #[error("{0}")]
     Input(String),
-    /// A health check has failed.
+    /// A health check failed.
     #[error("{0}")]
     Unhealthy(String),
-    /// The answer could not be written to standard output.
-    #[error("cannot write the answer: {0}")]
+    /// Writing to standard output or to a file failed.
+    #[error("failed to write output: {0}")]
     Output(String),
 }
 
 impl Failure {
-    /// The process exit code for this failure.
+    /// Returns the process exit code for this failure.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(_) => EX_USAGE,

@@ -1,8 +1,15 @@
-//! `warrenctl`: the admin command line of a Warren cluster.
+//! `warrenctl`: the admin CLI of a Warren cluster.
 //!
-//! Flow: [`cli`] parses the command line, one module under [`commands`] per noun asks the node's HTTP API
-//! through [`client`], [`output`] prints a table or JSON, and [`failure`] turns what went wrong into one
-//! message and one exit code of `sysexits.h`. Nothing here keeps state; what cannot be undone asks first.
+//! [`cli`] parses the command line into `Arguments`. Each noun has a module in [`commands`], which
+//! receives a `Context` and calls a node's HTTP API through the `Client` in [`client`]. [`output`]
+//! prints the response as a table, JSON or CSV. Every error is a `Failure`, which [`failure`] maps
+//! to one message and one `sysexits.h` exit code.
+//!
+//! The program keeps no state between runs. Destructive commands prompt for confirmation, except
+//! under their rabbitmqctl names.
+//!
+//! The only workspace crate it depends on is `warren-certificates`; it reaches the broker through
+//! the public HTTP API alone.
 
 mod cli;
 mod client;
@@ -27,7 +34,7 @@ fn main() -> ExitCode {
     let (arguments, verb) = match parsed {
         Ok(parsed) => parsed,
         Err(error) => {
-            // Help and version arrive here as "errors" too, and are no failure.
+            // clap also reports `--help` and `--version` as errors; those must exit with 0.
             let code = if error.use_stderr() {
                 failure::EX_USAGE
             } else {
@@ -46,7 +53,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// The last word of a command, which says what is done.
+/// Returns the name of the innermost subcommand.
 fn verb(matches: &ArgMatches) -> &str {
     let (mut name, mut current) = ("", matches);
     while let Some((sub_name, sub_matches)) = current.subcommand() {

@@ -1,7 +1,8 @@
-//! How answers look: aligned tables for people, JSON for programs.
+//! Output formatting: aligned tables, indented trees, JSON, CSV and tab-separated values.
 //!
-//! A table's column is a JSON field by its own name, so that what the table shows can be found again in
-//! `--output json`. Cells never wrap; text that would break a line is escaped.
+//! Table columns are named after their JSON fields, so that every value can also be found in
+//! `--output json`. Cells never wrap, and control characters are escaped. A closed standard output
+//! is not an error; see `stdout_closed`.
 
 use std::io::{self, Write};
 
@@ -12,10 +13,11 @@ use serde_json::Value;
 use crate::cli::Format;
 use crate::failure::Failure;
 
-/// Whether whoever read the answer has gone.
+/// Set once a write to standard output has failed with a broken pipe.
 static STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
 
-/// Whether there is nobody left to write for: what goes on until it is interrupted ends then.
+/// Returns whether the reader has closed standard output. Commands that run until interrupted use
+/// this to stop.
 pub fn stdout_closed() -> bool {
     STDOUT_CLOSED.load(Ordering::Relaxed)
 }
@@ -29,7 +31,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// An empty table with these column names.
+    /// Creates an empty table with the given column names.
     pub fn new(columns: &[&str]) -> Self {
         Self {
             columns: columns.iter().map(ToString::to_string).collect(),
@@ -38,7 +40,7 @@ impl Table {
         }
     }
 
-    /// One row a JSON object, its cells the fields that the columns name.
+    /// Creates a table with one row per JSON object. Each column names a field of the objects.
     pub fn from_objects(columns: &[&str], objects: &[Value]) -> Self {
         let mut table = Self::new(columns);
         for object in objects {
@@ -51,7 +53,7 @@ impl Table {
         table
     }
 
-    /// Adds a row; a column is aligned to the right while all its cells are numbers.
+    /// Adds a row. A column is right-aligned if all its cells are numbers.
     pub fn push_row<'a>(&mut self, cells: impl IntoIterator<Item = &'a Value>) {
         let cells: Vec<&Value> = cells.into_iter().collect();
         for (numeric, cell) in self.numeric.iter_mut().zip(&cells) {
@@ -94,7 +96,8 @@ impl std::fmt::Display for Table {
     }
 }
 
-/// A value as one cell: `yes`/`no`, `-` for nothing, compact JSON for what has structure.
+/// Formats a value as a table cell: booleans as `yes` or `no`, null and empty collections as `-`,
+/// and other collections as compact JSON.
 pub fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
@@ -109,7 +112,7 @@ pub fn cell(value: &Value) -> String {
     }
 }
 
-/// A field as one cell, with units where the API counts milliseconds and bytes of nodes.
+/// Formats a field as a table cell, adding units to a node's uptime and byte counts.
 fn cell_with_units(name: &str, value: &Value) -> String {
     match (name, value.as_u64()) {
         ("uptime", Some(ms)) => format_duration(ms),
@@ -122,7 +125,7 @@ fn cell_with_units(name: &str, value: &Value) -> String {
     }
 }
 
-/// A time by its two greatest units.
+/// Formats milliseconds using the two most significant units.
 fn format_duration(ms: u64) -> String {
     let seconds = ms / 1000;
     let units = [
@@ -139,7 +142,7 @@ fn format_duration(ms: u64) -> String {
     shown.join(" ")
 }
 
-/// So many bytes, in the greatest unit of which there is one.
+/// Formats a byte count in the largest binary unit that it reaches.
 fn format_size(bytes: u64) -> String {
     const UNITS: [(u64, &str); 4] = [
         (1 << 40, "TiB"),
@@ -161,7 +164,7 @@ fn escaped(c: char) -> Vec<char> {
     }
 }
 
-/// Any JSON as indented text: the form of answers whose shape is a tree.
+/// Formats arbitrary JSON as an indented tree.
 pub fn format_tree(value: &Value) -> String {
     let mut text = String::new();
     write_tree(value, 0, &mut text);
@@ -211,7 +214,7 @@ fn write_tree(value: &Value, depth: usize, text: &mut String) {
     }
 }
 
-/// Whether a value fits a cell: a scalar, something empty, or a list of scalars.
+/// Returns whether a value fits in one cell: a scalar, an empty object or an array of scalars.
 fn fits_in_cell(value: &Value) -> bool {
     match value {
         Value::Array(items) => items
@@ -222,7 +225,8 @@ fn fits_in_cell(value: &Value) -> bool {
     }
 }
 
-/// The columns of a list of objects that a table can show: no field holds objects of its own, but for `arguments`.
+/// Returns the table columns for an array of objects, or `None` if any field other than `arguments`
+/// does not fit in a cell.
 fn flat_columns(items: &[Value]) -> Option<Vec<&str>> {
     let mut columns: Vec<&str> = Vec::new();
     for item in items {
@@ -238,7 +242,8 @@ fn flat_columns(items: &[Value]) -> Option<Vec<&str>> {
     (!columns.is_empty()).then_some(columns)
 }
 
-/// Prints a list: `columns` are those of a table, and narrow JSON only if they were `chosen`.
+/// Prints a list with the given `columns`. JSON output is restricted to them only if
+/// `columns_selected` is set.
 pub fn print_list(
     format: Format,
     rows: &[Value],
@@ -269,18 +274,19 @@ pub fn print_list(
     write(&text)
 }
 
-/// A field, also of an object within, as `queue.name`.
+/// Looks up a field by name or by a dotted path such as `queue.name`.
 pub fn field<'a>(row: &'a Value, path: &str) -> Option<&'a Value> {
     row.get(path)
         .or_else(|| path.split('.').try_fold(row, |value, key| value.get(key)))
 }
 
-/// The column that rows are sorted by.
+/// Returns the column name of a `--sort` value, without the leading minus sign.
 pub fn sort_column(by: &str) -> &str {
     by.strip_prefix('-').unwrap_or(by)
 }
 
-/// Sorts rows by a column: numbers by size, all else as it is shown. A minus turns the order round.
+/// Sorts rows by a column: numbers by value, everything else as text. A leading minus sign reverses
+/// the order.
 pub fn sort(rows: &mut [Value], by: &str) {
     let (reverse, column) = (by.starts_with('-'), sort_column(by));
     rows.sort_by(|a, b| {
@@ -303,7 +309,7 @@ fn raw_text(value: Option<&Value>) -> String {
     }
 }
 
-/// RFC 4180, with what has structure as JSON.
+/// Formats rows as RFC 4180 CSV. Arrays and objects are written as JSON.
 fn csv(columns: &[&str], rows: &[Value], quiet: bool) -> String {
     let quoted = |text: String| {
         if text.contains([',', '"', '\n', '\r']) {
@@ -325,8 +331,8 @@ fn csv(columns: &[&str], rows: &[Value], quiet: bool) -> String {
     out
 }
 
-/// A line a row and a tab between cells. Characters that would break a line are escaped, and a
-/// missing value is empty.
+/// Formats rows as tab-separated lines. Control characters are escaped, and missing values are
+/// empty.
 fn tabs(columns: &[&str], rows: &[Value], headings: bool) -> String {
     let mut out = String::new();
     if headings {
@@ -347,7 +353,7 @@ fn tabs(columns: &[&str], rows: &[Value], headings: bool) -> String {
     out
 }
 
-/// Prints `value` as JSON, or what `table` makes of it.
+/// Prints `value` as JSON or CSV. For the table formats, prints the text returned by `table`.
 pub fn print(format: Format, value: &Value, table: impl FnOnce() -> String) -> Result<(), Failure> {
     let text = match format {
         Format::Json => format!("{value:#}\n"),
@@ -379,7 +385,7 @@ pub fn print(format: Format, value: &Value, table: impl FnOnce() -> String) -> R
 pub fn write(text: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        // A reader that has seen enough, such as `head`, is no failure.
+        // A reader such as `head` may close the pipe early, which is not a failure.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
             STDOUT_CLOSED.store(true, Ordering::Relaxed);
             Ok(())

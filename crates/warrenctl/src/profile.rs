@@ -1,9 +1,9 @@
-//! Connection profiles: who is asked, and as whom, under a name in a file.
+//! Connection profiles: named sets of a node address and credentials.
 //!
-//! The file is TOML with a table a profile, each of `url`, `user`, `password` or `password_file`,
-//! and `ca`. The command line and the environment go before the profile, and the profile before the
-//! defaults. Without `--profile` the one that is called `default` is taken, if there is one. A file
-//! that holds a password and that others can read is refused: `chmod 600` it.
+//! The profiles file is TOML with one table per profile. Its keys are `url`, `user`, `password` or
+//! `password_file`, and `ca`. The command line and the environment override the profile, which
+//! overrides the defaults. Without `--profile`, the profile named `default` is used if it exists. A
+//! file that contains a password is rejected if other users can access it.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -26,13 +26,13 @@ struct Profile {
     url: Option<String>,
     user: Option<String>,
     password: Option<String>,
-    /// A file whose first line is the password; relative to the file of the profiles.
+    /// File whose first line is the password, relative to the profiles file.
     password_file: Option<PathBuf>,
-    /// Relative to the file of the profiles.
+    /// CA file, relative to the profiles file.
     ca: Option<PathBuf>,
 }
 
-/// The node to ask and the login, with nothing left open.
+/// Fully resolved node address and credentials.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiTarget {
     /// HTTP address of a node.
@@ -41,11 +41,11 @@ pub struct ApiTarget {
     pub user: String,
     /// Password.
     pub password: String,
-    /// CA of the nodes' certificates.
+    /// CA that signed the nodes' certificates.
     pub ca: Option<PathBuf>,
 }
 
-/// Puts together what the command line, the environment and a profile say.
+/// Merges the command line, the environment, the profile and the defaults.
 pub fn resolve(connection: &ConnectionOptions) -> Result<ApiTarget, Failure> {
     let profile = load_profile(connection)?;
     let ConnectionOptions {
@@ -68,29 +68,29 @@ pub fn resolve(connection: &ConnectionOptions) -> Result<ApiTarget, Failure> {
     })
 }
 
-/// The profile that is asked for, or the default one, with its password read.
+/// Loads the requested profile, or the default one, and reads its password file.
 fn load_profile(connection: &ConnectionOptions) -> Result<Profile, Failure> {
     let requested = connection.profile.as_deref();
     let Some(path) = connection.profiles.clone().or_else(default_profiles_path) else {
         return missing_profile(
             requested,
-            "neither XDG_CONFIG_HOME nor HOME says where profiles are",
+            "cannot locate the profiles file because neither XDG_CONFIG_HOME nor HOME is set",
         );
     };
     if !path.exists() {
-        return missing_profile(requested, &format!("there is no file {}", path.display()));
+        return missing_profile(requested, &format!("{} does not exist", path.display()));
     }
     let shown = path.display();
     let text = text::read_file(&path).map_err(|error| {
-        Failure::Config(format!("cannot read the profiles in {shown}: {error}"))
+        Failure::Config(format!("failed to read profiles from {shown}: {error}"))
     })?;
     let mut all: BTreeMap<String, Profile> = toml::from_str(&text)
-        .map_err(|error| Failure::Config(format!("the profiles in {shown}: {error}")))?;
+        .map_err(|error| Failure::Config(format!("invalid profiles file {shown}: {error}")))?;
     let Some(mut profile) = all.remove(requested.unwrap_or(DEFAULT_PROFILE)) else {
         let available: Vec<&str> = all.keys().map(String::as_str).collect();
         let reason = match available.as_slice() {
-            [] => format!("{shown} has none"),
-            available => format!("{shown} has {}", available.join(", ")),
+            [] => format!("{shown} defines no profiles"),
+            available => format!("{shown} defines {}", available.join(", ")),
         };
         return missing_profile(requested, &reason);
     };
@@ -105,7 +105,7 @@ fn load_profile(connection: &ConnectionOptions) -> Result<Profile, Failure> {
     Ok(profile)
 }
 
-/// No profile: fine, unless one is asked for.
+/// Handles a missing profile, which is an error only if it was requested by name.
 fn missing_profile(requested: Option<&str>, reason: &str) -> Result<Profile, Failure> {
     match requested {
         None => Ok(Profile::default()),
@@ -124,7 +124,7 @@ fn default_profiles_path() -> Option<PathBuf> {
 fn read_password_file(file: &Path) -> Result<String, Failure> {
     let text = text::read_file(file).map_err(|error| {
         Failure::Config(format!(
-            "cannot read the password in {}: {error}",
+            "failed to read the password from {}: {error}",
             file.display()
         ))
     })?;
@@ -132,12 +132,12 @@ fn read_password_file(file: &Path) -> Result<String, Failure> {
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
-/// Refuses a file with secrets that others can read.
+/// Rejects a file with secrets if its group or other users have access to it.
 fn require_private(file: &Path) -> Result<(), Failure> {
     let mode = std::fs::metadata(file).map(|metadata| metadata.permissions().mode());
     match mode {
         Ok(mode) if mode & 0o077 != 0 => Err(Failure::Config(format!(
-            "{} holds a password and others can read it: chmod 600 it",
+            "{} contains a password and is readable by other users; run chmod 600 on it",
             file.display()
         ))),
         Ok(_) | Err(_) => Ok(()),

@@ -1,28 +1,29 @@
-//! Text files as people save them: with a byte-order mark, too, or in UTF-16, as PowerShell writes
-//! them.
+//! Reads text input in UTF-8, with or without a byte-order mark, or in UTF-16 with one, as
+//! PowerShell writes it.
 
 use std::io::{self, BufRead, Read};
 use std::path::Path;
 
 use encoding_rs::{Encoding, UTF_8};
 
-/// The text of a file.
+/// Reads and decodes a file.
 pub fn read_file(path: &Path) -> io::Result<String> {
     decode(&std::fs::read(path)?)
 }
 
-/// The text that comes through a pipe.
+/// Reads and decodes standard input to its end.
 pub fn read_stdin() -> io::Result<String> {
     let mut bytes = Vec::new();
     io::stdin().read_to_end(&mut bytes)?;
     decode(&bytes)
 }
 
-/// The first line, if there is one. A program that writes it need not close its pipe.
+/// Reads the first line, if any. For UTF-8 input, this does not wait for the writer to close the
+/// pipe.
 pub fn first_line(mut input: impl BufRead) -> io::Result<Option<String>> {
     let mut bytes = Vec::new();
     input.read_until(b'\n', &mut bytes)?;
-    // In UTF-16 that byte is half a character.
+    // In UTF-16 the newline byte is only half of a code unit, so read everything before decoding.
     if Encoding::for_bom(&bytes).is_some_and(|(encoding, _)| encoding != UTF_8) {
         input.read_to_end(&mut bytes)?;
     }
@@ -36,7 +37,7 @@ pub fn first_line(mut input: impl BufRead) -> io::Result<Option<String>> {
 fn decode(bytes: &[u8]) -> io::Result<String> {
     let (text, _, had_errors) = UTF_8.decode(bytes);
     if had_errors {
-        let reason = "it is no text in UTF-8 or UTF-16";
+        let reason = "not valid UTF-8 or UTF-16 text";
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     Ok(text.into_owned())

@@ -1,11 +1,11 @@
-//! `warrenctl cert`: what is made, and what is said of it.
+//! Tests the output and exit codes of `warrenctl cert generate`.
 #![allow(clippy::unwrap_used)]
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
 use std::path::Path;
 use std::process::Command;
 
-/// Runs `warrenctl cert generate`: exit code, standard output, standard error.
+/// Runs `warrenctl cert generate` and returns the exit code, standard output and standard error.
 fn generate(dir: &Path, arguments: &[&str]) -> (Option<i32>, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_warrenctl"));
     command.args(["cert", "generate", "--folder"]).arg(dir);
@@ -34,9 +34,10 @@ fn expired_ca_is_replaced_with_warning() {
         (Some(0), 2),
         "{stdout}{stderr}"
     );
-    assert!(stdout.starts_with("made a NEW CA, "), "{stdout}");
+    assert!(stdout.starts_with("created a NEW CA, "), "{stdout}");
     assert!(
-        stderr.contains("ended on 2020-02-03") && stderr.contains("of all nodes and clients anew"),
+        stderr.contains("expired on 2020-02-03")
+            && stderr.contains("regenerate the certificates of all nodes and clients"),
         "{stderr}"
     );
 }
@@ -46,7 +47,7 @@ fn new_host_regenerates_certificate_once() {
     let dir = tempfile::tempdir().unwrap();
     let lines = |arguments: &[&str]| generate(dir.path(), arguments).1.lines().count();
     assert_eq!(lines(&["node1"]), 2);
-    for action in ["made", "kept"] {
+    for action in ["created", "kept"] {
         let (_, stdout, _) = generate(dir.path(), &["node1", "--host", "broker.example"]);
         assert!(stdout.starts_with(action), "{stdout}");
     }
@@ -62,5 +63,5 @@ fn client_certificate_is_not_overwritten_by_node_certificate() {
         "{stderr}"
     );
     let (code, ..) = generate(dir.path(), &["--client", "bob", "--host", "x"]);
-    assert_eq!(code, Some(64), "no host is a client's");
+    assert_eq!(code, Some(64), "--host conflicts with --client");
 }

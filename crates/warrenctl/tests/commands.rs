@@ -1,4 +1,5 @@
-//! The binary against a small HTTP server: what is asked, what is printed, which exit code a script sees.
+//! Runs the `warrenctl` binary against a mock HTTP server and checks its requests, output and exit
+//! codes.
 #![allow(clippy::unwrap_used)]
 
 use base64::Engine as _;
@@ -8,22 +9,23 @@ use std::process::{Command, Output};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Prefix of the path, status, body.
+/// Canned responses, as (path prefix, status, body).
 type CannedResponses = Vec<(&'static str, u16, &'static str)>;
 
-/// A server on a free port that answers by path prefix, for as long as the test runs, and notes what it was asked.
+/// Mock server on a free port. It selects responses by path prefix, records the requests and runs
+/// until the test process exits.
 struct MockServer {
     address: String,
     requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl MockServer {
-    /// `answers`: prefix of the path, status, body; `{address}` in a body becomes this server's own.
+    /// Starts the server. `{address}` in a response body is replaced by the server's address.
     fn start(responses: impl Into<CannedResponses>) -> Self {
         Self::with_header("Warren: yes", responses)
     }
 
-    /// The same, with a header in every answer.
+    /// Like `start`, but adds `header` to every response.
     fn with_header(header: &'static str, responses: impl Into<CannedResponses>) -> Self {
         let responses = responses.into();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -41,8 +43,8 @@ impl MockServer {
                     .take_while(|line| !line.is_empty())
                     .collect();
                 let Some(first) = lines.first() else { continue };
-                // All of the body is read, too: closing with some of it unread resets the connection, and the client
-                // may lose the answer.
+                // Read the whole body: closing with unread data resets the connection, and the
+                // client could lose the response.
                 let length = lines.iter().find_map(|line| {
                     let (name, value) = line.split_once(": ")?;
                     name.eq_ignore_ascii_case("content-length")
@@ -156,10 +158,7 @@ fn join_warns_about_untrusted_ca() {
     let ca = certificates.join("ca.pem");
     assert!(joined.status.success(), "{stderr}");
     assert!(
-        stderr.contains(&format!(
-            "{} is ANOTHER CA than that of 'node1'",
-            ca.display()
-        )),
+        stderr.contains(&format!("{} is NOT THE CA of 'node1'", ca.display())),
         "{stderr}"
     );
 }
@@ -181,7 +180,7 @@ fn list_supports_vhost_filter_and_json() {
         "{}",
         text(&output.stdout)
     );
-    // Without a virtual host the whole list is asked for, which this server does not have.
+    // Without `--vhost` the command requests the full list, which this server does not have.
     assert_eq!(server.run(&["queue", "list"]).status.code(), Some(65));
 }
 
@@ -223,7 +222,7 @@ fn explain_encodes_query_parameters() {
             .code(),
         Some(64)
     );
-    // Whose publish it is, is not who asks.
+    // `--of-user` selects the publishing user and must not change the login.
     let other = ["routing", "explain", "e", "k", "--of-user", "alice"];
     server.run(&other);
     let requests = server.request_log();
@@ -277,7 +276,7 @@ fn diff_shows_missing_objects_and_retries_on_unequal_indexes() {
         {"node":"node2","applied_index":null,"digest":null,"error":"it is down"}],"differences":[]}"#;
     for (response, code, shown, expected_requests) in [
         (DIFFER, 70, "node1       node2", 1..=1),
-        (INDEXES_DIFFER, 69, "no node has", 2..=30),
+        (INDEXES_DIFFER, 69, "no differences found", 2..=30),
         (UNRESPONSIVE, 69, "it is down", 1..=1),
     ] {
         let server = MockServer::start([
@@ -310,7 +309,7 @@ fn slow_import_prints_progress() {
             .next()
             .is_some_and(|line| line.is_ok_and(|line| !line.is_empty()))
         {}
-        // As long as it takes a large table to change.
+        // Simulate a slow import into a large routing table.
         std::thread::sleep(Duration::from_millis(2500));
         let _ = write!(
             stream,
@@ -323,12 +322,13 @@ fn slow_import_prints_progress() {
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{stderr}");
     assert!(
-        stderr.contains("importing the definitions in") && stderr.contains("2 s so far"),
+        stderr.contains("importing the definitions in") && stderr.contains("2 s elapsed"),
         "{stderr}"
     );
 }
 
-/// An address that takes connections and never answers, as a node that is stopped with SIGSTOP does.
+/// Returns a listener that accepts connections but never responds, like a node stopped with
+/// SIGSTOP.
 fn hung_listener() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -346,10 +346,10 @@ fn request_to_hung_node_times_out() {
     assert!(took < Duration::from_millis(3500), "{took:?}");
     let stderr = text(&output.stderr);
     assert!(
-        stderr.contains("did not answer within 2.3 s") && stderr.contains("--deadline"),
+        stderr.contains("did not respond within 2.3 s") && stderr.contains("--deadline"),
         "{stderr}"
     );
-    // Changes have more time, unless the command line says otherwise.
+    // Changes have a longer default timeout, but `--deadline` overrides it too.
     for arguments in [["vhost", "list"], ["vhost", "declare"]] {
         let started = Instant::now();
         let mut all = vec!["--url", &url, "--deadline", "0.2"];
@@ -376,9 +376,9 @@ fn exit_code_identifies_failure() {
     let cases: [(&[&str], i32, &str); 6] = [
         (&["cluster", "status"], 77, "Login failed"),
         (&["ring", "show"], 69, "no leader"),
-        (&["exchange", "list"], 70, "log says more"),
-        (&["queue", "list"], 76, "did not answer with JSON"),
-        (&["binding", "list"], 76, "did not answer with a list"),
+        (&["exchange", "list"], 70, "log for details"),
+        (&["queue", "list"], 76, "did not return JSON"),
+        (&["binding", "list"], 76, "did not return a list"),
         (&["binding", "list", "--bogus"], 64, "--bogus"),
     ];
     for (arguments, code, expected) in cases {
@@ -417,7 +417,7 @@ fn declarations_warn_about_arguments_without_effect() {
         &["set_policy", "p", "a", "{}"],
         &["set_operator_policy", "p", "a", "{}"],
     ];
-    let warning = "without effect here: x-max-length, x-max-lenght\n";
+    let warning = "accepted but has no effect: x-max-length, x-max-lenght\n";
     for declaration in declarations {
         let output = server.run(declaration);
         assert_eq!(output.status.code(), Some(0), "{declaration:?}");
@@ -428,7 +428,7 @@ fn declarations_warn_about_arguments_without_effect() {
     }
     let plain_server = MockServer::start([("/api/", 200, "{}")]);
     let stderr = text(&plain_server.run(declarations[0]).stderr);
-    assert_eq!(stderr, "queue 'q' is declared\n");
+    assert_eq!(stderr, "queue 'q' declared\n");
 }
 
 #[test]
@@ -439,11 +439,11 @@ fn failed_login_hints_at_intended_password_option() {
     let cases: [(&[&str], &str); 5] = [
         (
             &["user", "declare", "n", "--password", "x"],
-            "the new user's is --new-password or --password-stdin",
+            "new password with --new-password or --password-stdin",
         ),
         (
             &["add_user", "n", "secret", "--password", "x"],
-            "the new user's follows its name",
+            "new password after the user name",
         ),
         (
             &["user", "declare", "n", "--password", "x", "--user", "a"],
@@ -506,11 +506,11 @@ fn set_vhost_limits_reports_only_existing_limits_as_removed() {
     };
     assert_eq!(
         stderr(r#"{"max-queues":2}"#),
-        "max-queues of vhost 'shop' is 2\n"
+        "max-queues of vhost 'shop' set to 2\n"
     );
     assert_eq!(
         stderr(r#"{"max-connections":2}"#),
-        "max-queues of vhost 'shop' is gone\nmax-connections of vhost 'shop' is 2\n"
+        "max-queues of vhost 'shop' removed\nmax-connections of vhost 'shop' set to 2\n"
     );
 }
 
@@ -549,7 +549,7 @@ fn import_error_suggests_ignore_flag() {
 
 #[test]
 fn closed_port_exits_69_and_missing_ca_exits_78() {
-    // A port that was just free and is closed again.
+    // Bind and drop a listener to find a closed port.
     let address = TcpListener::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()

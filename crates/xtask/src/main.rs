@@ -1,8 +1,16 @@
-//! `cargo xtask`: everything that one does with the repository, as one program.
+//! `cargo xtask`: developer commands for the Warren repository.
 //!
-//! `cluster` builds and runs the three-node cluster of `cluster-config/` on this machine and proves that it works, `test` runs every
-//! check in order, `package` builds packages, `simulate` hands over to the simulator. Programs that
-//! the machine lacks are installed, or named with the one command that installs them.
+//! - `cluster` builds Warren, runs the three-node cluster from `cluster-config/` on this machine,
+//!   and smoke-tests it.
+//! - `test` runs every check.
+//! - `package` builds the distribution packages.
+//! - `simulate` runs the deterministic simulator.
+//!
+//! `Repository` locates the checkout and builds its binaries. Missing system packages are installed
+//! if possible; otherwise the error gives the command that installs them.
+//!
+//! Within the workspace, this crate may depend only on the AMQP client and certificate crates and
+//! on their dependencies. It uses the server only as a child process.
 
 mod checks;
 mod cluster;
@@ -17,7 +25,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// Warren's own tasks.
+/// Developer commands for Warren.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask")]
 struct Arguments {
@@ -27,9 +35,9 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Task {
-    /// Build and run a cluster on this machine, prove that it works, and stay until Ctrl-C.
+    /// Build, start and smoke-test a local cluster, then keep it running until Ctrl-C.
     Cluster(cluster::Arguments),
-    /// Run the checks: all of them in order, or those named.
+    /// Run all checks, or only the named steps.
     Test(checks::Arguments),
     /// Build a Debian package, and an archive of the same files for other systems.
     Package(dist::Arguments),

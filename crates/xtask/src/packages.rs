@@ -1,7 +1,8 @@
-//! Debian packages: what is missing is installed as root or through sudo, or named with the one line that installs it.
+//! Installs missing system packages, and fetches packages that tests use without installing them.
 //!
-//! A need is judged by what it brings (a program, a library), not by a package's name, so that a machine that has it from elsewhere is
-//! left alone.
+//! Installation runs `apt-get` as root or through sudo. If neither is possible, the error gives the
+//! command to run. Where possible, a requirement is detected by the program or library that it
+//! provides and not by its package name, so a tool that was installed some other way is accepted.
 
 use std::fs;
 use std::io::IsTerminal as _;
@@ -12,19 +13,19 @@ use anyhow::{Context as _, Result};
 
 use crate::run::{self, EX_UNAVAILABLE, ExitError};
 
-/// Something that a task needs from the machine.
+/// A program or library that a task requires on this machine.
 #[derive(Debug)]
 pub struct Requirement {
-    /// Its purpose, for the message.
+    /// Description shown when the requirement is missing.
     pub purpose: &'static str,
-    /// The Debian package that brings it.
+    /// The Debian package that provides it.
     pub package: String,
-    /// Whether it is there.
+    /// Whether it is already installed.
     pub present: bool,
 }
 
 impl Requirement {
-    /// A program on the path.
+    /// Requires `program` to be on `PATH`.
     pub fn program(program: &str, package: &str, purpose: &'static str) -> Self {
         Self {
             purpose,
@@ -33,7 +34,7 @@ impl Requirement {
         }
     }
 
-    /// A package that brings no program to look for.
+    /// Requires a Debian package that provides no program to search for.
     pub fn package(package: &str, purpose: &'static str) -> Self {
         let status = run::capture("dpkg-query", &["-W", "-f", "${Status}", package]);
         let present = status.is_some_and(|status| status.ends_with("ok installed"));
@@ -45,7 +46,7 @@ impl Requirement {
     }
 }
 
-/// Installs what is missing, or fails and says how to install it.
+/// Installs the missing requirements. If that is not possible, the error gives the command to run.
 pub fn ensure(requirements: &[Requirement]) -> Result<()> {
     let missing: Vec<&Requirement> = requirements
         .iter()
@@ -69,7 +70,7 @@ pub fn ensure(requirements: &[Requirement]) -> Result<()> {
     let Some(prefix) = root_prefix() else {
         return Err(ExitError::error(
             EX_UNAVAILABLE,
-            format!("needs Debian packages; as root: {line}"),
+            format!("required Debian packages are missing; run as root: {line}"),
         ));
     };
     let apt = |arguments: &[&str]| {
@@ -91,12 +92,13 @@ pub fn ensure(requirements: &[Requirement]) -> Result<()> {
     ]
     .concat();
     let done = apt(&["update", "-q"]).and_then(|()| apt(&install));
-    done.map_err(|error| ExitError::error(EX_UNAVAILABLE, format!("{error}; as root: {line}")))
+    done.map_err(|error| ExitError::error(EX_UNAVAILABLE, format!("{error}; run as root: {line}")))
 }
 
-/// Unpacks what these packages hold, each into a folder of its name within `into`, and installs
-/// nothing: no service starts, and what they depend on is not asked for. A package that is unpacked
-/// already stays.
+/// Extracts each package into a subdirectory of `into` named after the package.
+///
+/// Nothing is installed: no service starts and no dependencies are fetched. Packages that are
+/// already extracted are skipped.
 pub fn unpack(packages: &[&str], into: &Path) -> Result<()> {
     for package in packages {
         let directory = into.join(package);
@@ -110,9 +112,10 @@ pub fn unpack(packages: &[&str], into: &Path) -> Result<()> {
             }
             fs::create_dir_all(directory)
         };
-        recreate_dir(&downloads).with_context(|| format!("cannot make {}", downloads.display()))?;
+        recreate_dir(&downloads)
+            .with_context(|| format!("failed to create {}", downloads.display()))?;
         if download(package, &downloads).is_err() {
-            // The lists of packages may be old, or not be there.
+            // The package lists may be stale or missing.
             update_package_lists()?;
             download(package, &downloads)?;
         }
@@ -124,18 +127,20 @@ pub fn unpack(packages: &[&str], into: &Path) -> Result<()> {
                 .arg(&archive)
                 .arg(&unpacked),
         )?;
-        // Only what is whole gets its name.
+        // Rename last, so that a partial extraction is never mistaken for a complete one.
         fs::rename(&unpacked, &directory)?;
         fs::remove_dir_all(&downloads)?;
     }
     Ok(())
 }
 
-/// Installs a release of a package from conda-forge in the folder `PACKAGE-VERSION` within `into`.
-/// Debian has no micromamba to install, so a machine without it goes without the package.
+/// Installs one version of a conda-forge package into `PACKAGE-VERSION` inside `into`.
+///
+/// Debian does not package micromamba, so the package is skipped on a machine without it.
 pub fn install_from_conda_forge(package: &str, version: &str, into: &Path) -> Result<()> {
     let directory = into.join(format!("{package}-{version}"));
-    // Its programs know their folder, so it cannot be renamed when it is whole.
+    // Conda programs embed their prefix, so the directory cannot be renamed on completion. A marker
+    // file records completion instead.
     let marker = directory.join("installed");
     if marker.exists() {
         return Ok(());
@@ -161,7 +166,7 @@ fn update_package_lists() -> Result<()> {
         let line = "apt-get update".to_owned();
         return Err(ExitError::error(
             EX_UNAVAILABLE,
-            format!("needs lists of Debian packages; as root: {line}"),
+            format!("the Debian package lists are missing or stale; run as root: {line}"),
         ));
     };
     let words = [prefix.as_slice(), &["apt-get", "update", "-q"]].concat();
@@ -170,16 +175,16 @@ fn update_package_lists() -> Result<()> {
     run::execute(&mut command)
 }
 
-/// The archive that was downloaded.
+/// Returns the path of the downloaded `.deb` file.
 fn find_deb(directory: &Path) -> Result<PathBuf> {
     let archive = fs::read_dir(directory)?
         .flatten()
         .map(|entry| entry.path())
         .find(|path| path.extension().is_some_and(|kind| kind == "deb"));
-    archive.with_context(|| format!("apt-get has left no package in {}", directory.display()))
+    archive.with_context(|| format!("apt-get downloaded no package into {}", directory.display()))
 }
 
-/// The words before `apt-get` that make it run as root, if there is a way.
+/// Returns the command prefix that runs `apt-get` as root, or `None` if that is not possible.
 fn root_prefix() -> Option<Vec<&'static str>> {
     if !on_path("apt-get") {
         return None;
@@ -190,11 +195,11 @@ fn root_prefix() -> Option<Vec<&'static str>> {
     if run::capture("sudo", &["-n", "true"]).is_some() {
         return Some(vec!["sudo", "-n"]);
     }
-    // Someone is there to type the password.
+    // With a terminal, sudo can prompt for the password.
     (on_path("sudo") && std::io::stdin().is_terminal()).then(|| vec!["sudo"])
 }
 
-/// Whether a program of this name is on the path.
+/// Returns whether `program` is on `PATH`.
 pub fn on_path(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|directory| directory.join(program).is_file())

@@ -1,4 +1,7 @@
-//! Where things are: the checkout, and the release binaries.
+//! Locates the checkout and its target directory, and runs cargo for the other commands.
+//!
+//! Cargo unifies dependency features across the packages that it is asked to build. The builds here
+//! therefore use fixed package selections, so that dependencies such as RocksDB are not recompiled.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,7 +12,7 @@ use anyhow::{Context as _, Result};
 use crate::run::{self, EX_DATA, ExitError};
 use crate::toolchain;
 
-/// Cargo's arguments that choose the release binaries.
+/// Cargo arguments that select the release binaries.
 const RELEASE_PACKAGES: [&str; 9] = [
     "--release",
     "--package",
@@ -22,7 +25,8 @@ const RELEASE_PACKAGES: [&str; 9] = [
     "warren-crash",
 ];
 
-/// These choose the simulator beside [`RELEASE_PACKAGES`], so that it shares most dependencies with those.
+/// Cargo arguments that add the simulator to [`RELEASE_PACKAGES`], so that they share most compiled
+/// dependencies.
 const SIMULATOR_PACKAGE: [&str; 4] = [
     "--package",
     "warren-simulations",
@@ -30,13 +34,13 @@ const SIMULATOR_PACKAGE: [&str; 4] = [
     "warren-simulations/planted-bugs",
 ];
 
-/// Bugs can be planted in all that tests are compiled from, which none is unless a test asks for
-/// it.
+/// Features that compile mutants into test builds. No mutant is active unless a test enables it.
 const MUTANT_FEATURES: &str = "warren/planted-bugs,warren-simulations/planted-bugs";
 
-/// Cargo's arguments that choose what tests are compiled from: all but the pure crates, which have
-/// a step of their own. With another choice cargo would give dependencies other features, and
-/// compile half of them anew.
+/// Returns the cargo arguments that select the packages of a test build: all but the pure crates,
+/// which have their own step.
+///
+/// A different selection would change the features of dependencies and recompile half of them.
 fn test_packages() -> impl Iterator<Item = &'static str> {
     let others = crate::checks::pure_packages("--exclude");
     ["--workspace", "--features", MUTANT_FEATURES]
@@ -44,32 +48,34 @@ fn test_packages() -> impl Iterator<Item = &'static str> {
         .chain(others)
 }
 
-/// The checkout that the current folder, or else this program, is in.
+/// The checkout that contains the current directory or, failing that, this executable.
 #[derive(Debug, Clone)]
 pub struct Repository {
-    /// The workspace's folder.
+    /// The workspace root.
     pub root: PathBuf,
-    /// The folder of the release binaries.
+    /// The directory that holds the release binaries.
     pub binaries: PathBuf,
 }
 
 impl Repository {
-    /// Finds the checkout from the current folder upwards, or from this program's own place upwards (`target/debug/xtask`).
+    /// Finds the checkout by searching upwards from the current directory, then from this
+    /// executable (`target/debug/xtask`).
     pub fn find() -> Result<Self> {
-        let here = std::env::current_dir().context("cannot tell the current folder")?;
-        let program = std::env::current_exe().context("cannot tell where xtask itself is")?;
+        let here = std::env::current_dir().context("failed to get the current directory")?;
+        let program =
+            std::env::current_exe().context("failed to get the path of the xtask executable")?;
         let root = [here.as_path(), program.as_path()]
             .iter()
             .find_map(|start| start.ancestors().find(|path| is_root(path)));
         let Some(root) = root else {
             let text = format!(
-                "neither {} nor {} is inside a checkout of Warren; change into one",
+                "neither {} nor {} is inside a Warren checkout; run xtask from within one",
                 here.display(),
                 program.display()
             );
             return Err(ExitError::error(EX_DATA, text));
         };
-        // xtask runs from the target folder itself, wherever CARGO_TARGET_DIR puts that.
+        // xtask runs from the target directory, so its own path accounts for `CARGO_TARGET_DIR`.
         let target = program
             .parent()
             .filter(|directory| directory.ends_with("release") || directory.ends_with("debug"))
@@ -81,19 +87,20 @@ impl Repository {
         })
     }
 
-    /// A command that runs in the checkout's root.
+    /// Returns a command that runs in the workspace root.
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new(program);
         command.current_dir(&self.root);
         command
     }
 
-    /// Cargo in the checkout's root.
+    /// Returns a cargo command that runs in the workspace root.
     pub fn cargo(&self, arguments: &[&str]) -> Command {
         let mut command = self.command(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         command.args(arguments);
-        // `cargo run` has set these for xtask, and ring's build watches them: it would be compiled
-        // again, with all that depends on it, after each cargo command that is typed by hand.
+        // `cargo run` sets these variables for xtask, and ring's build script watches them. If they
+        // were inherited, ring and its dependents would be recompiled after every manual cargo
+        // command.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
             if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
@@ -103,16 +110,20 @@ impl Repository {
         command
     }
 
-    /// Cargo for a command that compiles, with the tools that this takes installed.
+    /// Installs any missing build tools and returns a cargo command that can compile the workspace.
     pub fn compiler(&self, arguments: &[&str]) -> Result<Command> {
         toolchain::ensure()?;
         Ok(self.cargo(arguments))
     }
 
-    /// Builds the release binaries. Always all of them: cargo chooses the features of what they depend on for all packages that it is asked to build, and
-    /// with another choice it would build half of that anew, RocksDB included.
+    /// Builds the release binaries, at most once per process.
+    ///
+    /// All of them are always built together. Cargo unifies dependency features across the selected
+    /// packages, so a different selection would recompile half of the dependencies, including
+    /// RocksDB.
     pub fn build(&self) -> Result<()> {
-        // Asked again, cargo would wait for the simulator, which is compiled in the same folder meanwhile.
+        // A second cargo call would block on the simulator build, which runs concurrently in the
+        // same target directory.
         static BUILT: AtomicBool = AtomicBool::new(false);
         if !BUILT.load(Ordering::Relaxed) {
             run::execute(self.compiler(&["build"])?.args(RELEASE_PACKAGES))?;
@@ -121,13 +132,15 @@ impl Repository {
         Ok(())
     }
 
-    /// Builds one of the release binaries of another checkout, into that checkout's target folder.
+    /// Builds one release binary of another checkout into that checkout's target directory, and
+    /// returns its path.
     pub fn build_in_checkout(&self, checkout: &Path, program: &str) -> Result<PathBuf> {
         let target = checkout.join("target");
         let mut cargo = self.compiler_into(&target, &["build"])?;
         cargo.args(unoptimised_args(checkout, "release")?);
         cargo.args(RELEASE_PACKAGES).args(["--bin", program]);
-        // From here, so that it has this checkout's settings: with its own, RocksDB and ring would be compiled again.
+        // Run cargo from this checkout so that it uses our cargo configuration. With the other
+        // checkout's, RocksDB and ring would be recompiled.
         cargo
             .arg("--manifest-path")
             .arg(checkout.join("Cargo.toml"));
@@ -135,14 +148,16 @@ impl Repository {
         Ok(target.join("release").join(program))
     }
 
-    /// Cargo for sources other than this checkout's. It takes the dependencies that are compiled
-    /// here, and puts its programs into another target folder, so that they replace none of ours.
+    /// Returns a cargo command for sources outside this checkout.
+    ///
+    /// It reuses the dependencies compiled here, but writes its binaries to `target` so that they
+    /// do not replace ours.
     pub fn compiler_into(&self, target: &Path, arguments: &[&str]) -> Result<Command> {
         let mut cargo = self.compiler(arguments)?;
         cargo.arg("--target-dir").arg(target);
         cargo.env("CARGO_BUILD_BUILD_DIR", self.target());
-        // `cargo install` reads no `.cargo/config.toml`. Cargo has set this for xtask, unless that
-        // was called by its path.
+        // `cargo install` does not read `.cargo/config.toml`. Cargo has already set `CXX`, unless
+        // xtask was run directly.
         if std::env::var_os("CXX").is_none() {
             cargo.env("CXX", self.root.join(".cargo/c++"));
         }
@@ -155,7 +170,7 @@ impl Repository {
         run::execute(cargo.args(test_packages()).args(targets))
     }
 
-    /// Runs the tests of the simulator's binary on the optimised one.
+    /// Runs the simulator's integration tests against the optimised simulator binary.
     pub fn test_simulator(&self) -> Result<()> {
         let mut cargo = self.compiler(&["test", "--test", "seeds"])?;
         run::execute(
@@ -165,29 +180,31 @@ impl Repository {
         )
     }
 
-    /// Builds the simulator. Optimising it costs less than a hundred seeds gain by that.
+    /// Builds the optimised simulator and returns its path. Optimisation pays for itself within a
+    /// hundred seeds.
     pub fn build_simulator(&self) -> Result<PathBuf> {
         let mut cargo = self.compiler(&["build", "--bin", "warren-simulations"])?;
         run::execute(cargo.args(RELEASE_PACKAGES).args(SIMULATOR_PACKAGE))?;
         Ok(self.binaries.join("warren-simulations"))
     }
 
-    /// Builds a program that only tests use, from what they have compiled.
+    /// Builds a binary that only tests use, reusing the artifacts of the test build.
     pub fn build_test_binary(&self, program: &str) -> Result<PathBuf> {
         let mut cargo = self.compiler(&["build"])?;
         cargo.args(test_packages()).args(["--bin", program]);
-        // One test, a small one: cargo counts what tests want of dependencies only where it builds any.
+        // Include one small test target: cargo enables the features of dev-dependencies only when
+        // it builds a test.
         cargo.args(["--test", "simulated"]);
         run::execute(&mut cargo)?;
         Ok(self.target().join("debug").join(program))
     }
 
-    /// The folder of the cluster's configuration.
+    /// Returns the directory of the sample cluster configuration.
     pub fn cluster_config(&self) -> PathBuf {
         self.root.join("cluster-config")
     }
 
-    /// The target folder, for what is derived and not worth keeping.
+    /// Returns the target directory, which also holds other generated files.
     pub fn target(&self) -> PathBuf {
         self.binaries
             .parent()
@@ -195,12 +212,14 @@ impl Repository {
     }
 }
 
-/// Cargo's arguments that leave a checkout's own packages unoptimised in a profile, for a program
-/// that has to work, not to be fast. They are named because a setting for "*" reaches build scripts
-/// and macros, too, so that most dependencies would be compiled anew.
+/// Returns cargo arguments that disable optimisation of a checkout's own packages in `profile`, for
+/// a binary whose speed does not matter.
+///
+/// The packages are listed by name because an override for `"*"` also applies to build scripts and
+/// proc macros, which would recompile most dependencies.
 pub fn unoptimised_args(checkout: &Path, profile: &str) -> Result<Vec<String>> {
-    // No profile of ours has that many units: with the same settings, cargo would take a package
-    // of that checkout for ours.
+    // None of our profiles uses two codegen units. With identical settings, cargo would confuse the
+    // other checkout's packages with ours.
     let settings = |package| {
         ["opt-level=0", "codegen-units=2"]
             .map(|setting| format!("--config=profile.{profile}.package.{package}.{setting}"))
@@ -211,11 +230,11 @@ pub fn unoptimised_args(checkout: &Path, profile: &str) -> Result<Vec<String>> {
         .collect())
 }
 
-/// The names of a checkout's own packages: those in its lock file that have no source.
+/// Returns the names of a checkout's workspace packages: the lock file entries without a source.
 fn workspace_packages(checkout: &Path) -> Result<Vec<String>> {
     let path = checkout.join("Cargo.lock");
     let lock = std::fs::read_to_string(&path)
-        .with_context(|| format!("cannot read {}", path.display()))?;
+        .with_context(|| format!("failed to read {}", path.display()))?;
     let lock: toml::Table = lock.parse()?;
     let packages = lock.get("package").and_then(toml::Value::as_array);
     let own = packages

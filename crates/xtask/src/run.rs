@@ -1,20 +1,20 @@
-//! Running other programs with their output visible, and the exit codes of this one.
+//! Helpers for running child processes, and the exit codes of xtask, which follow `sysexits.h`.
 
 use std::fmt;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail};
 
-/// The command line cannot be understood.
+/// The command line is invalid.
 pub const EX_USAGE: u8 = 64;
-/// A file or folder is not what it must be.
+/// A file or directory has unexpected contents.
 pub const EX_DATA: u8 = 65;
-/// Something that is needed is not there: a package, a port, a node.
+/// A required package, port or node is unavailable.
 pub const EX_UNAVAILABLE: u8 = 69;
-/// Everything else.
+/// Any other error.
 const EX_SOFTWARE: u8 = 70;
 
-/// An error with an exit code of its own.
+/// An error that carries a process exit code.
 #[derive(Debug)]
 pub struct ExitError {
     code: u8,
@@ -22,7 +22,7 @@ pub struct ExitError {
 }
 
 impl ExitError {
-    /// As an error to return.
+    /// Creates an `anyhow::Error` that makes xtask exit with `code`.
     pub fn error(code: u8, text: impl Into<String>) -> anyhow::Error {
         anyhow::Error::new(Self {
             code,
@@ -39,26 +39,26 @@ impl fmt::Display for ExitError {
 
 impl std::error::Error for ExitError {}
 
-/// The process exit code for `error`.
+/// Returns the process exit code for `error`.
 pub fn exit_code(error: &anyhow::Error) -> u8 {
     error
         .downcast_ref::<ExitError>()
         .map_or(EX_SOFTWARE, |exit| exit.code)
 }
 
-/// Prints the command, runs it with its output visible, and fails if it fails.
+/// Prints the command and runs it with inherited output. A non-zero exit status is an error.
 pub fn execute(command: &mut Command) -> Result<()> {
     println!("$ {}", command_line(command));
     let status = command
         .status()
-        .with_context(|| format!("cannot run {}", command.get_program().to_string_lossy()))?;
+        .with_context(|| format!("failed to run {}", command.get_program().to_string_lossy()))?;
     if !status.success() {
-        bail!("{} ended with {status}", command_line(command));
+        bail!("{} failed with {status}", command_line(command));
     }
     Ok(())
 }
 
-/// The output of a command that is expected to be quick, or `None` if it cannot be run or fails.
+/// Runs a short command and returns its trimmed stdout, or `None` if it cannot be started or fails.
 pub fn capture(program: &str, arguments: &[&str]) -> Option<String> {
     let output = Command::new(program).args(arguments).output().ok()?;
     output
@@ -90,6 +90,6 @@ mod tests {
     fn failed_command_error_includes_command_line() {
         let error =
             execute(Command::new("false").arg("--for-the-test")).map_err(|error| error.to_string());
-        assert!(error.is_err_and(|text| text.starts_with("false --for-the-test ended with ")));
+        assert!(error.is_err_and(|text| text.starts_with("false --for-the-test failed with ")));
     }
 }

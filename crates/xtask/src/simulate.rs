@@ -1,4 +1,4 @@
-//! `cargo xtask simulate`: the simulator, built and run with the arguments as they are.
+//! `cargo xtask simulate`: builds the simulator and runs it with the given arguments.
 
 use anyhow::Result;
 
@@ -9,7 +9,7 @@ use crate::run;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: cargo xtask simulate run --seeds 30")]
 pub struct Arguments {
-    /// The simulator's command and its arguments: see `cargo xtask simulate help`.
+    /// Simulator subcommand and its arguments; see `cargo xtask simulate help`.
     #[arg(
         trailing_var_arg = true,
         allow_hyphen_values = true,

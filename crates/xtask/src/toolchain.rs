@@ -1,8 +1,9 @@
-//! The tools that RocksDB's build needs: a C++ compiler, and libclang with its headers for the
-//! bindings.
+//! Installs the tools needed to build RocksDB: a C++ compiler, libclang and its headers for the
+//! bindings, and ccache.
 //!
-//! RocksDB takes minutes to compile on two cores. With ccache it is compiled once a machine and not once a target folder;
-//! `.cargo/config.toml` makes every build use it where it is there, this module sees to it that it is.
+//! RocksDB takes minutes to compile on two cores. With ccache it is compiled once per machine
+//! instead of once per target directory. `.cargo/config.toml` makes every build use ccache if it is
+//! installed, and this module ensures that it is.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,9 +13,9 @@ use anyhow::Result;
 use crate::packages::{self, Requirement};
 use crate::run;
 
-/// Installs what builds lack.
+/// Installs any missing build tools.
 pub fn ensure() -> Result<()> {
-    // Asking apt takes a second, and each build asks.
+    // Querying apt takes about a second, and every build calls this function.
     static ENSURED: AtomicBool = AtomicBool::new(false);
     if !ENSURED.load(Ordering::Relaxed) {
         packages::ensure(&requirements())?;
@@ -30,9 +31,9 @@ fn requirements() -> [Requirement; 4] {
     );
     [
         Requirement::program("c++", "g++", "a C++ compiler, for RocksDB"),
-        // bindgen loads the newest libclang: one without its headers would break the build.
+        // bindgen loads the newest libclang, and the build fails if its headers are missing.
         Requirement {
-            purpose: "libclang's own headers",
+            purpose: "libclang's builtin headers",
             package: headers_package(&library),
             present,
         },
@@ -45,7 +46,7 @@ fn requirements() -> [Requirement; 4] {
     ]
 }
 
-/// The shared library that bindgen loads, where it looks for it.
+/// Searches bindgen's library paths for the libclang shared library.
 fn libclang() -> Option<PathBuf> {
     let mut directories: Vec<PathBuf> = std::env::var_os("LIBCLANG_PATH")
         .map(PathBuf::from)
@@ -87,7 +88,8 @@ fn headers_package(library: &str) -> String {
     library.replace("libclang1-", "libclang-common-") + "-dev"
 }
 
-/// Whether the newest libclang that Debian has installed, if any, has its headers.
+/// Returns whether the headers of the newest installed libclang package are present. Returns true
+/// if no such package is installed.
 fn has_builtin_headers() -> bool {
     let format = "${Package} ${db:Status-Status}\n";
     let listed =
@@ -100,13 +102,15 @@ fn has_builtin_headers() -> bool {
         .is_none_or(|library| Requirement::package(&headers_package(&library), "").present)
 }
 
-/// Whether bindgen would load a file of this name. It passes over the C++ interface (`libclang-cpp`), which other packages bring along without this one.
+/// Returns whether bindgen would load a file with this name. It ignores the C++ interface
+/// (`libclang-cpp`), which other packages install without libclang.
 fn is_libclang(name: &str) -> bool {
     let has_prefix = name.starts_with("libclang.so") || name.starts_with("libclang-");
     has_prefix && name.contains(".so") && !name.contains("-cpp.")
 }
 
-/// Debian's smallest package with libclang; its name carries the release of LLVM.
+/// Returns the name of Debian's smallest package that contains libclang. The name includes the LLVM
+/// version.
 fn libclang_package() -> String {
     const BOOKWORM: &str = "libclang1-14";
     let listed = run::capture(
@@ -117,7 +121,7 @@ fn libclang_package() -> String {
     newest_libclang(&listed).unwrap_or_else(|| BOOKWORM.to_owned())
 }
 
-/// The newest package in `apt-cache search`'s lines.
+/// Returns the newest libclang package in the output of `apt-cache search`.
 fn newest_libclang(listed: &str) -> Option<String> {
     let names = listed.lines().filter_map(|line| line.split(' ').next());
     let numbered = names

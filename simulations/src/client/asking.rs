@@ -1,5 +1,5 @@
-//! A client's questions and requests to a queue whose answers depend on who consumes from it and
-//! holds its messages.
+//! Queue and exchange methods of the simulated client: declares with arguments, message counts,
+//! purges and conditional deletes.
 
 use super::{Client, ClientResult, short};
 use warren_client::{ReplyMethod, request};
@@ -26,7 +26,7 @@ impl Client {
         self.call(declare).await
     }
 
-    /// Declares a durable exchange that delays messages, and then routes as a fanout.
+    /// Declares a durable `x-delayed-message` exchange that routes as a fanout.
     pub(crate) async fn declare_delayed_exchange(&mut self, exchange: &str) -> ClientResult<()> {
         let arguments = OwnedTable::from_iter([("x-delayed-type", "fanout")]).to_bytes();
         let declare = ExchangeDeclare {
@@ -36,7 +36,7 @@ impl Client {
         self.call(declare).await
     }
 
-    /// How many messages of a queue are ready, and how many consumers it has.
+    /// Returns a queue's numbers of ready messages and consumers, using a passive declare.
     pub async fn count(&mut self, queue: &str) -> ClientResult<(u64, u32)> {
         let declare = QueueDeclare {
             passive: true,
@@ -49,7 +49,7 @@ impl Client {
         Ok((ready.into(), consumers))
     }
 
-    /// Removes what is ready in a queue. Returns how much that was.
+    /// Purges a queue and returns the number of messages removed.
     pub async fn purge(&mut self, queue: &str) -> ClientResult<u64> {
         let purge = QueuePurge {
             queue: short(queue),
@@ -61,7 +61,7 @@ impl Client {
         Ok(count.into())
     }
 
-    /// Deletes a queue, only if nobody consumes from it or only if it is empty where that is asked for.
+    /// Deletes a queue with the `if-unused` and `if-empty` conditions.
     pub async fn delete_queue_if(
         &mut self,
         queue: &str,

@@ -1,4 +1,4 @@
-//! Input from the server: frames, put together to answers and events.
+//! The client's read path: assembles frames from the server into responses and events.
 
 use super::{Client, ClientError, ClientResult, Event};
 use crate::message::MessageId;
@@ -10,7 +10,8 @@ use warren_client::{CloseScope, Closed, Event as Said, ReplyMethod, Termination}
 use warren_protocol::{Method, parse_frame, write_heartbeat};
 
 impl Client {
-    /// Reads one frame. A method that answers something is returned; of others, what they say is put into `events`.
+    /// Reads one frame. Returns a completed response, and queues any other completed method in
+    /// `events`.
     pub(super) async fn next_method(
         &mut self,
         until: Instant,
@@ -35,7 +36,7 @@ impl Client {
         let id = MessageId::from_body(body)
             .filter(|id| id.publisher == self.publisher)
             .ok_or_else(|| {
-                self.report_protocol_error("a message was returned that was not published here")
+                self.report_protocol_error("returned message was not published on this channel")
             })?;
         self.events.push_back(Event::Returned(id));
         Ok(())
@@ -52,7 +53,7 @@ impl Client {
         };
         if ids.is_empty() {
             let description = format!(
-                "{} got a confirm of publish {tag} from {}, which was not waiting for one",
+                "{} received an unexpected confirm for publish {tag} from {}",
                 self.host,
                 node_name(self.node)
             );
@@ -64,7 +65,7 @@ impl Client {
 
     pub(super) fn report_protocol_error(&self, description: impl fmt::Display) -> ClientError {
         let description = format!(
-            "{} cannot read what {} sends: {description}",
+            "{} received invalid data from {}: {description}",
             self.host,
             node_name(self.node)
         );
@@ -73,7 +74,8 @@ impl Client {
         ClientError::Lost(description)
     }
 
-    /// Reads one frame, and returns what it completes.
+    /// Reads one frame and returns the event that it completes, if any. Sends heartbeats while it
+    /// waits.
     async fn next_frame(&mut self, until: Instant) -> ClientResult<Option<Said>> {
         loop {
             match parse_frame(&self.incoming, 0) {
@@ -113,7 +115,8 @@ impl Client {
         }
     }
 
-    /// Answers the server's close. If that fails too, it is the failure that counts.
+    /// Replies to a close from the server and returns the resulting error. A failure to send the
+    /// reply takes precedence.
     async fn handle_close(
         &mut self,
         Closed { scope, code, text }: Closed,

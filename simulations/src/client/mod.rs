@@ -1,9 +1,15 @@
-//! An AMQP client on a simulated host: one connection, one channel, everything with a deadline.
+//! The AMQP client that workloads use: one connection with one channel, and a timeout on every
+//! operation.
 //!
-//! Flow: calls write a method and read until its answer has come; what comes in between (deliveries, confirms, returns) waits in order for
-//! [`Client::next_event`]. After a channel error the channel is opened anew; after any other failure the client is of no more use.
-//! Invariants checked here: an operation ends within its deadline as long as the client could talk with its node (`no-hang`); nobody tells this client that it
-//! broke the protocol (`no-internal-error`); and it is not cut off while nothing happens to the cluster (`calm`).
+//! A call writes a method and reads until the response arrives. Deliveries, confirms and returns
+//! that arrive in between are queued in order for [`Client::next_event`]. After a channel error the
+//! client opens a new channel. After any other failure it is unusable.
+//!
+//! The client checks three invariants:
+//!
+//! - `no-hang`: an operation completes within its timeout as long as the node is reachable.
+//! - `no-internal-error`: the server never reports a protocol or internal error.
+//! - `calm`: the connection is not lost while the cluster is in steady state.
 
 mod asking;
 mod incoming;
@@ -30,34 +36,35 @@ use warren_protocol::{
 
 pub use warren_client::Delivery as Incoming;
 
-/// Longest that a node may take for anything: a deletion waits up to 10 s for the queue's owner and up to 10 s for the cluster.
+/// Timeout for any operation. A deletion can wait 10 s for the queue leader and another 10 s for
+/// the metadata group.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest that connecting may take.
+/// Timeout for connecting, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
-/// After so long without a disturbance, no operation that began before is excused any more.
+/// After this long without a disturbance, connection failures are no longer tolerated.
 const STEADY_AFTER: Duration = Duration::from_secs(22);
 
-/// Why an operation failed.
+/// The reason why a client operation failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClientError {
-    /// No answer within the deadline.
+    /// No response arrived within the timeout.
     TimedOut,
     /// The connection broke.
     Lost(String),
-    /// This client has cut it.
+    /// The client dropped the connection deliberately.
     Disconnected,
     /// The server closed the connection.
     ConnectionClosed(u16, String),
-    /// The server closed the channel; there is a new one.
+    /// The server closed the channel, and the client has opened a new one.
     ChannelClosed(u16, String),
 }
 
 impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TimedOut => f.write_str("no answer in time"),
+            Self::TimedOut => f.write_str("timed out waiting for a response"),
             Self::Lost(why) => write!(f, "connection lost: {why}"),
-            Self::Disconnected => f.write_str("connection cut by the client itself"),
+            Self::Disconnected => f.write_str("connection dropped deliberately by the client"),
             Self::ConnectionClosed(code, text) => write!(f, "connection closed with {code} {text}"),
             Self::ChannelClosed(code, text) => write!(f, "channel closed with {code} {text}"),
         }
@@ -65,7 +72,7 @@ impl fmt::Display for ClientError {
 }
 
 impl ClientError {
-    /// The client is of no more use.
+    /// Returns whether the client is unusable after this error.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         !matches!(self, Self::ChannelClosed(..))
@@ -76,49 +83,50 @@ impl ClientError {
     }
 }
 
-/// An event that the server sends unasked.
+/// An asynchronous notification from the server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// A message for a consumer.
     Delivered(Incoming),
-    /// A message of this client that reached no queue.
+    /// A message published by this client was returned as unroutable.
     Returned(MessageId),
-    /// Messages of this client are safe, or were not taken.
+    /// Messages published by this client were acked (`true`) or nacked (`false`).
     Confirmed(Vec<MessageId>, bool),
-    /// The server has ended this client's consumer.
+    /// The server cancelled this client's consumer.
     Cancelled,
 }
 
 /// A client with an open channel.
 pub struct Client {
     oracle: Oracle,
-    /// Name of its host.
+    /// The client's name in the timeline.
     host: String,
     node: usize,
     stream: TcpStream,
     incoming: BytesMut,
     events: VecDeque<Event>,
     assembler: Assembler,
-    /// The message that a get was answered with.
+    /// The message from the latest `basic.get-ok`.
     get_response: Option<Incoming>,
     heartbeat: Duration,
     last_write: Instant,
-    /// It has kept silent for so long that the server may have cut it off; see [`Client::is_missing_heartbeats`].
+    /// Whether the client has ever been idle long enough for a heartbeat timeout; see
+    /// [`Client::is_missing_heartbeats`].
     missed_heartbeats: bool,
     confirming: bool,
     publisher: u32,
-    /// Messages published by this publisher.
+    /// Number of messages published on this channel.
     published: u32,
-    /// Publishes on this channel in confirm mode.
+    /// The delivery tag of the latest publish in confirm mode.
     last_publish_tag: u64,
     unconfirmed: BTreeMap<u64, MessageId>,
-    /// Deliveries that are not settled: queue and message by tag.
+    /// Unacked deliveries: queue and message by delivery tag.
     unacked: BTreeMap<u64, (String, MessageId)>,
-    /// Cuts the connection in the middle of what it writes, now and then.
+    /// Drops the connection partway through a write, at random.
     disconnects: Option<DisconnectInjector>,
 }
 
-/// When a client cuts its own connection.
+/// Decides when a client drops its connection partway through a write.
 #[derive(Clone, Debug)]
 pub(crate) struct DisconnectInjector {
     rng: StdRng,
@@ -126,13 +134,15 @@ pub(crate) struct DisconnectInjector {
 }
 
 impl DisconnectInjector {
-    /// With this chance at each write; none if there is none.
+    /// Creates an injector with this probability per write. Returns `None` if the probability is
+    /// zero.
     pub(crate) fn new(seed: u64, chance: f64) -> Option<Self> {
         let rng = StdRng::seed_from_u64(seed);
         (chance > 0.0).then_some(Self { rng, chance })
     }
 
-    /// How many of so many bytes are still written, if this is the end.
+    /// Decides whether to disconnect during a write of `bytes` bytes. If so, returns how many to
+    /// write first.
     fn truncate_write(&mut self, bytes: usize) -> Option<usize> {
         let cut = self.rng.random_bool(self.chance);
         cut.then(|| self.rng.random_range(0..bytes.max(1)))
@@ -149,7 +159,7 @@ impl Client {
     /// Connects to a node as guest and opens the channel.
     ///
     /// # Errors
-    /// If that does not succeed.
+    /// If the connection or the handshake fails or times out.
     pub(crate) async fn connect(
         oracle: &Oracle,
         host: &str,
@@ -205,7 +215,7 @@ impl Client {
             heartbeat_s,
             ..Login::guest()
         });
-        // Nothing is negotiated: a node must take frames of `FRAME_MAX`.
+        // The client does not negotiate: every node must accept frames of `FRAME_MAX`.
         while let Some((bytes, response)) = handshake.step() {
             self.write(&bytes, until).await?;
             if let Some(response) = response {
@@ -215,13 +225,14 @@ impl Client {
         Ok(())
     }
 
-    /// The node that it is connected to.
+    /// Returns the index of the node that the client is connected to.
     #[must_use]
     pub fn node(&self) -> usize {
         self.node
     }
 
-    /// The number that tells this channel's consumer and publishes from all others.
+    /// Returns the number that identifies this channel, as a publisher and as a consumer, within
+    /// the run.
     #[must_use]
     pub fn publisher(&self) -> u32 {
         self.publisher
@@ -279,7 +290,7 @@ impl Client {
         self.call(unbind).await
     }
 
-    /// Asks for confirms on this channel.
+    /// Enables publisher confirms on the channel.
     pub async fn confirm(&mut self) -> ClientResult<()> {
         self.call(request::confirm()).await?;
         self.confirming = true;
@@ -291,7 +302,7 @@ impl Client {
         self.call(Method::TxSelect).await
     }
 
-    /// Commits, or rolls back.
+    /// Commits or rolls back the current transaction.
     pub(crate) async fn end_transaction(&mut self, commits: bool) -> ClientResult<()> {
         self.call(if commits {
             Method::TxCommit
@@ -312,7 +323,7 @@ impl Client {
             .await
     }
 
-    /// The message that it publishes next.
+    /// Returns the id of the next message that this client will publish.
     pub(crate) fn next_id(&self) -> MessageId {
         MessageId {
             publisher: self.publisher,
@@ -320,7 +331,7 @@ impl Client {
         }
     }
 
-    /// Publishes the next message with properties. It is persistent in any case.
+    /// Publishes the next message with `properties`. The message is always persistent.
     pub(crate) async fn publish_with(
         &mut self,
         exchange: &str,
@@ -365,24 +376,26 @@ impl Client {
         Ok(id)
     }
 
-    /// How many publishes have no confirm yet.
+    /// Returns the number of unconfirmed publishes.
     #[must_use]
     pub fn unconfirmed(&self) -> usize {
         self.unconfirmed.len()
     }
 
-    /// Whether something has come unasked that was not taken yet.
+    /// Returns whether any events are queued.
     pub(crate) fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
-    /// Nothing came although something must: the node did not answer in time.
+    /// Reports that `operation` timed out while the caller was waiting for an event, and returns
+    /// the error.
     pub fn report_timeout<T>(&self, operation: &str) -> ClientResult<T> {
         let since = self.oracle.now().saturating_sub(OPERATION_TIMEOUT);
         self.check_result(operation, since, Err(ClientError::TimedOut))
     }
 
-    /// Publishes a message and waits for what becomes of it: returned or not, confirmed or not.
+    /// Publishes a mandatory message and waits for its confirm. Returns whether it was returned and
+    /// whether it was acked.
     pub async fn publish_and_wait(
         &mut self,
         exchange: &str,
@@ -405,7 +418,8 @@ impl Client {
         }
     }
 
-    /// The next thing that comes unasked; none if nothing does within this time. Keeps the connection alive meanwhile.
+    /// Returns the next event, or `None` if there is none within `within`. Sends heartbeats while
+    /// it waits.
     pub async fn next_event(&mut self, within: Duration) -> ClientResult<Option<Event>> {
         if let Some(event) = self.events.pop_front() {
             return Ok(Some(event));
@@ -414,7 +428,7 @@ impl Client {
         let since = self.oracle.now();
         let got = loop {
             match self.next_method(until).await {
-                // Not a failure: nothing was asked for.
+                // No response is outstanding, so a timeout is not a failure.
                 Err(ClientError::TimedOut) => break Ok(None),
                 Err(failure) => break Err(failure),
                 Ok(None) => {
@@ -429,7 +443,7 @@ impl Client {
         self.reopen_if_closed(got).await
     }
 
-    /// Closes in good order.
+    /// Closes the connection gracefully.
     pub async fn close(mut self) -> ClientResult<()> {
         let since = self.oracle.now();
         let until = Instant::now() + OPERATION_TIMEOUT;
@@ -438,7 +452,7 @@ impl Client {
             Ok(()) => loop {
                 match self.next_method(until).await {
                     Ok(Some(ReplyMethod::Other("connection.close-ok"))) => break Ok(()),
-                    // Skips anything that was under way, the end of the channel included.
+                    // Ignore anything that was in flight, including a channel close.
                     Ok(_) | Err(ClientError::ChannelClosed(..)) => {}
                     Err(failure) => break Err(failure),
                 }
@@ -448,12 +462,12 @@ impl Client {
         self.check_result("close", since, closed)
     }
 
-    /// Sends a method and waits for its answer.
+    /// Sends a method and waits for its response.
     async fn call<'m>(&mut self, method: impl Into<Method<'m>>) -> ClientResult<()> {
         self.request_response(method).await.map(drop)
     }
 
-    /// The same, for who wants to know what the answer says.
+    /// Sends a method and returns its response.
     async fn request_response<'m>(
         &mut self,
         method: impl Into<Method<'m>>,
@@ -464,7 +478,7 @@ impl Client {
         self.oracle.count_operation();
         self.oracle.trace(
             &self.host,
-            format_args!("asks {}: {method:?}", node_name(self.node)),
+            format_args!("sends to {}: {method:?}", node_name(self.node)),
         );
         let until = Instant::now() + OPERATION_TIMEOUT;
         let result = match self.send(method, until).await {
@@ -481,7 +495,7 @@ impl Client {
         self.reopen_if_closed(result).await
     }
 
-    /// Sends a method that is not answered.
+    /// Sends a method that has no response.
     async fn send_one_way<'m>(
         &mut self,
         method: impl Into<Method<'m>>,
@@ -492,7 +506,7 @@ impl Client {
         self.check_result(operation, since, sent)
     }
 
-    /// Opens the channel anew if it was closed.
+    /// Opens a new channel if `result` is a channel error, then returns `result`.
     async fn reopen_if_closed<T>(&mut self, result: ClientResult<T>) -> ClientResult<T> {
         if let Err(ClientError::ChannelClosed(..)) = &result {
             let (since, until) = (self.oracle.now(), Instant::now() + OPERATION_TIMEOUT);
@@ -530,7 +544,7 @@ impl Client {
             .and_then(|disconnects| disconnects.truncate_write(bytes.len()))
         {
             self.report_ended();
-            // Whether the rest arrives is of no matter.
+            // It does not matter whether the partial write arrives.
             let _ = timeout_at(until, self.stream.write_all(&bytes[..left])).await;
             return Err(ClientError::Disconnected);
         }
@@ -541,7 +555,7 @@ impl Client {
         }
     }
 
-    /// Reads until a method of this name has come.
+    /// Reads until the method named `expected` arrives.
     async fn wait_for(
         &mut self,
         expected: &'static str,
@@ -568,16 +582,19 @@ impl Client {
             .report_violation("no-internal-error", description);
     }
 
-    /// Whether nothing was written for so long that its node may take it for dead, which it does after two intervals of the heartbeat without a sign.
+    /// Returns whether the client has been idle for so long that the node may close the connection,
+    /// which it does after two heartbeat intervals.
     ///
-    /// A client beats only while it waits for something: it has no task of its own for that, and keeps silent while its workload thinks, or talks over another
-    /// connection. To be cut off for that is right, and no calm is broken. A part of an interval is for what is under way, and for clocks that differ.
+    /// The client has no heartbeat task and sends heartbeats only while it waits for input. It is
+    /// therefore idle during think time and while its workload uses another connection. Closing the
+    /// connection then is correct and not a violation. The threshold is slightly below two
+    /// intervals to allow for latency and clock drift.
     fn is_missing_heartbeats(&self) -> bool {
         let threshold = self.heartbeat * 2 - self.heartbeat / 8;
         !self.heartbeat.is_zero() && self.last_write.elapsed() > threshold
     }
 
-    /// Judges a failure, if it is one.
+    /// Checks any error in `result` against the client invariants, then returns `result`.
     fn check_result<T>(
         &self,
         operation: &str,
@@ -586,7 +603,7 @@ impl Client {
     ) -> ClientResult<T> {
         result.inspect_err(|failure| {
             self.report_ended();
-            // A request after its silence may have met a connection that the node had ended.
+            // After missed heartbeats, the node may legitimately have closed the connection.
             let tolerated = self.missed_heartbeats || self.is_missing_heartbeats();
             if tolerated
                 && matches!(
@@ -614,7 +631,7 @@ impl Drop for Client {
     }
 }
 
-/// Whether a failure is excused by what has happened to the cluster.
+/// Records a client error, and reports a violation unless a recent disturbance explains it.
 fn check_error(
     oracle: &Oracle,
     host: &str,
@@ -629,19 +646,19 @@ fn check_error(
         ClientError::TimedOut if oracle.was_reachable_since(node, since) => {
             oracle.report_violation(
                 "no-hang",
-                format_args!("{host} asked {server} at {since:?} ({operation}) and got no answer"),
+                format_args!("{host} got no response from {server} to a request sent at {since:?} ({operation})"),
             );
         }
         ClientError::ConnectionClosed(code @ (501..=505 | 541), text) => {
             oracle.report_violation(
                 "no-internal-error",
-                format_args!("{host} was told by {server}: {code} {text} ({operation})"),
+                format_args!("{host} received error {code} {text} from {server} ({operation})"),
             );
         }
         ClientError::ChannelClosed(..) | ClientError::Disconnected => {}
         ClientError::TimedOut | ClientError::Lost(_) | ClientError::ConnectionClosed(..) => {
             if oracle.is_steady_for(STEADY_AFTER) && !oracle.is_gone(node) {
-                oracle.report_violation("calm", format_args!("{host} at {server} ({operation}): {failure}, although nothing has happened since {:?}", oracle.last_disturbance()));
+                oracle.report_violation("calm", format_args!("{host} at {server} ({operation}): {failure}, with no disturbance since {:?}", oracle.last_disturbance()));
             }
         }
     }

@@ -1,8 +1,9 @@
-//! How a client takes messages: as a consumer or one by one, with acknowledgements or without.
+//! The consuming side of the simulated client: `basic.consume`, `basic.get` and settlement. Every
+//! delivery and settlement is reported to the oracle.
 //!
-//! A delivery without acknowledgement is settled when it has come. If the connection ends while
-//! something may be on its way so, that may be lost, rightly: the oracle is told what was at stake,
-//! and how it ended.
+//! A no-ack delivery counts as settled on arrival. If the connection ends while such deliveries may
+//! be in flight, they can legitimately be lost. The client therefore reports to the oracle which
+//! messages were at risk and when the connection ended.
 
 use super::{Client, ClientResult, Incoming, OPERATION_TIMEOUT, short};
 use crate::invariants::{Delivery, Messages, NoAckRisk};
@@ -15,21 +16,21 @@ use tokio::time::Instant;
 use warren_client::{ReplyMethod, request};
 use warren_protocol::{BasicCancel, BasicConsume, BasicGet, BasicReject, OwnedTable, Table};
 
-/// A node knows so soon that a connection is over.
+/// Time within which a healthy node notices that a connection has ended.
 const DISCONNECT_DELAY: Duration = Duration::from_secs(1);
-/// One with a fault knows it by then: its links to clients stand still for 12 s at most.
+/// The same limit for a faulted node, whose client links can stall for up to 12 s.
 const FAULTED_DISCONNECT_DELAY: Duration = Duration::from_secs(15);
-/// Tag of a client's only consumer.
+/// The default consumer tag.
 const CONSUMER_TAG: &str = "it";
 
 impl Client {
-    /// Consumes from a queue with so many messages unacknowledged at most (0: any number).
+    /// Starts a consumer with this prefetch count; 0 means unlimited.
     pub async fn consume(&mut self, queue: &str, prefetch_count: u16) -> ClientResult<()> {
         self.consume_as(CONSUMER_TAG, queue, prefetch_count, &OwnedTable::new())
             .await
     }
 
-    /// The same under a tag, and with arguments.
+    /// Starts a consumer with a specific tag and arguments.
     pub async fn consume_as(
         &mut self,
         tag: &str,
@@ -46,18 +47,20 @@ impl Client {
         self.call(consume).await
     }
 
-    /// Sets how many messages its next consumer may have unacknowledged. That this is answered shows that the connection lives.
+    /// Sets the prefetch count for the next consumer. A response also shows that the connection is
+    /// alive.
     pub async fn prefetch(&mut self, prefetch_count: u16) -> ClientResult<()> {
         self.call(request::prefetch(prefetch_count)).await
     }
 
-    /// Consumes from a queue without acknowledgements, until [`Client::cancel`].
+    /// Starts a no-ack consumer, which runs until [`Client::cancel`].
     pub async fn consume_no_ack(&mut self, queue: &str) -> ClientResult<()> {
         self.mark_at_risk(queue, NoAckRisk::All);
         self.call(request::consume(queue, CONSUMER_TAG, true)).await
     }
 
-    /// Ends its consumer. Its deliveries come before that is answered, and wait among the events.
+    /// Cancels the consumer. Its remaining deliveries arrive before the response and are queued as
+    /// events.
     pub async fn cancel(&mut self) -> ClientResult<()> {
         let cancel = BasicCancel {
             consumer_tag: short(CONSUMER_TAG),
@@ -68,7 +71,7 @@ impl Client {
         Ok(())
     }
 
-    /// Takes the first message of a queue; none if it is empty.
+    /// Fetches one message with `basic.get`. Returns `None` if the queue is empty.
     pub async fn get(&mut self, queue: &str, no_ack: bool) -> ClientResult<Option<Incoming>> {
         if no_ack {
             self.mark_at_risk(queue, NoAckRisk::One);
@@ -81,7 +84,7 @@ impl Client {
         self.oracle.count_operation();
         self.oracle.trace(
             &self.host,
-            format_args!("asks {}: {get:?}", node_name(self.node)),
+            format_args!("sends to {}: {get:?}", node_name(self.node)),
         );
         let got = match self.send(get, until).await {
             Ok(()) => self.wait_for_get(until).await,
@@ -103,7 +106,7 @@ impl Client {
         Ok(got)
     }
 
-    /// The answer to a get.
+    /// Waits for the response to `basic.get`.
     async fn wait_for_get(&mut self, until: Instant) -> ClientResult<Option<Incoming>> {
         loop {
             if let Some(response) = self.next_method(until).await? {
@@ -125,10 +128,10 @@ impl Client {
             .begin_no_ack(self.publisher, queue, risk);
     }
 
-    /// This connection or channel is over, or may be.
+    /// Reports to the oracle that this channel has ended, or may have.
     pub(super) fn report_ended(&self) {
         let now = self.oracle.now();
-        // A node with a fault may hear late that nobody is there any more.
+        // A faulted node may notice the disconnect late.
         let until = now
             + if self.oracle.is_faulted(self.node) {
                 FAULTED_DISCONNECT_DELAY
@@ -140,7 +143,7 @@ impl Client {
         state.messages.ended(self.publisher, until);
     }
 
-    /// Holds a delivery that needs no acknowledgement against what was published.
+    /// Checks a no-ack delivery against the published message and records it as settled.
     pub(crate) fn check_no_ack_delivery(&mut self, queue: &str, got: &Incoming) {
         self.check_delivery(queue, got);
         if let Some((queue, id)) = self.unacked.remove(&got.tag) {
@@ -150,7 +153,7 @@ impl Client {
         }
     }
 
-    /// Holds a delivery against what was published, and remembers that this client has it.
+    /// Checks a delivery against the published message and records it as unacked.
     pub(crate) fn check_delivery(&mut self, queue: &str, got: &Incoming) {
         let durable = queue != crate::workloads::traffic::MEMORY_QUEUE;
         let delivery = Delivery {
@@ -190,7 +193,8 @@ impl Client {
             .report_if_failed(Messages::NAME, verdict.map(drop));
     }
 
-    /// Takes the deliveries that a tag stands for from those that are held.
+    /// Removes the deliveries covered by `tag` from the unacked set, and reports their settlement
+    /// to the oracle.
     fn record_settlement(&mut self, tag: u64, multiple: bool, requeue: bool) {
         let settled: Vec<(String, MessageId)> = if multiple {
             let rest = if tag == 0 {
@@ -218,14 +222,14 @@ impl Client {
         }
     }
 
-    /// Acknowledges a delivery, and all before it if asked for.
+    /// Acknowledges a delivery and, with `multiple`, all earlier ones.
     pub async fn ack(&mut self, delivery_tag: u64, multiple: bool) -> ClientResult<()> {
         self.record_settlement(delivery_tag, multiple, false);
         self.send_one_way(request::ack(delivery_tag, multiple), "ack")
             .await
     }
 
-    /// Puts a delivery back.
+    /// Rejects a delivery and requeues it.
     pub async fn requeue(&mut self, delivery_tag: u64) -> ClientResult<()> {
         self.reject(delivery_tag, true).await
     }

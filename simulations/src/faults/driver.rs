@@ -1,4 +1,5 @@
-//! The faults of a run, struck and undone when their time comes.
+//! Applies and reverts the scheduled faults as simulated time passes. The run calls the driver
+//! before each step.
 
 use super::{Fault, FaultKind, SLOW_SYNC_MIN, split};
 use crate::cluster::{Cluster, NodeCommand};
@@ -9,26 +10,26 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use std::time::Duration;
 
-/// On a bad link, how often a packet is lost together with all that are under way.
+/// On a lossy link, the probability that a packet is dropped together with all packets in flight.
 const LOSS_RATE: f64 = 0.05;
-/// A fault's effects may go on for so long after its end: links are made again, leaders come back.
+/// How long a fault's effects may outlast it, while links reconnect and leaders return.
 const RECOVERY_GRACE: Duration = Duration::from_secs(1);
-/// Log entries that rot at once, at most.
+/// Maximum number of log entries corrupted by one fault.
 const MAX_CORRUPTED_ENTRIES: u64 = 20;
-/// The metadata's number in a node's log store.
+/// The id of the metadata group in a node's log store.
 const METADATA_GROUP: u64 = 0;
 
-/// Strikes faults and undoes them.
+/// Executes a fault schedule.
 pub(crate) struct FaultDriver {
-    /// Still to come, the last one first.
+    /// Faults that have not started yet, latest first.
     pending: Vec<Fault>,
-    /// Under way.
+    /// Faults that have started and not yet ended.
     active: Vec<Fault>,
-    /// The split under way has had its change of places.
+    /// Whether the active split has already swapped sides.
     has_swapped: bool,
-    /// From when the plan's times count.
+    /// The simulated time from which the schedule is measured.
     base: Duration,
-    /// For what a power loss leaves on a disk.
+    /// Decides which writes survive a power loss and which bits are corrupted.
     rng: StdRng,
 }
 
@@ -47,7 +48,8 @@ impl FaultDriver {
         self.pending.is_empty() && self.active.is_empty()
     }
 
-    /// Does what is due.
+    /// Starts and ends the faults that are due, and restarts nodes that exited to recover their
+    /// data.
     pub(crate) fn step(&mut self, sim: &mut turmoil::Sim<'_>, cluster: &Cluster, oracle: &Oracle) {
         let now = sim.elapsed().saturating_sub(self.base);
         while let Some(fault) = self.pending.pop_if(|fault| fault.at <= now) {
@@ -69,7 +71,7 @@ impl FaultDriver {
         }
     }
 
-    /// Once in each split, the node that its greater side elects goes over to the former leader.
+    /// Once per split, moves the majority's newly elected leader to the old leader's side.
     fn swap_sides(&mut self, sim: &mut turmoil::Sim<'_>, cluster: &Cluster, oracle: &Oracle) {
         let Some(fault) = self
             .active
@@ -82,7 +84,7 @@ impl FaultDriver {
             && let Some(rival) = split::majority_leader(fault, oracle)
         {
             (fault.other, self.has_swapped) = (rival, true);
-            oracle.record_disturbance(format_args!("turns into a {fault}"));
+            oracle.record_disturbance(format_args!("split changes to {fault}"));
             self.set_links(sim, cluster, oracle);
         }
     }
@@ -212,8 +214,9 @@ impl FaultDriver {
                     self.start(node, sim, cluster);
                 }
             }
-            // Only those that are there can tell the node, so whoever puts a copy back sees to it
-            // that all are, unless the node does.
+            // Only reachable peers can report the rollback to the node. An operator must therefore
+            // restore a backup only while all nodes are up, unless the node itself waits for all of
+            // them.
             FaultKind::OlderDisk
                 if !cluster.awaits_all()
                     && self.active.iter().any(|other| other.affects_any(cluster)) => {}
@@ -234,7 +237,8 @@ impl FaultDriver {
         }
     }
 
-    /// A node that is down already stays down; of its disk there may now be less.
+    /// Kills a node's process. If the node is already down, a power loss can still discard its
+    /// unsynced writes.
     fn crash(
         &mut self,
         node: usize,
@@ -252,7 +256,7 @@ impl FaultDriver {
         sim.crash(node_name(node));
     }
 
-    /// Starts a node again, unless another fault keeps it down.
+    /// Restarts a node unless another fault keeps it down.
     fn start(&self, node: usize, sim: &mut turmoil::Sim<'_>, cluster: &Cluster) {
         let keeps_down = |fault: &Fault| fault.kind.keeps_node_down() && fault.affects(node);
         let stays_down = cluster.is_gone(node) || self.active.iter().any(keeps_down);
@@ -271,7 +275,7 @@ impl FaultDriver {
         (0..cluster.hosts()).for_each(|node| self.set_disk(node, cluster));
     }
 
-    /// Brings a disk into the state that the faults under way ask for.
+    /// Sets a disk's sync delay and capacity according to the active faults.
     fn set_disk(&self, node: usize, cluster: &Cluster) {
         let disk = cluster.disk(node);
         let of_all = self
@@ -295,7 +299,7 @@ impl FaultDriver {
         cluster.garble(node, garbled.map(|fault| fault.parameter));
     }
 
-    /// Brings each link into the state that the faults under way ask for.
+    /// Sets the state of every link according to the active faults.
     fn set_links(&self, sim: &mut turmoil::Sim<'_>, cluster: &Cluster, oracle: &Oracle) {
         let nodes = cluster.hosts();
         for a in 0..nodes {
@@ -359,7 +363,7 @@ impl FaultDriver {
             to.as_str(),
             if lossy { LOSS_RATE } else { 0.0 },
         );
-        // Delayed packets come through before anything else is decided on.
+        // Release held packets before applying the new state.
         sim.release(from.as_str(), to.as_str());
         sim.repair(from.as_str(), to.as_str());
         if cut {

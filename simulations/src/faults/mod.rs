@@ -1,9 +1,14 @@
-//! Faults: what is done to the cluster, when, and how it is undone.
+//! Fault injection: the fault kinds, their schedule, and the driver that applies and reverts them.
 //!
-//! Flow: [`plan`] draws all faults before the run; [`FaultDriver::step`] strikes and undoes them when their time comes. Faults may overlap: network faults are kept as
-//! a list, and each link's state is derived anew from those that are on, so that the end of one does not undo another; so are disks and packets.
-//! Invariants: every fault ends within the run's working time; a run takes the disk of one node at most, for a while or for good, since two would rightly lose
-//! what only they had.
+//! The schedule is generated before the run, and the driver executes it as simulated time passes.
+//! Faults may overlap. The state of each link and disk is recomputed from all active faults, so
+//! ending one fault does not undo another.
+//!
+//! Invariants:
+//!
+//! - Every fault ends within the run's working phase.
+//! - A run destroys the data of at most one node, temporarily or permanently. Losing two disks
+//!   could legitimately lose data that only they held.
 
 mod driver;
 mod plans;
@@ -19,72 +24,80 @@ use crate::options::node_name;
 use std::fmt;
 use std::time::Duration;
 
-/// A clock leaps by so much at least.
+/// Minimum size of a clock jump.
 const JUMP_MIN: Duration = Duration::from_millis(10);
-/// And by less than so much more: a leader's clock may run ahead of a lease holder's by 95 ms while the lease lasts, drift included.
+/// A jump exceeds the minimum by less than this. During a lease, a leader's clock may gain at most
+/// 95 ms on the lease holder's, including drift.
 const JUMP_SPREAD_MS: u64 = 61;
-/// The least that a sync takes while all disks are slow.
+/// Minimum sync time of a slow disk.
 const SLOW_SYNC_MIN: Duration = Duration::from_millis(80);
-/// And by less than so much more.
+/// While all disks are slow, the sync time exceeds the minimum by less than this.
 const SLOW_SYNC_SPREAD_MS: u64 = 221;
 
 /// The kind of a fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum FaultKind {
-    /// A node loses power: what it had not synced is lost but for a part.
+    /// A node loses power, and with it some or all of its unsynced writes.
     PowerLoss,
-    /// A node's process is killed: the system still writes what it was given.
+    /// A node's process is killed. Its unsynced writes survive.
     Kill,
     /// All nodes lose power at once.
     PowerLossOfAll,
-    /// A node is told to stop in good order, and started again.
+    /// A node is stopped gracefully and restarted.
     Stop,
-    /// A node cannot reach the others, nor they it.
+    /// A node is isolated from all others in both directions.
     Partition,
-    /// Two nodes cannot reach each other; the third reaches both.
+    /// Two nodes cannot reach each other, but both can reach the rest.
     Cut,
-    /// A node's packets reach nobody, but it hears the others.
+    /// A node's outgoing packets are dropped, but it still receives packets.
     OneWay,
-    /// Packets between a node and the others stand still, and arrive all at once at the end.
+    /// Packets between a node and its peers are held, and all arrive when the fault ends.
     Hold,
-    /// A node stands still for its peers and for its clients: nothing gets in or out until the end.
+    /// All of a node's traffic, with peers and with clients, is held until the fault ends.
     Pause,
-    /// Packets between two nodes get lost now and then.
+    /// Packets between two nodes are dropped at random.
     Loss,
-    /// Packets that a node sends to others are doubled, or come late and out of order.
+    /// A node's outgoing packets are duplicated, delayed and reordered.
     Garble,
     /// A node's disk becomes very slow.
     SlowDisk,
-    /// A sync of a node's disk fails; at the end the node is started again, without what was not synced.
+    /// One sync fails on a node's disk. When the fault ends, the node restarts as after a power
+    /// loss.
     FailingSync,
-    /// A node's disk is full; at the end there is room, and the node is started again.
+    /// A node's disk is full. When the fault ends, space is freed and the node restarts.
     FullDisk,
-    /// A node loses power and its disk, and comes back with an empty one.
+    /// A node loses power and restarts with an empty disk.
     Wipe,
-    /// A further node joins the cluster.
+    /// An additional node joins the cluster.
     Join,
-    /// A shard is given to another node.
+    /// A shard is moved to another node.
     Move,
-    /// A node loses power and never comes back; at the end the cluster is told to forget it.
+    /// A node loses power permanently. When the fault ends, the node is removed from the cluster.
     Leave,
-    /// Bits of stored log entries of a node turn over, of which half of the time it reads at once, since it is killed and started. A node that finds damage
-    /// heals itself as the shipped program does. At the end what it has not read is well again; what it has read and not healed is, after another start.
+    /// Bits are flipped in a node's stored log entries. In half of the cases the node is restarted,
+    /// so that it reads them immediately.
+    ///
+    /// A node that detects the corruption recovers as the real server does. When the fault ends,
+    /// any remaining corruption is undone, and a node that has read it without recovering is
+    /// restarted.
     Corruption,
-    /// A node's clock leaps forward, by less than leases allow for.
+    /// A node's clock jumps forward, within the margin that leases allow.
     Jump,
-    /// A node of the older release is told to stop in good order, and started again as the newer one.
+    /// A node on the older release is stopped gracefully and restarted on the newer one.
     Upgrade,
-    /// The disks of all nodes become very slow, as under a load that is too much for them. That
-    /// makes the cluster slow, and excuses nothing else.
+    /// The disks of all nodes become very slow, as under overload. The cluster may slow down, but
+    /// no node counts as faulted.
     SlowDisks,
-    /// A node loses power and is started on its disk as that was when the fault began: somebody has
-    /// put a backup back. Only if no other fault is on then.
+    /// A node loses power and restarts from a backup taken when the fault began. The restore is
+    /// skipped if another fault is active, unless nodes wait for all peers at startup.
     OlderDisk,
-    /// The first shard's leader and one other node are parted from the rest. As soon as the rest have
-    /// elected one of them, that one changes places with the other: it overwrites what the former
-    /// leader has proposed last, and the other may be elected and send it back.
+    /// The leader of shard 0 and one other node are partitioned from the rest.
+    ///
+    /// As soon as the majority elects a new leader, that leader swaps sides with the other node. It
+    /// then overwrites the old leader's last proposals, while the other node may be elected and
+    /// replicate them again.
     Split,
-    /// A read of a node's metadata log finds nothing; at the end the node is started again.
+    /// A read of a node's metadata log returns nothing. When the fault ends, the node restarts.
     MissedRead,
 }
 
@@ -118,7 +131,7 @@ impl FaultKind {
         Self::MissedRead,
     ];
 
-    /// Its name, for people.
+    /// Returns the name used in output.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -150,7 +163,7 @@ impl FaultKind {
         }
     }
 
-    /// Whether a cluster of this many nodes can have it.
+    /// Returns whether this fault is possible in a cluster of `nodes` nodes.
     pub(crate) fn fits(self, nodes: usize) -> bool {
         match self {
             Self::PowerLoss
@@ -174,13 +187,13 @@ impl FaultKind {
             | Self::Wipe
             | Self::Join
             | Self::Move => nodes > 1,
-            // Two must be left that agree.
+            // The two remaining nodes must form a majority.
             Self::Leave | Self::Corruption | Self::OlderDisk => nodes > 2,
             Self::Split => nodes > 4,
         }
     }
 
-    /// Whether it keeps its node from running.
+    /// Returns whether the fault keeps its node from running.
     fn keeps_node_down(self) -> bool {
         match self {
             Self::PowerLoss
@@ -211,7 +224,8 @@ impl FaultKind {
         }
     }
 
-    /// Whether it is drawn by itself, after the others: it came later, and seeds go on meaning what they meant.
+    /// Returns whether this kind is scheduled separately, after the others. These kinds were added
+    /// later, and existing seeds must keep their meaning.
     pub(crate) fn is_drawn_later(self) -> bool {
         matches!(
             self,
@@ -226,31 +240,31 @@ impl FaultKind {
         )
     }
 
-    /// Whether a run has it once at most.
+    /// Returns whether the fault may occur at most once per run.
     fn is_once(self) -> bool {
         matches!(self, Self::Wipe | Self::Join | Self::Leave)
     }
 }
 
-/// One fault.
+/// One scheduled fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fault {
-    /// When it strikes, from when the cluster stands.
+    /// Start time, measured from when the cluster has formed.
     pub at: Duration,
-    /// How long it lasts.
+    /// Duration of the fault.
     pub duration: Duration,
-    /// Its kind.
+    /// The kind of fault.
     pub kind: FaultKind,
-    /// The node that it strikes.
+    /// The affected node.
     pub node: usize,
-    /// The other end, where there is one.
+    /// The second node, for kinds that involve two.
     pub other: usize,
-    /// A number that says more, where there is more to say.
+    /// A random number from which kind-specific parameters are derived.
     pub parameter: u64,
 }
 
 impl Fault {
-    /// Whether a node, or one of its links, is struck by it.
+    /// Returns whether the fault affects `node` or one of its links.
     fn affects(&self, node: usize) -> bool {
         match self.kind {
             FaultKind::PowerLossOfAll | FaultKind::Split => true,
@@ -272,7 +286,7 @@ impl Fault {
             | FaultKind::Corruption
             | FaultKind::Jump
             | FaultKind::Upgrade => node == self.node,
-            // Nobody is to notice; an older disk only once it is put back.
+            // These must be invisible to clients. A backup has an effect only once it is restored.
             FaultKind::Join | FaultKind::Move | FaultKind::SlowDisks | FaultKind::OlderDisk => {
                 false
             }
@@ -281,17 +295,17 @@ impl Fault {
 }
 
 impl Fault {
-    /// How long a sync takes while all disks are slow.
+    /// Returns the sync time while all disks are slow.
     fn slow_sync(&self) -> Duration {
         SLOW_SYNC_MIN + Duration::from_millis(self.parameter % SLOW_SYNC_SPREAD_MS)
     }
 
-    /// Whether some node, or some link, is struck by it.
+    /// Returns whether the fault affects any node or link.
     fn affects_any(&self, cluster: &Cluster) -> bool {
         (0..cluster.hosts()).any(|node| self.affects(node))
     }
 
-    /// How far a clock leaps.
+    /// Returns the size of a clock jump.
     fn jump_size(&self) -> Duration {
         JUMP_MIN + Duration::from_millis(self.parameter % JUMP_SPREAD_MS)
     }

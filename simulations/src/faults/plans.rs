@@ -1,4 +1,7 @@
-//! The faults of a run, drawn from its seed before it begins.
+//! Generates the fault schedule of a run from its seed, before the run starts.
+//!
+//! Every schedule is ordered by start time. Changing the order or number of random draws changes
+//! the meaning of existing seeds.
 
 use super::{Fault, FaultKind};
 use crate::options::pick;
@@ -7,16 +10,17 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use std::time::Duration;
 
-/// Calm before the first fault, so that runs have something to lose.
+/// Fault-free time at the start, so that the cluster has data that it could lose.
 const WARM_UP: Duration = Duration::from_secs(3);
-/// A node that stops in order may take so long; at the fault's end it is killed.
+/// Time allowed for a graceful stop. A node that is still running when the fault ends is killed.
 const STOP_ALLOWANCE: Duration = Duration::from_secs(2);
-/// Between leaps, so that no lease sees two.
+/// Minimum time between clock jumps, so that no lease spans two of them.
 const MIN_JUMP_SPACING: Duration = Duration::from_secs(2);
-/// A copy of a disk that is younger may lack so little that nobody notices.
+/// Minimum age of a restored backup. A newer one may be missing too little for peers to detect the
+/// rollback.
 const MIN_BACKUP_AGE: Duration = Duration::from_millis(1500);
 
-/// Draws a run's faults.
+/// Generates a schedule of faults that may overlap.
 pub(crate) fn plan(
     rng: &mut StdRng,
     kinds: &[FaultKind],
@@ -55,7 +59,8 @@ pub(crate) fn plan(
     faults
 }
 
-/// Draws faults one at a time, each for long, with some rest behind it: whatever comes of one comes about.
+/// Generates long faults that do not overlap, with a pause after each so that its effects can play
+/// out.
 pub(crate) fn plan_sequential(
     rng: &mut StdRng,
     kinds: &[FaultKind],
@@ -84,7 +89,8 @@ pub(crate) fn plan_sequential(
     faults
 }
 
-/// Draws faults close to each other, most of them one at a time, and none for long: leaders change often, while there is a majority that can elect them.
+/// Generates frequent short faults that rarely overlap. Leaders change often, and a majority is
+/// usually available to elect new ones.
 pub(crate) fn plan_frequent(
     rng: &mut StdRng,
     kinds: &[FaultKind],
@@ -119,7 +125,7 @@ pub(crate) fn plan_frequent(
     faults
 }
 
-/// Adds an upgrade of each node to a plan, one after the other in some order.
+/// Adds a rolling upgrade of all nodes, in random order, to a schedule.
 pub(crate) fn plan_upgrades(
     rng: &mut StdRng,
     faults: &mut Vec<Fault>,
@@ -144,8 +150,9 @@ pub(crate) fn plan_upgrades(
     }
 }
 
-/// Adds copies of one node's disk to a plan, most of them put back after a moment. For each,
-/// another node is cut off, so that what the copy lacks may be on one other disk alone.
+/// Adds repeated backups and restores of one node's disk to a schedule, most of them only moments
+/// apart. Each time another node is partitioned, so that data missing from the backup may exist on
+/// only one other disk.
 pub(crate) fn plan_restores(
     rng: &mut StdRng,
     faults: &mut Vec<Fault>,
@@ -178,7 +185,7 @@ pub(crate) fn plan_restores(
     faults.sort_by_key(|fault| fault.at);
 }
 
-/// Adds a fault of one kind to a plan, at some time. False if there is no time for it.
+/// Adds one fault of `kind` at a random time. Returns false if it does not fit into the schedule.
 pub(crate) fn plan_one(
     rng: &mut StdRng,
     faults: &mut Vec<Fault>,

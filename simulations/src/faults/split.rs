@@ -1,10 +1,12 @@
-//! The two sides of a [`FaultKind::Split`], which follow from who leads when it strikes.
+//! Chooses the two sides of a [`FaultKind::Split`], which depend on the shard's leader when the
+//! fault starts.
 
 use super::{Fault, FaultKind};
 use crate::oracle::Oracle;
 use warren_model::ShardId;
 
-/// The fault with the first shard's leader as its node, if it is a split and there is a leader.
+/// Retargets a split at the current leader of shard 0. Other faults, and splits without a leader,
+/// are returned unchanged.
 pub(super) fn target_leader(fault: Fault, nodes: usize, oracle: &Oracle) -> Fault {
     match (fault.kind == FaultKind::Split)
         .then(|| latest_leader(oracle))
@@ -19,12 +21,12 @@ pub(super) fn target_leader(fault: Fault, nodes: usize, oracle: &Oracle) -> Faul
     }
 }
 
-/// The node that a split's greater side has elected, if it has.
+/// Returns the leader that the majority side of a split has elected, if any.
 pub(super) fn majority_leader(split: &Fault, oracle: &Oracle) -> Option<usize> {
     latest_leader(oracle).filter(|node| ![split.node, split.other].contains(node))
 }
 
-/// The node that has won the first shard's latest election. It need not have told anybody yet.
+/// Returns the winner of the latest election in shard 0, even if it has not announced itself yet.
 fn latest_leader(oracle: &Oracle) -> Option<usize> {
     let winners = oracle.running().into_iter().filter_map(|(number, node)| {
         let status = node.shard_status(ShardId(0))?;

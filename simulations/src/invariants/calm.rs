@@ -1,23 +1,25 @@
-//! Calm, in which queues promise more: deadlines are not late, and nothing comes twice.
+//! Tracks steady state, in which queues give stronger guarantees: timers are not late and messages
+//! are not duplicated.
 //!
-//! The cluster is calm from [`SETTLING_TIME`] after the last fault, lost lease or change of a shard's
-//! leader. Leaders are looked at only now and then, so a breach counts once the calm has outlasted
-//! it by [`DETECTION_DELAY`].
+//! Steady state begins [`SETTLING_TIME`] after the last fault, lost lease or change of a shard
+//! leader. Leaders are only sampled periodically, so a breach is reported only if steady state
+//! lasts for another [`DETECTION_DELAY`] after it.
 
 use super::SeenShard;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Links carry again, and work that waited is done, so long after a disturbance.
+/// Time after a disturbance for links to recover and backlogs to clear.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
-/// A change of a leader is seen within this time.
+/// Time within which a leader change is observed.
 const DETECTION_DELAY: Duration = Duration::from_millis(500);
 
-/// An observation that breaks a queue's rule.
+/// An observation that contradicts a queue guarantee.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Breach {
     pub(crate) description: String,
-    /// Any disturbance from this time on excuses it. None: nothing does.
+    /// The breach is tolerated if there is a disturbance at or after this time. `None` means that
+    /// it is never tolerated.
     pub(crate) steady_from: Option<Duration>,
 }
 
@@ -41,12 +43,14 @@ impl Breach {
     }
 }
 
+/// Tracks disturbances and decides whether steady-state breaches are violations.
 #[derive(Debug, Default)]
 pub(crate) struct SteadyState {
-    /// The end of the last disturbance, which may lie ahead.
+    /// The end of the last disturbance, which may be in the future.
     disturbed_until: Duration,
     shards: BTreeMap<u16, SeenShard>,
-    /// Breaches that wait for hindsight, each with the time at which it was seen.
+    /// Breaches that are waiting for [`DETECTION_DELAY`] to pass, each with the time of its
+    /// observation.
     suspicions: VecDeque<(Duration, Breach)>,
 }
 
@@ -55,7 +59,8 @@ impl SteadyState {
         self.disturbed_until = self.disturbed_until.max(until);
     }
 
-    /// Takes the shards whose leaders all nodes agree on.
+    /// Records the shard leaders on which all nodes agree. A leader change, or a pending handover,
+    /// counts as a disturbance.
     pub(crate) fn observe_shards(&mut self, now: Duration, shards: &BTreeMap<u16, SeenShard>) {
         let will_move = |shard: &SeenShard| Some(shard.leader) != shard.preferred;
         if *shards != self.shards || shards.values().any(will_move) {
@@ -68,7 +73,8 @@ impl SteadyState {
         self.suspicions.push_back((now, breach));
     }
 
-    /// Finds a breach that nothing excuses. `disturbed`: the oracle's last disturbance.
+    /// Returns an error for the first due breach that occurred in steady state. `disturbed` is the
+    /// time of the oracle's last disturbance.
     pub(crate) fn check(&mut self, now: Duration, disturbed: Duration) -> Result<(), String> {
         self.extend_disturbance(disturbed);
         while let Some((at, breach)) = self
@@ -78,7 +84,7 @@ impl SteadyState {
             let began = self.disturbed_until.saturating_add(SETTLING_TIME);
             if breach.steady_from >= Some(began) {
                 return Err(format!(
-                    "{}, at {at:?} in calm since {began:?}",
+                    "{}, at {at:?}, in steady state since {began:?}",
                     breach.description
                 ));
             }

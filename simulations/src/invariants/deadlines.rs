@@ -1,16 +1,17 @@
-//! Deadlines are never early, and in calm they are not late.
+//! Checks timed events such as message expiry: they must never be early, and in steady state they
+//! must not be late.
 //!
-//! A deadline counts from a moment between a client's request and its answer. So "early" is judged
-//! by the request, and "late" by the answer.
+//! The server starts a timer at some point between a client's request and the response. Earliness
+//! is therefore measured from the request, and lateness from the response.
 
 use super::{Breach, Verdict};
 use std::fmt::Display;
 use std::time::Duration;
 
-/// The hosts' clocks are a tick apart.
+/// Tolerance for early events, because the hosts' clocks can be a tick apart.
 const EARLY_MAX: Duration = Duration::from_millis(2);
 
-/// An event that is due some time after a client's request.
+/// An event that is due `delay` after a client's request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline {
     pub(crate) requested_at: Duration,
@@ -19,20 +20,23 @@ pub(crate) struct Deadline {
 }
 
 impl Deadline {
-    /// The time that an event may take in calm to reach a client, through two logs.
+    /// The longest time that an event may take to reach a client in steady state, through two Raft
+    /// logs.
     pub(crate) const LATE_MAX: Duration = Duration::from_secs(1);
 
-    /// The event has happened by now.
+    /// Checks that an event that was observed at `now` is not early.
     pub(crate) fn check_not_early(&self, event: impl Display, now: Duration) -> Verdict {
         let (took, delay) = (now - self.requested_at, self.delay);
         if took + EARLY_MAX < delay {
-            return Breach::always(format!("{event} came after {took:?}, and not {delay:?}"));
+            return Breach::always(format!(
+                "{event} arrived after {took:?}, but was not due until {delay:?}"
+            ));
         }
         Ok(())
     }
 
-    /// The event had not happened at this time. A disturbance may begin a span anew, so only a
-    /// whole span in calm counts.
+    /// Checks that an event that had not occurred by `at` is not overdue. A disturbance can restart
+    /// the timer, so the whole delay must have elapsed in steady state.
     pub(crate) fn check_not_late(&self, event: impl Display, at: Duration) -> Verdict {
         let from = at.saturating_sub(self.delay + Self::LATE_MAX);
         match self
@@ -42,7 +46,7 @@ impl Deadline {
             Some(answered) => {
                 let (took, delay) = (at - answered, self.delay);
                 let description =
-                    format!("{event} is due after {delay:?}, and had not come after {took:?}");
+                    format!("{event} was due after {delay:?}, but had not arrived after {took:?}");
                 Breach::in_steady_state(from, description)
             }
             None => Ok(()),

@@ -1,8 +1,11 @@
-//! No routing without a lease: the table of a node that may route shows every declare, bind, unbind and delete that was answered.
+//! The `leases` invariant: the table of a node that may route reflects every acknowledged declare,
+//! bind, unbind and delete.
 //!
-//! Flow: a client that alone changes a name settles the fact when it is answered, and unsettles it before it asks for a change of it. Nodes are held against the
-//! facts settled since they were last looked at, and now and then against all.
-//! Only durable things are settled as existing: others may go with a node.
+//! A client that is the only one to use a name establishes a fact when it gets the response, and
+//! retracts the fact before it requests another change. Each node is checked against the facts
+//! established since its last check, and periodically against all of them.
+//!
+//! Only durable objects are established as existing, because others can disappear with a node.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +14,7 @@ use warren_routing::Table;
 
 const VHOST: &str = "/";
 
-/// Something that exists or does not.
+/// A topology object whose existence can be asserted.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Fact {
     /// An exchange.
@@ -22,7 +25,7 @@ pub enum Fact {
     Binding {
         /// Source exchange.
         source: String,
-        /// The queue.
+        /// Destination queue.
         queue: String,
         /// Binding key.
         key: String,
@@ -55,19 +58,19 @@ impl Fact {
     }
 }
 
-/// The facts that the answers have established.
+/// The facts that the server's responses have established.
 #[derive(Debug)]
 pub struct Declares {
     established: BTreeMap<Fact, bool>,
-    /// Facts in the order in which they were settled.
+    /// Facts in the order in which they were established.
     order: Vec<Fact>,
-    /// How far in `order` each node was checked.
+    /// For each node, the length of the prefix of `order` that has been checked.
     checked: Vec<usize>,
     checks: u64,
 }
 
 impl Declares {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "leases";
 
     pub(crate) fn new(nodes: usize) -> Self {
@@ -79,13 +82,13 @@ impl Declares {
         }
     }
 
-    /// A client was told so.
+    /// Records that a response has established whether `fact` exists.
     pub fn establish(&mut self, fact: Fact, exists: bool) {
         self.order.push(fact.clone());
         self.established.insert(fact, exists);
     }
 
-    /// It may change from now on, or nobody knows any more.
+    /// Retracts a fact that is about to change or whose state is unknown.
     pub fn retract(&mut self, fact: &Fact) {
         self.established.remove(fact);
     }
@@ -94,13 +97,14 @@ impl Declares {
         self.checked[node] = 0;
     }
 
-    /// How often a fact was held against a table.
+    /// Returns how many times a fact was checked against a table.
     #[must_use]
     pub fn checks(&self) -> u64 {
         self.checks
     }
 
-    /// Holds a node that may route against what was settled since the last time, or against everything.
+    /// Checks the table of a node that may route against the facts established since its last
+    /// check, or against all facts if `everything` is set.
     pub(crate) fn check_routing(
         &mut self,
         node: usize,
@@ -127,11 +131,11 @@ impl Declares {
         {
             None => Ok(()),
             Some((fact, exists)) => Err(format!(
-                "{} may route, but its table (index {}) {} {fact}, whose {} was answered",
+                "{} may route, but its table (index {}) {} {fact}, whose {} was acknowledged",
                 crate::options::node_name(node),
                 table.index(),
                 if exists { "lacks" } else { "still has" },
-                if exists { "making" } else { "deletion" }
+                if exists { "creation" } else { "deletion" }
             )),
         }
     }
@@ -158,7 +162,7 @@ mod tests {
         declares.check_routing(0, &table, false).unwrap();
         assert!(
             declares.check_routing(0, &table, true).is_err(),
-            "all facts are checked when asked for"
+            "a full check covers all facts"
         );
         declares.retract(&queue);
         declares.check_routing(0, &table, true).unwrap();

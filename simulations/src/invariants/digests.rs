@@ -1,9 +1,10 @@
-//! At equal applied index the tables of all nodes are equal, through crashes and restarts.
+//! The `equal-digests` invariant: routing tables at the same applied index are equal on all nodes,
+//! across crashes and restarts.
 
 use std::collections::BTreeMap;
 use warren_routing::Table;
 
-/// The digest seen at each index, and the node that showed it first.
+/// The digest observed at each index, and the first node that reported it.
 #[derive(Debug, Default)]
 pub struct Digests {
     seen: BTreeMap<u64, ([u8; 32], String)>,
@@ -11,10 +12,10 @@ pub struct Digests {
 }
 
 impl Digests {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "equal-digests";
 
-    /// A node's table has moved on.
+    /// Checks a node's table after its applied index has changed.
     pub(crate) fn observe(&mut self, node: &str, table: &Table) -> Result<(), String> {
         self.check_digest(node, table.index(), table.digest())
     }
@@ -35,7 +36,7 @@ impl Digests {
         ))
     }
 
-    /// How often two nodes were compared.
+    /// Returns the number of comparisons between two different nodes.
     #[must_use]
     pub fn compared(&self) -> u64 {
         self.compared

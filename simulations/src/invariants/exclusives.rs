@@ -1,22 +1,24 @@
-//! Exclusive queues of connections that are gone disappear: their names can be taken soon, and when all clients have left none is there.
+//! The `exclusive-queues` invariant: an exclusive queue is deleted after its connection ends. Its
+//! name soon becomes available, and none is left once all clients have disconnected.
 
 use std::time::Duration;
 use warren_routing::Table;
 
-/// How long, in calm, the name of an exclusive queue may stay taken after its connection was lost.
+/// How long, in steady state, an exclusive queue may outlive its connection.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How it was with the names.
+/// Checks and counts attempts to reclaim the names of exclusive queues.
 #[derive(Debug, Default)]
 pub struct Exclusives {
     reclaimed: u64,
 }
 
 impl Exclusives {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "exclusive-queues";
 
-    /// A name is still taken, so long after its connection was lost; nothing has happened to the cluster for `calm`.
+    /// Checks a queue that is still locked `waited` after its connection ended. `steady` is the
+    /// time since the last disturbance.
     pub fn check_still_locked(
         &self,
         queue: &str,
@@ -27,27 +29,27 @@ impl Exclusives {
             return Ok(());
         }
         Err(format!(
-            "exclusive queue '{queue}' is still there {waited:?} after its connection was lost, although nothing has happened for {steady:?}"
+            "exclusive queue '{queue}' still exists {waited:?} after its connection was lost, with no disturbance for {steady:?}"
         ))
     }
 
-    /// A name was free again.
+    /// Records that a name was reclaimed.
     pub fn record_reclaimed(&mut self) {
         self.reclaimed += 1;
     }
 
-    /// How often a name was taken again.
+    /// Returns how many names were reclaimed.
     #[must_use]
     pub fn reclaimed_count(&self) -> u64 {
         self.reclaimed
     }
 
-    /// The exclusive queues in a table, when there should be none.
+    /// Checks that a table contains no exclusive queue.
     pub(crate) fn check_none_left(node: &str, table: &Table) -> Result<(), String> {
         match table.queues("/").find(|queue| queue.exclusive.is_some()) {
             None => Ok(()),
             Some(queue) => Err(format!(
-                "all clients are gone, but {node} still has exclusive queue '{}' of session {:?}",
+                "all clients have disconnected, but {node} still has exclusive queue '{}' of session {:?}",
                 queue.name, queue.exclusive
             )),
         }

@@ -1,20 +1,22 @@
-//! Consistent hashing is a pure function of the bindings: with the same ones, each key goes to the same queue on every node, whenever and whatever happened in
-//! between; when bindings come or go, keys move only to the new ones or away from the old ones.
+//! The `hash-ring` invariant: consistent hashing is a pure function of the bindings.
+//!
+//! With the same bindings, each key maps to the same queue on every node and at all times. When
+//! bindings change, keys move only to added bindings or away from removed ones.
 
 use std::collections::BTreeMap;
 use warren_model::command::Destination;
 use warren_routing::{Publish, Route, Table};
 
-/// Keys that are looked at.
+/// Number of sample keys.
 const KEYS: usize = 64;
 const VHOST: &str = "/";
 
 /// Destinations with their weights, sorted.
 type Members = Vec<(String, Vec<u8>)>;
-/// The queue of each key.
+/// The destination queue of each sample key.
 type KeyMapping = Vec<String>;
 
-/// The mappings seen for each exchange.
+/// The key mappings observed for each exchange and set of bindings.
 #[derive(Debug, Default)]
 pub struct HashRing {
     maps: BTreeMap<(String, Members), KeyMapping>,
@@ -23,10 +25,10 @@ pub struct HashRing {
 }
 
 impl HashRing {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "hash-ring";
 
-    /// Looks at all consistent-hash exchanges of a table.
+    /// Checks all consistent-hash exchanges in a table.
     pub(crate) fn check(&mut self, node: &str, table: &Table) -> Result<(), String> {
         for exchange in table
             .exchanges(VHOST)
@@ -54,7 +56,7 @@ impl HashRing {
         Ok(())
     }
 
-    /// How often a map was held against an earlier one.
+    /// Returns how many times a mapping was compared with an earlier one.
     #[must_use]
     pub fn compared(&self) -> u64 {
         self.compared
@@ -72,7 +74,7 @@ impl HashRing {
             self.compared += 1;
             if let Some(key) = (0..KEYS).find(|key| earlier[*key] != map[*key]) {
                 return Err(format!(
-                    "on {node}, exchange '{exchange}' takes key '{}' to '{}', but with the same bindings it once went to '{}'",
+                    "on {node}, exchange '{exchange}' routes key '{}' to '{}', but with the same bindings it previously went to '{}'",
                     key_name(key),
                     map[key],
                     earlier[key]
@@ -82,7 +84,7 @@ impl HashRing {
             && let Some(earlier) = self.maps.get(&(exchange.to_owned(), before.clone()))
         {
             self.compared += 1;
-            // A queue whose weights have changed counts as both gone and new.
+            // A queue whose weights changed counts as removed and added.
             let is_unchanged = |queue: &String| {
                 members
                     .iter()
@@ -95,7 +97,7 @@ impl HashRing {
                     && is_unchanged(&map[*key])
             }) {
                 return Err(format!(
-                    "on {node}, a change of other bindings of exchange '{exchange}' has moved key '{}' from '{}' to '{}'",
+                    "on {node}, a change of other bindings of exchange '{exchange}' moved key '{}' from '{}' to '{}'",
                     key_name(key),
                     earlier[key],
                     map[key]

@@ -1,28 +1,31 @@
-//! A message is with one consumer: while a client whose node lives and has no fault holds a message, or has acknowledged it, nobody gets it again, whatever
-//! happens to the other nodes.
+//! The `holds` invariant: a message belongs to one consumer at a time.
 //!
-//! A server may know of a connection's end before its client does, so what looks wrong is a
-//! suspicion at first, and is dropped if the connection turns out to have ended, or the node to
-//! have had a fault. A delivery that needed no acknowledgement is settled by the node itself: the
-//! connection's end is no excuse there. Nor is it wrong if the other delivery reached its consumer
-//! late, through a node with a fault, and that consumer's connection ended with it.
+//! While a consumer on a running, fault-free node has a message unacked, or after it has acked it,
+//! the message must not be delivered again, regardless of faults on other nodes.
+//!
+//! The server may notice a broken connection before the client does. An apparent duplicate is
+//! therefore only a suspicion at first, and is dropped if the connection turns out to have ended or
+//! its node to have been faulted. For a no-ack delivery the node settles the message itself, so the
+//! end of the connection is not a valid explanation. A duplicate is also tolerated if the second
+//! delivery arrived late through a faulted node and that consumer's connection then ended.
 
 use crate::message::MessageId;
 use crate::options::node_name;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long after a suspicious delivery the holder's connection may still be found to have ended.
+/// How long after a suspicious delivery the first consumer may still discover that its connection
+/// has ended.
 const SUSPICION_DELAY: Duration = Duration::from_secs(3);
-/// An acknowledgement is sure to be in the log when its connection lives on for so long.
+/// An ack is certain to be in the log if its connection survives for this long afterwards.
 const ACK_COMMIT_TIME: Duration = Duration::from_secs(10);
 
-/// A consumer's handling of a delivered message.
+/// The state of a delivered message at its consumer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Settlement {
     Unacked,
     Acknowledged(Duration),
-    /// It needed no acknowledgement: its node settles it.
+    /// Delivered in no-ack mode, so the node settles it.
     NoAck,
     Requeued,
 }
@@ -44,15 +47,16 @@ struct Connection {
 struct Suspicion {
     connection: u32,
     since: Duration,
-    /// The other connection that got the message besides, and when.
+    /// The connection that received the second delivery, and when.
     other: (u32, Duration),
     due: Duration,
-    /// The connection's end is no excuse.
+    /// Whether the first delivery was in no-ack mode, where the end of the connection does not
+    /// explain a duplicate.
     no_ack: bool,
     description: String,
 }
 
-/// The holder of each message.
+/// Tracks the latest consumer of each message.
 #[derive(Debug, Default)]
 pub struct UnackedTracker {
     holders: BTreeMap<String, BTreeMap<MessageId, Holder>>,
@@ -62,24 +66,25 @@ pub struct UnackedTracker {
 }
 
 impl UnackedTracker {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "holds";
 
-    /// A client's channel is open on this node.
+    /// Records that a client has opened a channel on `node`.
     pub(crate) fn opened(&mut self, connection: u32, node: usize) {
         let ended = None;
         self.connections
             .insert(connection, Connection { node, ended });
     }
 
-    /// It is over, or may be.
+    /// Records that a channel has ended, or may have.
     pub(crate) fn ended(&mut self, connection: u32, now: Duration) {
         if let Some(known) = self.connections.get_mut(&connection) {
             known.ended.get_or_insert(now);
         }
     }
 
-    /// A message of a queue that survives the loss of nodes was delivered.
+    /// Records a delivery from a replicated queue, and raises a suspicion if the message still
+    /// belongs to an earlier consumer.
     pub(crate) fn delivered(&mut self, queue: &str, id: MessageId, connection: u32, now: Duration) {
         let holder = Holder {
             connection,
@@ -99,8 +104,8 @@ impl UnackedTracker {
         };
         let (is_suspicious, state) = match before.settlement {
             Settlement::Requeued => (false, String::new()),
-            Settlement::NoAck => (true, "needed not to acknowledge it".to_owned()),
-            Settlement::Unacked => (held_on.ended.is_none(), "still holds it".to_owned()),
+            Settlement::NoAck => (true, "received it in no-ack mode".to_owned()),
+            Settlement::Unacked => (held_on.ended.is_none(), "still has it unacked".to_owned()),
             Settlement::Acknowledged(at) => (
                 held_on
                     .ended
@@ -125,7 +130,7 @@ impl UnackedTracker {
         }
     }
 
-    /// A consumer acknowledges a message, or puts it back.
+    /// Records that a consumer has acked or requeued a message.
     pub(crate) fn settled(
         &mut self,
         queue: &str,
@@ -142,7 +147,7 @@ impl UnackedTracker {
         self.set_settlement(queue, id, connection, settlement);
     }
 
-    /// A consumer has got a message that it need not acknowledge.
+    /// Records that a delivery was made in no-ack mode.
     pub(crate) fn settled_no_ack(&mut self, queue: &str, id: MessageId, connection: u32) {
         self.set_settlement(queue, id, connection, Settlement::NoAck);
     }
@@ -164,7 +169,8 @@ impl UnackedTracker {
         }
     }
 
-    /// Judges what is due. `faulted` says whether a node had a fault since then.
+    /// Evaluates the suspicions that are due. `faulted` returns whether a node has been faulted
+    /// since a given time.
     pub(crate) fn check(
         &mut self,
         now: Duration,
@@ -184,7 +190,8 @@ impl UnackedTracker {
             let has_ended = |connection: &Connection| {
                 connection.ended.is_some_and(|ended| ended <= suspicion.due)
             };
-            // It was on its way when its consumer was counted out together with its node, which passed it on before it heard of that.
+            // The second delivery may have been in flight when its node was marked down, and the
+            // node passed it on before learning of that.
             let (other, at) = suspicion.other;
             let came_late = self
                 .connections
@@ -201,7 +208,7 @@ impl UnackedTracker {
         Ok(())
     }
 
-    /// How many deliveries were not the first.
+    /// Returns the number of deliveries of messages that had been delivered before.
     #[must_use]
     pub fn repeated_deliveries(&self) -> u64 {
         self.repeated_deliveries

@@ -1,17 +1,18 @@
-//! Queues in a node's memory (exclusive, not durable) exist only while that incarnation of the node is up: at every applied index.
+//! The `homes` invariant: at every applied index, an in-memory queue (exclusive or non-durable)
+//! exists only while the incarnation of its node is up.
 
 use warren_model::command::QueueLocation;
 use warren_routing::Table;
 
-/// The check; it needs no memory.
+/// The stateless check for this invariant.
 #[derive(Debug, Default)]
 pub struct Homes;
 
 impl Homes {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "homes";
 
-    /// Looks at all queues.
+    /// Checks all queues in a table.
     pub(crate) fn check(&self, node: &str, table: &Table) -> Result<(), String> {
         for queue in table.queues("/") {
             let homes = match queue.place {
@@ -27,7 +28,7 @@ impl Homes {
                     .is_some_and(|known| known.up && known.incarnation == incarnation)
                 {
                     return Err(format!(
-                        "by the table of {node} at index {}, queue '{}' lives on incarnation {} of node {home}, which is not up",
+                        "in the table of {node} at index {}, queue '{}' is located on incarnation {} of node {home}, which is not up",
                         table.index(),
                         queue.name,
                         incarnation.0

@@ -1,45 +1,50 @@
-//! A queue with a consumer that lives is known to be in use by whoever answers for it, however
-//! often its leader changes: the consumer is counted, what it holds is neither counted as ready nor
-//! purged, and the queue is not deleted as unused, nor as empty while it has ready messages.
+//! The `inspections` invariant: every leader of a queue accounts for its live consumer, however
+//! often the leader changes.
 //!
-//! Checked against what the queue's only clients know: one consumes, the other publishes and asks.
-//! It holds while the consumer's connection lives and its node has no fault: a leader need not wait
-//! for long for a node that it is not linked with. Uncertainty leaves room: a publish without an
-//! outcome may be ready, what is on its way to the consumer may be lost with a leader and be ready
-//! again, and so is what was put back, sooner or later.
+//! The consumer is counted, and its unacked messages are neither counted as ready nor purged. The
+//! queue is not deleted as unused, nor as empty while it has ready messages.
+//!
+//! Responses are checked against a model kept by the queue's only two clients: one consumes, and
+//! the other publishes and sends the requests. The invariant holds while the consumer's connection
+//! is open and its node is fault-free, because a leader waits only briefly for a node to which it
+//! has no link.
+//!
+//! The model gives a range for the number of ready messages. An unconfirmed publish may be ready. A
+//! delivery in flight may be lost with its leader and become ready again. A requeued message
+//! becomes ready after an unknown delay.
 
 use crate::message::MessageId;
 use std::collections::BTreeSet;
 
-/// How a queue's leader that cannot be reached, or that cannot say for certain, is reported.
+/// Part of the reply text when a queue's leader is unreachable or cannot give a definite response.
 const LEADER_UNAVAILABLE: &str = "down or inaccessible";
 
-/// A question to a queue.
+/// A request whose response depends on a queue's consumers and unacked messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Inspection {
-    /// How many messages are ready, and how many consumers there are.
+    /// Count the ready messages and the consumers.
     Count,
-    /// To remove what is ready.
+    /// Purge the ready messages.
     Purge,
-    /// To delete it, on conditions.
+    /// Delete the queue conditionally.
     Delete {
-        /// Only if nobody consumes from it.
+        /// Only if it has no consumers.
         if_unused: bool,
         /// Only if it is empty.
         if_empty: bool,
     },
 }
 
-/// The queue's answer.
+/// The response to an [`Inspection`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum InspectionResponse {
-    /// So many ready messages, and consumers.
+    /// The numbers of ready messages and of consumers.
     Counts(u64, u32),
-    /// So many messages are removed.
+    /// The number of purged messages.
     Purged(u64),
-    /// The queue is deleted.
+    /// The queue was deleted.
     Deleted,
-    /// It is refused, with this code and text.
+    /// The request was refused with this reply code and text.
     Refused(u16, String),
 }
 
@@ -50,38 +55,41 @@ struct ReadyBounds {
     max: u64,
 }
 
-/// The known state of a queue before a question.
+/// A snapshot of the queue model, taken before a request is sent.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueBounds {
     ready: ReadyBounds,
-    /// The number of messages that the consumer may be sent besides those it holds.
+    /// The maximum number of deliveries in flight to the consumer, in addition to its unacked
+    /// messages.
     in_flight_max: usize,
 }
 
-/// A queue as its only clients know it. While something is asked, nothing is published, acknowledged or put back.
+/// A model of a queue, kept by its only clients. They do not publish, ack or requeue while a
+/// request is in flight.
 #[derive(Debug)]
 pub struct QueueModel {
     queue: String,
-    /// The consumer holds so many messages at most.
+    /// The consumer's prefetch count.
     prefetch: usize,
-    /// Published, perhaps, and neither delivered nor purged: may be ready.
+    /// Messages that may have been published and were neither delivered nor purged, so they may be
+    /// ready.
     maybe_ready: BTreeSet<MessageId>,
-    /// Published, perhaps, and not even known by name.
+    /// Number of messages that may have been published but whose ids are unknown.
     unnamed: u64,
-    /// In the queue for certain, ready or not.
+    /// Messages that are certainly in the queue, whether ready or unacked.
     present: BTreeSet<MessageId>,
-    /// The messages that the consumer holds.
+    /// The consumer's unacked messages.
     unacked: BTreeSet<MessageId>,
-    /// Put back, and not delivered again: a purge may come before that.
+    /// Messages that were requeued and not yet redelivered. A purge may overtake the requeue.
     requeued: BTreeSet<MessageId>,
-    /// Not purged if it was on its way to the consumer just then.
+    /// Messages that survived a purge if they were in flight to the consumer at the time.
     maybe_unpurged: BTreeSet<MessageId>,
-    /// How many of those there may be at most.
+    /// The maximum number of those that can have survived.
     unpurged_max: usize,
 }
 
 impl QueueModel {
-    /// A queue that is new and empty, with a consumer.
+    /// Creates the model of a new, empty queue with one consumer.
     #[must_use]
     pub fn new(queue: &str, prefetch: u16) -> Self {
         Self {
@@ -97,24 +105,24 @@ impl QueueModel {
         }
     }
 
-    /// A message was published.
+    /// Records a publish.
     pub fn published(&mut self, id: MessageId) {
         if !self.unacked.contains(&id) {
             self.maybe_ready.insert(id);
         }
     }
 
-    /// A message was published, perhaps, and what its name is was not told.
+    /// Records a publish that may have been sent and whose message id is unknown.
     pub fn published_unnamed(&mut self) {
         self.unnamed += 1;
     }
 
-    /// A message that was published is safe.
+    /// Records a publisher confirm.
     pub fn confirmed(&mut self, id: MessageId) {
         self.present.insert(id);
     }
 
-    /// A message has come to the consumer.
+    /// Records a delivery to the consumer.
     pub fn delivered(&mut self, id: MessageId) {
         self.maybe_ready.remove(&id);
         self.requeued.remove(&id);
@@ -125,33 +133,34 @@ impl QueueModel {
         self.unacked.insert(id);
     }
 
-    /// The consumer has acknowledged a message.
+    /// Records an ack by the consumer.
     pub fn acknowledged(&mut self, id: MessageId) {
         self.unacked.remove(&id);
         self.present.remove(&id);
     }
 
-    /// The consumer has put a message back.
+    /// Records a requeue by the consumer.
     pub fn requeued(&mut self, id: MessageId) {
         self.unacked.remove(&id);
         self.requeued.insert(id);
         self.maybe_ready.insert(id);
     }
 
-    /// Messages are ready in the queue, for certain: what the consumer holds, or is being sent,
-    /// does not keep it from being deleted as empty.
+    /// Returns whether the queue certainly has ready messages. Unacked and in-flight messages do
+    /// not prevent an `if-empty` delete.
     #[must_use]
     pub fn has_ready(&self) -> bool {
         self.bounds().ready.min > 0
     }
 
-    /// To be asked for before something is asked: what comes meanwhile may come before or after the answer is made.
+    /// Returns the current bounds. Call this before sending a request, because deliveries that
+    /// arrive afterwards may precede or follow the response.
     #[must_use]
     pub fn bounds(&self) -> QueueBounds {
         let unpurged = self.maybe_unpurged.len().min(self.unpurged_max);
         QueueBounds {
             ready: ReadyBounds {
-                // As much as it may have at most may be with the consumer.
+                // Up to a full prefetch window may be with the consumer.
                 min: self.present.len().saturating_sub(self.prefetch) as u64,
                 max: (self.maybe_ready.len() + unpurged) as u64 + self.unnamed,
             },
@@ -159,7 +168,7 @@ impl QueueModel {
         }
     }
 
-    /// An answer has come. Says what it tells of the queue's contents.
+    /// Checks a response against the bounds taken before the request, and updates the model.
     ///
     /// # Errors
     /// A description of the violation.
@@ -177,7 +186,9 @@ impl QueueModel {
                 self.purged(before);
                 self.check_purged(before, *count)
             }
-            InspectionResponse::Deleted => Err(self.describe_violation(request, "it is deleted")),
+            InspectionResponse::Deleted => {
+                Err(self.describe_violation(request, "the queue was deleted"))
+            }
             InspectionResponse::Refused(404, text) if text.contains(LEADER_UNAVAILABLE) => Ok(()),
             InspectionResponse::Refused(code, text) => {
                 let reason = match request {
@@ -208,24 +219,25 @@ impl QueueModel {
         if (min..=max).contains(&ready) {
             return Ok(());
         }
-        let detail =
-            format!("it has {ready} ready messages, which must be between {min} and {max}");
+        let detail = format!("it has {ready} ready messages, expected between {min} and {max}");
         Err(self.describe_violation(Inspection::Count, &detail))
     }
 
-    /// A purge may say less than it did: its leader is lost, and the next one finds nothing.
+    /// A purge may report fewer messages than it removed, if its leader fails and the next leader
+    /// finds the queue empty.
     fn check_purged(&self, before: QueueBounds, count: u64) -> Result<(), String> {
         if count <= before.ready.max {
             return Ok(());
         }
         let detail = format!(
-            "{count} messages were purged, although {} at most were ready",
+            "{count} messages were purged, but at most {} were ready",
             before.ready.max
         );
         Err(self.describe_violation(Inspection::Purge, &detail))
     }
 
-    /// The queue's messages are gone, but for those with the consumer or on its way there or back.
+    /// Updates the model after a purge. Only messages that are unacked, in flight or being requeued
+    /// can remain.
     fn purged(&mut self, before: QueueBounds) {
         let sure = |id: &MessageId| self.present.contains(id) && !self.requeued.contains(id);
         self.maybe_unpurged
@@ -234,8 +246,8 @@ impl QueueModel {
         self.present.retain(|id| self.unacked.contains(id));
     }
 
-    /// Checks a count after the consumer's connection was closed. A consumer that holds messages is
-    /// counted, so if none is, they are ready.
+    /// Checks a count taken after the consumer's connection was closed. A consumer with unacked
+    /// messages is still counted, so if there is no consumer, all messages must be ready.
     ///
     /// # Errors
     /// If messages are missing.
@@ -245,36 +257,36 @@ impl QueueModel {
             return Ok(());
         }
         Err(format!(
-            "queue '{}' has {ready} ready messages after its consumer has left, which must be {min} at least",
+            "queue '{}' has {ready} ready messages after its consumer disconnected, expected at least {min}",
             self.queue
         ))
     }
 
     fn describe_violation(&self, request: Inspection, detail: &str) -> String {
         format!(
-            "queue '{}' has a consumer, which holds {} messages; asked to {request:?}, its leader said: {detail}",
+            "queue '{}' has a consumer with {} unacked messages, but its leader responded to {request:?} with: {detail}",
             self.queue,
             self.unacked.len()
         )
     }
 }
 
-/// How often answers were held against what was known.
+/// Counts the responses that were checked against a queue model.
 #[derive(Debug, Default)]
 pub struct Inspections {
     checks: u64,
 }
 
 impl Inspections {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "inspections";
 
-    /// An answer was right.
+    /// Counts one correct response.
     pub(crate) fn count_check(&mut self) {
         self.checks += 1;
     }
 
-    /// How many answers were.
+    /// Returns the number of correct responses.
     #[must_use]
     pub fn checks(&self) -> u64 {
         self.checks
@@ -292,7 +304,7 @@ mod tests {
         }
     }
 
-    /// Ten messages, of which the consumer holds the first three and has acknowledged the first.
+    /// Returns a model with ten messages. The first three were delivered, and the first was acked.
     fn sample_queue() -> QueueModel {
         let mut queue = QueueModel::new("q", 3);
         for number in 1..=10 {
@@ -336,10 +348,10 @@ mod tests {
                 InspectionResponse::Counts(ready, consumers),
             )
         };
-        // One may be on its way to the consumer.
+        // One delivery may be in flight.
         count(6, 1).unwrap();
         count(7, 1).unwrap();
-        // Nobody knows of one that has left without goodbye yet.
+        // The server may not have noticed yet that an earlier consumer has disconnected.
         count(7, 2).unwrap();
         assert!(count(7, 0).unwrap_err().contains("no consumers"));
         assert!(count(8, 1).unwrap_err().contains("between 6 and 7"));
@@ -368,7 +380,7 @@ mod tests {
             )
             .is_ok()
         };
-        // One was on its way, perhaps, and is lost with the leader, perhaps.
+        // One delivery may have been in flight, and may have been lost with the leader.
         assert!(count(0) && count(1) && !count(2));
         queue.delivered(id(4));
         assert_eq!(queue.bounds().ready, ReadyBounds { min: 0, max: 0 });

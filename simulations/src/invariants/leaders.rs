@@ -1,14 +1,15 @@
-//! Every shard is led by its preferred leader soon after the last fault, and all nodes know it.
+//! The `preferred-leaders` invariant: soon after the last fault, all nodes see every shard led by
+//! its preferred leader.
 
 use std::fmt;
 use std::time::Duration;
 use warren_node::Node;
 
-/// The check; it needs no memory.
+/// The stateless check for this invariant.
 #[derive(Debug, Default)]
 pub struct Leaders;
 
-/// A shard that is not led as it should be.
+/// A shard that, according to one node, is not led by its preferred leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LeaderMismatch {
     observer: String,
@@ -21,32 +22,32 @@ impl fmt::Display for LeaderMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "by {}, shard {} is led by {}, and should be by {}",
+            "according to {}, shard {} is led by {} instead of {}",
             self.observer, self.shard, self.actual, self.preferred
         )
     }
 }
 
 impl Leaders {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "preferred-leaders";
-    /// How soon, beside the time that new replicas take.
+    /// Time allowed for leaders to return, excluding the time to copy data to new replicas.
     const BASE_TIMEOUT: Duration = Duration::from_secs(10);
-    /// A link with long round trips and losses brings a replica so many bytes a second.
+    /// Bytes per second at which a replica is assumed to catch up over a slow, lossy link.
     const COPY_RATE: u64 = 4 << 20;
 
-    /// How soon, if a node may have to be given so many bytes first.
+    /// Returns the time allowed if a node may first have to receive `stored_bytes`.
     pub(crate) fn timeout(stored_bytes: u64) -> Duration {
         Self::BASE_TIMEOUT + Duration::from_secs(stored_bytes / Self::COPY_RATE)
     }
 
-    /// The first shard of which a node does not know that its preferred leader leads.
+    /// Returns the first shard that `node` does not see led by its preferred leader.
     pub(crate) fn find_mismatch(node: &Node) -> Option<LeaderMismatch> {
         let table = node.metadata().table().read();
         let ownership = node.queue_leaders(&table);
         let name = |id: Option<warren_model::NodeId>| {
             let known = id.and_then(|id| table.node(id));
-            known.map_or_else(|| "nobody".to_owned(), |known| known.name.to_owned())
+            known.map_or_else(|| "no node".to_owned(), |known| known.name.to_owned())
         };
         let pairs = ownership.shard_leaders().zip(ownership.preferred());
         first_mismatch(pairs).map(|(shard, actual, preferred)| LeaderMismatch {

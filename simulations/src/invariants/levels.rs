@@ -1,17 +1,18 @@
-//! The cluster's level is the newest that all its nodes know, soon after the last of them was upgraded, and never more.
+//! The `levels` invariant: the cluster's feature level never exceeds the level that any node
+//! supports, and reaches the newest soon after the last node is upgraded.
 
 use crate::options::node_name;
 use warren_model::FeatureLevel;
 
-/// The check; it needs no memory.
+/// The stateless check for this invariant.
 #[derive(Debug, Default)]
 pub struct Levels;
 
 impl Levels {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "levels";
 
-    /// A cluster that has come to `level`, and what its running nodes know.
+    /// Checks the cluster's feature level against the levels that its running nodes support.
     pub(crate) fn check(
         level: FeatureLevel,
         mut supported: impl Iterator<Item = (usize, FeatureLevel)>,
@@ -19,7 +20,7 @@ impl Levels {
         match supported.find(|(_, node_level)| *node_level < level) {
             None => Ok(()),
             Some((node, node_level)) => Err(format!(
-                "the cluster has come to level {level}, and {} knows {node_level}",
+                "the cluster is at feature level {level}, but {} supports only {node_level}",
                 node_name(node)
             )),
         }

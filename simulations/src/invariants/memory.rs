@@ -1,30 +1,31 @@
-//! Nodes hold no more messages in memory than what is there, when queues have been drained: in their queues and on their links.
+//! The `memory` invariant: after the queues are drained, a node's queues and peer links hold no
+//! more message data than the remaining messages account for.
 
-/// A node's use of memory.
+/// A node's memory usage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Memory {
-    /// Bytes in its queues.
+    /// Bytes held in its queues.
     pub(crate) queued_bytes: u64,
-    /// Bytes that wait on its links.
+    /// Bytes queued on its peer links.
     pub(crate) link_bytes: u64,
-    /// Bytes that were published to queues that are not drained. Each may be in a few of them.
+    /// Bytes published to queues that are never drained. Each message may be in several of them.
     pub(crate) kept_bytes: u64,
 }
 
-/// Heartbeats, and what was published to see whether a node serves.
+/// Allowance for heartbeats and probe messages.
 const BASE_BYTES: u64 = 64 << 10;
 
 impl Memory {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "memory";
 
-    /// Holds it against the bound.
+    /// Checks the usage against its bound.
     pub(crate) fn check(&self, node: &str) -> Result<(), String> {
         if self.queued_bytes <= BASE_BYTES + self.kept_bytes * 3 && self.link_bytes <= BASE_BYTES {
             return Ok(());
         }
         Err(format!(
-            "all is drained, but {node} holds more in memory than is there: {self:?}"
+            "the queues are drained, but {node} uses more memory than the remaining messages need: {self:?}"
         ))
     }
 }

@@ -1,11 +1,16 @@
-//! A delivered message was published: with this exchange, key and body, by a way that was once
-//! bound, not twice without saying so, in the order in which its publisher sent it; a message
-//! refused to its publisher never comes; and a confirmed one is delivered and acknowledged by the
-//! end, when all has been drained.
+//! The `messages` invariant: end-to-end message safety.
 //!
-//! A message that needed no acknowledgement counts as acknowledged when it has come. Lost may be only what was on its way so when a connection ended.
-//! Order is held against each consumer's own deliveries that are not marked as redelivered: two consumers of one queue share it out as they like.
-//! Queues in a node's memory go with the node: of them, order counts in calm only, and nothing is lost that need not be.
+//! - Every delivered message was published with the same exchange, routing key and body, and
+//!   matches a binding that existed at some point.
+//! - A message is delivered twice only with the redelivered flag.
+//! - Messages arrive in the order in which their publisher sent them.
+//! - A nacked message is never delivered.
+//! - Every confirmed message has been delivered and acked once the queues are drained.
+//!
+//! A no-ack delivery counts as acked on arrival, and may be lost only if it was in flight when its
+//! connection ended. Order is checked per consumer and ignores redeliveries, because a queue may
+//! distribute messages among its consumers in any way. In-memory queues are lost with their node,
+//! so their order is checked only in steady state.
 
 use super::matches;
 use super::no_ack_losses::{NoAckLosses, NoAckRisk};
@@ -13,10 +18,10 @@ use crate::message::MessageId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// After a disturbance, messages that were under way may come late for so long.
+/// How long after a disturbance in-flight messages may still arrive late.
 const LATE_MAX: Duration = Duration::from_secs(4);
 
-/// A message that was put back is in its place again after so long.
+/// Time within which a requeued message is back at its original position.
 const REQUEUE_TIME: Duration = Duration::from_secs(2);
 
 /// A delivery as a consumer sees it.
@@ -24,21 +29,21 @@ const REQUEUE_TIME: Duration = Duration::from_secs(2);
 pub struct Delivery<'a> {
     /// Number of the consumer.
     pub consumer: u32,
-    /// The queue that it consumes.
+    /// The queue that it consumes from.
     pub queue: &'a str,
-    /// The queue survives the loss of a node.
+    /// Whether the queue survives the loss of a node.
     pub durable: bool,
-    /// Exchange that the message is said to be published to.
+    /// The exchange in `basic.deliver`.
     pub exchange: &'a str,
-    /// Routing key that it is said to have.
+    /// The routing key in `basic.deliver`.
     pub key: &'a str,
-    /// It may have been delivered before.
+    /// The redelivered flag.
     pub redelivered: bool,
-    /// Its body.
+    /// The message body.
     pub body: &'a [u8],
 }
 
-/// The answer that a publisher got.
+/// The publisher confirm for a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ConfirmState {
     Unknown,
@@ -54,21 +59,21 @@ struct PublishedMessage {
     confirm: ConfirmState,
 }
 
-/// Messages and ways.
+/// Tracks all published messages, bindings and deliveries.
 #[derive(Debug, Default)]
 pub struct Messages {
     sent: BTreeMap<MessageId, PublishedMessage>,
-    /// Types of exchanges by name.
+    /// Exchange types by exchange name.
     exchange_types: BTreeMap<String, &'static str>,
-    /// Bindings that were ever asked for: queue, exchange, key.
+    /// Every binding that was ever requested, as (queue, exchange, key).
     bindings: BTreeSet<(String, String, String)>,
-    /// The messages that came out of each queue, and the consumer that acknowledged each.
+    /// The messages delivered from each queue, each with the consumer that acked it.
     delivered: BTreeMap<String, BTreeMap<MessageId, Option<u32>>>,
-    /// The messages delivered as new.
+    /// The messages that were delivered without the redelivered flag.
     delivered_new: BTreeSet<(String, MessageId)>,
-    /// The messages that were put back and have not come again, with when that was, by queue.
+    /// Messages that were requeued and not yet redelivered, with the time of the requeue, by queue.
     requeued: BTreeMap<String, BTreeMap<MessageId, Duration>>,
-    /// The latest number delivered, by consumer and publisher.
+    /// The latest message delivered, by consumer and publisher.
     latest: BTreeMap<(u32, u32), MessageId>,
     no_ack_losses: NoAckLosses,
     deliveries: u64,
@@ -77,21 +82,21 @@ pub struct Messages {
 }
 
 impl Messages {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "messages";
 
-    /// An exchange of this name is declared with this type, always.
+    /// Records the type of an exchange. A name must always be declared with the same type.
     pub fn register_exchange(&mut self, name: &str, kind: &'static str) {
         self.exchange_types.insert(name.to_owned(), kind);
     }
 
-    /// A binding is asked for.
+    /// Records a bind request.
     pub fn bound(&mut self, queue: &str, exchange: &str, key: &str) {
         self.bindings
             .insert((queue.to_owned(), exchange.to_owned(), key.to_owned()));
     }
 
-    /// A message is published.
+    /// Records a publish.
     pub fn published(&mut self, id: MessageId, exchange: &str, key: &str, at: Duration) {
         self.sent.insert(
             id,
@@ -104,7 +109,7 @@ impl Messages {
         );
     }
 
-    /// A message was confirmed.
+    /// Records a publisher confirm.
     pub fn confirmed(&mut self, id: MessageId) {
         if let Some(sent) = self.sent.get_mut(&id) {
             sent.confirm = ConfirmState::Confirmed;
@@ -112,10 +117,11 @@ impl Messages {
         }
     }
 
-    /// A message was refused. Of several queues, some may have it all the same.
+    /// Records a nack. A message that is routed to several queues may still be in some of them, and
+    /// is not checked.
     ///
     /// # Errors
-    /// If the one queue that it could go to, and that loses nothing, has delivered it.
+    /// If the message was routed to exactly one durable queue, and that queue has delivered it.
     pub fn refused(
         &mut self,
         id: MessageId,
@@ -136,7 +142,7 @@ impl Messages {
         let (queue, at) = (reached[0], sent.at);
         if self.was_delivered(queue, id) {
             return Err(format!(
-                "message {id}, published at {at:?}, was refused after queue '{queue}' had delivered it"
+                "message {id}, published at {at:?}, was nacked after queue '{queue}' had delivered it"
             ));
         }
         if let Some(sent) = self.sent.get_mut(&id) {
@@ -151,7 +157,7 @@ impl Messages {
             .is_some_and(|delivered| delivered.contains_key(&id))
     }
 
-    /// A consumer has acknowledged a message.
+    /// Records an ack by a consumer.
     pub fn acknowledged(&mut self, queue: &str, id: MessageId, consumer: u32) {
         if let Some(acknowledged) = self
             .delivered
@@ -162,22 +168,22 @@ impl Messages {
         }
     }
 
-    /// A channel is given messages of a queue that need no acknowledgement.
+    /// Records that no-ack deliveries from `queue` may be in flight to a channel.
     pub(crate) fn begin_no_ack(&mut self, channel: u32, queue: &str, risk: NoAckRisk) {
         self.no_ack_losses.open(channel, queue, risk);
     }
 
-    /// All of them have come.
+    /// Records that all of a channel's no-ack deliveries have arrived.
     pub(crate) fn finish_no_ack(&mut self, channel: u32) {
         self.no_ack_losses.finish(channel);
     }
 
-    /// A channel has ended, and its node knows it by then.
+    /// Records that a channel has ended, and that its node will have noticed by `until`.
     pub(crate) fn ended(&mut self, channel: u32, until: Duration) {
         self.no_ack_losses.ended(channel, until);
     }
 
-    /// A consumer has put a message back.
+    /// Records a requeue by a consumer.
     pub fn requeued(&mut self, queue: &str, id: MessageId, at: Duration) {
         self.requeued
             .entry(queue.to_owned())
@@ -185,7 +191,7 @@ impl Messages {
             .insert(id, at);
     }
 
-    /// A message that was put back comes before those of its publisher that came behind it.
+    /// Checks that a requeued message is redelivered before later messages from the same publisher.
     fn check_requeue_order(
         &mut self,
         delivery: &Delivery<'_>,
@@ -207,17 +213,19 @@ impl Messages {
         match overtaken {
             None => Ok(()),
             Some((earlier, at)) => Err(format!(
-                "queue '{}' delivered message {id}, but not yet {earlier}, which was put back at {at:?}; nothing has happened since {disturbed:?}",
+                "queue '{}' delivered message {id} before {earlier}, which was requeued at {at:?}; no disturbance since {disturbed:?}",
                 delivery.queue
             )),
         }
     }
 
-    /// Every message that was ever confirmed must have been delivered from these queues and acknowledged: they were drained, survive whatever happens, and have
-    /// the ways that they have since before the first message.
+    /// Checks that every confirmed message was delivered from these queues and acked.
+    ///
+    /// The queues must be durable and drained, and their bindings must have existed since before
+    /// the first publish.
     ///
     /// # Errors
-    /// The first that was not.
+    /// Describes the first message that is missing.
     pub(crate) fn check_drained(&mut self, queues: &[&str]) -> Result<(), String> {
         let mut checked = 0;
         let (mut missing, mut first) = (0, None);
@@ -239,7 +247,7 @@ impl Messages {
                 let problem = match seen {
                     Some(Some(_)) => continue,
                     Some(None) => "was delivered, never acknowledged, and not delivered again",
-                    None => "has never been delivered",
+                    None => "was never delivered",
                 };
                 if self.no_ack_losses.may_lose(queue, sent.at) {
                     continue;
@@ -263,23 +271,25 @@ impl Messages {
         self.drained += checked;
         match first {
             None => Ok(()),
-            Some(first) => Err(format!("{first} ({missing} such of {checked})")),
+            Some(first) => Err(format!(
+                "{first} ({missing} of {checked} messages affected)"
+            )),
         }
     }
 
-    /// How many deliveries there were.
+    /// Returns the number of deliveries.
     #[must_use]
     pub fn deliveries(&self) -> u64 {
         self.deliveries
     }
 
-    /// How many confirmed messages were looked for at the end.
+    /// Returns the number of confirmed messages checked after the drain.
     #[must_use]
     pub fn drained(&self) -> u64 {
         self.drained
     }
 
-    /// A message was delivered. `disturbed` is when something last happened to the cluster.
+    /// Records and checks a delivery. `disturbed` is the time of the last disturbance.
     ///
     /// # Errors
     /// A description of the violation.
@@ -293,7 +303,7 @@ impl Messages {
         let queue = delivery.queue;
         let Some(id) = MessageId::from_body(delivery.body) else {
             return Err(format!(
-                "queue '{queue}' delivered a body that nobody published: {} bytes, {:?}…",
+                "queue '{queue}' delivered a body that no client published: {} bytes, {:?}…",
                 delivery.body.len(),
                 String::from_utf8_lossy(&delivery.body[..delivery.body.len().min(24)])
             ));
@@ -305,7 +315,7 @@ impl Messages {
         };
         if (&*sent.exchange, &*sent.key) != (delivery.exchange, delivery.key) {
             return Err(format!(
-                "message {id} was published to exchange '{}' with key '{}', but delivered as of exchange '{}' with key '{}'",
+                "message {id} was published to exchange '{}' with key '{}', but delivered with exchange '{}' with key '{}'",
                 sent.exchange, sent.key, delivery.exchange, delivery.key
             ));
         }
@@ -317,7 +327,7 @@ impl Messages {
         }
         if sent.confirm == ConfirmState::Refused {
             return Err(format!(
-                "queue '{queue}' delivered message {id}, published at {:?}, whose publisher was told that it was refused",
+                "queue '{queue}' delivered message {id}, published at {:?}, which had been nacked",
                 sent.at
             ));
         }
@@ -332,14 +342,14 @@ impl Messages {
             first = true;
             None
         });
-        // A message that comes again has to be acknowledged again. But another consumer's
-        // acknowledgement may still be on its way, even after its connection has ended.
+        // A redelivered message must be acked again. Another consumer's ack stays valid, because it
+        // may still be in flight even after that connection has ended.
         *acknowledged_by = acknowledged_by.filter(|by| *by != delivery.consumer);
         if delivery.redelivered {
             return Ok(id);
         }
-        // A delivery that a node was given before it was taken for dead may reach its client after
-        // the redelivery that this caused.
+        // A delivery that was sent to a node before it was marked down may reach its client after
+        // the resulting redelivery.
         let overtaken = !first && disturbed + LATE_MAX > now;
         let is_second = !self.delivered_new.insert((queue.to_owned(), id));
         if is_second || (!first && !overtaken) {
@@ -492,7 +502,7 @@ mod tests {
                 LONG_AGO
             )
             .unwrap_err()
-            .contains("nobody published")
+            .contains("no client published")
         );
     }
 
@@ -523,7 +533,10 @@ mod tests {
         m.acknowledged("q", id(1), 1);
         m.check_drained(&["q"]).unwrap();
         deliver(&mut m, 1, true, LONG_AGO).unwrap();
-        assert!(m.check_drained(&["q"]).is_err(), "it came again");
+        assert!(
+            m.check_drained(&["q"]).is_err(),
+            "a redelivery needs a new ack"
+        );
         m.acknowledged("q", id(1), 2);
         deliver(&mut m, 1, true, LONG_AGO).unwrap();
         m.check_drained(&["q"]).unwrap();
@@ -536,7 +549,7 @@ mod tests {
         assert!(
             deliver(&mut m, 1, false, LONG_AGO)
                 .unwrap_err()
-                .contains("refused")
+                .contains("nacked")
         );
         deliver(&mut m, 2, false, LONG_AGO).unwrap();
         assert!(m.refused(id(2), &["q"], &[]).is_err());
@@ -590,7 +603,7 @@ mod tests {
             };
             m.delivered(&delivery, LONG_AGO, Duration::from_secs(20))
         };
-        assert!(requeue_at(10).unwrap_err().contains("put back"));
+        assert!(requeue_at(10).unwrap_err().contains("requeued"));
         requeue_at(19).unwrap();
     }
 }

@@ -1,8 +1,10 @@
-//! The invariants that must hold in every run, one file each. Each is fed by the [`crate::oracle`]
-//! or by clients, and says what it saw when it does not hold.
+//! The invariants that must hold in every run, one per module. Each receives observations from the
+//! [`crate::oracle`] or from clients, and returns a description when it is violated.
 //!
-//! Further ones that need no state of their own: no client operation hangs and no client is cut off in calm ([`crate::client`]), and the cluster serves again soon
-//! after the last fault (`probe`); no simulated code panics and every node starts (`run`, `cluster`).
+//! A few stateless invariants are checked elsewhere. [`crate::client`] checks that no operation
+//! hangs and that no connection is lost in steady state. The probes check that the cluster serves
+//! again soon after the last fault. The run itself checks that nothing panics and that every node
+//! starts.
 
 mod calm;
 mod deadlines;
@@ -44,87 +46,87 @@ pub use rules::SettingsChecker;
 pub(crate) use rules::{Arrival, ArrivalOrder, Guarantees, LengthLimit};
 pub use space::Space;
 
-/// Names of all invariants, and what they say.
+/// The name and description of every invariant.
 pub const ALL: [(&str, &str); 21] = [
     (
         Digests::NAME,
-        "tables of equal applied index have equal digests",
+        "routing tables at the same applied index have the same digest",
     ),
     (
         Declares::NAME,
-        "a node that may route has everything in its table that was answered, and nothing that was refused or whose deletion was answered",
+        "a node that may route has every acknowledged declare and bind in its table, and nothing that was refused or deleted",
     ),
     (
         "read-your-declares",
-        "what was declared through one node routes at once through every other, and what was unbound does not",
+        "a declare, bind or unbind through one node takes effect immediately on every other node",
     ),
     (
         Homes::NAME,
-        "queues in a node's memory exist only while that incarnation of the node is up",
+        "in-memory queues exist only while their node's incarnation is up",
     ),
     (
         HashRing::NAME,
-        "a consistent-hash exchange with the same bindings maps keys alike at all times, and a change moves no key between queues that stay",
+        "a consistent-hash exchange always maps keys the same way for the same bindings, and a binding change moves no key between unchanged queues",
     ),
     (
         Messages::NAME,
-        "what is delivered was published, as it was, by a way that was bound, once, in order, and not refused; what was confirmed is delivered and acknowledged at the end",
+        "every delivery was published, is intact, matches a binding, is in order, and is neither nacked nor an unflagged duplicate; every confirmed message is delivered and acked by the end",
     ),
     (
         UnackedTracker::NAME,
-        "what a consumer holds or has acknowledged is delivered to nobody else while its node lives and has no fault",
+        "an unacked or acked message is not redelivered while its consumer's node is up and fault-free",
     ),
     (
         Inspections::NAME,
-        "a consumer whose node lives and has no fault is counted, what it holds is neither ready nor purged, and its queue is not deleted as unused or empty",
+        "a consumer on a fault-free node is counted, its unacked messages are neither ready nor purged, and its queue is not deleted as unused or empty",
     ),
     (
         SettingsChecker::NAME,
-        "no message is lost on its way to a dead-letter queue, delivered after its death, before its time, out of order or beyond a limit; one consumer is active; in calm nothing is late or comes twice",
+        "no message is lost during dead-lettering, or delivered after it, early, out of order or beyond a limit; only one consumer is active; in steady state nothing is late or duplicated",
     ),
     (
         Leaders::NAME,
-        "soon after the last fault every shard is led by its preferred leader, and every node knows it",
+        "soon after the last fault, all nodes see every shard led by its preferred leader",
     ),
     (
         Moves::NAME,
-        "a shard's leader that has no fault keeps it, unless it goes to the preferred one or gets other replicas",
+        "a fault-free leader keeps its shard unless it hands over to the preferred leader or the replicas change",
     ),
     (
         Levels::NAME,
-        "the cluster's level is the newest that all its nodes know soon after the last was upgraded, and never more",
+        "the cluster's feature level never exceeds that of any node, and reaches the newest soon after the last upgrade",
     ),
     (
         Space::NAME,
-        "when all is drained, disks hold no more than what is still there and the log's bounds",
+        "after the queues are drained, disk usage is bounded by the remaining messages and the log limits",
     ),
     (
         Memory::NAME,
-        "when all is drained, nodes hold no more messages in memory than what is still there",
+        "after the queues are drained, memory usage is bounded by the remaining messages",
     ),
     (
         Exclusives::NAME,
-        "exclusive queues of connections that are gone disappear",
+        "exclusive queues are deleted after their connection ends",
     ),
     (
         "no-hang",
-        "every operation of a client ends within its deadline",
+        "every client operation completes within its timeout",
     ),
     (
         "calm",
-        "while nothing happens to the cluster, no client is refused or cut off",
+        "in steady state, no client is refused or disconnected",
     ),
     (
         "no-internal-error",
-        "no client that keeps the protocol is told that it broke it, or that the server did",
+        "a well-behaved client never receives a protocol error or an internal error",
     ),
     (
         "serves-again",
-        "soon after the last fault every node serves clients again",
+        "soon after the last fault, every node serves clients again",
     ),
     (
         "nodes-start",
-        "a node starts from whatever its disk holds after a crash",
+        "a node starts from any disk state that a crash can leave",
     ),
     ("no-panic", "no simulated code panics"),
 ];

@@ -1,38 +1,44 @@
-//! The ring moves no more than it must: a shard's leader that has no fault keeps the shard, unless that goes to the leader that it should have, or gets other replicas.
-//! A leader that hands over to one that fails just then, or is too slow, has given up its term, and
-//! any replica may be elected. So it is when a replica comes back that went away in the middle of
-//! the election: its vote may be higher than the winner's, and end that one's term.
+//! The `unmoved-shards` invariant: shard leadership moves no more than necessary.
 //!
-//! Fed with what all nodes without a fault agree on, so that one that has not heard of a change yet shows none.
+//! A fault-free leader keeps its shard unless it hands over to the preferred leader or the replica
+//! set changes. There are two exceptions in which any replica may be elected:
+//!
+//! - The leader has stepped down for a handover, and the target fails or is too slow.
+//! - A replica that went down during the last election returns with a higher vote than the
+//!   winner's, which ends the winner's term.
+//!
+//! The check sees only the leaders on which all fault-free nodes agree, so a node with stale
+//! information causes no false change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use warren_model::NodeId;
 
-/// A preference or placement of so long ago may still be followed: shards move a few at a time.
+/// How long a past preference or placement may still cause a move, because shards move a few at a
+/// time.
 const MOVE_WINDOW: Duration = Duration::from_secs(12);
 
-/// A replica answers its leader within this time after its fault.
+/// Time after its fault within which a replica responds to its leader.
 const RESPONSE_DELAY: Duration = Duration::from_secs(1);
 
-/// The known state of the shards.
+/// Tracks the leadership history of every shard.
 #[derive(Debug, Default)]
 pub struct Moves {
     shards: BTreeMap<u16, ShardHistory>,
-    /// Until when all disks are so slow that a hand-over may time out.
+    /// The time until which all disks are slow enough for a handover to time out.
     slow_until: Option<Duration>,
 }
 
-/// A shard, as it is seen.
+/// One observation of a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ObservedShard {
     pub(crate) leader: NodeId,
-    /// The node that should lead it.
+    /// The preferred leader.
     pub(crate) preferred: Option<NodeId>,
     pub(crate) replicas: Vec<NodeId>,
 }
 
-/// What a replica takes itself for, and in which term.
+/// A replica's own view of its Raft role, with its term.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Role {
     Follower,
@@ -52,7 +58,8 @@ impl Role {
         match self {
             Self::Follower => false,
             Self::Leader(own) => own >= term,
-            // A vote shows once it is synced, but may outlast a power loss before.
+            // A vote becomes visible only after it is synced, but an unsynced vote may survive a
+            // power loss.
             Self::Leaderless(own) => own + 1 >= term,
         }
     }
@@ -60,32 +67,34 @@ impl Role {
 
 #[derive(Debug, Default)]
 struct ShardHistory {
-    /// The node that led it, and when that was last so.
+    /// The last observed leader, and the time of that observation.
     leader: Option<(NodeId, Duration)>,
-    /// The term that it was last seen to lead in.
+    /// The term in which that leader was last observed.
     term: Option<u64>,
-    /// When each was last preferred.
+    /// The last time at which each node was the preferred leader.
     preferred: BTreeMap<NodeId, Duration>,
     replicas: Vec<NodeId>,
-    /// When it last got other replicas.
+    /// The last time at which the replica set changed.
     placed: Option<Duration>,
-    /// What each replica was last seen as.
+    /// The last observed role of each replica.
     roles: BTreeMap<NodeId, Role>,
-    /// Those that may have stood in the leader's election, and have had faults ever since.
+    /// Replicas that may have been candidates in the leader's election and have been faulted ever
+    /// since.
     rivals: BTreeSet<NodeId>,
 }
 
 impl Moves {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "unmoved-shards";
 
-    /// An operator gives a shard to a node, which may lead it then, if only until the next change.
+    /// Records that an operator has moved a shard to a node. The node may then lead it, even if
+    /// only until the next change.
     pub(crate) fn record_manual_move(&mut self, now: Duration, shard: u16, to: NodeId) {
         let history = self.shards.entry(shard).or_default();
         history.preferred.insert(to, now);
     }
 
-    /// A replica is seen, with a fault or without.
+    /// Records a replica's role, whether or not its node is faulted.
     pub(crate) fn observe_role(&mut self, shard: u16, node: NodeId, role: Role) {
         let history = self.shards.entry(shard).or_default();
         history.roles.insert(node, role);
@@ -95,7 +104,8 @@ impl Moves {
         self.slow_until = self.slow_until.max(Some(until));
     }
 
-    /// A shard is seen. `had_fault`: whether a node has had one since then, or could do nothing for those of others.
+    /// Checks an observation of a shard. `had_fault` returns whether, since a given time, a node
+    /// has been faulted or has lacked a majority because of faults on other nodes.
     pub(crate) fn check(
         &mut self,
         now: Duration,
@@ -126,7 +136,7 @@ impl Moves {
         if before != leader {
             history.rivals.clear();
         }
-        // The same node may have been elected again.
+        // The same node may have been re-elected in a new term.
         let term = history.roles.get(&leader).and_then(|role| role.term());
         if std::mem::replace(&mut history.term, term) != term || before != leader {
             let may_outvote = |role: &Role| term.is_some_and(|term| role.may_have_voted_in(term));
@@ -138,12 +148,13 @@ impl Moves {
             return Ok(());
         }
         let is_recent = |at: &Duration| *at + MOVE_WINDOW >= now;
-        // It may be marked down by now, so that another is preferred.
+        // The handover target may have been marked down since, so that another node is now
+        // preferred.
         let failed_as_next =
             |(next, at): (&NodeId, &Duration)| *at >= last && had_fault(*next, last);
         let may_move = history.preferred.get(&leader).is_some_and(is_recent)
             || history.placed.as_ref().is_some_and(is_recent)
-            // Faults can hold up a change of replicas for any time.
+            // Faults can delay a change of replicas indefinitely.
             || !history.replicas.contains(&before)
             || had_fault(before, last)
             || had_rival
@@ -153,7 +164,7 @@ impl Moves {
             return Ok(());
         }
         Err(format!(
-            "shard {shard} went from node {before}, which had no fault, to node {leader}, which is not preferred: {history:?}"
+            "shard {shard} moved from fault-free node {before} to node {leader}, which is not preferred: {history:?}"
         ))
     }
 }

@@ -1,28 +1,29 @@
-//! Permitted losses: messages that were on their way to somebody who need not acknowledge them, and
-//! whose connection ended.
+//! Tracks the message losses that are permitted: no-ack deliveries that were in flight when their
+//! connection ended.
 //!
-//! A get is one message at most; a consumer may have been sent whatever was in its queue by then.
+//! A `basic.get` risks at most one message. A consumer risks every message that was in its queue by
+//! then.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The messages on their way without an acknowledgement to come.
+/// The messages that a channel can lose in no-ack mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NoAckRisk {
-    /// One message: a get.
+    /// One message, for a `basic.get`.
     One,
-    /// All messages in the queue: a consumer.
+    /// All messages in the queue, for a consumer.
     All,
 }
 
-/// The messages at stake, and those that may be lost.
+/// The messages that are currently at risk, and those that may have been lost.
 #[derive(Debug, Default)]
 pub(crate) struct NoAckLosses {
-    /// By channel.
+    /// The queue and the current risk, by channel.
     open: BTreeMap<u32, (String, NoAckRisk)>,
-    /// Gets without an answer, by queue.
+    /// Number of no-ack gets that received no response, by queue.
     gets: BTreeMap<String, usize>,
-    /// Until when what was published may be lost, by queue.
+    /// Messages published up to this time may have been lost, by queue.
     until: BTreeMap<String, Duration>,
 }
 
@@ -31,12 +32,12 @@ impl NoAckLosses {
         self.open.insert(channel, (queue.to_owned(), risk));
     }
 
-    /// All that was on its way has come.
+    /// Records that all of a channel's in-flight deliveries have arrived.
     pub(crate) fn finish(&mut self, channel: u32) {
         self.open.remove(&channel);
     }
 
-    /// The channel has ended, and its node knows it by then.
+    /// Records that a channel has ended, and that its node will have noticed by `until`.
     pub(crate) fn ended(&mut self, channel: u32, until: Duration) {
         match self.open.remove(&channel) {
             None => {}
@@ -48,14 +49,15 @@ impl NoAckLosses {
         }
     }
 
-    /// Whether a message that was published then may be lost on its way to a consumer.
+    /// Returns whether a message published at `published` may have been lost in flight to a no-ack
+    /// consumer.
     pub(crate) fn may_lose(&self, queue: &str, published: Duration) -> bool {
         self.until
             .get(queue)
             .is_some_and(|until| published <= *until)
     }
 
-    /// How many further ones may be lost.
+    /// Returns how many additional messages may have been lost by gets.
     pub(crate) fn gets(&self, queue: &str) -> usize {
         self.gets.get(queue).copied().unwrap_or_default()
     }

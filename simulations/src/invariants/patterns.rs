@@ -1,6 +1,6 @@
-//! Which binding a message matches, told naively: the oracle's own idea of routing.
+//! A naive reference implementation of binding matching, independent of the routing crate.
 
-/// Whether a message with this routing key goes by a binding with this key of an exchange of this type.
+/// Returns whether routing key `key` matches binding key `binding` on an exchange of type `kind`.
 #[must_use]
 pub fn matches(kind: &str, binding: &str, key: &str) -> bool {
     match kind {
@@ -11,7 +11,7 @@ pub fn matches(kind: &str, binding: &str, key: &str) -> bool {
                 (binding.split('.').collect(), key.split('.').collect());
             words_match(&pattern, &words)
         }
-        // Where a hash takes a key is another invariant's matter: here it may go anywhere.
+        // The `hash-ring` invariant checks consistent hashing, so any binding may match here.
         _ => true,
     }
 }

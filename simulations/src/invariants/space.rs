@@ -1,29 +1,30 @@
-//! Disks hold no more than what is there and the bounds of the logs, when queues have been drained: what is gone goes from the disk, too.
+//! The `space` invariant: disk space is reclaimed. After the queues are drained, disk usage is
+//! bounded by the remaining messages and the log size limits.
 
-/// The bound on a disk's contents.
+/// The inputs to the bound on a disk's usage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Space {
     /// Bytes between two checkpoints of a shard.
     pub(crate) checkpoint_bytes: u64,
-    /// Bytes of a shard's log that keep what lies in them.
+    /// Maximum size of the part of a shard's log that is retained for the messages in it.
     pub(crate) log_bytes_max: u64,
-    /// Shards of the cluster.
+    /// Number of shards.
     pub(crate) shards: u64,
-    /// Bytes that were published to queues that are not drained.
+    /// Bytes published to queues that are never drained.
     pub(crate) kept_bytes: u64,
-    /// Commands of the metadata log.
+    /// Number of commands in the metadata log.
     pub(crate) commands: u64,
 }
 
-/// Largest share of a message in one entry: what a checkpoint's bound is overrun by.
+/// Maximum message bytes in one log entry, by which the checkpoint interval can be exceeded.
 const ENTRY_BYTES: u64 = 512 << 10;
-/// Record bytes of a command, in the log and in the table, with its answer.
+/// Bytes stored per command, in the log and in the table, including its response.
 const COMMAND_BYTES: u64 = 3 << 10;
 /// An allowance for a node's other writes.
 const BASE_BYTES: u64 = 1 << 20;
 
 impl Space {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "space";
 
     fn max_bytes(&self) -> u64 {
@@ -31,13 +32,13 @@ impl Space {
         BASE_BYTES + self.shards * log + self.kept_bytes * 3 + self.commands * COMMAND_BYTES
     }
 
-    /// Holds a disk's contents against the bound.
+    /// Checks a disk's usage against the bound.
     pub(crate) fn check(&self, node: &str, used_bytes: u64) -> Result<(), String> {
         if used_bytes <= self.max_bytes() {
             return Ok(());
         }
         Err(format!(
-            "all is drained, but the disk of {node} holds {used_bytes} bytes, of at most {} ({self:?})",
+            "the queues are drained, but the disk of {node} holds {used_bytes} bytes; the limit is {} ({self:?})",
             self.max_bytes()
         ))
     }

@@ -1,27 +1,30 @@
-//! Takes from the shared traffic's queues, as a consumer with acknowledgements of various ways or without, or message by message; puts some back, and moves on to
-//! another node now and then, with or without goodbye.
+//! The consume workload: receives from the shared queues with manual acks, in no-ack mode, or with
+//! `basic.get`.
+//!
+//! The client requeues some messages and occasionally reconnects to a random node, with or without
+//! closing its connection properly.
 
 use super::{ConsumeMode, WorkloadContext, traffic};
 use crate::client::{Client, ClientError, Event, Incoming};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A delivery that was not open was settled, or a queue declared otherwise.
+/// Reply code for settling an unknown delivery tag, or for an inequivalent declare.
 const PRECONDITION_FAILED: u16 = 406;
-/// A consumer that got nothing for so long acknowledges what it has.
+/// A consumer acks its outstanding deliveries after this long without a new one.
 const IDLE: Duration = Duration::from_millis(500);
-/// Before it looks again into a queue that was empty.
+/// Delay before polling an empty queue again.
 const EMPTY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(ctx: &mut WorkloadContext) {
     while let Some(client) = ctx.connect().await {
-        // Other failures are judged where they happen; here they only mean another connection.
+        // The client has already checked other failures. Here they only cause a reconnect.
         if let Err(ClientError::ChannelClosed(code @ PRECONDITION_FAILED, text)) =
             consume(ctx, client).await
         {
             ctx.oracle.report_violation(
                 "no-internal-error",
-                format_args!("{} was told {code} {text}", ctx.host),
+                format_args!("{} received channel error {code} {text}", ctx.host),
             );
         }
         ctx.think().await;
@@ -38,7 +41,7 @@ async fn consume(ctx: &mut WorkloadContext, mut client: Client) -> Result<(), Cl
     }
 }
 
-/// How long it stays with this connection.
+/// Picks the time at which the client gives up this connection.
 fn pick_disconnect_time(ctx: &mut WorkloadContext) -> Duration {
     ctx.oracle.now() + Duration::from_millis(ctx.below(15_000) as u64 + 200)
 }
@@ -50,14 +53,16 @@ async fn consume_with_acks(
 ) -> Result<(), ClientError> {
     let slow = ctx.processing_time();
     let prefetch = match *ctx.pick(&[1, 5, 50, 0]) {
-        // It would take the whole queue, and leave nothing to others.
+        // With unlimited prefetch, a slow consumer would take the whole queue and starve the
+        // others.
         0 if !slow.is_zero() => 5,
         prefetch => prefetch,
     };
     client.consume(queue, prefetch).await?;
     let until = pick_disconnect_time(ctx);
     let ack_batch = *ctx.pick(&[1, 1, 4]);
-    // Some keep messages for a while, so that there is something to hold on to when leaders change.
+    // Some consumers keep messages unacked for a while, so that unacked state exists when leaders
+    // change.
     let most = if prefetch == 0 {
         30
     } else {
@@ -72,7 +77,7 @@ async fn consume_with_acks(
             break;
         }
         let Some(got) = received.pop_front() else {
-            // Not all there are, by tag 0: something may be on its way, and would be acknowledged unseen.
+            // Do not ack with tag 0, which would also ack deliveries that are still in flight.
             if kept == 0
                 && let Some(last) = waiting.drain(..).next_back()
             {
@@ -89,7 +94,7 @@ async fn consume_with_acks(
         if waiting.len() < kept + batch {
             continue;
         }
-        // The oldest ones, and those alone.
+        // Ack only the oldest deliveries.
         let last = waiting.drain(..batch).next_back().unwrap_or(got.tag);
         client.ack(last, ack_batch > 1).await?;
     }
@@ -97,7 +102,7 @@ async fn consume_with_acks(
         return Ok(());
     }
     if ack_batch > 1 && !waiting.is_empty() {
-        // All there are: nothing more comes behind the answer to this.
+        // Tag 0 is safe here, because no delivery follows cancel-ok.
         client.cancel().await?;
         while let Some(event) = client.next_event(Duration::ZERO).await? {
             if let Event::Delivered(got) = event {
@@ -109,8 +114,10 @@ async fn consume_with_acks(
     client.close().await
 }
 
-/// Puts what comes within this time behind what has come, and checks it at once; waits for something if nothing has come and it is in no hurry.
-/// Returns what ends that.
+/// Checks each delivery that arrives within `slow` and appends it to `received`. If `received` is
+/// empty, waits at least [`IDLE`] for one.
+///
+/// Returns the cancel event if the server cancels the consumer.
 async fn receive(
     ctx: &WorkloadContext,
     client: &mut Client,
@@ -140,7 +147,7 @@ async fn receive(
     }
 }
 
-/// Consumes without acknowledgements.
+/// Consumes in no-ack mode.
 async fn consume_no_ack(
     ctx: &mut WorkloadContext,
     mut client: Client,
@@ -167,7 +174,8 @@ async fn consume_no_ack(
     client.close().await
 }
 
-/// Takes message by message, some without acknowledgement; the others are acknowledged later, put back, or left for the connection's end.
+/// Polls with `basic.get`, partly in no-ack mode. Other messages are acked later, requeued, or left
+/// unacked until the connection ends.
 async fn get(
     ctx: &mut WorkloadContext,
     mut client: Client,

@@ -1,10 +1,13 @@
-//! Changes a few names that all clients of this sort share, in conflict with each other: only how it is refused is known, not whether.
+//! The contend workload: all its clients make conflicting changes to a few shared names.
+//!
+//! Whether a request succeeds is unpredictable, so the workload checks only that a refusal has an
+//! expected reply code.
 
 use super::WorkloadContext;
 use crate::client::{Client, ClientError};
 
 const NAMES: usize = 4;
-/// Refusals that a conflict may end in: something is gone (404), or is another's (405), or is different (406).
+/// Reply codes that a conflict can cause: NOT_FOUND, RESOURCE_LOCKED and PRECONDITION_FAILED.
 const CONFLICTS: [u16; 3] = [404, 405, 406];
 
 pub(super) async fn run(ctx: &mut WorkloadContext) {
@@ -18,7 +21,9 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
                 Err(ClientError::ChannelClosed(code, text)) if !CONFLICTS.contains(&code) => {
                     ctx.oracle.report_violation(
                         "no-internal-error",
-                        format_args!("a conflict over a name ended in {code} {text}"),
+                        format_args!(
+                            "a conflicting change failed with unexpected code {code} {text}"
+                        ),
                     );
                 }
                 Err(failure) if failure.is_fatal() => break,

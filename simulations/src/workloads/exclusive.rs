@@ -1,4 +1,5 @@
-//! Declares exclusive queues, uses them, loses the connection with or without goodbye, and takes the same name again through some node: it must become free.
+//! The exclusive workload: declares and uses an exclusive queue, closes or drops the connection,
+//! and checks that the name can be reclaimed through any node.
 
 use super::WorkloadContext;
 use crate::client::{Client, ClientError};
@@ -18,7 +19,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
     }
 }
 
-/// Ends with the connection gone.
+/// Declares an exclusive queue and publishes to it. The connection is closed or dropped on return.
 async fn use_queue(
     ctx: &mut WorkloadContext,
     mut client: Client,
@@ -33,13 +34,13 @@ async fn use_queue(
         client.bind(queue, "amq.fanout", "").await?;
     }
     client.confirm().await?;
-    // Nobody but this connection can take the queue away, and it is there.
+    // Only this connection can delete the queue, so the message must be routable.
     let (returned, _) = client.publish_and_wait("", queue).await?;
     if returned {
         ctx.oracle.report_violation(
             "read-your-declares",
             format_args!(
-                "a message for exclusive queue '{queue}' was returned to the connection that has it"
+                "a message for exclusive queue '{queue}' was returned to the connection that owns the queue"
             ),
         );
     }
@@ -51,7 +52,7 @@ async fn use_queue(
     }
 }
 
-/// Asks for the name until it is free.
+/// Redeclares the queue until its name is free.
 async fn reclaim(ctx: &mut WorkloadContext, queue: &str) {
     let lost = ctx.oracle.now();
     while let Some(mut client) = ctx.connect().await {
@@ -62,7 +63,7 @@ async fn reclaim(ctx: &mut WorkloadContext, queue: &str) {
             }
             Err(ClientError::ChannelClosed(405, _)) => {
                 let now = ctx.oracle.now();
-                // Within one step, a node's time may be ahead of the clients'.
+                // Within one step, a node's clock may be ahead of the clients'.
                 let steady = now.saturating_sub(ctx.oracle.last_disturbance());
                 let waited = now - lost;
                 let verdict = ctx
@@ -73,7 +74,7 @@ async fn reclaim(ctx: &mut WorkloadContext, queue: &str) {
                 ctx.oracle.report_if_failed(Exclusives::NAME, verdict);
             }
             Err(ClientError::ChannelClosed(code, text)) => {
-                ctx.oracle.report_violation(Exclusives::NAME, format_args!("the name of exclusive queue '{queue}' of a lost connection is refused with {code} {text}"));
+                ctx.oracle.report_violation(Exclusives::NAME, format_args!("redeclaring exclusive queue '{queue}' after its connection was lost failed with {code} {text}"));
             }
             Err(
                 ClientError::TimedOut

@@ -1,4 +1,5 @@
-//! Keeps a consistent-hash exchange with a few queues, changes its bindings now and then, and publishes: while a queue is bound, every key is routed.
+//! The hash workload: publishes to a consistent-hash exchange and occasionally changes its
+//! bindings. Every key must be routed as long as one queue is bound.
 
 use super::WorkloadContext;
 use crate::client::{Client, ClientError};
@@ -26,7 +27,7 @@ async fn publish_and_rebind(
         .declare_exchange(exchange, "x-consistent-hash", true)
         .await?;
     let queue = |number: usize| format!("{exchange}.q{number}");
-    // The first queue stays bound for good.
+    // The first queue is never unbound.
     client.declare_queue(&queue(0), true, false).await?;
     client.bind(&queue(0), exchange, "2").await?;
     client.confirm().await?;
@@ -41,14 +42,14 @@ async fn publish_and_rebind(
         let key = format!("key{}", ctx.below(1000));
         let (returned, _) = client.publish_and_wait(exchange, &key).await?;
         if returned {
-            ctx.oracle.report_violation("read-your-declares", format_args!("exchange '{exchange}' has returned a message with key '{key}', although '{}' is bound to it", queue(0)));
+            ctx.oracle.report_violation("read-your-declares", format_args!("exchange '{exchange}' returned a message with key '{key}', although '{}' is bound to it", queue(0)));
         }
         ctx.think().await;
     }
     client.close().await
 }
 
-/// A queue comes, changes its weight, or goes.
+/// Deletes a queue, or adds or removes one of its weighted bindings.
 async fn change_binding(
     ctx: &mut WorkloadContext,
     client: &mut Client,

@@ -1,8 +1,12 @@
-//! Asks about a queue in use while its leader changes: counts, purges, and deletions of what is unused or empty.
+//! The inspect workload: counts, purges and conditionally deletes a queue that has a consumer,
+//! while its leader changes.
 //!
-//! Each life has a queue of its own, with a consumer that keeps most of what it gets. Another connection, to another node, publishes and asks; what must hold for the
-//! answers is said in [`crate::invariants::QueueModel`]. A life ends with its consumer's connection, with a fault of the consumer's node, and when it is not known whether a
-//! purge or deletion was made; its queue is not used again.
+//! Each round uses a new queue, whose consumer leaves most deliveries unacked. A second connection,
+//! to another node, publishes and sends the requests. [`crate::invariants::QueueModel`] checks the
+//! responses.
+//!
+//! A round ends when the consumer's connection ends, when the consumer's node is faulted, or when
+//! the result of a purge or delete is unknown. Its queue is never reused.
 
 use super::WorkloadContext;
 use crate::client::{Client, ClientError, Event};
@@ -13,28 +17,29 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// After so long without a disturbance, somebody answers.
+/// After this long without a disturbance, the queue's leader must be available.
 const STEADY_AFTER: Duration = Duration::from_secs(22);
-/// How long the consumer waits for messages before it looks whether something else is over.
+/// How long the consumer waits for deliveries before it checks whether the concurrent operation has
+/// finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Before it looks for another node than one with a fault.
+/// Delay before reconnecting after reaching a faulted node.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// Publishes are confirmed or refused within this time, or given up.
+/// Timeout for publisher confirms.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
-/// Messages published at once.
+/// Maximum number of messages in a burst.
 const BURST: usize = 12;
 
 pub(super) async fn run(ctx: &mut WorkloadContext) {
     let mut rounds = 0;
     while let Some(consumer) = ctx.connect().await {
         if ctx.oracle.is_faulted(consumer.node()) {
-            // Nothing could be said of what is asked there.
+            // The invariant does not apply to a consumer on a faulted node.
             tokio::time::sleep(RECONNECT_DELAY).await;
             continue;
         }
         rounds += 1;
         let queue = format!("i.{}.{rounds}", ctx.host);
-        // Failures are judged where they happen; here they only mean another queue.
+        // The client has already checked any failure. Here it only starts a new round.
         let _ = run_round(ctx, consumer, queue).await;
         ctx.think().await;
     }
@@ -72,7 +77,7 @@ async fn run_round(
     Ok(())
 }
 
-/// A queue from its declaration until its consumer goes.
+/// One queue, from its declaration until its consumer disconnects.
 struct InspectionRound {
     oracle: Oracle,
     model: QueueModel,
@@ -80,27 +85,28 @@ struct InspectionRound {
     consumer: Client,
     queue: String,
     prefetch: u16,
-    /// The deliveries that the consumer holds, by tag.
+    /// The consumer's unacked deliveries, by tag.
     unacked: BTreeMap<u64, MessageId>,
-    /// A purge or a deletion may be made yet, whenever that is.
+    /// Whether a purge or delete may still take effect at an unknown time.
     is_state_unknown: bool,
-    /// The consumer was cancelled, and most of the queue's replicas may have been down.
+    /// Whether the consumer was cancelled while the queue may have lost its quorum.
     may_have_lost_quorum: bool,
 }
 
 impl InspectionRound {
-    /// Whether anything can be said of the queue.
+    /// Returns whether the model still describes the queue.
     fn is_model_valid(&self) -> bool {
         !self.is_state_unknown && !self.is_consumer_loss_tolerated()
     }
 
-    /// The consumer's node need not have been waited for, or has gone on without it.
+    /// Returns whether a leader may legitimately have continued without the consumer, because of a
+    /// fault on its node or a lost quorum.
     fn is_consumer_loss_tolerated(&self) -> bool {
         let node = self.consumer.node();
         self.may_have_lost_quorum || self.oracle.was_faulted_since(node, self.began)
     }
 
-    /// Does one thing, through the other connection if need be.
+    /// Performs one random operation, using the second connection where needed.
     async fn step(
         &mut self,
         ctx: &mut WorkloadContext,
@@ -134,7 +140,7 @@ impl InspectionRound {
         Ok(())
     }
 
-    /// A connection to another node than the consumer's. None if there is none to be had now.
+    /// Returns a connection to a node other than the consumer's, or `None` if connecting fails.
     async fn second_connection(
         &mut self,
         ctx: &mut WorkloadContext,
@@ -148,7 +154,7 @@ impl InspectionRound {
         Ok(connected.ok())
     }
 
-    /// Acknowledges the oldest message that is held, or puts it back: most are held on to.
+    /// Acks or requeues the oldest unacked message. This is rare, so most messages stay unacked.
     async fn settle(&mut self, ctx: &mut WorkloadContext) -> Result<(), ClientError> {
         let Some((tag, id)) = self.unacked.pop_first() else {
             return Ok(());
@@ -162,7 +168,7 @@ impl InspectionRound {
         }
     }
 
-    /// Publishes so many messages. False if the connection is of no more use.
+    /// Publishes `count` messages. Returns false if the connection is no longer usable.
     async fn publish(&mut self, client: &mut Client, count: usize) -> Result<bool, ClientError> {
         let (queue, mut burst) = (self.queue.clone(), Burst::default());
         let published = burst.publish(client, &queue, count);
@@ -179,7 +185,8 @@ impl InspectionRound {
         Ok(published.is_ok())
     }
 
-    /// Asks something, and holds the answer against what must be so. False if the connection is of no more use.
+    /// Sends a request and checks the response against the model. Returns false if the connection
+    /// is no longer usable.
     async fn inspect(
         &mut self,
         client: &mut Client,
@@ -190,7 +197,7 @@ impl InspectionRound {
             .while_listening(send_inspection(client, &queue, request))
             .await?;
         let Ok(response) = response else {
-            // The consumer keeps the queue from a late deletion only if that is `if_unused`.
+            // The consumer prevents a delayed delete only if the delete has `if_unused`.
             let may_delete = matches!(
                 request,
                 Inspection::Delete {
@@ -207,7 +214,7 @@ impl InspectionRound {
             && self.oracle.is_steady_for(STEADY_AFTER)
         {
             let description = format!(
-                "asked to {request:?}, queue '{queue}' answered {response:?}, although nothing has happened since {:?}",
+                "queue '{queue}' responded to {request:?} with {response:?}, with no disturbance since {:?}",
                 self.oracle.last_disturbance()
             );
             self.oracle.report_violation("calm", description);
@@ -217,7 +224,8 @@ impl InspectionRound {
         Ok(true)
     }
 
-    /// A node may know of the end of the consumer's connection before its client does: nothing is wrong if it has ended.
+    /// Reports a failed check, but only after verifying that the consumer's connection is still
+    /// open. The node may notice a broken connection before the client does.
     async fn report_if_connected(
         &mut self,
         verdict: Result<(), String>,
@@ -234,7 +242,8 @@ impl InspectionRound {
         Ok(())
     }
 
-    /// Closes the consumer's connection in good order, and looks at what it leaves.
+    /// Closes the consumer's connection gracefully and checks that its unacked messages are ready
+    /// again.
     async fn finish(mut self, other: &mut Option<Client>) -> Result<(), ClientError> {
         let Some(mut client) = other.take() else {
             return Ok(());
@@ -250,7 +259,8 @@ impl InspectionRound {
         client.delete_queue(&self.queue).await
     }
 
-    /// Waits for something else, while the consumer takes what comes and beats: one that is silent is cut off.
+    /// Awaits `other` while the consumer keeps receiving and sending heartbeats. The node would
+    /// close an idle connection.
     async fn while_listening<T>(
         &mut self,
         other: impl Future<Output = T>,
@@ -271,12 +281,12 @@ impl InspectionRound {
         listened.map(|()| done)
     }
 
-    /// Takes what comes within this time. False if nothing does.
+    /// Handles the consumer's next event. Returns false if none arrives within `within`.
     async fn listen(&mut self, within: Duration) -> Result<bool, ClientError> {
         match self.consumer.next_event(within).await? {
             Some(Event::Delivered(got)) => {
                 self.consumer.check_delivery(&self.queue, &got);
-                // An unreadable body has been judged.
+                // `check_delivery` has already reported an unreadable body.
                 if let Some(id) = MessageId::from_body(&got.body) {
                     self.model.delivered(id);
                     self.unacked.insert(got.tag, id);
@@ -287,7 +297,7 @@ impl InspectionRound {
                 self.may_have_lost_quorum =
                     self.oracle.shard_may_have_lost_quorum_since(self.began);
                 let description = format!(
-                    "the consumer of queue '{}' was told that it is no more",
+                    "the consumer of queue '{}' was cancelled by the server",
                     self.queue
                 );
                 self.report_if_connected(Err(description)).await?;
@@ -300,7 +310,8 @@ impl InspectionRound {
     }
 }
 
-/// Puts a question. Only what ends the connection is a failure.
+/// Sends an inspection request. A channel error counts as a response; only connection errors are
+/// returned as errors.
 async fn send_inspection(
     client: &mut Client,
     queue: &str,
@@ -334,8 +345,8 @@ struct Burst {
 }
 
 impl Burst {
-    /// Publishes so many, and waits for their outcomes. After a failure they may be published all
-    /// the same, including the one that failed.
+    /// Publishes `count` messages and waits for their confirms. After an error any of them,
+    /// including the one that failed, may still have been published.
     async fn publish(
         &mut self,
         client: &mut Client,
@@ -353,7 +364,7 @@ impl Burst {
                 None => return client.report_timeout("confirms"),
             }
         }
-        // Confirms that came while something else was waited for.
+        // Collect the confirms that were queued while the client waited for something else.
         while let Some(event) = client.next_event(Duration::ZERO).await? {
             if let Event::Confirmed(ids, true) = event {
                 self.confirmed.extend(ids);

@@ -1,9 +1,8 @@
-//! The clients' workloads, one sort a file. Each client does one of them, over and over, until the
-//! run tells it to stop.
+//! Client workloads, one per module. Each client repeats one workload until the run stops.
 //!
-//! Names are either a client's own, so that it knows what must be there, or shared, so that clients
-//! get in each other's way. State that a failure leaves unknown is never asserted about again: an
-//! own name whose change was not answered is not used any more.
+//! A queue or exchange name is either private to one client, which then knows its exact state, or
+//! shared, so that clients conflict. State that a failure leaves unknown is never asserted on: a
+//! client stops using a private name if a change to it got no response.
 
 mod consume;
 mod contend;
@@ -23,29 +22,31 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::time::Duration;
 
-/// A sort of workload.
+/// The kinds of client workload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Workload {
-    /// Declares, binds, unbinds and deletes its own things, and publishes through other nodes to see that it took effect there.
+    /// Declares, binds, unbinds and deletes private objects, and publishes through other nodes to
+    /// verify each change.
     Topology,
-    /// Publishes to the shared traffic's exchanges, with confirms.
+    /// Publishes to the shared exchanges with confirms.
     Publish,
-    /// Consumes from the shared traffic's queues.
+    /// Consumes from the shared queues.
     Consume,
-    /// Declares exclusive queues, loses its connection, takes their names again elsewhere.
+    /// Declares exclusive queues, disconnects, and reclaims their names through another connection.
     Exclusive,
-    /// Keeps a consistent-hash exchange, and changes its bindings now and then.
+    /// Publishes to a consistent-hash exchange and occasionally changes its bindings.
     Hash,
-    /// Changes the same few names as the other clients of this sort, in conflict with them.
+    /// Makes conflicting changes to a few names that all clients of this workload share.
     Contend,
-    /// Asks about its own queues in use: counts, purges, conditional deletions.
+    /// Counts, purges and conditionally deletes private queues that have a consumer.
     Inspect,
-    /// Tries the rules of queues: times, lengths, dead letters, priorities, consumers, replies, tx.
+    /// Tests queue settings: TTLs, length limits, dead-lettering, priorities, consumer options,
+    /// direct reply-to and transactions.
     Rules,
 }
 
 impl Workload {
-    /// All sorts.
+    /// All workloads.
     pub const ALL: [Self; 8] = [
         Self::Topology,
         Self::Publish,
@@ -57,7 +58,7 @@ impl Workload {
         Self::Rules,
     ];
 
-    /// Its name, for people.
+    /// Returns the name used in output.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -72,7 +73,8 @@ impl Workload {
         }
     }
 
-    /// Whether only the runs that are about it have it: it came later, and seeds go on meaning what they meant.
+    /// Returns whether only a dedicated seed family uses this workload. These workloads were added
+    /// later, and existing seeds must keep their meaning.
     pub(crate) fn is_drawn_later(self) -> bool {
         match self {
             Self::Topology
@@ -86,18 +88,19 @@ impl Workload {
     }
 }
 
-/// How messages are taken from queues.
+/// How a client receives messages from a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConsumeMode {
-    /// As a consumer that acknowledges.
+    /// A consumer with manual acks.
     ManualAck,
-    /// As a consumer that need not.
+    /// A no-ack consumer.
     NoAck,
-    /// One by one, some with and some without acknowledgement.
+    /// `basic.get`, with and without acks.
     Get,
 }
 
-/// One client.
+/// The state of one workload client: its options, its random generators and its access to the
+/// cluster.
 pub(crate) struct WorkloadContext {
     pub(crate) oracle: Oracle,
     cluster: Cluster,
@@ -111,11 +114,11 @@ pub(crate) struct WorkloadContext {
     processing_times_ms: Vec<u64>,
     one_queue: bool,
     lost_node_weight: usize,
-    /// Choices added later draw from here, so that seeds go on meaning what they meant.
+    /// Generator for choices that were added later, so that existing seeds keep their meaning.
     extra_rng: StdRng,
 }
 
-/// Name of a client in the timeline.
+/// Returns a client's name in the timeline.
 pub(crate) fn host(client: usize) -> String {
     format!("c{}", client + 1)
 }
@@ -140,7 +143,7 @@ impl WorkloadContext {
         }
     }
 
-    /// Works until told to stop.
+    /// Waits for the working phase, then runs `workload` until the run stops.
     pub(crate) async fn run(mut self, workload: Workload) {
         while self.oracle.phase() < crate::oracle::Phase::Working {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -162,7 +165,7 @@ impl WorkloadContext {
         self.rng.random_range(0..self.nodes)
     }
 
-    /// Another node, if there is one.
+    /// Returns a random node other than `node`, if the cluster has more than one.
     pub(crate) fn node_other_than(&mut self, node: usize) -> usize {
         (node + self.rng.random_range(1..self.nodes.max(2))) % self.nodes
     }
@@ -171,12 +174,12 @@ impl WorkloadContext {
         pick(&mut self.rng, from)
     }
 
-    /// How to take messages this time.
+    /// Picks a consume mode.
     pub(crate) fn consume_mode(&mut self) -> ConsumeMode {
         *pick(&mut self.extra_rng, &self.consume_modes)
     }
 
-    /// Where to publish: exchange and key.
+    /// Picks an exchange and routing key to publish to.
     pub(crate) fn target(&mut self) -> (&'static str, &'static str) {
         if self.one_queue {
             return traffic::TO_ONE_QUEUE;
@@ -184,7 +187,7 @@ impl WorkloadContext {
         *self.pick(&traffic::TARGETS)
     }
 
-    /// The queue to consume from.
+    /// Picks a queue to consume from.
     pub(crate) fn source(&mut self) -> &'static str {
         if self.one_queue {
             traffic::ONE_QUEUE
@@ -195,7 +198,8 @@ impl WorkloadContext {
         }
     }
 
-    /// How long a consumer takes over a message: what is in no queue for long cannot go wrong there.
+    /// Picks a consumer's processing time per message. Slow consumers keep messages in the queues
+    /// long enough for faults to affect them.
     pub(crate) fn processing_time(&mut self) -> Duration {
         Duration::from_millis(*pick(&mut self.extra_rng, &self.processing_times_ms))
     }
@@ -221,7 +225,7 @@ impl WorkloadContext {
         .await
     }
 
-    /// Connects to some node, trying one after the other; none when the run is told to stop.
+    /// Tries random nodes until a connection succeeds. Returns `None` once the run is stopping.
     pub(crate) async fn connect(&mut self) -> Option<Client> {
         while !self.oracle.is_stopping() {
             let node = self.any_node();
@@ -234,7 +238,7 @@ impl WorkloadContext {
         None
     }
 
-    /// A number up to, but not including, this one.
+    /// Returns a random number in `0..end`.
     pub(crate) fn below(&mut self, end: usize) -> usize {
         self.rng.random_range(0..end)
     }

@@ -1,20 +1,21 @@
-//! Publishes to the shared traffic in bursts, with confirms, and moves on to another node now and then.
+//! The publish workload: sends bursts of messages with confirms to the shared exchanges, and
+//! occasionally reconnects to a random node.
 
 use super::{WorkloadContext, traffic};
 use crate::client::{Client, ClientError, Event};
 use std::time::Duration;
 
-/// After so long without a disturbance, no publish is refused.
+/// After this long without a disturbance, no publish may be nacked.
 const STEADY_AFTER: Duration = Duration::from_secs(22);
-/// Between bursts at least: more than a few hundred messages a second show nothing new.
+/// Minimum pause between bursts. More than a few hundred messages per second add no coverage.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Publishes without a confirm at most.
+/// Maximum number of unconfirmed publishes.
 const WINDOW: usize = 200;
 
 pub(super) async fn run(ctx: &mut WorkloadContext) {
     while let Some(client) = ctx.connect().await {
         let bursts = ctx.below(400) + 20;
-        // Failures are judged where they happen; here they only mean another connection.
+        // The client has already checked any failure. Here it only causes a reconnect.
         let _ = publish(ctx, client, bursts).await;
         ctx.think().await;
     }
@@ -44,7 +45,7 @@ async fn publish(
     client.close().await
 }
 
-/// Waits until at most so many publishes are unconfirmed.
+/// Waits until at most `max_unconfirmed` publishes are unconfirmed.
 async fn await_confirms(
     ctx: &WorkloadContext,
     client: &mut Client,
@@ -62,7 +63,7 @@ async fn await_confirms(
                 ctx.oracle.refused(&ids);
                 if ctx.oracle.is_steady_for(STEADY_AFTER) {
                     let description = format!(
-                        "{} had {} publishes refused, although nothing has happened since {:?}",
+                        "{} had {} publishes nacked, with no disturbance since {:?}",
                         ctx.host,
                         ids.len(),
                         ctx.oracle.last_disturbance()
@@ -72,7 +73,7 @@ async fn await_confirms(
             }
             Some(Event::Delivered(_) | Event::Returned(_) | Event::Cancelled) => {}
             None if client.unconfirmed() > max_unconfirmed => {
-                // A connection that says nothing for so long is given up; whether it may is judged by what was asked for.
+                // Abandon the connection. The client decides whether the timeout is a violation.
                 return client.report_timeout("confirms");
             }
             None => return Ok(()),

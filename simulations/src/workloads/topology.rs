@@ -1,7 +1,9 @@
-//! Declares, binds, unbinds and deletes its own things through changing nodes, and publishes through other nodes at once, to see what took effect there.
+//! The topology workload: declares, binds, unbinds and deletes private objects through varying
+//! nodes, and immediately publishes through another node to verify each change.
 //!
-//! The client alone changes these names, so it knows after each answer what must be there. Durable things must be there whatever happens to the cluster; others
-//! may have gone with a node since something last happened.
+//! Only this client changes these names, so it knows the expected state after each response.
+//! Durable objects must survive every fault. Transient objects may have been lost with a node if
+//! there has been a disturbance since they were created.
 
 use super::WorkloadContext;
 use crate::client::{Client, ClientError};
@@ -10,7 +12,7 @@ use crate::options::node_name;
 use std::time::Duration;
 
 const NAME: &str = "read-your-declares";
-/// The server's code for a change that the cluster has not agreed on, and never will.
+/// Reply code for a change that was not committed and never will be.
 const NOT_COMMITTED: u16 = 506;
 const KINDS: [&str; 4] = ["direct", "fanout", "topic", "x-consistent-hash"];
 
@@ -43,18 +45,19 @@ impl Binding {
     }
 }
 
-/// The objects that this client has made.
+/// The objects that this client has created and still tracks.
 #[derive(Default)]
 struct OwnedObjects {
     exchanges: Vec<Exchange>,
     queues: Vec<Queue>,
     bindings: Vec<Binding>,
-    /// Names of queues that were deleted, free to be used again.
+    /// Names of deleted queues, which may be reused.
     free: Vec<String>,
     names: usize,
 }
 
-/// A step under way: what is not known if it fails.
+/// One step of the workload. If a change fails, the step stops tracking the objects whose state has
+/// become unknown.
 struct Step<'a> {
     ctx: &'a mut WorkloadContext,
     own: &'a mut OwnedObjects,
@@ -86,7 +89,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
 }
 
 impl Step<'_> {
-    /// Makes one change.
+    /// Makes one random change.
     async fn run(&mut self, client: &mut Client) -> Result<(), ClientError> {
         let (exchanges, queues, bindings) = (
             self.own.exchanges.len(),
@@ -219,7 +222,7 @@ impl Step<'_> {
         bindings.any(|known| known.fact() == bound.fact())
     }
 
-    /// An object that was not there, and is refused since no majority took it, is never made.
+    /// Records that a new object must never appear if its creation was refused as not committed.
     fn record_refusal(&self, result: &Result<(), ClientError>, fact: Fact) {
         if let Err(ClientError::ConnectionClosed(NOT_COMMITTED, _)) = result {
             self.establish(fact, false);
@@ -288,7 +291,7 @@ impl Step<'_> {
             .map(Binding::fact)
             .chain([Fact::Exchange(name.clone())])
             .collect();
-        // Its name is never used again, whatever comes of it.
+        // The name is never reused, regardless of the result.
         self.retire_exchange(&name);
         let result = client.delete_exchange(&name).await;
         self.check_not_refused(&result, true, "delete", &name, client.node());
@@ -314,7 +317,10 @@ impl Step<'_> {
             && queue.is_some_and(|queue| queue.durable)
     }
 
-    /// Nobody else changes these names, so a refusal means that a node did not know what was answered before, unless it may have gone with another node.
+    /// Reports a channel error as a violation if `must_succeed` is set.
+    ///
+    /// No other client changes these names, so a refusal means that the node missed an acknowledged
+    /// change. The exception is a transient object, which may have been lost with another node.
     fn check_not_refused(
         &self,
         result: &Result<(), ClientError>,
@@ -329,14 +335,15 @@ impl Step<'_> {
             self.ctx.oracle.report_violation(
                 NAME,
                 format_args!(
-                    "{} has refused to {operation} {object}: {code} {text}",
+                    "{} refused to {operation} {object}: {code} {text}",
                     node_name(node)
                 ),
             );
         }
     }
 
-    /// The queue is not known to be there any more, nor are its bindings, nor what its exchanges do with a message.
+    /// Stops tracking a queue whose state is unknown, along with its bindings and the exchanges
+    /// that route to it.
     fn retire_queue(&mut self, name: &str) {
         let exchanges: Vec<String> = self
             .own
@@ -366,7 +373,8 @@ impl Step<'_> {
         self.own.exchanges.retain(|exchange| exchange.name != name);
     }
 
-    /// Publishes to an own exchange through another node than `node`, and holds what becomes of it against what must be there.
+    /// Publishes to one of the client's exchanges through a node other than `node`, and checks the
+    /// result against the expected bindings.
     async fn verify_routing(&mut self, node: usize, other: &mut Option<Client>) {
         if self.own.exchanges.is_empty() {
             return;
@@ -401,7 +409,7 @@ impl Step<'_> {
                 if self.own.exchanges[index].durable
                     || self.ctx.oracle.last_disturbance() < self.own.exchanges[index].created_at
                 {
-                    self.ctx.oracle.report_violation(NAME, format_args!("{} refuses a publish to '{name}', whose declare was answered: {code} {text}", node_name(client.node())));
+                    self.ctx.oracle.report_violation(NAME, format_args!("{} refused a publish to '{name}', whose declare was acknowledged: {code} {text}", node_name(client.node())));
                 }
             }
             Err(_) => {}
@@ -440,7 +448,7 @@ impl Step<'_> {
             && returned
         {
             let description = format!(
-                "{} has returned a message with key '{key}' to '{}', although the {} was answered",
+                "{} returned a message with key '{key}' to '{}', although the {} was acknowledged",
                 node_name(node),
                 exchange.name,
                 bound.fact()
@@ -449,7 +457,7 @@ impl Step<'_> {
         }
         if hits.is_empty() && !returned && ok {
             let description = format!(
-                "{} has routed a message with key '{key}' to '{}', although nothing that matches is bound to it",
+                "{} routed a message with key '{key}' to '{}', although no binding matches",
                 node_name(node),
                 exchange.name
             );

@@ -1,11 +1,11 @@
-//! The shared traffic: exchanges, queues and bindings that publishers and consumers agree on.
+//! The exchanges, queues and bindings that the publish and consume workloads share.
 
 use crate::client::{Client, ClientError};
 use crate::oracle::Oracle;
 
-/// Durable queues: nobody deletes them.
+/// The durable queues. They are never deleted.
 pub(crate) const QUEUES: [&str; 3] = ["w.a", "w.b", "w.c"];
-/// A queue that lives in a node's memory, and goes with it.
+/// An in-memory queue, which is lost with its node.
 pub(crate) const MEMORY_QUEUE: &str = "w.memory";
 const EXCHANGES: [(&str, &str); 3] = [
     ("x.direct", "direct"),
@@ -21,7 +21,7 @@ const BINDINGS: [(&str, &str, &str); 7] = [
     ("w.b", "x.fanout", ""),
     ("w.c", "x.fanout", ""),
 ];
-/// Where messages are published: exchange and key.
+/// Publish targets as (exchange, routing key).
 pub(crate) const TARGETS: [(&str, &str); 9] = [
     ("x.direct", "a"),
     ("x.direct", "b"),
@@ -34,17 +34,19 @@ pub(crate) const TARGETS: [(&str, &str); 9] = [
     ("", MEMORY_QUEUE),
 ];
 
-/// The one queue of runs that have only one, and the way to it.
+/// The queue used by single-queue runs. `TO_ONE_QUEUE` is the exchange and routing key that reach
+/// it.
 pub(crate) const ONE_QUEUE: &str = "w.b";
 pub(crate) const TO_ONE_QUEUE: (&str, &str) = ("x.direct", "b");
 
-/// Whether a message that is published so goes to queues only that are emptied at the end.
+/// Returns whether a message with this exchange and key reaches only queues that are drained at the
+/// end.
 pub(crate) fn is_drained(exchange: &str, key: &str) -> bool {
     let shared = EXCHANGES.iter().any(|(name, _)| *name == exchange);
     shared || (exchange.is_empty() && QUEUES.contains(&key))
 }
 
-/// Declares everything; what is there already is fine.
+/// Declares all shared objects. This is idempotent.
 pub(crate) async fn declare(oracle: &Oracle, client: &mut Client) -> Result<(), ClientError> {
     for (exchange, kind) in EXCHANGES {
         oracle.state().messages.register_exchange(exchange, kind);

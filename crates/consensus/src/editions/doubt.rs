@@ -1,4 +1,8 @@
-//! What all groups of a node share while its data may be a copy: their floors.
+//! Gives all groups of a node access to its vote lower bounds, which exist while its data may be a
+//! restored backup that has not caught up.
+//!
+//! The metadata group collects the bounds from the peers. Every group checks incoming Raft requests
+//! and its own candidacies against them.
 
 use std::sync::atomic::Ordering;
 
@@ -18,7 +22,7 @@ impl DataGenerations {
         self.inner.lower_bounds.send_replace(bounds);
     }
 
-    /// The names of the nodes without whose answer this one does not take part.
+    /// Returns the names of the nodes that must report before this node participates.
     pub(crate) fn awaited_peers(&self) -> Vec<String> {
         let bounds = self.inner.lower_bounds.borrow();
         bounds
@@ -27,7 +31,7 @@ impl DataGenerations {
             .unwrap_or_default()
     }
 
-    /// Tells the floors something new, and draws the consequences.
+    /// Modifies the lower bounds, if there are any, and re-evaluates the rollback status.
     pub(crate) fn update_lower_bounds(&self, update: impl FnOnce(&mut VoteLowerBounds)) {
         self.inner.lower_bounds.send_modify(|bounds| {
             if let Some(bounds) = bounds {
@@ -42,7 +46,8 @@ impl DataGenerations {
         self.inner.lower_bounds.borrow().as_ref()?.for_group(group)
     }
 
-    /// The answer to a request in a group, another node's or this one's, that is below its floor.
+    /// Returns a refusal if `request`, from a peer or from this node, is below the group's lower
+    /// bound.
     #[inline]
     pub(crate) fn refusal(&self, group: u64, request: &Request) -> Option<Reply> {
         if !self.inner.has_lower_bounds.load(Ordering::Acquire) {
@@ -51,12 +56,12 @@ impl DataGenerations {
         self.lower_bound(group)?.refusal(request)
     }
 
-    /// This node has come as far itself.
+    /// Removes the lower bounds, once this node has reached them.
     pub(crate) fn clear_lower_bounds(&self) {
         self.set_lower_bounds(None);
     }
 
-    /// Waits until there are no floors.
+    /// Waits until the lower bounds are removed.
     pub(crate) async fn wait_data_complete(&self) {
         // The sender lives as long as `self`.
         let _ = self
@@ -67,7 +72,7 @@ impl DataGenerations {
             .await;
     }
 
-    /// A group was opened.
+    /// Registers an opened group's metrics.
     pub(crate) fn add_group(&self, group: u64, metrics: MetricsReceiver) {
         self.inner.groups.lock().insert(group, metrics);
     }

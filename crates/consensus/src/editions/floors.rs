@@ -1,15 +1,16 @@
-//! What a node whose data may be a copy can have promised at most: how far the others have come in
-//! each group. Pure.
+//! Vote lower bounds for a node whose data may be a restored backup. The module does no I/O.
 //!
-//! A promise that has counted is on the disk of another voter, too: the entry that was
-//! acknowledged, or the vote of the candidate who was voted for. So a node that has the [`RaftPosition`]
-//! of all others, and behaves as if it had come as far itself, breaks none that it has forgotten.
-//! That is its **floor** in a group, until it has come so far.
+//! Such a node may have forgotten votes and acknowledged entries. Any of them that counted towards
+//! a quorum is also on another voter's disk: the acknowledged entry, or the candidate's own vote.
+//! So if the node collects the [`RaftPosition`] of every peer and acts as if it had reached the
+//! highest one itself, it cannot contradict anything it has forgotten. That position is its **lower
+//! bound** in the group until it really reaches it.
 //!
 //! # Invariants
-//! - Floors only sink: what a node reaches after its first answer, it was not promised before. They
-//!   do sink, since one that votes no more, or has lost its data, cannot be elected, and nobody
-//!   else could be.
+//! - A peer's contribution to a bound never rises: progress after its first report cannot depend on
+//!   anything that this node has forgotten.
+//! - The contribution can fall. A peer that no longer votes or has lost its data cannot be elected,
+//!   and keeping its position would prevent every other candidate from winning.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,12 +21,12 @@ use crate::entry::{LogIdRecord, VoteRecord};
 use crate::raft::LogId;
 use crate::wire::{Reply, Request};
 
-/// How far a node has come in a group.
+/// A node's vote and last log id in one group.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
 pub(crate) struct RaftPosition {
-    /// The term of its vote, and who has it.
+    /// The term of the vote, and the node voted for.
     pub(crate) vote: (u64, NodeId),
-    /// The last entry of its log.
+    /// The last entry in the log.
     pub(crate) last: Option<LogIdRecord>,
 }
 
@@ -48,13 +49,13 @@ impl RaftPosition {
         }
     }
 
-    /// Whether it is as far as the other, in vote and in log.
+    /// Whether both the vote and the log are at least as advanced as in `other`.
     pub(crate) fn covers(self, other: Self) -> bool {
         self.higher(other) == self
     }
 
-    /// The answer of a replica that has come so far, if that is a refusal. It has the vote, which
-    /// is how the sender learns of the term.
+    /// Returns the refusal that a replica at this position would send, if it would refuse
+    /// `request`. The refusal carries the vote, from which the sender learns the term.
     pub(crate) fn refusal(self, request: &Request) -> Option<Reply> {
         let (term, node) = self.vote;
         let vote = VoteRecord {
@@ -65,7 +66,7 @@ impl RaftPosition {
         let is_deposed = |leader: &VoteRecord| (leader.term, leader.node) < self.vote;
         match request {
             Request::Vote(candidacy) | Request::PreVote(candidacy) => {
-                // Whom this term's vote went to, if to anybody, may be forgotten.
+                // This node may have forgotten a vote in that term, so require a later one.
                 let is_late = candidacy.vote.term <= term;
                 let refusal = Reply::Vote {
                     vote,
@@ -94,14 +95,14 @@ impl RaftPosition {
     }
 }
 
-/// The others' answers.
+/// The peers' reported positions, from which each group's lower bound is derived.
 #[derive(Debug)]
 pub(crate) struct VoteLowerBounds {
-    /// Names of the other members, by the newest membership that was heard of: nodes may have come
-    /// and gone since the copy was made.
+    /// Names of the other members, from the newest membership reported. Nodes may have joined or
+    /// left since the backup was taken.
     others: BTreeSet<String>,
     others_as_of: Option<LogId>,
-    /// By name and group.
+    /// Reported positions by node name and group.
     reported: BTreeMap<String, BTreeMap<u64, RaftPosition>>,
 }
 
@@ -114,14 +115,15 @@ impl VoteLowerBounds {
         }
     }
 
-    /// Somebody's log has these members beside this node, from that entry on.
+    /// Records the other members according to some node's log, if its membership entry `as_of` is
+    /// the newest seen.
     pub(crate) fn record_members(&mut self, others: BTreeSet<String>, as_of: Option<LogId>) {
         if as_of > self.others_as_of {
             (self.others, self.others_as_of) = (others, as_of);
         }
     }
 
-    /// A node says how far it has come in the groups that it votes in.
+    /// Records a node's positions in the groups in which it votes.
     pub(crate) fn record_positions(&mut self, name: &str, positions: Vec<(u64, RaftPosition)>) {
         let before = self.reported.get(name);
         let lowered = |(group, position): (u64, RaftPosition)| match before {
@@ -132,7 +134,7 @@ impl VoteLowerBounds {
         self.reported.insert(name.to_owned(), current);
     }
 
-    /// Names of those whose answer is missing.
+    /// Returns the names of the members that have not reported.
     pub(crate) fn awaited_peers(&self) -> Vec<String> {
         let is_missing = |name: &&String| !self.reported.contains_key(*name);
         self.others.iter().filter(is_missing).cloned().collect()

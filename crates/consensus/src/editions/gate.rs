@@ -1,4 +1,7 @@
-//! Requests of other nodes that ask for promises, until this node may give any.
+//! Holds back peers' Raft requests during the rollback check.
+//!
+//! `DataGenerations` opens the gate for a peer once this node may participate and that peer has
+//! reported. It closes the gate when the link drops, and permanently when a rollback is detected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +10,8 @@ use warren_model::NodeId;
 
 type HeldRequest = Box<dyn FnOnce() + Send>;
 
-/// Lets requests of some nodes through at once, and has those of others wait. Each node's are
-/// served in the order of their coming.
+/// Serves requests from admitted peers immediately and queues those from others. Each peer's
+/// requests are served in arrival order.
 #[derive(Default)]
 pub(super) struct RequestGate {
     open: RwLock<BTreeSet<NodeId>>,
@@ -18,13 +21,13 @@ pub(super) struct RequestGate {
 #[derive(Default)]
 struct HeldRequests {
     waiting: BTreeMap<NodeId, Vec<HeldRequest>>,
-    /// Nobody is let through any more.
+    /// Whether the gate is permanently closed.
     permanent: bool,
 }
 
 impl RequestGate {
-    /// Serves a request now, or once the gate opens for its sender. It is dropped if that never
-    /// comes.
+    /// Serves a request now, or when the gate opens for its sender. The request is dropped if that
+    /// never happens.
     pub(super) fn enter(&self, from: NodeId, serve: impl FnOnce() + Send + 'static) {
         if self.is_open(from) {
             return serve();
@@ -33,7 +36,7 @@ impl RequestGate {
         if closed.permanent {
             return;
         }
-        // It may have been opened meanwhile.
+        // The gate may have opened while this call waited for the lock.
         if !self.is_open(from) {
             let waiting = closed.waiting.entry(from).or_default();
             return waiting.push(Box::new(serve));
@@ -47,7 +50,7 @@ impl RequestGate {
     }
 
     pub(super) fn open(&self, to: NodeId) {
-        // Traffic that comes meanwhile waits for the lock, and so for what came before it.
+        // New requests block on this lock, so they cannot overtake the queued ones.
         let mut closed = self.waiting.lock();
         if closed.permanent || self.is_open(to) {
             return;
@@ -58,14 +61,14 @@ impl RequestGate {
         self.open.write().insert(to);
     }
 
-    /// The link to a node is gone, and what came over it needs no answer.
+    /// Closes the gate for a disconnected peer and drops its queued requests.
     pub(super) fn close(&self, to: NodeId) {
         let mut closed = self.waiting.lock();
         self.open.write().remove(&to);
         drop(closed.waiting.remove(&to));
     }
 
-    /// Lets nobody through from now on.
+    /// Closes the gate for all peers permanently.
     pub(super) fn close_permanently(&self) {
         let mut closed = self.waiting.lock();
         closed.permanent = true;
@@ -114,7 +117,7 @@ mod tests {
         assert_eq!(
             served.take(),
             [0; 0],
-            "what came over an earlier link is not served"
+            "requests from an earlier link are dropped"
         );
         gate.open(A);
         assert_eq!(served.take(), [5]);

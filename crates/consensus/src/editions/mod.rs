@@ -1,29 +1,30 @@
-//! Whether a node's data is the newest that it had.
+//! Detects that a node's data was rolled back.
 //!
-//! Somebody may put an older copy of a node's data back: a backup, a snapshot of a volume or of a
-//! virtual machine. The node has forgotten then what it has voted and acknowledged since, and
-//! others count on that. Nothing in the copy shows it, but the others know:
-//! - While a node writes entries or votes, of whatever group, it counts **editions** of its data:
-//!   at once when it begins to, then twice a second at most. It stores the number, tells the others
-//!   once that is durable, and they store it.
-//! - When a link comes up, each says what edition of the other's data it knows.
-//! - Until enough have done so ([`reports`]), a node that has started promises nothing: others'
-//!   requests to vote and to append wait ([`gate`]), it does not stand for election, renews no
-//!   lease and proposes nothing. After that, each other node's requests wait for its word, as long
-//!   as the link has not brought it.
-//! - If one knows a later edition, this node takes part in nothing until its owner has done
-//!   something about it. The one that knows serves none of its requests, which may be on their way.
+//! An operator may restore an older copy of a node's data: a backup, or a snapshot of a volume or
+//! virtual machine. The node has then forgotten votes and acknowledged entries that its peers rely
+//! on, which breaks Raft's assumptions. Nothing in the copy reveals this, but the peers can:
+//! - While a node writes entries or votes in any group, it increments its **data generation**:
+//!   immediately at the first write, then at most twice per second. It persists the number and then
+//!   sends it to its peers, which persist it too.
+//! - When a link comes up, each side reports the latest generation of the other that it knows.
+//! - Until enough peers have reported ([`PeerReports`]), a starting node does not participate in
+//!   Raft. Incoming votes and appends wait ([`RequestGate`]), and the node does not stand for
+//!   election, renew its lease or propose. After that, each peer's requests still wait until its
+//!   report has arrived on the current link.
+//! - If a peer knows a later generation, this node stays out of Raft until the caller resolves the
+//!   rollback. That peer also serves none of this node's requests, some of which may already be in
+//!   flight.
 //!
-//! Editions do not show a copy that lacks only the last half second before the node's end; nor one
-//! whose only witness is away, or copies of a majority before a node with newer data is linked.
-//! Nothing can show the latter two: to all who are there, they look like a loss of power, after
-//! which a majority must serve. So a node that is told that its data may be a copy
-//! ([`Config::may_be_restored`]) gives that up: it waits for all others, and keeps to [`lower_bounds`], which
-//! miss nothing ([`crate::copies`]).
+//! Generations do not detect three cases: a copy that lacks only the last half second before the
+//! node stopped, a copy whose only informed peer is absent, and copies on a majority before a node
+//! with newer data connects. The last two are undetectable in principle: to the nodes present they
+//! look like a power loss, after which a majority must resume service. A node that is configured to
+//! suspect a copy ([`Config::may_be_restored`]) gives up that availability. It waits for all peers
+//! and enforces vote lower bounds ([`VoteLowerBounds`]), which cover all three cases.
 //!
-//! Cost: small records and messages to each node twice a second while anything is written, nothing
-//! otherwise; a start waits for one message of each other node, or a tenth of a second where not
-//! all are there.
+//! Cost: while anything is written, small records and one message to each peer twice per second;
+//! otherwise nothing. A start waits for one message from each peer, or for 0.1 s if some are
+//! absent.
 
 mod doubt;
 pub(crate) mod floors;
@@ -55,12 +56,13 @@ use gate::RequestGate;
 use storage::{TrackedStorage, WriteSignal};
 use witnesses::{DataGeneration, PeerReports, RollbackVerdict};
 
-/// The known editions of all nodes' data are a record of the metadata group's log.
+/// Name of the record in the metadata group's log that holds the known generations of all nodes.
 const RECORD: &str = "editions";
-/// The least time between two editions.
+/// Minimum interval between two generations.
 const GENERATION_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A node's storage, whose editions the other nodes know. Clones are handles of one.
+/// A node's storage, wrapped to track its data generation and detect rollbacks. Clones share their
+/// state.
 #[derive(Clone)]
 pub struct DataGenerations {
     inner: Arc<Inner>,
@@ -71,66 +73,67 @@ struct Inner {
     tracked: Arc<TrackedStorage>,
     write_signal: Arc<WriteSignal>,
     gate: RequestGate,
-    /// Nobody is asked, and nothing is counted.
+    /// Whether rollback detection is disabled: no peer is consulted and no generation is counted.
     unchecked: AtomicBool,
     status: watch::Sender<RollbackStatus>,
-    /// Somebody's word has come.
+    /// Notified when a peer's report arrives.
     report_received: Notify,
     state: Mutex<GenerationState>,
-    /// As long as the data may be a copy that lacks something.
+    /// Set while the data may be a restored backup that has not caught up.
     lower_bounds: watch::Sender<Option<VoteLowerBounds>>,
-    /// Whether there are any, for every request to look at.
+    /// Whether `lower_bounds` is set. Checked on every request, without a lock.
     has_lower_bounds: AtomicBool,
-    /// Of the groups that were opened, by the numbers of their logs.
+    /// Metrics of the opened groups, by log number.
     groups: Mutex<BTreeMap<u64, MetricsReceiver>>,
 }
 
 #[derive(Default)]
 struct GenerationState {
-    /// This node's latest edition that is durable.
+    /// This node's latest durable generation.
     own: DataGeneration,
-    /// The start of this node that writes now.
+    /// The incarnation that is currently writing.
     incarnation: Incarnation,
-    /// The latest that was heard of the others'.
+    /// The latest known generation of each peer.
     known: BTreeMap<NodeId, DataGeneration>,
     reports: PeerReports,
-    /// Nodes that are linked, and whether their word has come since this node's start.
+    /// The connected peers.
     linked: BTreeMap<NodeId, LinkedPeer>,
-    /// How long those that are missing are waited for, once a majority has been heard.
+    /// How long to wait for missing reports once a majority has reported.
     report_timeout: Duration,
 }
 
 struct LinkedPeer {
     name: String,
-    /// It knows what editions are.
+    /// Whether the peer's release supports data generations.
     supports_generations: bool,
+    /// Whether the peer has reported on this link.
     has_reported: bool,
-    /// Its data is older than this node knows it to have been.
+    /// Whether the peer reported an older generation of its own data than this node knows.
     is_rolled_back: bool,
 }
 
-/// The use that this node may make of its data.
+/// Result of the rollback check at startup.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum RollbackStatus {
-    /// It is not known yet whether it is the newest.
+    /// Not enough peers have reported yet.
     Pending,
-    /// It takes part.
+    /// No rollback was detected, and the node participates in Raft.
     Participating,
-    /// It is older than what the others know of it, and this node takes part in nothing.
+    /// A peer knows a later generation of this node's data. The node does not participate in Raft.
     RolledBack {
-        /// That has turned out only after it had taken part.
+        /// Whether the rollback was detected only after the node had started to participate.
         late: bool,
     },
 }
 
 impl fmt::Debug for DataGenerations {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Editions({:?})", self.rollback_status())
+        write!(f, "DataGenerations({:?})", self.rollback_status())
     }
 }
 
 impl DataGenerations {
-    /// The editions of what this storage holds. The metadata group asks the others about them.
+    /// Wraps `storage`. The metadata group runs the rollback check when it starts.
     #[must_use]
     pub fn new(storage: Arc<dyn Storage>) -> Self {
         let write_signal = Arc::<WriteSignal>::default();
@@ -154,8 +157,8 @@ impl DataGenerations {
         }
     }
 
-    /// The same where nobody can be asked: for shards without a metadata group. The data is taken
-    /// for the newest.
+    /// Wraps `storage` with rollback detection disabled, for shard groups that run without a
+    /// metadata group. The data is assumed to be current.
     #[must_use]
     pub fn unchecked(storage: Arc<dyn Storage>) -> Self {
         let generations = Self::new(storage);
@@ -163,24 +166,26 @@ impl DataGenerations {
         generations
     }
 
-    /// The storage, as all that give promises must use it.
+    /// Returns the tracked storage. Every Raft group must write through it.
     #[must_use]
     pub fn storage(&self) -> Arc<dyn Storage> {
         Arc::clone(&self.inner.tracked) as Arc<dyn Storage>
     }
 
-    /// The use that this node may make of its data.
+    /// Returns the result of the rollback check.
     #[must_use]
     pub fn rollback_status(&self) -> RollbackStatus {
         *self.inner.status.borrow()
     }
 
-    /// If this node's data is older than what others know of it: writes down that it is the newest
-    /// all the same, and returns the start of this node that has written what is lost. After its
-    /// next start, which must be a later one, it takes part with what it has.
+    /// Accepts a detected rollback by persisting the later generation as this node's own. Returns
+    /// the incarnation that wrote the lost data, or `None` if no rollback was detected.
+    ///
+    /// After its next start, which must use a higher incarnation than that, the node participates
+    /// with the data it has.
     ///
     /// # Errors
-    /// When that cannot be stored.
+    /// Fails if the generation cannot be persisted.
     pub async fn accept_loss(&self) -> Result<Option<Incarnation>, StorageError> {
         let (later, record) = {
             let mut state = self.inner.state.lock();
@@ -194,12 +199,14 @@ impl DataGenerations {
         Ok(Some(later.incarnation()))
     }
 
-    /// If this node has taken part before its data turned out to be older: takes back the editions
-    /// that it has counted since its start. They are later than what the others knew, so its next
-    /// start would pass for the newest, beside a node with another history.
+    /// Reverts the stored generation to the one found at startup. Call it when a rollback is
+    /// detected after the node has participated.
+    ///
+    /// The generations counted since the start are later than those the peers knew. Without this,
+    /// the next start would pass the check alongside a node with a different history.
     ///
     /// # Errors
-    /// When that cannot be stored.
+    /// Fails if the generation cannot be persisted.
     pub async fn revert(&self) -> Result<(), StorageError> {
         let written = {
             let state = self.inner.state.lock();
@@ -215,8 +222,8 @@ impl DataGenerations {
             .send_replace(RollbackStatus::Participating);
     }
 
-    /// Reads what is known, and begins to wait for the word of the other members. They are given by
-    /// name, and with whether they vote, as of the entry that was `applied` last.
+    /// Loads the stored generations and starts waiting for the peers' reports. `members` maps each
+    /// member's name to whether it votes, as of the last applied entry, `applied`.
     pub(crate) fn open(
         &self,
         config: &Config,
@@ -237,21 +244,21 @@ impl DataGenerations {
         }
         state.reports = PeerReports::new(state.own, &config.name, members);
         state.incarnation = config.incarnation;
-        // As long as it takes until a node that is silent counts as down.
+        // Wait as long as it takes for an unresponsive node to be marked down.
         state.report_timeout = config.lease + config.node_down_after;
         *self.inner.state.lock() = state;
         self.evaluate();
         Ok(())
     }
 
-    /// This node goes on as a later incarnation.
+    /// Records that this node continues under a higher incarnation.
     pub(crate) fn renew(&self, incarnation: Incarnation) {
         let mut state = self.inner.state.lock();
         state.incarnation = state.incarnation.max(incarnation);
     }
 
-    /// Serves a node's request for a promise once this node may give it one. It is dropped if that
-    /// never comes.
+    /// Runs `serve`, which handles a Raft request, once this node may participate and `from` has
+    /// reported. The request is dropped if that never happens.
     #[inline]
     pub(crate) fn enter(&self, from: NodeId, serve: impl FnOnce() + Send + 'static) {
         if self.inner.unchecked.load(Ordering::Acquire) {
@@ -261,7 +268,8 @@ impl DataGenerations {
         }
     }
 
-    /// Waits until this node takes part; false if its data is older than it was.
+    /// Waits for the rollback check. Returns true if this node may participate, and false after a
+    /// rollback.
     pub(crate) async fn wait_participating(&self) -> bool {
         let mut changes = self.inner.status.subscribe();
         let decided = changes.wait_for(|status| *status != RollbackStatus::Pending);
@@ -271,12 +279,13 @@ impl DataGenerations {
             .is_ok_and(|status| *status == RollbackStatus::Participating)
     }
 
-    /// [`Self::standing`], to be waited on. It ends with the last handle.
+    /// Returns a receiver of [`Self::rollback_status`]. The channel closes when the last handle is
+    /// dropped.
     pub(crate) fn watch_rollback_status(&self) -> watch::Receiver<RollbackStatus> {
         self.inner.status.subscribe()
     }
 
-    /// A link is up. Returns what to tell the node.
+    /// Registers a new link and returns the report to send to the peer.
     pub(crate) fn link_up(&self, peer: &Hello) -> Option<Notification> {
         if self.inner.unchecked.load(Ordering::Acquire) {
             return None;
@@ -301,7 +310,7 @@ impl DataGenerations {
         self.inner.gate.close(peer);
     }
 
-    /// The notes to send to the nodes that are linked.
+    /// Returns the report to send to each connected peer.
     pub(crate) fn outgoing_reports(&self) -> Vec<(NodeId, Notification)> {
         let linked: Vec<NodeId> = self.inner.state.lock().linked.keys().copied().collect();
         let outgoing = linked
@@ -316,9 +325,9 @@ impl DataGenerations {
             .linked
             .get(&to)
             .filter(|peer| peer.supports_generations)?;
-        // Before its first word it is told only what it may know already: else that would be about
-        // this start, and be taken for one about an earlier one.
-        // Older data has nothing newer to tell.
+        // Until the peer has reported, send only the generation found at startup. Otherwise its
+        // report could echo a generation of this run, which would be mistaken for one of an earlier
+        // run. A rolled-back node has nothing newer to report either.
         let is_rolled_back = matches!(self.rollback_status(), RollbackStatus::RolledBack { .. });
         let own = if state.reports.has_reported(&peer.name) && !is_rolled_back {
             state.own
@@ -331,8 +340,8 @@ impl DataGenerations {
         })
     }
 
-    /// A node says which edition its data is, and which one of this node's it knows. Returns what
-    /// to tell it in turn.
+    /// Handles a peer's report of its own generation and of the latest one it knows of this node.
+    /// Returns a report to send back, if needed.
     pub(crate) fn handle_report(&self, from: NodeId, own: u64, yours: u64) -> Option<Notification> {
         let must_notify = {
             let mut state = self.inner.state.lock();
@@ -376,10 +385,10 @@ impl DataGenerations {
         self.inner.report_received.notify_one();
     }
 
-    /// Draws the consequences of what has been heard. Returns until when to wait for more, if there
-    /// is a limit to it.
+    /// Updates the rollback status and the gate from the reports so far. Returns the deadline for
+    /// further reports, if there is one.
     fn evaluate(&self) -> Option<Instant> {
-        // Held to the end: links come and go meanwhile, and others judge, too.
+        // Hold the lock throughout: links change concurrently, and other callers evaluate too.
         let mut state = self.inner.state.lock();
         let report_timeout = state.report_timeout;
         let mut verdict = state.reports.evaluate(Instant::now(), report_timeout);
@@ -420,7 +429,7 @@ impl DataGenerations {
         }
     }
 
-    /// Serves requests of those whose word has come, unless their data is older than it was.
+    /// Opens the gate to the peers that have reported and are not themselves rolled back.
     fn open_gate(&self, state: &GenerationState) {
         let reported = state
             .linked
@@ -429,9 +438,10 @@ impl DataGenerations {
         reported.for_each(|(node, _)| self.inner.gate.open(*node));
     }
 
-    /// Waits for the others' word; then counts editions for as long as this node takes part. `tell`
-    /// is called when there is something to tell the others, `keeps` says of which nodes something
-    /// is to be remembered.
+    /// Waits for the peers' reports, then counts generations for as long as this node participates.
+    ///
+    /// Calls `broadcast` when a new generation is durable. `should_retain` selects the peers whose
+    /// generations are kept.
     pub(crate) async fn exchange(
         &self,
         broadcast: impl Fn(),
@@ -441,7 +451,7 @@ impl DataGenerations {
             return;
         }
         loop {
-            // Each word is judged when it comes; what is left is the end of patience.
+            // Reports are evaluated as they arrive; this loop only has to handle the timeout.
             let until = self.evaluate();
             if self.rollback_status() != RollbackStatus::Pending {
                 break;
@@ -456,7 +466,7 @@ impl DataGenerations {
             let has_raft_writes = self.inner.write_signal.wait().await;
             let (next, written) = {
                 let mut state = self.inner.state.lock();
-                // Under the lock, so that nothing is written behind `revert`.
+                // Check under the lock, so that no write can follow that of `revert`.
                 if self.rollback_status() != RollbackStatus::Participating {
                     return;
                 }
@@ -472,8 +482,8 @@ impl DataGenerations {
                 (next, self.put(state.encode(next)))
             };
             if let Err(error) = written.await {
-                // No more promises are given either.
-                return tracing::debug!(%error, "the data's edition is not written");
+                // The storage has failed, so this node cannot vote or acknowledge entries either.
+                return tracing::debug!(%error, "failed to persist the data generation");
             }
             if has_raft_writes {
                 self.inner.state.lock().own = next;
@@ -483,7 +493,7 @@ impl DataGenerations {
         }
     }
 
-    /// Writes at once; the future tells when it is durable.
+    /// Submits the write immediately. The future resolves when it is durable.
     fn put(&self, record: Bytes) -> impl Future<Output = Result<(), StorageError>> + use<> {
         let (done, durable) = oneshot::channel();
         let done = Box::new(move |result| drop(done.send(result)));
@@ -496,8 +506,8 @@ impl DataGenerations {
 }
 
 impl GenerationState {
-    /// The stored record, with this edition for this node's own: a version, then integers
-    /// little-endian: `u64` this node's edition, and for each other node `u64 node`, `u64 edition`.
+    /// Encodes the stored record, with `own` as this node's generation: a version byte, `u64 own`,
+    /// then `u64 node, u64 generation` for each peer. Integers are little-endian.
     fn encode(&self, own: DataGeneration) -> Bytes {
         let mut bytes = vec![VERSION];
         bytes.put_u64_le(own.0);
@@ -512,9 +522,9 @@ impl GenerationState {
 fn decode(record: &[u8]) -> Result<(DataGeneration, BTreeMap<NodeId, DataGeneration>), Malformed> {
     let number = |rest: &mut &[u8]| {
         let read = rest.try_get_u64_le();
-        read.map_err(|_| Malformed::new("editions", "cut short"))
+        read.map_err(|_| Malformed::new("data generations", "truncated"))
     };
-    let mut rest = strip_version(record, "editions")?;
+    let mut rest = strip_version(record, "data generations")?;
     let own = DataGeneration(number(&mut rest)?);
     let mut known = BTreeMap::new();
     while !rest.is_empty() {

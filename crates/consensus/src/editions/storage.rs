@@ -1,4 +1,5 @@
-//! A node's storage that notices when promises are written: entries and votes of whatever group.
+//! A storage wrapper that signals when any Raft group writes entries or votes, so that
+//! `DataGenerations` knows when to start a new generation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,32 +10,33 @@ use warren_storage::{
     LogBounds, LogEntry, LogStore, StateStore, Storage, StorageError, StorageStats, WriteCallback,
 };
 
-/// Changes since the last look that call for writing editions down.
+/// Signals changes that require the generations record to be rewritten.
 #[derive(Default)]
 pub(super) struct WriteSignal {
-    /// Promises of this node.
+    /// Set when this node writes entries or votes.
     raft_write: AtomicBool,
-    /// Another node's edition.
+    /// Set when a peer reports a later generation of its data.
     peer_generation: AtomicBool,
     notify: Notify,
 }
 
 impl WriteSignal {
     fn note_raft_write(&self) {
-        // Written all the time, and looked at twice a second.
+        // Called on every write but reset only twice per second, so try a cheap load first.
         if !self.raft_write.load(Ordering::Relaxed) && !self.raft_write.swap(true, Ordering::AcqRel)
         {
             self.notify.notify_one();
         }
     }
 
-    /// Another node has told a later edition.
+    /// Signals that a peer has reported a later generation.
     pub(super) fn note_peer_generation(&self) {
         self.peer_generation.store(true, Ordering::Release);
         self.notify.notify_one();
     }
 
-    /// Waits until there is something since the last call has returned. Whether it is promises.
+    /// Waits for a change since the previous call returned. Returns true if this node wrote entries
+    /// or votes.
     pub(super) async fn wait(&self) -> bool {
         loop {
             let raft_write = self.raft_write.swap(false, Ordering::AcqRel);
@@ -46,7 +48,7 @@ impl WriteSignal {
     }
 }
 
-/// The storage, as all groups use it.
+/// The storage wrapper that all groups write through.
 pub(super) struct TrackedStorage {
     inner: Arc<dyn Storage>,
     log: Arc<TrackedLog>,

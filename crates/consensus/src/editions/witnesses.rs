@@ -1,20 +1,20 @@
-//! The other nodes' reports on this node's data, and the verdict that follows. Pure: time comes in
-//! with each call.
+//! Decides from the peers' reports whether this node's data was rolled back. The module does no I/O
+//! and reads no clock: callers pass in the time.
 //!
-//! A node that has started may have promised more than its disk shows, if somebody has put an older
-//! one back. Every node that it was linked with since the copy was made knows a later edition, so
-//! it need only ask enough of them:
-//! - One that knows a later edition is enough: the data is older than it was.
-//! - With the word of all others nothing can have been forgotten that counts: what a node promises,
-//!   it promises to one of them.
-//! - With a majority's, one of which has heard of this node up to its end, or nearly so, the rest
-//!   need not be waited for, but for a moment: links come up one after the other.
-//! - Otherwise those that are missing get some time. They may be gone for good, and the cluster
-//!   must go on: that this node was in touch with nobody but them since a copy was made that is
-//!   then put back while they are away, nobody who is there could tell.
-//! - Without a majority there is nothing to take part in, so it gets longer. But not for ever:
-//!   members may have been replaced while this node was away, and its data still names the former
-//!   ones.
+//! If an older copy of the data was restored, the node may have voted for or acknowledged more than
+//! its disk shows. Every peer that was connected to it after the copy was taken knows a later
+//! generation, so the node only needs enough reports:
+//! - One report of a later generation proves a rollback.
+//! - If all peers report and none knows a later generation, nothing that matters was forgotten,
+//!   because every vote and acknowledgement went to one of them.
+//! - If a majority reports, including a peer that was in contact with this node until about when it
+//!   stopped, the rest get only a short grace period, since links come up one at a time.
+//! - If a majority reports without such a peer, the rest get a longer timeout. They may be gone
+//!   permanently, and the cluster must continue. The nodes present cannot detect a copy that only
+//!   the absent nodes could expose.
+//! - Without a majority there is no quorum to join, so the timeout is longer still. It is finite
+//!   because members may have been replaced while this node was away, and its data would still list
+//!   the old ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,20 +22,22 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{Incarnation, planted};
 
-/// An edition of a node's data: which start of the node has written it, and a count.
+/// A generation of a node's data: the incarnation that wrote it in the upper 32 bits, and a counter
+/// in the lower.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct DataGeneration(pub(crate) u64);
 
-/// Editions that a node may have written before its end without anybody's hearing of them.
+/// Number of generations that a node may write just before it stops without any peer learning of
+/// them.
 const UNREPORTED_MAX: u64 = 2;
-/// How long links may take that come up together with the first.
+/// Grace period for links that come up at about the same time as the first ones.
 const LINK_GRACE_PERIOD: Duration = Duration::from_millis(100);
-/// By how much longer a majority is waited for than those that are missing beside one.
+/// Multiplier of the report timeout while no majority has reported.
 const NO_MAJORITY_FACTOR: u32 = 10;
 const INCARNATION_SHIFT: u32 = 32;
 
 impl DataGeneration {
-    /// The edition before the first one of a start.
+    /// Returns the value just before an incarnation's first generation.
     pub(crate) fn before(incarnation: Incarnation) -> Self {
         Self(incarnation.0 << INCARNATION_SHIFT)
     }
@@ -44,45 +46,46 @@ impl DataGeneration {
         Self(self.0 + 1)
     }
 
-    /// The start that has written it.
+    /// Returns the incarnation that wrote this generation.
     pub(crate) fn incarnation(self) -> Incarnation {
         Incarnation(self.0 >> INCARNATION_SHIFT)
     }
 }
 
-/// The reports of other nodes since this node's start.
+/// The peers' reports received since this node started.
 #[derive(Debug, Default)]
 pub(crate) struct PeerReports {
-    /// The edition that was on the disk at the start.
+    /// The generation that was on disk at startup.
     at_startup: DataGeneration,
     /// Whether this node votes in the metadata group.
     votes: bool,
-    /// Names of the other nodes, and whether they vote there.
+    /// The other members' names, and whether each votes in the metadata group.
     others: BTreeMap<String, bool>,
-    /// Of whom the word is there, and whether it was in touch with this node until its end.
+    /// The peers that have reported, and whether each was in contact with this node until it
+    /// stopped.
     reported: BTreeMap<String, bool>,
-    /// The latest edition that somebody knows of, if that is later than it can be.
+    /// The highest reported generation that is later than this node's data, if any.
     later: Option<DataGeneration>,
-    /// Since when anybody has been heard.
+    /// When the first report was evaluated.
     first: Option<Instant>,
-    /// Since when a majority has been heard.
+    /// When a majority had first reported.
     majority: Option<Instant>,
 }
 
-/// The verdict on this node's data.
+/// The conclusion drawn from the reports so far.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum RollbackVerdict {
-    /// Nobody who would have to know knows anything later.
+    /// Enough peers have reported, and none knows a later generation.
     Current,
-    /// Somebody knows a later edition than this one.
+    /// A peer knows a later generation than the one on disk.
     RolledBack,
-    /// Not enough have said anything: ask again then, or when somebody has.
+    /// Too few peers have reported. Evaluate again at the given time, or after the next report.
     Undecided(Option<Instant>),
 }
 
 impl PeerReports {
-    /// `members` are the metadata group's by name, and whether they vote; where there is no group
-    /// yet, nobody does.
+    /// `members` maps the names of the metadata group's members to whether they vote. Before
+    /// bootstrap, none votes.
     pub(crate) fn new(
         at_startup: DataGeneration,
         me: &str,
@@ -96,8 +99,9 @@ impl PeerReports {
         }
     }
 
-    /// Somebody says what edition of this node's data it knows. `now` is the one on the disk. One
-    /// of an older release keeps no editions, and is taken to know none.
+    /// Records the generation of this node's data that peer `name` knows. `current` is the
+    /// generation now on disk. `known` is `None` for a peer whose release predates generations,
+    /// which counts as knowing nothing later.
     pub(crate) fn record(
         &mut self,
         name: &str,
@@ -105,8 +109,8 @@ impl PeerReports {
         current: DataGeneration,
     ) {
         let is_first = !self.reported.contains_key(name);
-        // Linked nodes have been told of the editions that this start has written; a node that
-        // hears of this start for the first time knows earlier ones only.
+        // A peer that has reported before was since sent the generations of this run. A peer that
+        // reports for the first time can only know those of earlier runs.
         let latest = if is_first { self.at_startup } else { current };
         let known = known.unwrap_or(latest);
         if known > latest {
@@ -118,22 +122,23 @@ impl PeerReports {
         }
     }
 
-    /// The edition that was on the disk at the start.
+    /// Returns the generation that was on disk at startup.
     pub(crate) fn at_startup(&self) -> DataGeneration {
         self.at_startup
     }
 
-    /// Whether a node has said anything since this one's start.
+    /// Whether peer `name` has reported since this node started.
     pub(crate) fn has_reported(&self, name: &str) -> bool {
         self.reported.contains_key(name)
     }
 
-    /// The latest edition that somebody knows, if this node's data is older.
+    /// Returns the latest generation that a peer knows, if this node's data is older.
     pub(crate) fn later(&self) -> Option<DataGeneration> {
         self.later
     }
 
-    /// `patience` is what those that are missing get once a majority has been heard.
+    /// Evaluates the reports. `timeout` is how long to wait for missing peers once a majority has
+    /// reported.
     pub(crate) fn evaluate(&mut self, now: Instant, timeout: Duration) -> RollbackVerdict {
         if self.later.is_some() && !planted!(OlderCopyTrusted) {
             return RollbackVerdict::RolledBack;
@@ -164,8 +169,8 @@ impl PeerReports {
         }
     }
 
-    /// Whether those that have been heard are a majority with this node. Anybody is where nobody
-    /// votes.
+    /// Whether the peers that have reported form a majority together with this node. Always true if
+    /// no peer votes.
     fn is_majority(&self) -> bool {
         let voters = || self.others.iter().filter(|(_, votes)| **votes);
         let reported = voters().filter(|(name, _)| self.has_reported(name)).count();
@@ -184,7 +189,7 @@ mod tests {
         DataGeneration(DataGeneration::before(Incarnation(incarnation)).0 + count)
     }
 
-    /// Of node "a", which votes as these do.
+    /// Returns the reports of node "a" in a group where it and all `others` vote.
     fn reports(at_startup: DataGeneration, others: &[&str]) -> PeerReports {
         let all = others.iter().chain(&["a"]);
         PeerReports::new(
@@ -214,8 +219,7 @@ mod tests {
             assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
             assert_eq!(three.later(), Some(later));
         }
-        // A node that is new here, or has replaced another one, is none of those that must have
-        // been heard, and is believed all the same.
+        // A new or replacement node is not among the awaited peers, but its report still counts.
         let mut three = reports(at_startup, &["b", "c"]);
         three.record("d", Some(generation(4, 10)), at_startup);
         assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
@@ -267,7 +271,7 @@ mod tests {
     fn majority_without_recent_contact_waits_for_timeout() {
         let (at_startup, now) = (generation(4, 9), Instant::now());
         let mut three = reports(at_startup, &["b", "c"]);
-        // It was away when this node wrote last.
+        // Peer b was absent when this node last wrote.
         three.record("b", Some(generation(4, 2)), at_startup);
         let until = now + TIMEOUT;
         assert_eq!(
@@ -277,7 +281,8 @@ mod tests {
         assert_eq!(three.evaluate(until, TIMEOUT), RollbackVerdict::Current);
     }
 
-    /// Only voters make a majority: a cluster of seven goes on with three of five.
+    /// Only voters count towards the majority: a cluster of seven continues with three of its five
+    /// voters.
     #[test]
     fn learners_do_not_count_towards_majority() {
         let (at_startup, now) = (generation(4, 9), Instant::now());
@@ -313,7 +318,7 @@ mod tests {
         }
     }
 
-    /// A node that was away meanwhile knows only members that are there no more.
+    /// A node that was absent may list only members that have since been replaced.
     #[test]
     fn wait_for_replaced_members_times_out() {
         let (at_startup, now) = (generation(4, 9), Instant::now());
@@ -329,7 +334,7 @@ mod tests {
         assert_eq!(three.evaluate(late, TIMEOUT), RollbackVerdict::Current);
     }
 
-    /// Its configuration may name nodes that are yet to come.
+    /// A new node's configuration may list nodes that do not exist yet.
     #[test]
     fn new_node_needs_one_report() {
         let now = Instant::now();
@@ -357,18 +362,17 @@ mod tests {
         let (at_startup, now) = (generation(4, 9), Instant::now());
         let mut three = reports(at_startup, &["b", "c"]);
         three.record("b", Some(at_startup), at_startup);
-        // A link that comes up again.
+        // The link to b reconnects.
         three.record("b", Some(generation(5, 3)), generation(5, 4));
         assert_eq!(
             three.evaluate(now, TIMEOUT),
             RollbackVerdict::Undecided(Some(now + LINK_GRACE_PERIOD))
         );
-        // A node that was away all the time cannot know of this start: there was another one after
-        // that which the disk shows.
+        // A peer that was absent throughout cannot know of this run, so its later generation comes
+        // from a run that the disk does not show.
         three.record("c", Some(generation(4, 10)), generation(5, 4));
         assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
-        // A process that goes on from what its memory was, as a virtual machine's that was put
-        // back.
+        // A process that resumes from restored memory, as in a restored virtual machine.
         let mut resumed = reports(at_startup, &["b"]);
         resumed.record("b", Some(at_startup), at_startup);
         resumed.record("b", Some(generation(5, 8)), generation(5, 4));

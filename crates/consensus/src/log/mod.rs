@@ -1,10 +1,16 @@
-//! openraft's log and vote on the node's log store: the metadata group's as group 0, a shard's as group 1 + its number.
+//! openraft's log and vote storage, implemented on the node's log store. The metadata group uses
+//! log 0, and shard `n` uses log `n + 1`.
 //!
-//! openraft counts entries from 0, the log store from 1: entry `i` here is entry `base + i + 1` there. The base is 0 but where a
-//! shard's log was cleared and begun anew, since the store never counts backwards. The vote, the id of the last purged entry and
-//! the base are small records of the group. Order and durability are the log store's: votes are awaited, appends report through
-//! their callback when they are on disk and are readable before.
-//! Cost: entries are encoded once when appended and decoded when read; the store's tail cache makes reads of the newest cheap.
+//! openraft numbers entries from 0 and the log store from 1, so Raft index `i` is store index
+//! `base + i + 1`. The base is 0 unless a shard's log was cleared and restarted, since store
+//! indexes never decrease. The vote, the last purged log id and the base are kept as small
+//! per-group records.
+//!
+//! The log store provides ordering and durability. Vote writes are awaited. Appended entries are
+//! readable immediately, and a callback reports when they are on disk.
+//!
+//! Cost: an entry is encoded once when appended and decoded on each read. The store's tail cache
+//! makes reading recent entries cheap.
 
 mod records;
 mod storage;
@@ -28,21 +34,22 @@ use crate::following::HeartbeatAcker;
 use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Membership};
 use records::{BASE, CLEARED, LAST_CLEARED, PURGED, VOTE};
 
-/// The metadata group's number in the log store. A shard's is one more than its own.
+/// The metadata group's log number in the log store.
 pub(crate) const METADATA: u64 = 0;
 
-/// Decides, when what this node proposes as leader is about to be stored, whether it is still
+/// Decides, just before an entry that this leader proposed is stored, whether its payload is still
 /// wanted.
 ///
-/// Nobody asks about entries that others send, those that this node once proposed among them: of
-/// five voters two may have such an entry while another leader's takes its place here, and if one
-/// of them leads next, it is committed and comes back.
+/// Entries received from other nodes are never checked, even if this node originally proposed them.
+/// With five voters, two may hold such an entry while another leader overwrites it here. If one of
+/// the two leads next, the entry is committed and must come back intact.
 pub(crate) trait AppendGate: Send + Sync + 'static {
-    /// False: what this node proposes in this term is stored without its payload from now on.
+    /// Whether this node's proposals in `term` are stored in full. Once this is false, they are
+    /// stored without their payloads.
     fn allows_term(&self, term: u64) -> bool;
 }
 
-/// The number of a shard's log.
+/// Returns the number of a shard's log in the log store.
 pub(crate) fn group_of(shard: ShardId) -> u64 {
     u64::from(shard.0) + 1
 }
@@ -52,20 +59,20 @@ pub(crate) fn has_entries(store: &dyn LogStore, shard: ShardId) -> Result<bool, 
     Ok(!store.bounds(group_of(shard))?.is_empty())
 }
 
-/// Whether a shard's log was about to be removed, and its state before it, when the node stopped.
+/// Whether the node stopped while it was removing the shard's state and log.
 pub(crate) fn is_being_cleared(store: &dyn LogStore, shard: ShardId) -> Result<bool, StorageError> {
     let through = store.get_record(group_of(shard), CLEARED)?;
     Ok(through.is_some_and(|through| !through.is_empty()))
 }
 
-/// A group's log.
+/// One group's Raft log and vote.
 #[derive(Clone)]
 pub(crate) struct RaftLog {
     store: Arc<dyn LogStore>,
     group: u64,
-    /// See the module.
+    /// Offset of store indexes from Raft indexes; see the module documentation.
     base: u64,
-    /// Bytes of entries that are read, and so sent, at once.
+    /// Maximum bytes per read, which also limits the size of an append.
     read_bytes_max: usize,
     gate: Option<Arc<dyn AppendGate>>,
     acker: Arc<HeartbeatAcker>,
@@ -74,7 +81,7 @@ pub(crate) struct RaftLog {
 }
 
 impl RaftLog {
-    /// The metadata group's.
+    /// Returns the metadata group's log.
     pub(crate) fn new(store: Arc<dyn LogStore>, acker: Arc<HeartbeatAcker>) -> Self {
         Self {
             store,
@@ -87,7 +94,8 @@ impl RaftLog {
         }
     }
 
-    /// A shard's. Large entries are read and sent one by one, so that none is copied into a batch.
+    /// Opens a shard's log and finishes any interrupted clearing. The small read limit makes large
+    /// entries travel one at a time, so they are not copied into a batch.
     pub(crate) async fn open_shard(
         store: Arc<dyn LogStore>,
         shard: ShardId,
@@ -110,7 +118,8 @@ impl RaftLog {
         Ok(log)
     }
 
-    /// Any group's, whether that runs or not. Nothing must be written through it.
+    /// Opens any group's log for reading, whether or not the group is running. The caller must not
+    /// write through it.
     pub(crate) fn open_read_only(
         store: Arc<dyn LogStore>,
         group: u64,
@@ -122,7 +131,7 @@ impl RaftLog {
         Ok(log)
     }
 
-    /// How far vote and entries go. Entries that are being cleared away do not count.
+    /// Returns the vote and the last log id. Entries that are being cleared do not count.
     pub(crate) fn position(&self) -> io::Result<RaftPosition> {
         let vote = self.vote()?.map(|vote| vote.leader_id);
         let last = match self.number(CLEARED)? {
@@ -135,7 +144,7 @@ impl RaftLog {
         })
     }
 
-    /// The id of the last entry; that of the last purged one if there is none behind it.
+    /// Returns the id of the last entry, or `purged` if no entry follows it.
     fn last(&self, purged: Option<LogId>) -> io::Result<Option<LogId>> {
         let bounds = self.store.bounds(self.group).map_err(io::Error::other)?;
         let last_is_purged = purged.is_some_and(|id| bounds.last <= self.base + id.index + 1);
@@ -149,7 +158,7 @@ impl RaftLog {
         let Some(last) = last.first() else {
             return Err(Malformed::new(
                 "log",
-                format!("its last entry, {} in the store, is missing", bounds.last),
+                format!("last entry (store index {}) is missing", bounds.last),
             )
             .io());
         };
@@ -157,13 +166,14 @@ impl RaftLog {
         Ok(Some(last))
     }
 
-    /// Whether nothing was ever stored here.
+    /// Whether nothing has ever been stored for this group.
     pub(crate) fn is_pristine(&self) -> Result<bool, StorageError> {
         Ok(self.store.get_record(self.group, VOTE)?.is_none()
             && self.store.bounds(self.group)?.last == 0)
     }
 
-    /// Writes the entry that a group begins with. It is the same on all founders, so that it matches whoever is elected.
+    /// Writes the group's initial membership entry. It is identical on all bootstrap members, so
+    /// the logs match whichever is elected.
     pub(crate) async fn bootstrap(&self, membership: Membership) -> io::Result<()> {
         let no_leader = LeaderId {
             term: 0,
@@ -181,8 +191,12 @@ impl RaftLog {
             .await
     }
 
-    /// Writes down that all entries go, to be followed by [`Self::finish_clearing`] up to the index that this returns, if need be after a restart. The vote stays, and
-    /// so does how far they went ([`Self::last_cleared`]): what was promised once is promised for ever.
+    /// Persists the intent to clear the log, and returns the store index to pass to
+    /// [`Self::finish_clearing`]. If the node stops first, clearing is finished when the log is
+    /// next opened.
+    ///
+    /// The vote and the last log id ([`Self::last_cleared`]) are kept, because other nodes may
+    /// still rely on them.
     pub(crate) async fn begin_clearing(&self) -> io::Result<u64> {
         let last = self.clone().get_log_state().await?.last_log_id;
         if let Some(last_cleared) = last.max(self.last_cleared()?) {
@@ -198,7 +212,7 @@ impl RaftLog {
         Ok(last)
     }
 
-    /// Removes all entries, up to this index of the store.
+    /// Removes all entries up to store index `through`.
     pub(crate) async fn finish_clearing(&self, through: u64) -> io::Result<()> {
         self.durable(|done| self.store.purge(self.group, through, done))
             .await?;
@@ -207,7 +221,8 @@ impl RaftLog {
         self.put_number(CLEARED, None).await
     }
 
-    /// The payload of one entry, if the entry is there; empty if it has none.
+    /// Returns the payload of the entry at `index`, or `None` if the entry is not in the log. Blank
+    /// and membership entries have an empty payload.
     pub(crate) fn payload(&self, index: u64) -> Result<Option<Bytes>, StorageError> {
         let at = self.base + index + 1;
         let stored = self.store.read(self.group, at, at + 1, 1)?;
@@ -230,7 +245,7 @@ impl RaftLog {
         }
     }
 
-    /// Waits until the entries up to this one, which were appended, are durable.
+    /// Waits until the appended entries up to `index` are durable.
     pub(crate) async fn sync_through(&self, index: u64) -> io::Result<()> {
         if self.synced.load(Ordering::Acquire) > self.base + index {
             return Ok(());
@@ -238,13 +253,13 @@ impl RaftLog {
         self.sync().await
     }
 
-    /// Waits until all that was written is durable.
+    /// Waits until all earlier writes are durable.
     pub(crate) async fn sync(&self) -> io::Result<()> {
         self.durable(|done| self.store.append(self.group, Vec::new(), done))
             .await
     }
 
-    /// Runs a writing call and waits until it is durable.
+    /// Starts a write and waits until it is durable.
     async fn durable(&self, call: impl FnOnce(warren_storage::WriteCallback)) -> io::Result<()> {
         let (done, receiver) = oneshot::channel();
         call(Box::new(move |result| drop(done.send(result))));

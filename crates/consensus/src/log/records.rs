@@ -1,4 +1,5 @@
-//! The small records that a group has beside its entries, and how they are encoded.
+//! The small records that each group keeps in the log store besides its entries, and their
+//! encoding.
 
 use std::io;
 
@@ -12,19 +13,21 @@ use crate::raft::{LogId, Vote};
 pub(super) const VOTE: &str = "vote";
 pub(super) const PURGED: &str = "purged";
 pub(super) const BASE: &str = "base";
-/// There, and not empty: the log is being cleared, up to this index of the store.
+/// If present and not empty, the log is being cleared up to this store index.
 pub(super) const CLEARED: &str = "cleared";
-/// The id of the last entry that was ever cleared away.
+/// The highest log id that was ever cleared.
 pub(super) const LAST_CLEARED: &str = "had";
 
 impl RaftLog {
-    /// A record that is a number; an empty one counts as none.
+    /// Reads a numeric record. An empty record counts as absent.
     pub(super) fn number(&self, name: &'static str) -> io::Result<Option<u64>> {
         let stored = self.record(name)?;
         stored
             .map(|bytes| {
                 let number = bytes[..].try_into().map(u64::from_le_bytes);
-                number.map_err(|_| Malformed::new("number", format!("{name} is none")).io())
+                number.map_err(|_| {
+                    Malformed::new("number", format!("record {name} is not a number")).io()
+                })
             })
             .transpose()
     }
@@ -39,7 +42,7 @@ impl RaftLog {
             .await
     }
 
-    /// A record, if it is there and not empty.
+    /// Reads a record. An empty record counts as absent.
     fn record(&self, name: &'static str) -> io::Result<Option<Bytes>> {
         let stored = self
             .store
@@ -48,13 +51,14 @@ impl RaftLog {
         Ok(stored.filter(|stored| !stored.is_empty()))
     }
 
-    /// The id of the last entry that was purged.
+    /// Returns the id of the last purged entry.
     pub(crate) fn purged(&self) -> io::Result<Option<LogId>> {
         self.log_id(PURGED)
     }
 
-    /// The id of the last entry that was here when the log was cleared. Others have counted it as stored here, and may have committed it by that: a candidate that
-    /// lacks it must not lead, whatever is here now.
+    /// Returns the id of the last entry that this log held before it was cleared. A leader may have
+    /// counted this replica towards committing that entry, so a candidate that lacks it must not be
+    /// elected, regardless of the log's current contents.
     pub(crate) fn last_cleared(&self) -> io::Result<Option<LogId>> {
         self.log_id(LAST_CLEARED)
     }
@@ -83,7 +87,7 @@ impl RaftLog {
     }
 }
 
-/// A small record with its version.
+/// A small record that is stored with a version byte.
 pub(super) trait VersionedRecord: Sized {
     fn bytes(&self) -> Result<Bytes, Malformed>;
     fn from_bytes(stored: &[u8]) -> Result<Self, Malformed>;

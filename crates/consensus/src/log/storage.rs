@@ -1,4 +1,4 @@
-//! The log as openraft reads and writes it.
+//! Implements openraft's `RaftLogReader` and `RaftLogStorage` traits for `RaftLog`.
 
 use std::fmt::Debug;
 use std::io;
@@ -17,7 +17,7 @@ use super::records::{PURGED, VOTE, VersionedRecord as _};
 use crate::entry::{LogIdRecord, Malformed, VoteRecord, decode_entry, encode_entry};
 use crate::raft::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 
-/// Bytes of entries that are read at once to be applied.
+/// Maximum bytes per read of entries to be applied.
 const APPLY_BYTES_MAX: usize = 4 << 20;
 
 impl RaftLog {
@@ -35,8 +35,8 @@ impl RaftLog {
             .collect()
     }
 
-    /// Entries that are committed, and so must be there, as many as are read at once. openraft
-    /// itself would pass over those that are missing, and count them as applied.
+    /// Reads the next chunk of committed entries, and fails if the first is missing. openraft
+    /// itself would skip missing entries and count them as applied.
     fn read_committed(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(from, until, APPLY_BYTES_MAX)?;
         let first = entries.first().map(|first| first.log_id.index);
@@ -44,7 +44,7 @@ impl RaftLog {
             return Ok(entries);
         }
         Err(io::Error::other(StorageError::Corrupt {
-            detail: "the entry is missing, though it was committed".to_owned(),
+            detail: "committed entry is missing".to_owned(),
             location: StorageLocation::LogEntry {
                 group: self.group,
                 index: self.base + from + 1,
@@ -52,7 +52,8 @@ impl RaftLog {
         }))
     }
 
-    /// An entry as it is stored; without its payload if it is new and the gate says so.
+    /// Encodes an entry for storage. A newly proposed entry loses its payload if the gate rejects
+    /// its term.
     fn encode_for_storage(&self, mut entry: Entry) -> Result<LogEntry, Malformed> {
         if let (EntryPayload::Normal(payload), Some(gate)) = (&entry.payload, &self.gate)
             && (payload.is_new() || planted!(GateOnSentEntries))
@@ -67,7 +68,7 @@ impl RaftLog {
     }
 }
 
-/// The indexes of a range: the first, and the one after the last.
+/// Converts a range to its first index and the index after its last.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(from) => *from,
@@ -106,8 +107,7 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         self.read(start, end, self.read_bytes_max)
     }
 
-    /// Reads committed entries to be applied, piece by piece: what is replayed after a start may be
-    /// more than fits in memory.
+    /// Streams committed entries in chunks, because the replay after a start may not fit in memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -146,7 +146,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         let purged = self.purged()?;
         let bounds = self.store.bounds(self.group).map_err(io::Error::other)?;
         let stored_at = |id: LogId| self.base + id.index + 1;
-        // The record of the purge is written before the purge: after a crash in between, the purge is made up for.
+        // The purge is recorded before it is carried out. Complete it if a crash came in between.
         if let Some(purged) = purged
             && bounds.purged_through < stored_at(purged)
         {
@@ -216,9 +216,10 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
         let record = LogIdRecord::from(through).bytes().map_err(Malformed::io)?;
-        // In order: the purge is not durable before the record. Neither is waited for, since
-        // openraft does nothing else meanwhile, heartbeats included. Entries that a crash leaves
-        // are purged when the log is opened, and a store that has failed says so at the next write.
+        // The store keeps writes in order, so the purge is not durable before its record. Neither
+        // is awaited, because openraft would do nothing else in the meantime, not even heartbeats.
+        // Entries left by a crash are purged when the log is opened, and a failed store reports its
+        // error at the next write.
         self.store
             .put_record(self.group, PURGED, record, Box::new(drop));
         let through = self.base + through.index + 1;

@@ -1,4 +1,4 @@
-//! The log on a disk in memory: its gate, its missing entries, and its clearing.
+//! Tests of the log on an in-memory disk: the append gate, missing entries, and clearing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use warren_storage::memory::Disk;
 use super::*;
 use crate::raft::{Member, Payload, Vote};
 
-/// Lets terms in that are above its number.
+/// A gate that allows only terms above the given one.
 struct TermsAbove(AtomicU64);
 
 impl AppendGate for TermsAbove {
@@ -64,7 +64,7 @@ async fn received_entry_bypasses_gate() {
     assert_eq!(log.payload(0).unwrap(), Some(Bytes::from_static(b"old")));
 }
 
-/// openraft's own check is only there in debug builds.
+/// openraft checks this itself only in debug builds.
 #[tokio::test]
 async fn missing_committed_entry_is_reported_with_its_index() {
     let disk = Disk::new();
@@ -134,8 +134,7 @@ async fn cleared_log_restarts_and_keeps_vote() {
     }
 }
 
-/// The log is whole or empty when opened again, however much of a clearing had become durable
-/// when the power went.
+/// After a power loss at any point during clearing, the reopened log is either complete or empty.
 #[tokio::test]
 async fn interrupted_clearing_is_atomic() {
     let mut seed = 1u64;
@@ -147,7 +146,7 @@ async fn interrupted_clearing_is_atomic() {
         log.purge(entry(1, 3, "").log_id).await.unwrap();
         disk.set_completion(warren_storage::memory::Completion::Queued);
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        // So many syncs are done, then the power goes.
+        // Complete a random number of syncs, then cut the power.
         let mut clearing = Box::pin(clear(&log));
         for _ in 0..(seed >> 33) % 6 {
             assert!(futures::poll!(clearing.as_mut()).is_pending());

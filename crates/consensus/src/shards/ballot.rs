@@ -1,11 +1,14 @@
-//! One vote a term, so that a term has one leader at most.
+//! Enforces one vote per term in shard groups, so that a term has at most one leader. This is a
+//! deviation from openraft.
 //!
-//! openraft orders leaders by term and node, and lets a greater node lead in a term that has a leader already. The log is safe with that, but all that is built on
-//! shards knows a leader by its term: who announced itself last, which deliveries are old, what was fenced.
+//! openraft orders leaders by term and node id, and lets a node with a higher id take over a term
+//! that already has a leader. That is safe for the log, but the layers above identify a leader by
+//! its term alone: to order leader announcements, to recognise stale deliveries, and to fence
+//! terms.
 
 use warren_model::NodeId;
 
-/// To whom this replica's last vote went.
+/// The last vote that this replica granted.
 #[derive(Debug, Default)]
 pub(super) struct Ballot {
     term: u64,
@@ -13,8 +16,11 @@ pub(super) struct Ballot {
 }
 
 impl Ballot {
-    /// Whether a candidate may be given the vote in its term. `known` is the vote that openraft has: what came before this process is there, and what was learnt from
-    /// leaders. A candidate of the same term (`stands`) may give itself up for another, which ends a tie at once.
+    /// Whether the candidate `to` may get this replica's vote in `term`. If so, records the vote.
+    ///
+    /// `known` is openraft's current vote, which covers earlier processes and terms learned from
+    /// leaders. If this replica is itself a candidate in that term (`is_candidate`), it may yield
+    /// to another, which resolves a split vote immediately.
     pub(super) fn try_grant(
         &mut self,
         (term, to): (u64, NodeId),
@@ -28,7 +34,8 @@ impl Ballot {
             return self.to == to;
         }
         if self.term < term {
-            // openraft may still refuse it; then nobody gets it.
+            // openraft may still refuse this candidate, in which case no candidate gets the vote in
+            // this term.
             *self = Self { term, to };
         }
         true
@@ -47,8 +54,11 @@ mod tests {
     fn only_one_candidate_gets_vote_per_term() {
         let mut ballot = Ballot::default();
         assert!(ballot.try_grant((3, A), (2, B), false));
-        assert!(!ballot.try_grant((3, B), (2, B), false), "given to another");
-        assert!(ballot.try_grant((3, A), (3, A), false), "asked again");
+        assert!(
+            !ballot.try_grant((3, B), (2, B), false),
+            "already granted to another candidate"
+        );
+        assert!(ballot.try_grant((3, A), (3, A), false), "repeated request");
         assert!(ballot.try_grant((4, B), (3, A), false), "a later term");
     }
 
@@ -65,7 +75,7 @@ mod tests {
         assert!(ballot.try_grant((3, B), (3, A), true));
         assert!(
             !ballot.try_grant((3, C), (3, A), true),
-            "it has yielded to another"
+            "already yielded to another candidate"
         );
     }
 }

@@ -1,4 +1,8 @@
-//! Changes of a shard's replicas: new ones learn, then all are replaced by joint consensus, then the others are forgotten.
+//! Changes the replica set of a shard, on its leader.
+//!
+//! New replicas are added as learners and catch up. The voters are then replaced by joint
+//! consensus, and the remaining old replicas are removed. One change runs at a time, and a newer
+//! request cancels one that is still waiting for learners.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -14,15 +18,15 @@ use super::group::ShardGroup;
 use super::leadership::replication_lag;
 use crate::raft::{Member, TypeConfig};
 
-/// Pause before a change is tried again while an earlier one is not committed yet.
+/// Delay before retrying while an earlier membership change is uncommitted.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a change of the membership may take to be committed.
+/// Timeout for committing a membership change.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 type MembershipWriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
 impl ShardGroup {
-    /// Makes these the replicas, if this node leads.
+    /// Makes `replicas` the shard's replica set. This node must be the leader.
     pub(super) async fn set_replicas(&self, replicas: Vec<NodeId>) -> Result<(), ChangeError> {
         let wanted: BTreeSet<NodeId> = replicas.into_iter().collect();
         if wanted.is_empty() {
@@ -51,8 +55,8 @@ impl ShardGroup {
             })
             .await?;
         }
-        // Nodes that vote already need not be waited for: a majority of them is there, or nothing
-        // is committed.
+        // Existing voters need not catch up: a majority of them is available, or nothing would
+        // commit.
         let learning: BTreeSet<NodeId> = self.with_metrics(|metrics| {
             let votes = |node: &NodeId| metrics.membership_config.voter_ids().any(|n| n == *node);
             wanted.iter().copied().filter(|node| !votes(node)).collect()
@@ -92,7 +96,7 @@ impl ShardGroup {
         Ok(())
     }
 
-    /// A change of replicas that waits for some to catch up waits no longer.
+    /// Cancels a change that is waiting for new replicas to catch up.
     pub(super) fn cancel_change(&self) {
         self.changes.send_modify(|changes| *changes += 1);
     }
@@ -101,7 +105,8 @@ impl ShardGroup {
         ChangeError::Cancelled { shard: self.shard }
     }
 
-    /// Waits until each of them has what the log held when it had what the log holds now.
+    /// Waits for two rounds of catching up. In each round, every node in `wanted` must reach the
+    /// index that was last in the log when the round began.
     async fn catch_up(&self, term: u64, wanted: &BTreeSet<NodeId>) -> Result<(), ChangeError> {
         let timeout = self.config.catch_up_timeout;
         let until = Instant::now() + timeout;
@@ -126,7 +131,7 @@ impl ShardGroup {
                 None => {
                     return Err(ChangeError::TimedOut {
                         shard: self.shard,
-                        what: "catching up of new replicas",
+                        what: "catch-up of new replicas",
                         waited: timeout,
                     });
                 }
@@ -135,7 +140,7 @@ impl ShardGroup {
         Ok(())
     }
 
-    /// Makes a change, again and again while an earlier one is not committed yet.
+    /// Commits a membership change, retrying while an earlier one is uncommitted.
     async fn commit<R, F>(
         &self,
         what: &'static str,

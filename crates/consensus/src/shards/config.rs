@@ -1,30 +1,31 @@
-//! How the groups of shards are set up, and what can go wrong with them.
+//! Configuration and error types of the shard groups.
 
 use std::time::Duration;
 
 use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
 
-/// The settings that the groups of all shards of a node have in common.
+/// Settings shared by all shard groups on a node.
 #[derive(Clone, Debug)]
 pub struct ShardsConfig {
-    /// This node's identity.
+    /// This node's id.
     pub node: NodeId,
-    /// Period of the leaders' heartbeats.
+    /// Interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// For so long after a leader was heard of, nobody votes for another. A replica stands for election when it has heard of
-    /// none for one and a half to two times as long.
+    /// How long after a leader's last message a follower refuses to vote for another node. A
+    /// replica starts an election after 1.5 to 2 times this long without a leader.
     pub lease: Duration,
-    /// How long an append may take before it is sent again. A leader's death is noticed by its heartbeats, not by this.
+    /// Time after which an append is resent. Leader failure is detected by heartbeats, not by this
+    /// timeout.
     pub append_timeout: Duration,
-    /// How long replicas that are added may take to catch up.
+    /// Time allowed for new replicas to catch up.
     pub catch_up_timeout: Duration,
-    /// Where all randomness comes from. In production: drawn at random at each start.
+    /// Seed of all randomness. In production it is chosen at random at each start.
     pub seed: u64,
 }
 
 impl ShardsConfig {
-    /// A configuration with the usual periods.
+    /// Returns a configuration with default timings.
     #[must_use]
     pub fn new(node: NodeId, seed: u64) -> Self {
         Self {
@@ -37,40 +38,43 @@ impl ShardsConfig {
         }
     }
 
-    /// openraft's parameters.
+    /// Builds openraft's configuration for `shard`.
     pub(super) fn raft(&self, shard: ShardId) -> Result<openraft::Config, ShardOpenError> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let invalid = |why: String| ShardOpenError::Raft { shard, why };
         if self.heartbeat < Duration::from_millis(10) || self.lease < self.heartbeat * 3 {
             return Err(invalid(format!(
-                "heartbeat {:?} and lease {:?}: a heartbeat takes at least 10 ms, and three must fit in the lease",
+                "heartbeat {:?} and lease {:?}: the heartbeat must be at least 10 ms, and the lease at least three heartbeats",
                 self.heartbeat, self.lease
             )));
         }
         let raft = openraft::Config {
             cluster_name: format!("shard {}", shard.0),
-            // Heartbeats of all groups go together, see `super::heartbeats`. openraft looks at its
-            // election timers every fifth of this, which is most of what a cluster costs that does
-            // nothing; with that fifth it must be shorter than the least election timeout.
+            // One task sends the heartbeats of all groups, so openraft's own are disabled. openraft
+            // checks its election timers five times per `heartbeat_interval`, which is most of an
+            // idle cluster's cost. The interval plus one such tick must be shorter than the minimum
+            // election timeout.
             enable_heartbeat: false,
             heartbeat_interval: millis(self.lease * 2 / 5),
-            // Counted from the end of the lease, which is as long as the greater one.
+            // The timeout starts when the leader lease ends, and openraft's lease equals the
+            // maximum timeout.
             election_timeout_min: millis(self.lease / 2),
             election_timeout_max: millis(self.lease),
             enable_pre_vote: Some(true),
-            // The size of one append is bounded by the bytes that the log reads at once.
+            // The log's read limit bounds the size of an append.
             max_payload_entries: 1024,
             broadcast_submitted_on_append: Some(true),
-            // A replica is told that it leads when it was given its own first entry of the term.
+            // A replica becomes leader only when it applies its own first entry of a term, so a
+            // restarted leader must be re-elected.
             enable_leader_restore: Some(false),
-            // A replica may have accepted that its data is older than it was (see
-            // `crate::generations`): it is sent again what it had.
+            // A replica may have accepted a data rollback (see `DataGenerations::accept_loss`). The
+            // leader then resends the lost entries.
             allow_log_reversion: Some(true),
-            // Checkpoints and purges are the replica's to ask for.
+            // The replica decides when to checkpoint and purge.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: u64::MAX,
-            // A leader that is removed hands over as any other (see `leadership`).
+            // A removed leader transfers leadership like any other, in `ShardGroup::hand_over`.
             removed_leader_step_down: openraft::StepDownPolicy::Never,
             backoff: "20ms 50ms 100ms ...200ms".into(),
             ..openraft::Config::default()
@@ -79,7 +83,7 @@ impl ShardsConfig {
     }
 }
 
-/// Why a shard's group could not be opened on this node.
+/// Error returned when a shard's group cannot be opened on this node.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ShardOpenError {
     /// The storage failed.
@@ -90,9 +94,9 @@ pub enum ShardOpenError {
         /// The storage's error.
         source: StorageError,
     },
-    /// Stored bytes are not what they should be, or state and log do not fit together.
+    /// Stored data could not be decoded, or the state and the log are inconsistent.
     #[error(
-        "shard {shard}: {why}; restore this node from its peers: wipe its data folder and let it join again",
+        "failed to open shard {shard}: {why}; restore this node from its peers: wipe its data directory and let it join again",
         shard = shard.0
     )]
     Malformed {
@@ -101,72 +105,72 @@ pub enum ShardOpenError {
         /// The reason.
         why: String,
     },
-    /// The configuration contradicts itself, or openraft refused to start.
-    #[error("the group of shard {shard} did not start: {why}", shard = shard.0)]
+    /// The configuration is invalid, or openraft failed to start.
+    #[error("failed to start the Raft group of shard {shard}: {why}", shard = shard.0)]
     Raft {
         /// The shard.
         shard: ShardId,
-        /// Why, for people.
+        /// Human-readable reason.
         why: String,
     },
-    /// The groups of this node are shut down.
+    /// This node's shard groups have been shut down.
     #[error("this node is shutting down")]
     Stopped,
 }
 
-/// Why replicas or the leader of a shard were not changed.
+/// Error returned when a shard's replica set or leader cannot be changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// The group does not run on this node.
-    #[error("shard {shard} does not run on this node", shard = shard.0)]
+    /// The group is not running on this node.
+    #[error("shard {shard} is not running on this node", shard = shard.0)]
     NotOpen {
         /// The shard.
         shard: ShardId,
     },
-    /// Only the leader can change the group; ask the one that leads.
-    #[error("this node does not lead shard {shard}", shard = shard.0)]
+    /// Only the leader can change the group. Retry on `leader`.
+    #[error("this node is not the leader of shard {shard}", shard = shard.0)]
     NotLeading {
         /// The shard.
         shard: ShardId,
         /// The leader, as far as this node knows.
         leader: Option<NodeId>,
     },
-    /// A group has at least one replica.
+    /// The requested replica set is empty.
     #[error("shard {shard} must keep at least one replica", shard = shard.0)]
     NoReplicas {
         /// The shard.
         shard: ShardId,
     },
-    /// Leadership can only be handed to a replica that votes.
-    #[error("node {to} is no voting replica of shard {shard}", shard = shard.0)]
+    /// Leadership can be transferred only to a voting replica.
+    #[error("node {to} is not a voting replica of shard {shard}", shard = shard.0)]
     NotAReplica {
         /// The shard.
         shard: ShardId,
-        /// The node.
+        /// The requested leader.
         to: NodeId,
     },
-    /// It did not happen in time. It may still happen: look at the status.
+    /// The change did not complete in time. It may still complete; check the shard's status.
     #[error("shard {shard}: {what} did not complete within {waited:?}", shard = shard.0)]
     TimedOut {
         /// The shard.
         shard: ShardId,
         /// The operation that did not complete.
         what: &'static str,
-        /// How long was waited.
+        /// The timeout that elapsed.
         waited: Duration,
     },
-    /// The change was given up for another one.
-    #[error("the change of shard {shard} was given up", shard = shard.0)]
+    /// The change was cancelled or superseded by another.
+    #[error("the replica change of shard {shard} was cancelled", shard = shard.0)]
     Cancelled {
         /// The shard.
         shard: ShardId,
     },
-    /// The group refused, or stopped meanwhile.
+    /// The group refused the change, or stopped during it.
     #[error("shard {shard}: {why}", shard = shard.0)]
     Refused {
         /// The shard.
         shard: ShardId,
-        /// Why, for people.
+        /// Human-readable reason.
         why: String,
     },
 }

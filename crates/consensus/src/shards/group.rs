@@ -1,8 +1,10 @@
-//! One shard's group on this node: its parts, its tasks, its end.
+//! One shard's Raft group on this node: opening, proposing, checkpointing and stopping. `Shards`
+//! owns one per open shard.
 //!
-//! Tasks: `follow` hears of leadership (woken by changes of vote, leader or membership, never by
-//! entries), `purge_released` takes checkpoints and purges when asked to. openraft's own tasks
-//! come on top.
+//! Besides openraft's tasks, a group runs two long-lived tasks. `watch_leadership` reports
+//! leadership to the replica; it wakes on changes of vote, leader or membership, never for entries.
+//! `purge_released` checkpoints and purges the log on request. A third task enables elections once
+//! that is safe.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -45,14 +47,16 @@ use crate::wire::{GroupId as Address, WireSlot};
 pub(crate) type ShardRaft = openraft::Raft<TypeConfig, ShardMachine>;
 pub(crate) type Metrics = RaftMetrics<TypeConfig>;
 
-/// Appends under way to one node.
+/// Maximum number of appends in flight to one node.
 const APPENDS_MAX: usize = 64;
-/// Bytes of them, beside the last one: what fills a fast link, and does not fill memory where many groups catch a node up.
+/// Maximum bytes in flight to one node, not counting the last append. Enough to saturate a fast
+/// link without exhausting memory when many groups catch a node up.
 const APPEND_BYTES_MAX: usize = 4 << 20;
-/// How long to wait for a checkpoint before asking for it again: openraft forgets what it is asked while it takes one.
+/// Time to wait for a checkpoint before requesting it again. openraft drops requests that arrive
+/// while it is taking one.
 const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A shard's group as it runs on this node.
+/// A shard's Raft group, running on this node.
 pub(crate) struct ShardGroup {
     pub(super) shard: ShardId,
     pub(super) config: Arc<ShardsConfig>,
@@ -62,30 +66,31 @@ pub(crate) struct ShardGroup {
     metrics: MetricsReceiver,
     log: RaftLog,
     pub(super) heartbeat_acker: Arc<HeartbeatAcker>,
-    /// Entries on their way to openraft.
+    /// Keeps proposals in order on their way to openraft.
     proposals: Arc<CallQueue>,
     pub(super) incoming: Mutex<Option<SnapshotTransfer>>,
-    /// Where the log ended a moment ago, while this node leads.
+    /// Where the log ended a moment ago. Maintained while this node leads.
     pub(super) log_history: Mutex<LogHistory>,
-    /// Entries below this may be purged, once a checkpoint of now is durable.
+    /// Entries below this index may be purged once a checkpoint of the current state is durable.
     released_below: AtomicU64,
     release: Notify,
-    /// Held while replicas are being changed.
+    /// Held during a change of the replica set.
     pub(super) changing: tokio::sync::Mutex<()>,
-    /// Counts changes of replicas that were asked for or given up: one that waits for replicas to catch up ends when there is a later one.
+    /// Counts requested and cancelled replica changes. A change that is waiting for catch-up aborts
+    /// when the count moves.
     pub(super) changes: watch::Sender<u64>,
-    /// The last term in which this node began to hand over.
+    /// The last term in which this node started a leadership transfer.
     pub(super) handover_term: AtomicU64,
     stopped: AtomicBool,
-    /// openraft has stopped, by itself or not.
+    /// Whether openraft has stopped, on request or after a failure.
     pub(super) ended: AtomicBool,
-    /// Before its last end this process may have backed a leader, who counts on it for a lease: no
-    /// votes until then.
+    /// This replica does not vote before this time. Before the restart it may have acknowledged a
+    /// leader, which relies on that for one lease period.
     pub(super) votes_from: Instant,
     pub(super) ballot: Mutex<Ballot>,
     /// See [`RaftLog::last_cleared`].
     pub(super) last_cleared: Option<LogId>,
-    /// Of its leader, towards this node.
+    /// Counts heartbeat intervals without a message from the leader.
     pub(super) leader_monitor: LeaderMonitor,
     spawner: Spawner,
     runtime: tokio::runtime::Handle,
@@ -104,7 +109,7 @@ pub(crate) struct OpenGroupArgs {
 }
 
 impl ShardGroup {
-    /// Reads back what is stored, founds the group if it is to be, and prepares it to run.
+    /// Loads the stored state, bootstraps the group if requested, and prepares it to run.
     pub(crate) async fn open(args: OpenGroupArgs) -> Result<Arc<Self>, ShardOpenError> {
         let OpenGroupArgs {
             config,
@@ -122,7 +127,8 @@ impl ShardGroup {
         let is_being_cleared =
             log::is_being_cleared(&*storage.log(), shard).map_err(storage_error)?;
         let position = if is_being_cleared {
-            // Closed, but not to the end: the others go on without what is here.
+            // A removal was interrupted. Finish it, since the other replicas no longer rely on this
+            // one.
             replica.delete_state().await.map_err(storage_error)?;
             ShardPosition::default()
         } else {
@@ -144,7 +150,7 @@ impl ShardGroup {
         let last_cleared = log.last_cleared().map_err(|e| malformed(e.to_string()))?;
         if purged > applied {
             return Err(malformed(format!(
-                "its log begins behind {purged:?}, but its state ends with {applied:?}"
+                "log is purged through {purged:?}, but the state ends at {applied:?}"
             )));
         }
         let pristine = log.is_pristine().map_err(storage_error)?;
@@ -217,7 +223,7 @@ impl ShardGroup {
         }))
     }
 
-    /// Takes part from now on. Calling it again changes nothing.
+    /// Starts participating in Raft. Further calls have no effect.
     pub(crate) fn run(self: &Arc<Self>) {
         let mut tasks = self.tasks.lock();
         if !tasks.is_empty() || self.stopped.load(Ordering::Acquire) {
@@ -233,8 +239,8 @@ impl ShardGroup {
             if !group.generations.wait_participating().await {
                 return;
             }
-            // Where nobody else votes, there is nobody either whose leadership an earlier process
-            // of this node may have backed.
+            // A sole voter need not wait: there is no other leader that an earlier process of this
+            // node could have acknowledged.
             let wait = group.votes_from.saturating_duration_since(Instant::now());
             let is_alone = group
                 .wait_for_metrics(wait, ShardGroup::is_only_voter)
@@ -244,7 +250,7 @@ impl ShardGroup {
                 Some(false) | None => Ok(()),
             };
             if let Err(error) = elected {
-                tracing::debug!(shard = group.shard.0, %error, "no election");
+                tracing::debug!(shard = group.shard.0, %error, "failed to start an election");
             }
             tokio::time::sleep_until(group.votes_from).await;
             group.raft.runtime_config().elect(true);
@@ -253,7 +259,7 @@ impl ShardGroup {
         tasks.push(self.spawn(async move { group.purge_released().await }));
     }
 
-    /// Starts a task on the groups' runtime, in which openraft may be called.
+    /// Spawns a task that may call openraft on the groups' runtime.
     pub(super) fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
@@ -270,8 +276,8 @@ impl ShardGroup {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// Hands an entry to openraft within the call; only while its queue is full, a task waits for
-    /// room, and what comes meanwhile stays behind.
+    /// Passes an entry to openraft within the call. If openraft's queue is full, a task waits for
+    /// room, and later proposals queue behind it.
     pub(crate) fn propose(self: &Arc<Self>, term: u64, payload: Bytes) -> bool {
         if self.feed.leading() != Some(term) {
             return false;
@@ -283,7 +289,7 @@ impl ShardGroup {
         let feed = Arc::clone(&self.feed);
         let callback = CallbackResponder::new(move |result: crate::raft::WriteResult| {
             if let Err(error) = result {
-                tracing::debug!(term, %error, "an entry was not taken");
+                tracing::debug!(term, %error, "failed to append an entry; fencing the term");
                 feed.fence(term);
             }
         });
@@ -302,14 +308,16 @@ impl ShardGroup {
         }
     }
 
-    /// Whether this node is the only one that votes; None until it is known who does.
+    /// Whether this node is the only voter, or `None` while the voters are unknown.
     fn is_only_voter(metrics: &Metrics) -> Option<bool> {
         let mut voters = metrics.membership_config.voter_ids();
         let first = voters.next()?;
         Some(first == metrics.id && voters.next().is_none())
     }
 
-    /// Sends a heartbeat to each replica, if this node leads. Returns at once; one that finds openraft's queue full is left out.
+    /// Called once per heartbeat interval. A leader sends a heartbeat to each replica; a follower
+    /// runs its election timer only while the leader is unresponsive. Never waits: the heartbeat is
+    /// skipped if openraft's queue is full.
     pub(super) fn heartbeat_tick(&self) {
         let (state, last_log) =
             self.with_metrics(|metrics| (metrics.state, metrics.last_log_index));
@@ -323,31 +331,32 @@ impl ShardGroup {
         let trigger = self.raft.trigger();
         let sent = in_order::poll_first(&mut std::pin::pin!(trigger.heartbeat()));
         if let Poll::Ready(Err(error)) = sent {
-            tracing::debug!(shard = self.shard.0, %error, "no heartbeat");
+            tracing::debug!(shard = self.shard.0, %error, "failed to send a heartbeat");
         }
     }
 
-    /// The payload of an entry in the log.
+    /// Reads the payload of a log entry.
     pub(crate) fn read(&self, index: u64) -> Result<Option<Bytes>, StorageError> {
         self.log.payload(index)
     }
 
-    /// Entries up to this one may go, once a checkpoint of now is durable. That is taken even if no
-    /// more may go than before: it also frees what the replica has stored outside the log.
+    /// Allows entries up to `through` to be purged once a checkpoint of the current state is
+    /// durable. The checkpoint is taken even if `through` has not advanced, because it also frees
+    /// data that the replica stores outside the log.
     pub(crate) fn release(&self, through: u64) {
         let below = through.saturating_add(1);
         self.released_below.fetch_max(below, Ordering::AcqRel);
         self.release.notify_one();
     }
 
-    /// Takes checkpoints and purges as the replica releases entries, until openraft stops.
+    /// Checkpoints and purges as the replica releases entries. Runs until openraft stops.
     async fn purge_released(self: Arc<Self>) {
         let mut snapshots = self.raft.watch_snapshot_progress();
         loop {
             self.release.notified().await;
             let below = self.released_below.load(Ordering::Acquire);
-            // The replica's state, with all that it had been given when it released the entries,
-            // needs them no more.
+            // The released entries are redundant only in a state that includes everything applied
+            // up to the release, so the checkpoint must cover that much.
             let (applied, _) = self.feed.progress();
             let Some(applied) = applied else { continue };
             loop {
@@ -373,12 +382,13 @@ impl ShardGroup {
         }
     }
 
-    /// openraft's metrics of now.
+    /// Calls `read` with openraft's current metrics.
     pub(super) fn with_metrics<R>(&self, read: impl FnOnce(&Metrics) -> R) -> R {
         read(&self.metrics.borrow_watched())
     }
 
-    /// Waits until something is so; None if it is not in time, or openraft has stopped.
+    /// Waits until `check` returns a value for openraft's metrics. Returns `None` on timeout or if
+    /// openraft stops.
     pub(super) async fn wait_for_metrics<R>(
         &self,
         timeout: Duration,
@@ -397,7 +407,7 @@ impl ShardGroup {
         tokio::time::timeout(timeout, waiting).await.ok().flatten()
     }
 
-    /// Whether this node leads and a majority has said so within the last `lease`.
+    /// Whether this node is the leader and a quorum has acknowledged it within the last `lease`.
     pub(crate) fn has_leader_lease(&self, lease: Duration) -> bool {
         if self.feed.leading().is_none() {
             return false;
@@ -465,14 +475,15 @@ impl ShardGroup {
         })
     }
 
-    /// Stops at once, but for what is being stored. The replica hears that it does not lead.
+    /// Stops the group immediately, except that writes in progress complete. The replica is
+    /// notified that it is not the leader.
     pub(crate) async fn stop(&self) {
         self.stopped.store(true, Ordering::Release);
         self.ended.store(true, Ordering::Release);
         let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
             task.abort();
-            // Aborted, or ended before.
+            // The task was aborted or had already finished.
             drop(task.await);
         }
         let term = self.with_metrics(|metrics| metrics.current_term);
@@ -485,12 +496,12 @@ impl ShardGroup {
         {
             tracing::warn!(
                 shard = self.shard.0,
-                "a group's task had failed before it was stopped"
+                "shard group task had failed before shutdown"
             );
         }
     }
 
-    /// Removes the state and the log of a group that has stopped.
+    /// Removes the state and the log of a stopped group.
     pub(crate) async fn clear(&self) -> std::io::Result<()> {
         let through = self.log.begin_clearing().await?;
         let forgotten = self.feed.delete_state().await;
@@ -499,8 +510,8 @@ impl ShardGroup {
     }
 }
 
-/// The voters of the newest membership, which counts from when it is in the log, and of the
-/// committed one, which is back if that entry is lost.
+/// Returns the voter sets of the newest membership, which takes effect as soon as it is in the log,
+/// and of the committed one, which applies again if that entry is lost.
 fn voter_sets(metrics: &Metrics) -> Vec<Vec<NodeId>> {
     let both = [
         &metrics.membership_config,
@@ -515,7 +526,7 @@ fn voter_sets(metrics: &Metrics) -> Vec<Vec<NodeId>> {
     sets
 }
 
-/// A membership of voters.
+/// Builds a membership in which all `members` vote.
 fn membership(members: &[NodeId]) -> Result<Membership, String> {
     let voters = members.iter().copied().collect();
     let nodes: std::collections::BTreeMap<NodeId, Member> = members

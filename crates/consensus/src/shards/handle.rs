@@ -1,4 +1,7 @@
-//! The handle of a node's shards: which groups run here, and what is asked of them.
+//! [`Shards`], the node's handle to its shard groups.
+//!
+//! The node uses it to open and close groups, propose entries, change replicas and leaders, and
+//! forward the transport's requests. Opening and closing are serialised per shard.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -25,13 +28,13 @@ use crate::editions::DataGenerations;
 use crate::in_order;
 use crate::wire::{ReplySender, Wire, WireSlot};
 
-/// The groups of shards that run on this node. Clones are handles of one set.
+/// Handle to the shard groups running on this node. Clones refer to one set of groups.
 #[derive(Clone)]
 pub struct Shards {
     inner: Arc<Inner>,
 }
 
-/// The groups that are open.
+/// The open groups.
 pub(super) type Groups = RwLock<BTreeMap<ShardId, Arc<ShardGroup>>>;
 
 struct Inner {
@@ -41,7 +44,7 @@ struct Inner {
     wire: Arc<WireSlot>,
     runtime: tokio::runtime::Handle,
     groups: Arc<Groups>,
-    /// Held while a shard is opened or closed.
+    /// Per-shard locks, held while a shard is opened or closed.
     open_locks: Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
     started: AtomicBool,
     stopped: AtomicBool,
@@ -59,8 +62,8 @@ impl fmt::Debug for Shards {
 }
 
 impl Shards {
-    /// Groups on the storage whose editions these are; none runs yet. Must be called on the tokio
-    /// runtime that their tasks are to run on.
+    /// Creates an empty set of groups on the storage that `generations` wraps. Must be called on
+    /// the tokio runtime that will run the groups' tasks.
     #[must_use]
     pub fn new(config: ShardsConfig, generations: DataGenerations) -> Self {
         Self {
@@ -78,7 +81,8 @@ impl Shards {
         }
     }
 
-    /// Sends over this transport from now on. Groups may be opened before, but take part in nothing until then. Call it once.
+    /// Starts the groups on `transport`. Groups may be opened earlier, but do not participate in
+    /// Raft until this call. Call it once.
     pub fn start(&self, transport: Transport) {
         self.start_on(Arc::new(transport));
     }
@@ -89,7 +93,7 @@ impl Shards {
             return;
         }
         inner.wire.set(Some(wire));
-        // Under the lock that an opened group is put in place with: it runs by this or by that.
+        // `open` inserts groups under this lock, so each group is started either here or there.
         let groups = inner.groups.read();
         inner.started.store(true, Ordering::Release);
         for group in groups.values() {
@@ -101,13 +105,15 @@ impl Shards {
         )));
     }
 
-    /// Runs a shard's group on this node; one that runs stays as it is. `found`: if nothing was ever stored for the group on
-    /// this node and it is among these nodes, the group is founded with exactly them; all founders must be given the same ones.
-    /// Otherwise the group goes on from what is stored, or waits until its leader sends something.
+    /// Runs a shard's group on this node. Does nothing if the group is already open.
+    ///
+    /// If `bootstrap_members` includes this node and nothing was ever stored here for the group,
+    /// the group is bootstrapped with exactly those nodes. All of them must be given identical
+    /// lists. Otherwise the group resumes from storage, or waits to be contacted by its leader.
     ///
     /// # Errors
-    /// When what is stored cannot be read, or the node is shutting down.
-    // Boxed, so that crates that await it do not compile openraft once more.
+    /// Fails if the stored data cannot be read or the node is shutting down.
+    // Boxed so that crates that await the future do not compile openraft again.
     pub fn open(
         &self,
         shard: ShardId,
@@ -173,76 +179,83 @@ impl Shards {
         self.inner.groups.read().get(&shard).cloned()
     }
 
-    /// Whether the shard's group runs here.
+    /// Whether the shard's group is open on this node.
     #[must_use]
     pub fn is_open(&self, shard: ShardId) -> bool {
         self.inner.groups.read().contains_key(&shard)
     }
 
-    /// Whether this node's storage has entries of a shard's log, be its group open or not.
+    /// Whether this node's storage has log entries for the shard, regardless of whether its group
+    /// is open.
     ///
     /// # Errors
-    /// When the storage cannot be read.
+    /// Fails if the storage cannot be read.
     pub fn has_entries(&self, shard: ShardId) -> Result<bool, StorageError> {
         crate::log::has_entries(&*self.inner.storage.log(), shard)
     }
 
-    /// The shards whose groups run here, in order.
+    /// Returns the shards whose groups are open on this node, in ascending order.
     #[must_use]
     pub fn shards(&self) -> Vec<ShardId> {
         self.inner.groups.read().keys().copied().collect()
     }
 
-    /// Proposes an entry in a term that the replica heard [`super::Leadership::Leading`] of, and returns at once. Of the entries
-    /// that are proposed in one term, those that are applied are a beginning, in the order of the calls.
+    /// Proposes an entry without waiting. `term` is the term from [`super::Leadership::Leading`].
+    /// The entries applied from one term are always a prefix of those proposed in it, in call
+    /// order.
     ///
-    /// True: it will be applied, or the replica hears [`super::Leadership::Following`]. False: it will not be applied; this node
-    /// does not lead in that term any more.
+    /// If this returns true, either the entry is applied or the replica receives
+    /// [`super::Leadership::Following`]. If it returns false, this node no longer leads in `term`
+    /// and the entry is never applied.
     #[must_use]
     pub fn propose(&self, shard: ShardId, term: u64, payload: Bytes) -> bool {
         self.group(shard)
             .is_some_and(|group| group.propose(term, payload))
     }
 
-    /// The payload of an entry of the shard's log; None if it is not there (any more). Blocks on the disk when it is not cached.
+    /// Reads the payload of a log entry, or returns `None` if the entry is not in the log. Blocks
+    /// on the disk if the entry is not cached.
     ///
     /// # Errors
-    /// When the storage cannot be read.
+    /// Fails if the storage cannot be read.
     pub fn read(&self, shard: ShardId, index: u64) -> Result<Option<Bytes>, StorageError> {
         self.group(shard)
             .map_or(Ok(None), |group| group.read(index))
     }
 
-    /// The replica's state, as of all entries that it was given, needs no entry up to `through` any more. Takes a checkpoint of
-    /// it, then purges them. Several calls in a row may share a checkpoint.
+    /// Declares that the replica's current state no longer needs the entries up to `through`. The
+    /// group checkpoints the state and then purges them. Consecutive calls may share a checkpoint.
     pub fn release(&self, shard: ShardId, through: u64) {
         if let Some(group) = self.group(shard) {
             group.release(through);
         }
     }
 
-    /// Whether this node leads the shard and a majority has backed it within the last `lease`. As
-    /// long as `lease` is no longer than [`ShardsConfig::lease`], nobody else can have been
-    /// elected.
+    /// Whether this node leads the shard and a quorum has acknowledged it within the last `lease`.
+    /// If `lease` is at most [`ShardsConfig::lease`], no other node can have been elected.
     #[must_use]
     pub fn has_leader_lease(&self, shard: ShardId, lease: Duration) -> bool {
         self.group(shard)
             .is_some_and(|group| group.has_leader_lease(lease))
     }
 
-    /// The status of a shard's group now; None if it does not run here.
+    /// Returns the current status of a shard's group, or `None` if it is not open on this node.
     #[must_use]
     pub fn status(&self, shard: ShardId) -> Option<ShardStatus> {
         Some(self.group(shard)?.status())
     }
 
-    /// When leading: makes these nodes the replicas. New ones are added as learners, caught up, and made voters by joint
-    /// consensus; the others are removed. Each must have, or get, the group open (without founding). A leader that is not among
-    /// them hands over. May be repeated after an error, with the same or other nodes. Goes on if the future is dropped. One that waits for new replicas to
-    /// catch up ends when another is asked for.
+    /// Makes `replicas` the shard's replica set. Call it on the leader.
+    ///
+    /// New replicas are added as learners, catch up, and become voters by joint consensus; the
+    /// others are removed. Each new replica must open the group, without bootstrapping it. A leader
+    /// that is not in the set transfers leadership.
+    ///
+    /// The call may be repeated after an error, with any set. The change continues if the future is
+    /// dropped. A change that is waiting for replicas to catch up is cancelled by the next one.
     ///
     /// # Errors
-    /// When this node does not lead, or the change does not complete.
+    /// Fails if this node is not the leader or the change does not complete.
     pub async fn set_replicas(
         &self,
         shard: ShardId,
@@ -255,18 +268,20 @@ impl Shards {
         .await
     }
 
-    /// A change of a shard's replicas that waits for new ones to catch up ends, with an error; what it has done so far stays.
+    /// Cancels a replica change that is waiting for new replicas to catch up. That change returns
+    /// an error, and its completed steps are not undone.
     pub fn cancel_change(&self, shard: ShardId) {
         if let Some(group) = self.group(shard) {
             group.cancel_change();
         }
     }
 
-    /// When leading: hands leadership to a replica. The own replica hears [`super::Leadership::Following`] first. Returns when the
-    /// other one leads. Goes on if the future is dropped.
+    /// Transfers leadership to the replica on `to`, and returns once that node leads. Call it on
+    /// the leader, whose replica first receives [`super::Leadership::Following`]. The transfer
+    /// continues if the future is dropped.
     ///
     /// # Errors
-    /// When this node does not lead, that node does not vote, or another one leads in the end.
+    /// Fails if this node is not the leader, `to` is not a voter, or another node is elected.
     pub async fn transfer(&self, shard: ShardId, to: NodeId) -> Result<(), ChangeError> {
         self.change(shard, |group| async move { group.transfer(to).await })
             .await
@@ -292,7 +307,7 @@ impl Shards {
         })
     }
 
-    /// Stops all groups. Does not hand over leadership.
+    /// Stops all groups without transferring leadership.
     pub async fn shutdown(&self) {
         let groups = {
             let mut groups = self.inner.groups.write();
@@ -303,9 +318,11 @@ impl Shards {
         self.inner.wire.set(None);
     }
 
-    /// Stops a shard's group on this node and removes its state and its log: the node is no replica
-    /// any more. The vote is remembered. The group may be opened again later, if the node becomes a
-    /// replica again. Leftovers of a crash or a failing disk are removed then.
+    /// Stops a shard's group and removes its state and log, because this node is no longer a
+    /// replica. The vote is kept.
+    ///
+    /// The group may be reopened if the node becomes a replica again. Anything left behind by a
+    /// crash or disk failure is removed then.
     pub async fn close(&self, shard: ShardId) {
         let lock = self.open_lock(shard);
         let _one_at_a_time = lock.lock().await;
@@ -314,13 +331,13 @@ impl Shards {
         };
         group.stop().await;
         if let Err(error) = group.clear().await {
-            tracing::error!(shard = shard.0, %error, "what is left of a shard that was here could not be removed");
+            tracing::error!(shard = shard.0, %error, "failed to delete the data of a removed shard replica");
         }
     }
 
-    /// Stops a shard's group on this node, and leaves all that is stored: others count on what this
-    /// replica has acknowledged and voted for, so it must not begin anew. It stays in its place and
-    /// takes part in nothing: [`Self::open`] changes nothing until the node is started again.
+    /// Stops a shard's group and keeps all its data, because other replicas rely on its votes and
+    /// acknowledged entries. The group stays registered but inactive: [`Self::open`] has no effect
+    /// on it until the node restarts.
     pub async fn halt(&self, shard: ShardId) {
         let lock = self.open_lock(shard);
         let _one_at_a_time = lock.lock().await;
@@ -329,13 +346,12 @@ impl Shards {
         }
     }
 
-    /// A one-way message on one of the shards' classes. There are none in this version.
+    /// Handles a one-way message on a shard traffic class. This version defines none.
     pub fn on_message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
-        tracing::warn!(%from, ?class, ?frame, "an unknown message for a shard came");
+        tracing::warn!(%from, ?class, ?frame, "unexpected message on a shard traffic class");
     }
 
-    /// A request on one of the shards' classes ([`TrafficClass::Shard`],
-    /// [`TrafficClass::ShardHeartbeat`]).
+    /// Handles a request on [`TrafficClass::Shard`] or [`TrafficClass::ShardHeartbeat`].
     pub fn on_request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
         self.serve(from, class, frame, ReplySender::Transport(reply));
     }
@@ -347,7 +363,7 @@ impl Shards {
         frame: Frame,
         reply_to: ReplySender,
     ) {
-        // Weakly: the groups hold what the request may wait in.
+        // Use a weak reference: the groups own the gate in which the request may wait.
         let groups = Arc::downgrade(&self.inner.groups);
         self.inner.generations.enter(from, move || {
             let find = |shard| groups.upgrade()?.read().get(&shard).cloned();
@@ -355,12 +371,12 @@ impl Shards {
         });
     }
 
-    /// A link to a node is up: what waits to be sent to it again is sent now.
+    /// Handles a new link to `node`: replication that is backing off retries immediately.
     pub fn on_link_up(&self, node: NodeId) {
         for group in self.inner.groups.read().values() {
             let raft = group.raft.clone();
             let mut reset = Box::pin(async move {
-                // It has stopped if this fails.
+                // Fails only if openraft has stopped.
                 let _ = raft.trigger().reset_backoff([node]).await;
             });
             if in_order::poll_first(&mut reset).is_pending() {
@@ -369,7 +385,7 @@ impl Shards {
         }
     }
 
-    /// The link to a node is down.
+    /// Handles the loss of the link to `node`: its incomplete snapshot transfers are discarded.
     pub fn on_link_down(&self, node: NodeId) {
         for group in self.inner.groups.read().values() {
             group.forget_transfer(node, false);

@@ -1,5 +1,7 @@
-//! Heartbeats of all groups that this node leads, sent together: those to one node share a packet and wake it once. Each group in its own time, they cost a
-//! cluster that does nothing several percent of a core.
+//! One timer for the heartbeats of all shard groups on a node.
+//!
+//! Heartbeats to one peer then share a packet and wake it only once. With a timer per group, an
+//! idle cluster would use several percent of a core.
 
 use std::sync::Weak;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -9,7 +11,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::handle::Groups;
 
-/// Has the groups send heartbeats, until there are no groups any more.
+/// Ticks every group once per `period`, until the set of groups is dropped.
 pub(super) async fn run_heartbeats(groups: Weak<Groups>, period: Duration) {
     let mut interval = tokio::time::interval(period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -24,34 +26,35 @@ pub(super) async fn run_heartbeats(groups: Weak<Groups>, period: Duration) {
     }
 }
 
-/// Whether a group's leader is heard of. As long as it is, no election can be due, and a follower need not look at the clock: that would be most of what a
-/// group costs that does nothing.
+/// Tracks whether a group's leader is responsive. While it is, no election can be due, so the
+/// follower pauses openraft's election timer, which would be most of an idle group's cost.
 #[derive(Debug)]
 pub(super) struct LeaderMonitor {
-    /// Beats since its leader was heard of, up to [`Self::SUSPECT_AFTER`].
+    /// Heartbeat intervals since the leader's last message, capped at [`Self::SUSPECT_AFTER`].
     missed: AtomicU8,
 }
 
 impl LeaderMonitor {
-    /// So many beats without a word, and it may be time for an election soon: one beat may just miss a leader that beats as often. They must be far less than the
-    /// lease that comes before any election.
+    /// Number of intervals without a message after which the leader is suspected. One is too few,
+    /// because a tick can narrowly miss a leader with an equal interval. The total must be far
+    /// shorter than the lease that precedes any election.
     const SUSPECT_AFTER: u8 = 2;
 
-    /// A group that has heard of no leader yet.
+    /// Creates a monitor for a group that has not heard from any leader yet.
     pub(super) fn new() -> Self {
         Self {
             missed: AtomicU8::new(Self::SUSPECT_AFTER),
         }
     }
 
-    /// The leader was heard of.
+    /// Records a message from the leader.
     pub(super) fn reset(&self) {
         self.missed.store(0, Ordering::Relaxed);
     }
 
-    /// A beat goes by. Whether the silence lasts.
+    /// Counts one heartbeat interval and returns whether the leader is suspected.
     pub(super) fn tick(&self) -> bool {
-        // A word that comes between is lost for this beat only.
+        // A concurrent reset can be lost, but only until the leader's next message.
         let missed = self.missed.load(Ordering::Relaxed).saturating_add(1);
         self.missed
             .store(missed.min(Self::SUSPECT_AFTER), Ordering::Relaxed);
@@ -66,11 +69,11 @@ mod tests {
     #[test]
     fn leader_is_suspected_after_two_missed_heartbeats() {
         let monitor = LeaderMonitor::new();
-        assert!(monitor.tick(), "nobody was heard of yet");
+        assert!(monitor.tick(), "no leader has been seen yet");
         monitor.reset();
         assert!(!monitor.tick());
         monitor.reset();
-        assert!(!monitor.tick(), "each word counts anew");
+        assert!(!monitor.tick(), "each message resets the count");
         assert!(monitor.tick());
         assert!(monitor.tick());
     }

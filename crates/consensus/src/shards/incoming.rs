@@ -1,7 +1,9 @@
-//! A view of another node's state as it comes: parts in order, checked, given to the replica as they come.
+//! Receives a shard snapshot from the leader. Parts are checked for order and staged in the replica
+//! as they arrive; the digest is verified before the snapshot is installed.
 //!
-//! One transfer at a time: a new one replaces one that is not complete (its leader may be gone), but not one that is being
-//! installed. A part that does not continue what is there ends the transfer; its sender starts over. Memory: one part.
+//! Only one transfer is active at a time. A new transfer replaces an incomplete one, whose leader
+//! may be gone, but not one that is being installed. An out-of-sequence part fails the transfer,
+//! and the sender starts again. Only one part is held in memory.
 
 use std::sync::Arc;
 
@@ -15,18 +17,18 @@ use crate::machine::SnapshotData;
 use crate::raft::{LogId, SnapshotMeta};
 use crate::wire::{Reply, ReplySender, SnapshotEnd, unpack_records};
 
-/// A transfer of which parts have come.
+/// The progress of a snapshot transfer.
 #[derive(Debug)]
 pub(crate) struct SnapshotTransfer {
     from: NodeId,
     transfer: u64,
     next: u64,
     digest: blake3::Hasher,
-    /// All parts are here.
+    /// Whether all parts have arrived.
     complete: bool,
 }
 
-/// One part of a view.
+/// One part of a snapshot.
 pub(crate) struct SnapshotPart {
     pub(crate) from: NodeId,
     pub(crate) transfer: u64,
@@ -36,10 +38,13 @@ pub(crate) struct SnapshotPart {
 }
 
 impl SnapshotTransfer {
-    /// Takes a part in, as the next one of the transfer that is coming or as the first of another.
+    /// Accepts `part` as the next part of the current transfer, or as the first of a new one.
     fn add_part(slot: &mut Option<Self>, part: &SnapshotPart) -> Result<(), Malformed> {
         if slot.as_ref().is_some_and(|incoming| incoming.complete) {
-            return Err(Malformed::new("snapshot", "another one is being installed"));
+            return Err(Malformed::new(
+                "snapshot",
+                "another snapshot is being installed",
+            ));
         }
         if part.number == 0 {
             *slot = Some(Self {
@@ -51,7 +56,7 @@ impl SnapshotTransfer {
             });
         }
         let Some(incoming) = slot else {
-            return Err(Malformed::new("snapshot", "its beginning is missing"));
+            return Err(Malformed::new("snapshot", "first part is missing"));
         };
         let expected = (incoming.from, incoming.transfer, incoming.next);
         if expected != (part.from, part.transfer, part.number) {
@@ -71,10 +76,7 @@ impl SnapshotTransfer {
         if let Some(end) = &part.end {
             if incoming.digest.finalize().as_bytes() != &end.digest {
                 *slot = None;
-                return Err(Malformed::new(
-                    "snapshot",
-                    "its parts are not what was sent",
-                ));
+                return Err(Malformed::new("snapshot", "digest mismatch"));
             }
             incoming.complete = true;
         }
@@ -83,7 +85,8 @@ impl SnapshotTransfer {
 }
 
 impl ShardGroup {
-    /// Stages a part of a view, and installs it when it was the last one. Parts are staged in the order of these calls.
+    /// Stages a snapshot part, and installs the snapshot after the last one. Parts are staged in
+    /// call order.
     pub(super) fn handle_snapshot_part(
         self: &Arc<Self>,
         part: SnapshotPart,
@@ -115,7 +118,8 @@ impl ShardGroup {
         }));
     }
 
-    /// Forgets the transfer of a node; one that is being installed only if it is done with.
+    /// Discards the transfer from `from`. A complete transfer is discarded only if `installed` is
+    /// true, meaning that its installation has finished.
     pub(super) fn forget_transfer(&self, from: NodeId, installed: bool) {
         let mut incoming = self.incoming.lock();
         if incoming
@@ -192,11 +196,11 @@ mod tests {
         assert!(SnapshotTransfer::add_part(&mut slot, &part(1, 2, None)).is_err());
         assert!(SnapshotTransfer::add_part(&mut slot, &part(2, 1, None)).is_err());
         SnapshotTransfer::add_part(&mut slot, &part(1, 1, None)).unwrap();
-        // Another leader's replaces it.
+        // A transfer from another leader replaces the incomplete one.
         SnapshotTransfer::add_part(&mut slot, &part(2, 0, None)).unwrap();
         assert!(SnapshotTransfer::add_part(&mut slot, &part(1, 2, None)).is_err());
         SnapshotTransfer::add_part(&mut slot, &part(2, 1, Some(digest(0..2)))).unwrap();
-        // While it is installed, nothing else is staged.
+        // No other transfer may start during installation.
         assert!(SnapshotTransfer::add_part(&mut slot, &part(1, 0, None)).is_err());
     }
 

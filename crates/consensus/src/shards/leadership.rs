@@ -1,8 +1,10 @@
-//! A shard's leadership: openraft's view of it is told to the replica, and a leader that must not
-//! go on hands over.
+//! Reports a shard's leadership from openraft to the replica, and transfers leadership.
 //!
-//! A leader hands over when it is asked to, when it is no member any more, and when openraft did not take one of its entries
-//! (because no majority had answered for a lease) though it still leads: the term is fenced then, and only a new one helps.
+//! A leader transfers leadership in three cases:
+//! - The node requests it.
+//! - The leader is no longer a member.
+//! - openraft rejected one of its entries, because no quorum had responded for a lease period,
+//!   although it still leads. The term is then fenced, and proposals can resume only in a new one.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,16 +18,17 @@ use warren_model::NodeId;
 use super::config::ChangeError;
 use super::group::{Metrics, ShardGroup};
 
-/// How long the next leader may take to have all entries before it is told to lead without them.
+/// How long to wait for the successor to receive all entries before transferring leadership anyway.
 const FINAL_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long entries that the next leader lacks may take before anything is stopped for it.
+/// How long to wait for the successor to nearly catch up. Proposals continue during this wait.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Entries that the next leader may lack when the term is fenced; or as many as come in a moment.
+/// Number of entries by which the successor may lag when the term is fenced. A busy shard allows
+/// more: as many as were appended since the `LogHistory` sample.
 const SUCCESSOR_LAG_MAX: u64 = 64;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Where a leader's log ended a moment ago. The lag of a far replica of a busy shard is counted in
-/// entries that are on their way to it.
+/// Remembers where the leader's log ended a moment ago. A distant replica of a busy shard always
+/// lags by the entries in flight to it, so its progress is compared with this index.
 #[derive(Debug, Default)]
 pub(super) struct LogHistory {
     sampled_at: Option<Instant>,
@@ -34,14 +37,14 @@ pub(super) struct LogHistory {
 }
 
 impl LogHistory {
-    /// Takes note of the log's last entry, often.
+    /// Samples the last log index. Called on every heartbeat tick.
     pub(super) fn sample(&mut self, last: Option<u64>) {
         let now = Instant::now();
         let since = self.sampled_at.map(|sampled_at| now - sampled_at);
         if since.is_none_or(|since| since >= SAMPLE_INTERVAL) {
             *self = Self {
                 sampled_at: Some(now),
-                // Older ones are of an earlier term.
+                // An older sample belongs to an earlier term.
                 before: self
                     .last
                     .filter(|_| since.is_some_and(|s| s < SAMPLE_INTERVAL * 2)),
@@ -50,20 +53,20 @@ impl LogHistory {
         }
     }
 
-    /// The last entry between one and two moments ago.
+    /// Returns the last log index as of one to two sample intervals ago.
     pub(super) fn before(&self) -> Option<u64> {
         self.before
     }
 }
 
-/// The term in which a node leads, by its metrics.
+/// Returns the term in which node `me` leads, according to its metrics.
 fn elected(metrics: &Metrics, me: NodeId) -> Option<u64> {
     let mine = metrics.vote.committed && metrics.vote.leader_id.node_id == me;
     (metrics.state == ServerState::Leader && mine).then_some(metrics.vote.leader_id.term)
 }
 
 impl ShardGroup {
-    /// Tells the replica of leadership until openraft stops.
+    /// Reports leadership changes to the replica until openraft stops.
     pub(super) async fn watch_leadership(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         loop {
@@ -101,26 +104,28 @@ impl ShardGroup {
             self.with_metrics(|latest| (latest.current_term, latest.running_state.clone().err()));
         self.feed.update_leadership(None, term, None);
         if let Some(failure) = failure.filter(|_| !self.is_stopped()) {
-            tracing::error!(shard = self.shard.0, %failure, "the group of a shard has stopped on this node");
+            tracing::error!(shard = self.shard.0, %failure, "shard group failed and has stopped on this node");
         }
     }
 
-    /// Leads no more in this term, and does what can be done for another to lead: that one first, the most advanced later.
+    /// Fences `term` and transfers leadership until this node no longer leads in it. Tries `to`
+    /// first, then the voter with the longest log.
     async fn hand_over(&self, term: u64, mut to: Option<NodeId>) {
         self.feed.fence(term);
         let timeout = self.config.lease * 3;
         while self.with_metrics(|metrics| elected(metrics, self.me())) == Some(term) {
             let Some(next) = to.take().or_else(|| self.most_advanced()) else {
-                // Alone: nobody can lead in its place.
+                // There is no other voter to take over.
                 return;
             };
             let has_all = self.wait_for_metrics(FINAL_CATCH_UP_TIMEOUT, |metrics| {
                 let lost_leadership = elected(metrics, self.me()) != Some(term);
                 (lost_leadership || replication_lag(metrics, next) == Some(0)).then_some(())
             });
-            // A replica without all entries is refused by the others' logs or waits for them; the others may be quicker.
+            // Proceed even on timeout: a successor that lacks entries either waits for them or
+            // loses the election to a voter with a longer log.
             let _ = has_all.await;
-            tracing::debug!(shard = self.shard.0, term, %next, "handing over");
+            tracing::debug!(shard = self.shard.0, term, %next, "transferring shard leadership");
             if self.raft.trigger().transfer_leader(next).await.is_err() {
                 return;
             }
@@ -133,7 +138,8 @@ impl ShardGroup {
         }
     }
 
-    /// openraft lets a removed leader lead until it is told.
+    /// Steps down if this node was removed. With `StepDownPolicy::Never`, openraft keeps a removed
+    /// leader until it is told to refresh its state.
     async fn resign_if_removed(&self) {
         let (removed, vote, at) = self.with_metrics(|metrics| {
             let removed = !metrics
@@ -144,7 +150,7 @@ impl ShardGroup {
             (removed, metrics.vote, at)
         });
         if removed {
-            // It has stopped if this fails.
+            // Fails only if openraft has stopped.
             let _ = self
                 .raft
                 .trigger()
@@ -153,7 +159,7 @@ impl ShardGroup {
         }
     }
 
-    /// The other voter with the longest log.
+    /// Returns the other voter with the longest log.
     fn most_advanced(&self) -> Option<NodeId> {
         self.with_metrics(|metrics| {
             let matched = |node: &NodeId| {
@@ -168,7 +174,7 @@ impl ShardGroup {
         })
     }
 
-    /// Hands leadership to a voter, and waits until it leads.
+    /// Transfers leadership to the voter `to` and waits until it leads.
     pub(super) async fn transfer(&self, to: NodeId) -> Result<(), ChangeError> {
         let shard = self.shard;
         let (term, votes) = self.with_metrics(|metrics| {
@@ -194,14 +200,14 @@ impl ShardGroup {
         if near.await.is_none() {
             return Err(ChangeError::TimedOut {
                 shard,
-                what: "catching up of the next leader",
+                what: "catch-up of the next leader",
                 waited: CATCH_UP_TIMEOUT,
             });
         }
         if self.handover_term.fetch_max(term, Ordering::AcqRel) < term {
             self.hand_over(term, Some(to)).await;
         }
-        // Elections that follow if it does not come to lead at once.
+        // Allow for further elections in case the successor does not win the first.
         let waited = FINAL_CATCH_UP_TIMEOUT + self.config.lease * 10;
         let leader = self.wait_for_metrics(waited, |metrics| {
             let is_over = metrics.current_term > term && elected(metrics, self.me()) != Some(term);
@@ -221,7 +227,7 @@ impl ShardGroup {
         }
     }
 
-    /// Whether a replica is soon to have all entries.
+    /// Whether a replica is close enough to receive the remaining entries shortly.
     fn is_nearly_caught_up(&self, metrics: &Metrics, node: NodeId) -> bool {
         let (lag, before) = (
             replication_lag(metrics, node),
@@ -242,7 +248,7 @@ impl ShardGroup {
     }
 }
 
-/// Entries that a replica lacks, if this node leads and knows.
+/// Returns the number of entries that a replica lacks, if this node is the leader and tracks it.
 pub(super) fn replication_lag(metrics: &Metrics, node: NodeId) -> Option<u64> {
     let matched = metrics.replication.as_ref()?.get(&node)?.as_ref();
     let has = matched.map_or(0, |id| id.index + 1);

@@ -1,10 +1,12 @@
-//! A shard's state machine as openraft sees it: everything is handed on to the replica.
+//! A shard's openraft state machine, which forwards everything to the `Replica`.
 //!
-//! The replica's state is durable as of its last checkpoint, and that is openraft's snapshot: it is in place, and what is sent to
-//! another node is a view of the newest state. A restart begins at the checkpoint; the log replays what follows.
+//! The replica's last checkpoint serves as openraft's snapshot and stays in place. A lagging node
+//! is sent a scan of the current state instead. After a restart, the replica resumes from its
+//! checkpoint and the log replays the rest.
 //!
-//! Invariant: a checkpoint begins only when the entries that it covers are durable here. The state
-//! points into them, and they may be committed by the other replicas' disks alone.
+//! Invariant: a checkpoint starts only when the entries it covers are durable on this node. The
+//! state refers to data in those entries, and they may have been committed by the other replicas'
+//! disks alone.
 
 use std::io;
 use std::sync::Arc;
@@ -26,7 +28,8 @@ use crate::log::RaftLog;
 use crate::machine::SnapshotData;
 use crate::raft::{EntryPayload, LogId, Member, SnapshotMeta, StoredMembership, TypeConfig};
 
-/// Entries are handed over when they take so many bytes, or when there are no more: a replay gathers no log in memory here.
+/// Entries are passed to the replica once they reach this size or the input ends, so that a replay
+/// does not accumulate the log in memory.
 const FLUSH_BYTES: usize = 4 << 20;
 
 type TypedSnapshot = Snapshot<CommittedLeaderIdOf<TypeConfig>, NodeId, Member, SnapshotData>;
@@ -36,7 +39,8 @@ type TypedSnapshot = Snapshot<CommittedLeaderIdOf<TypeConfig>, NodeId, Member, S
 pub(crate) struct ShardMachine {
     feed: Arc<ReplicaFeed>,
     log: RaftLog,
-    /// Nothing is sent while openraft is built: a snapshot is only asked for by its position then.
+    /// False while openraft is being built. During that time it needs only a snapshot's position,
+    /// not its data.
     running: Arc<AtomicBool>,
 }
 
@@ -49,12 +53,13 @@ impl ShardMachine {
         }
     }
 
-    /// To be set when openraft is built.
+    /// Returns the flag that the caller must set once openraft is built.
     pub(crate) fn running(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.running)
     }
 
-    /// Nothing is applied meanwhile: openraft calls its state machine one call at a time.
+    /// Syncs the applied entries and starts a checkpoint. No entry is applied in between, because
+    /// openraft makes one state machine call at a time.
     async fn begin_checkpoint(&self) -> StartedCheckpoint {
         if let (Some(applied), _) = self.feed.progress()
             && !planted!(CheckpointBeforeSync)
@@ -65,7 +70,7 @@ impl ShardMachine {
     }
 }
 
-/// Entries that were not handed over yet.
+/// Committed entries not yet passed to the replica.
 #[derive(Default)]
 struct ApplyBuffer {
     entries: Vec<Committed>,
@@ -142,10 +147,10 @@ impl RaftStateMachine<TypeConfig> for ShardMachine {
     ) -> Result<(), io::Error> {
         match snapshot {
             SnapshotData::Staged => {}
-            // A snapshot that is durable in place is installed already.
+            // A snapshot that was synced in place needs no installation.
             SnapshotData::Durable => return Ok(()),
             SnapshotData::Scan(_) | SnapshotData::PendingScan(_) | SnapshotData::Received(_) => {
-                return Err(Malformed::new("snapshot", "it was not staged").io());
+                return Err(Malformed::new("snapshot", "data was not staged").io());
             }
         }
         let installed = self.feed.install(meta).map_err(Malformed::io)?;
@@ -175,10 +180,10 @@ impl RaftStateMachine<TypeConfig> for ShardMachine {
 
 type StartedCheckpoint = io::Result<(SnapshotMeta, BoxFuture<'static, Result<(), StorageError>>)>;
 
-/// Waits for a checkpoint that has begun.
+/// Waits for a started checkpoint to become durable.
 pub(crate) struct CheckpointBuilder {
     feed: Arc<ReplicaFeed>,
-    /// In a lock only because openraft wants to share what it never does.
+    /// The mutex exists only because openraft requires `Sync`; it is never contended.
     started: Option<Mutex<StartedCheckpoint>>,
 }
 
@@ -187,7 +192,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
 
     async fn build_snapshot(&mut self) -> Result<TypedSnapshot, io::Error> {
         let Some(started) = self.started.take() else {
-            return Err(Malformed::new("checkpoint", "it was taken twice").io());
+            return Err(Malformed::new("checkpoint", "built twice").io());
         };
         let (meta, durable) = started.into_inner()?;
         durable.await.map_err(io::Error::other)?;

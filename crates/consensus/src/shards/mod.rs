@@ -1,21 +1,26 @@
-//! The groups of the shards: any number of Raft groups on a node, each keeping one shard's state the same on its replicas.
+//! The shard groups: any number of Raft groups per node, each of which replicates one shard's
+//! state. A shard holds the contents of many durable queues.
 //!
 //! # Flow
-//! [`Shards::open`] runs a group on this node over the node's log, with the [`Replica`] that keeps
-//! the shard's state. The replica hears [`Leadership::Leading`] on one node; its owner proposes
-//! entries there ([`Shards::propose`]), openraft replicates them on the transport's Shard class,
-//! and every replica is given them when they are committed (`machine`).
+//! [`Shards::open`] runs a group on the node's log store, with a [`Replica`] that owns the shard's
+//! state. On one node the replica receives [`Leadership::Leading`], and that node proposes entries
+//! with [`Shards::propose`]. openraft replicates them on the transport's `Shard` class, and every
+//! replica receives them once they are committed.
 //!
 //! # Invariants
-//! - All replicas of a shard are given the same entries in the same order, each once, or a view that stands for them.
-//! - A replica hears of leadership in order with its entries: it leads when all entries of earlier terms were given to it.
-//! - Only entries that were checkpointed and released are purged from the log; openraft purges and
-//!   takes snapshots only when told.
-//! - A group whose storage fails stops, alone, and says so in its status.
+//! - All replicas of a shard receive identical entries in identical order, each once, or a snapshot
+//!   that replaces them.
+//! - Leadership changes are ordered with entries: a replica becomes leader only after it has
+//!   received all entries of earlier terms.
+//! - Only entries that the replica has released and checkpointed are purged from the log. openraft
+//!   purges and takes snapshots only on request.
+//! - A group whose storage fails stops without affecting the others, and reports the failure in its
+//!   status.
 //!
 //! # Cost
-//! An entry wakes no task of this module: it is handed to openraft within the call and to the replica within `apply`. It is
-//! copied once when it is encoded for the log, and once for each follower where several are packed into one append.
+//! An entry wakes no task of this module: it is passed to openraft within `propose` and to the
+//! replica within `apply`. It is copied once when encoded for the log, and once per follower if
+//! several entries are packed into one append.
 
 mod ballot;
 mod change;

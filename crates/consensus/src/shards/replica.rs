@@ -1,76 +1,87 @@
-//! The interface between a shard's group and the keeper of the shard's state.
+//! The interface between a shard's Raft group and the owner of the shard's state. The node
+//! implements [`Replica`], and the group calls it.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use warren_model::NodeId;
 use warren_storage::{Scan, StorageError};
 
-/// Keeps one shard's state on this node.
+/// Owns one shard's state on this node.
 ///
-/// Calls return at once: they put messages into a channel of whoever keeps the state. All calls for one shard come in order, also
-/// those whose futures are awaited; a call's effect is that of its place in this order, not of when its future is polled.
+/// Calls must return immediately, typically by sending a message to the task that owns the state.
+/// All calls for one shard are made in order, including those that return futures. A call takes
+/// effect at its position in that order, not when its future is polled.
 pub trait Replica: Send + Sync + 'static {
-    /// The position that the durable state is of: the bytes that the last [`Self::checkpoint`] or [`Self::install`] handed over.
-    /// None: there is no state. Asked when the group is opened, from the task that opens it.
+    /// Returns the position of the durable state, as passed to the last [`Self::checkpoint`] or
+    /// [`Self::install`], or `None` if there is no state. Called by the task that opens the group.
     fn position(&self) -> Result<Option<Bytes>, StorageError>;
 
-    /// Committed entries in order, each once, following what was given before, or the position that the group was opened at.
+    /// Applies committed entries. Each is delivered once and in order, continuing from the previous
+    /// call or from the position at which the group was opened.
     fn apply(&self, entries: Vec<Committed>);
 
-    /// Makes the state durable as of all entries given so far, together with this position. Resolves when it is durable.
+    /// Persists the state as of all entries applied so far, together with `position`. Resolves when
+    /// both are durable.
     fn checkpoint(&self, position: Bytes) -> BoxFuture<'static, Result<(), StorageError>>;
 
-    /// A consistent view of the state as of all entries given so far, as keys and values to be sent to another node.
+    /// Returns a consistent snapshot of the state as of all entries applied so far, as keys and
+    /// values to send to another node.
     fn snapshot(&self) -> BoxFuture<'static, Result<Scan, StorageError>>;
 
-    /// Records of another node's view have come; `first`: forget what was staged before. They are written to storage as they
-    /// come and need not be durable before [`Self::install`]. The state itself stays as it is,
-    /// and may be given entries from before the view until then.
+    /// Stages records of a snapshot from another node. If `first` is true, discards previously
+    /// staged records.
+    ///
+    /// The records are written as they arrive, but need not be durable before [`Self::install`].
+    /// Until then the current state is unaffected, and may still receive entries that precede the
+    /// snapshot.
     fn stage(
         &self,
         records: Vec<(Bytes, Bytes)>,
         first: bool,
     ) -> BoxFuture<'static, Result<(), StorageError>>;
 
-    /// The staged snapshot replaces the state, atomically and durably, with this position. Entries
-    /// given next follow it.
+    /// Atomically and durably replaces the state with the staged snapshot at `position`. Subsequent
+    /// entries follow the snapshot.
     fn install(&self, position: Bytes) -> BoxFuture<'static, Result<(), StorageError>>;
 
-    /// This node is no replica any more: the state goes. Resolves when that is durable, and only
-    /// then does the log go: a node that found a state without the entries behind it would take
-    /// part in elections with what it has. Later calls, if there are any, are for a new replica.
+    /// Deletes the state, because this node is no longer a replica. Any later calls are for a new
+    /// replica.
+    ///
+    /// Resolves when the deletion is durable. Only then is the log removed: a node that restarted
+    /// with state but without the entries after it would join elections with an incomplete log.
     fn delete_state(&self) -> BoxFuture<'static, Result<(), StorageError>>;
 
-    /// The shard's leadership, as this node sees it; in order with [`Self::apply`].
+    /// Reports a change of the shard's leadership, in order with [`Self::apply`].
     fn leadership(&self, leadership: Leadership);
 }
 
 /// A committed entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Committed {
-    /// Its place in the group's log. Indexes grow by one.
+    /// The entry's index in the group's log. Indexes are consecutive.
     pub index: u64,
     /// The term of the leader that wrote it.
     pub term: u64,
-    /// The proposed bytes; shares memory with the log's cache. Empty for entries of the group
-    /// itself.
+    /// The proposed bytes, which share memory with the log's cache. Empty for Raft's own blank and
+    /// membership entries.
     pub payload: Bytes,
 }
 
-/// A shard's leadership, as this node sees it.
+/// A shard's leadership, as seen by this node.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Leadership {
-    /// This node leads in this term and was given all entries of earlier terms: it may propose, and nobody else has since.
+    /// This node is the leader and has applied all entries of earlier terms. It may propose, and no
+    /// other node has proposed since.
     Leading {
         /// The term to propose in.
         term: u64,
     },
-    /// Another node leads, or none that this node knows of. Entries that were proposed here and not
-    /// applied may still be applied, or be lost.
+    /// Another node is the leader, or none is known. Entries proposed here and not yet applied may
+    /// still be applied or may be lost.
     Following {
         /// The newest term that this node knows of.
         term: u64,
-        /// The leader of that term.
+        /// The leader of that term, if known.
         leader: Option<NodeId>,
     },
 }

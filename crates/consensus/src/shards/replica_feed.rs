@@ -1,14 +1,15 @@
-//! The calls to a replica, in one order: entries, leadership, checkpoints, views.
+//! Serialises all calls to a shard's `Replica`: entries, leadership changes, checkpoints and
+//! snapshots.
 //!
-//! Two parties know parts of it: the machine knows which entries are applied, the group's task
-//! knows what openraft says of leadership. The one that learns something says it under one lock, so
-//! that the replica hears "you lead" only behind the own first entry of the term, and "you lead no
-//! more" behind all that was applied before.
+//! The state machine knows which entries are applied, and the group's task knows openraft's
+//! leadership state. Both report here under one lock. The replica therefore receives `Leading` only
+//! after this node's first entry of the term, and `Following` only after all entries applied before
+//! it.
 //!
-//! A term can be **fenced**: this node proposes no more in it, though openraft may still lead. From
-//! that instant the log stores what this node has proposed in it without the payloads (openraft has
-//! taken some that were already on their way), so what was proposed in a term and is applied is
-//! always a beginning of what was proposed, without gaps. A fenced term never leads again.
+//! A term can be **fenced**: this node stops proposing in it, although openraft may still lead.
+//! From then on the log stores this node's proposals of that term without their payloads, since
+//! some may already be on their way to openraft. The applied proposals of a term are thus always a
+//! gap-free prefix of those proposed. A node never leads again in a fenced term.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,42 +28,43 @@ use crate::entry::{LogIdRecord, Malformed, MembershipRecord, VERSION, strip_vers
 use crate::log::AppendGate;
 use crate::raft::{LogId, SnapshotMeta, StoredMembership};
 
-/// Speaks to one replica.
+/// Makes all calls to one replica, in order.
 pub(crate) struct ReplicaFeed {
     me: NodeId,
     replica: Arc<dyn Replica>,
-    /// The term in which the replica was told to lead; 0 for none. Terms begin at 1.
+    /// The term in which the replica was last notified that it leads, or 0 if it does not lead.
+    /// Terms start at 1.
     leading: AtomicU64,
-    /// This node proposes no more in this term and all before it.
+    /// This term and all earlier ones are fenced.
     fenced: AtomicU64,
-    /// Woken when a term was fenced in which openraft may still lead.
+    /// Notified when a term is fenced in which openraft may still lead.
     pub(super) deposed: Notify,
     state: Mutex<FeedState>,
 }
 
-/// The known state of entries and leadership.
+/// The applied position and the leadership, as reported so far.
 struct FeedState {
     position: ShardPosition,
-    /// The last position that is known to be durable.
+    /// The last index covered by a durable checkpoint.
     checkpointed: Option<u64>,
-    /// The newest term of which an entry of this node as leader was applied.
+    /// The newest term in which an entry written by this node as leader was applied.
     own_term: u64,
-    /// The term in which openraft says that this node leads.
+    /// The term in which this node is the leader, according to openraft.
     elected: Option<u64>,
-    /// The newest term, and who leads in it.
+    /// The newest term. `leader` is the leader of that term.
     term: u64,
     leader: Option<NodeId>,
     last_reported: Option<Leadership>,
 }
 
-/// Which entry was applied last, and the membership that was.
+/// The last applied entry and the last applied membership.
 #[derive(Clone, Default)]
 pub(crate) struct ShardPosition {
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
 }
 
-/// A position, archived.
+/// Serializable form of a `ShardPosition`.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 struct PositionRecord {
     applied: Option<LogIdRecord>,
@@ -131,7 +133,7 @@ impl ReplicaFeed {
         }
     }
 
-    /// The term in which the replica was told to lead.
+    /// Returns the term in which the replica was notified that it leads, if it still does.
     pub(crate) fn leading(&self) -> Option<u64> {
         Some(self.leading.load(Ordering::Acquire)).filter(|term| *term > 0)
     }
@@ -145,7 +147,7 @@ impl ReplicaFeed {
         self.state.lock().position.clone()
     }
 
-    /// The index that was applied last, and the last one that a durable checkpoint covers.
+    /// Returns the last applied index and the last index covered by a durable checkpoint.
     pub(crate) fn progress(&self) -> (Option<u64>, Option<u64>) {
         let state = self.state.lock();
         (
@@ -154,7 +156,8 @@ impl ReplicaFeed {
         )
     }
 
-    /// Gives committed entries to the replica. `last` is the id of the last one; `membership` the newest among them.
+    /// Passes committed entries to the replica. `last` is the id of the last entry, and
+    /// `membership` is the newest membership among them.
     pub(crate) fn apply(
         &self,
         entries: Vec<Committed>,
@@ -174,8 +177,8 @@ impl ReplicaFeed {
         }
     }
 
-    /// Takes openraft's view of leadership: the term in which this node leads, if it does; the
-    /// newest term, and who leads in it.
+    /// Records openraft's leadership state: the term in which this node leads, if any, and the
+    /// newest term with its leader.
     pub(crate) fn update_leadership(
         &self,
         elected: Option<u64>,
@@ -187,7 +190,7 @@ impl ReplicaFeed {
         self.notify_replica(&mut state);
     }
 
-    /// Proposes no more in this term.
+    /// Stops this node from proposing in `term`.
     pub(crate) fn fence(&self, term: u64) {
         let mut state = self.state.lock();
         self.fenced.fetch_max(term, Ordering::AcqRel);
@@ -196,7 +199,7 @@ impl ReplicaFeed {
         self.deposed.notify_one();
     }
 
-    /// Tells the replica about leadership if it has changed.
+    /// Notifies the replica if the leadership has changed.
     fn notify_replica(&self, state: &mut FeedState) {
         let leads = state
             .elected
@@ -213,7 +216,8 @@ impl ReplicaFeed {
         }
         if let Some(Leadership::Leading { term: before }) = state.last_reported {
             self.leading.store(0, Ordering::Release);
-            // Entries still on their way to openraft must not be stored behind lost ones.
+            // Fence the old term, so that entries still on their way to openraft are not stored
+            // after lost ones.
             self.fenced.fetch_max(before, Ordering::AcqRel);
             if let Leadership::Leading { term } = current {
                 self.replica
@@ -227,7 +231,7 @@ impl ReplicaFeed {
         self.replica.leadership(current);
     }
 
-    /// Begins a checkpoint of what was applied so far.
+    /// Starts a checkpoint of the entries applied so far.
     pub(crate) fn checkpoint(
         &self,
     ) -> Result<(SnapshotMeta, BoxFuture<'static, Result<(), StorageError>>), Malformed> {
@@ -236,13 +240,13 @@ impl ReplicaFeed {
         Ok((state.position.meta(), self.replica.checkpoint(position)))
     }
 
-    /// A checkpoint that covers this entry is durable.
+    /// Records that a checkpoint covering `last` is durable.
     pub(crate) fn checkpointed(&self, last: Option<LogId>) {
         let mut state = self.state.lock();
         state.checkpointed = state.checkpointed.max(last.map(|id| id.index));
     }
 
-    /// Begins a view of what was applied so far.
+    /// Starts a snapshot of the entries applied so far.
     pub(crate) fn snapshot(
         &self,
     ) -> (SnapshotMeta, BoxFuture<'static, Result<Scan, StorageError>>) {
@@ -250,7 +254,7 @@ impl ReplicaFeed {
         (state.position.meta(), self.replica.snapshot())
     }
 
-    /// Hands over records of another node's view.
+    /// Passes records of a received snapshot to the replica.
     pub(crate) fn stage(
         &self,
         records: Vec<(Bytes, Bytes)>,
@@ -260,7 +264,7 @@ impl ReplicaFeed {
         self.replica.stage(records, first)
     }
 
-    /// Begins to replace the state by what was staged.
+    /// Starts replacing the state with the staged snapshot.
     pub(crate) fn install(
         &self,
         meta: &SnapshotMeta,
@@ -272,7 +276,7 @@ impl ReplicaFeed {
         Ok(self.replica.install(bytes))
     }
 
-    /// Has the state removed.
+    /// Deletes the replica's state.
     pub(crate) fn delete_state(&self) -> BoxFuture<'static, Result<(), StorageError>> {
         self.replica.delete_state()
     }
@@ -287,7 +291,7 @@ mod tests {
     use super::*;
     use crate::raft::{LeaderId, Member, Membership};
 
-    /// Writes down what it is told.
+    /// A replica that records the calls it receives.
     #[derive(Default)]
     struct RecordingReplica(Mutex<Vec<String>>);
 
@@ -376,7 +380,7 @@ mod tests {
         assert_eq!(
             feed.leading(),
             None,
-            "an entry of an earlier life proves nothing"
+            "an entry from before a restart does not imply leadership"
         );
         feed.update_leadership(Some(2), 2, Some(NodeId(1)));
         assert_eq!(
@@ -384,8 +388,12 @@ mod tests {
             ["0 entries", "follow None in 0", "lead 2"]
         );
         feed.update_leadership(Some(2), 2, Some(NodeId(1)));
-        assert_eq!(recorder.take_calls(), [""; 0], "it is told once");
-        // Lost and won again between two looks.
+        assert_eq!(
+            recorder.take_calls(),
+            [""; 0],
+            "leadership is reported only once"
+        );
+        // Leadership was lost and regained between two updates.
         feed.update_leadership(Some(4), 4, Some(NodeId(1)));
         assert_eq!(
             (feed.leading(), recorder.take_calls()),
@@ -419,7 +427,7 @@ mod tests {
             (feed.leading(), recorder.take_calls()),
             (None, vec!["0 entries".into()])
         );
-        // A term that this node led in is fenced when it is lost.
+        // Losing leadership fences the term.
         feed.update_leadership(Some(3), 3, Some(NodeId(1)));
         feed.apply(Vec::new(), LogId::new(leader(3, 1), 2), None);
         assert_eq!(feed.leading(), Some(3));

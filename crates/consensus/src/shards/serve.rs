@@ -1,6 +1,9 @@
-//! The answers of a shard's group to other nodes.
+//! Handles peers' Raft requests to a shard group.
 //!
-//! Calls come from the transport's tasks and return at once; appends reach openraft in the order of their arrival.
+//! The transport's tasks call these functions, which return without waiting. Appends reach openraft
+//! in arrival order. A vote request can be refused before openraft sees it: if it is below the
+//! lower bound of a restored backup, if this replica has just restarted, if the candidate lacks
+//! entries that this replica once held, or if another candidate has the vote for that term.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,7 +25,7 @@ use crate::wire::{
     unpack_single_entry,
 };
 
-/// Serves a request to a shard's group.
+/// Decodes a request and dispatches it to its shard's group.
 pub(crate) fn handle_request(
     find: impl FnOnce(ShardId) -> Option<Arc<ShardGroup>>,
     from: NodeId,
@@ -33,14 +36,14 @@ pub(crate) fn handle_request(
     let (shard, format, request) = match Address::decode_shard_head(&frame.head) {
         Ok(read) => read,
         Err(error) => {
-            tracing::warn!(%from, ?class, %error, "a request to a shard cannot be read");
+            tracing::warn!(%from, ?class, %error, "failed to decode a shard request");
             return reply_to.send(&Reply::Failed(error.to_string()));
         }
     };
     match find(shard) {
         Some(group) => group.serve(from, request, format, frame.bulk, reply_to),
         None => reply_to.send(&Reply::Failed(format!(
-            "shard {} does not run here",
+            "shard {} is not running on this node",
             shard.0
         ))),
     }
@@ -57,7 +60,7 @@ impl ShardGroup {
     ) {
         if self.ended.load(Ordering::Acquire) {
             return reply_to.send(&Reply::Failed(format!(
-                "the group of shard {} has stopped here",
+                "the Raft group of shard {} has stopped on this node",
                 self.shard.0
             )));
         }
@@ -68,7 +71,7 @@ impl ShardGroup {
             return reply_to.send(&refusal);
         }
         let spawn = |rest| drop(self.spawn(rest));
-        // A leader that hands over counts on its lease no more.
+        // A leader that transfers leadership no longer relies on its lease.
         let may_vote =
             |candidacy: &Candidacy| candidacy.transfer || Instant::now() >= self.votes_from;
         let (raft, acker) = (self.raft.clone(), Arc::clone(&self.heartbeat_acker));
@@ -93,16 +96,22 @@ impl ShardGroup {
                 Err(error) => reply_to.send(&Reply::Failed(error.to_string())),
             },
             Request::Vote(candidacy) | Request::PreVote(candidacy) if !may_vote(&candidacy) => {
-                reply_to.send(&Reply::Failed("it has started just now".into()))
+                reply_to.send(&Reply::Failed(
+                    "vote refused: this node has just restarted".into(),
+                ))
             }
             Request::Vote(candidacy) | Request::PreVote(candidacy)
                 if candidacy.last.map(LogId::from) < self.last_cleared =>
             {
-                reply_to.send(&Reply::Failed("the candidate lacks what was here".into()))
+                reply_to.send(&Reply::Failed(
+                    "vote refused: the candidate lacks entries that this replica once held".into(),
+                ))
             }
-            Request::Vote(candidacy) if !self.try_grant_vote(&candidacy) => reply_to.send(
-                &Reply::Failed("it has voted for another in this term".into()),
-            ),
+            Request::Vote(candidacy) if !self.try_grant_vote(&candidacy) => {
+                reply_to.send(&Reply::Failed(
+                    "vote refused: already voted for another candidate in this term".into(),
+                ))
+            }
             Request::Vote(candidacy) => {
                 let vote = serve_raft::vote(raft, acker, candidacy, false);
                 serve_raft::reply_in_order(vote, reply_to, spawn);
@@ -141,9 +150,9 @@ impl ShardGroup {
             | Request::BootstrapPromise { .. }
             | Request::Join { .. }
             | Request::NodeUpCheck
-            | Request::Positions => {
-                reply_to.send(&Reply::Failed("a shard's group has no such request".into()))
-            }
+            | Request::Positions => reply_to.send(&Reply::Failed(
+                "request is not supported by shard groups".into(),
+            )),
         }
     }
 }
@@ -161,7 +170,7 @@ impl ShardGroup {
     }
 }
 
-/// Whether an append was answered as the leader's that this node follows.
+/// Whether the reply to an append accepts its sender as the current leader.
 fn accepts_leader(reply: &Reply) -> bool {
     matches!(
         reply,

@@ -1,49 +1,53 @@
-//! The status of a shard's group, for people and for the placement of replicas.
+//! The status of a shard's group, for operators and for replica placement.
 
 use warren_model::{NodeId, ShardId};
 
-/// A shard's group as this node sees it now. Indexes are None while there is no such entry.
+/// A shard group's current status, as seen by this node. An index is `None` if there is no such
+/// entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardStatus {
     /// The shard.
     pub shard: ShardId,
-    /// The leader, as this node knows.
+    /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// The term in which this node leads and takes proposals.
+    /// The term in which this node leads and accepts proposals, if it does.
     pub leading: Option<u64>,
     /// The newest term that this node knows of.
     pub term: u64,
-    /// The last entry of this node's log.
+    /// The index of the last entry in this node's log.
     pub last_log: Option<u64>,
-    /// When leading: where this log ended a moment ago, a quarter to half of a second. A replica that has that much keeps up, however many entries are on their way.
+    /// On the leader, the last log index as of 0.25 to 0.5 s ago. A replica that has reached it is
+    /// keeping up, however many entries are in flight.
     pub last_log_before: Option<u64>,
-    /// The last entry that is known here to be committed.
+    /// The last index that this node knows to be committed.
     pub committed: Option<u64>,
-    /// The last entry that this node's replica was given.
+    /// The last index passed to this node's replica.
     pub applied: Option<u64>,
-    /// The last entry that a durable checkpoint of this node covers.
+    /// The last index covered by a durable checkpoint on this node.
     pub checkpointed: Option<u64>,
-    /// The last entry that is no longer in this node's log.
+    /// The last index purged from this node's log.
     pub purged: Option<u64>,
-    /// Replicas that vote, in the newest membership that this node knows of.
+    /// The voters in the newest membership that this node knows.
     pub voters: Vec<NodeId>,
-    /// Sets of voters, of each of which a majority is needed: one, or more while a change is under way.
+    /// The voter sets, each of which must provide a majority. There is more than one during a
+    /// membership change.
     pub voter_sets: Vec<Vec<NodeId>>,
     /// Replicas that do not vote.
     pub learners: Vec<NodeId>,
-    /// Whether a change of the replicas is under way: two sets of voters must agree, or the newest set is not committed yet.
+    /// Whether a membership change is in progress: the configuration is joint, or the newest one is
+    /// not committed yet.
     pub changing: bool,
-    /// When leading: how far each replica's log is known to match.
+    /// On the leader, the replication progress of each replica.
     pub replicas: Vec<ReplicaStatus>,
-    /// Why the group has stopped on this node, if it has.
+    /// The reason the group has stopped on this node, if it has.
     pub failure: Option<String>,
 }
 
-/// A replica as its leader sees it.
+/// A replica's progress, as seen by the leader.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaStatus {
     /// The replica's node.
     pub node: NodeId,
-    /// The last entry that is known to be durable there.
+    /// The last index known to be durable on that node.
     pub matched: Option<u64>,
 }

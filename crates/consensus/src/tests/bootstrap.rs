@@ -1,4 +1,5 @@
-//! How clusters begin: once, by all, and never again.
+//! Tests of bootstrap and joining. A cluster is bootstrapped once, and only with all configured
+//! nodes.
 
 use std::time::Duration;
 
@@ -50,7 +51,8 @@ async fn differing_node_lists_prevent_bootstrap() {
     }
 }
 
-/// The node with the least name founds; having lost its data, it must not found again, not even when it starts first.
+/// The node whose name sorts first bootstraps. After losing its data it must not bootstrap again,
+/// even if it starts first.
 #[tokio::test(start_paused = true)]
 async fn wiped_node_rejoins_with_new_id_without_bootstrapping() {
     let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
@@ -65,14 +67,14 @@ async fn wiped_node_rejoins_with_new_id_without_bootstrapping() {
     world.start("b").await;
     assert!(
         !world.at("a").wait_routable(Duration::from_secs(5)).await,
-        "one of three that remember is no majority"
+        "one of the three original members is not a majority"
     );
     assert_eq!(world.at("a").status().cluster, None);
     world.start("c").await;
     world.all_routable().await;
     assert_eq!(world.at("a").status().cluster, Some(cluster));
     assert!(has_queue(world.at("a"), "q"));
-    let members = eventually("the old identity is gone", || {
+    let members = eventually("the old id is removed", || {
         let members = world.at("b").status().members;
         (members.len() == 3 && members.iter().all(|member| member.voter && member.up))
             .then_some(members)
@@ -83,7 +85,7 @@ async fn wiped_node_rejoins_with_new_id_without_bootstrapping() {
             .iter()
             .any(|member| member.node.0 == 11 && member.name == "a")
     );
-    // The new identity counts: with it and one other there is a majority.
+    // The new node votes: it forms a majority with one other node.
     world.kill("c").await;
     declare_ok(world.at("a"), "after").await;
 }
@@ -99,10 +101,16 @@ async fn removed_node_rejoins_after_leader_change() {
         let mut members = world.at(&leader).status().members.into_iter();
         members.find(|member| member.node == node)
     };
-    eventually("it is down", || member(&world).filter(|record| !record.up)).await;
+    eventually("the node is marked down", || {
+        member(&world).filter(|record| !record.up)
+    })
+    .await;
     let forgotten = Command::NodeForgotten { node };
     world.at(&leader).propose(forgotten, TIMEOUT).await.unwrap();
-    eventually("it is removed", || member(&world).is_none().then_some(())).await;
+    eventually("the node is removed", || {
+        member(&world).is_none().then_some(())
+    })
+    .await;
     declare_ok(world.at(&leader), "q").await;
     world.kill(&leader).await;
     world.start(away).await;
@@ -119,10 +127,13 @@ async fn forgotten_node_with_failed_disk_does_not_rejoin() {
     let member = || leader.status().members.into_iter().find(|m| m.node == node);
     world.nodes[failed].disk.fail_syncs(1);
     declare_ok(leader, "q").await;
-    eventually("it is down", || member().filter(|record| !record.up)).await;
+    eventually("the node is marked down", || {
+        member().filter(|record| !record.up)
+    })
+    .await;
     let forgotten = Command::NodeForgotten { node };
     leader.propose(forgotten, TIMEOUT).await.unwrap();
-    eventually("it is removed", || member().is_none().then_some(())).await;
+    eventually("the node is removed", || member().is_none().then_some(())).await;
     for _ in 0..100 {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert!(member().is_none());
@@ -143,10 +154,10 @@ async fn join_is_refused_while_node_with_same_name_is_up() {
             .await
     );
     assert_eq!(world.at("a").status().members.len(), 3);
-    // Once the rightful one is gone for long, its name is free.
+    // The name becomes free once the original node is marked down.
     world.kill("b").await;
     assert!(impostor.at("b").wait_routable(TIMEOUT).await);
-    eventually("it has replaced the other", || {
+    eventually("the new node replaces the old one", || {
         let members = world.at("a").status().members;
         (members.len() == 3
             && members
@@ -198,7 +209,7 @@ async fn at_most_five_nodes_vote() {
         world.start(name).await;
     }
     world.all_routable().await;
-    let members = eventually("five vote", || {
+    let members = eventually("five nodes vote", || {
         let members = world.at("a").status().members;
         let voters = members.iter().filter(|member| member.voter).count();
         (members.len() == 7 && voters == 5 && members.iter().all(|member| member.up))

@@ -1,4 +1,4 @@
-//! Nodes whose disks are older than they were, since a copy was put back.
+//! Tests of nodes whose data was rolled back by restoring a backup.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use warren_storage::memory::Disk;
 use super::world::{MetadataCluster, TIMEOUT, declare_ok, eventually, has_queue, seeds};
 use crate::RollbackStatus;
 
-/// After this an edition has been told that covers all that was written before.
+/// Time after which the peers know a generation that covers all earlier writes.
 const GENERATION_REPORTED: Duration = Duration::from_millis(1200);
-/// After this the others have noticed that a node is gone, and may be linked with it again.
+/// Time after which the peers have noticed that a node is gone and accept a new link from it.
 const LINK_LOSS_NOTICED: Duration = Duration::from_millis(500);
-/// A node that waits for nobody knows within this whether it may take part.
+/// Upper limit of the rollback check's duration when no absent peer has to be awaited.
 const SOON: Duration = Duration::from_millis(200);
-/// How long a node that may know more is waited for.
+/// How long a node waits for an absent peer that may know a later generation.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -25,7 +25,7 @@ impl MetadataCluster {
         self.nodes[name].disk.copy()
     }
 
-    /// Cuts a node's power, puts another disk in its place, and starts it.
+    /// Powers a node off, replaces its disk with `disk`, and starts it.
     async fn restore(&mut self, name: &str, disk: Disk) {
         if self.nodes[name].running.is_some() {
             self.power_off(name).await;
@@ -36,14 +36,14 @@ impl MetadataCluster {
     }
 
     async fn wait_participating(&self, name: &str) {
-        eventually("it takes part", || {
+        eventually("the node participates", || {
             (self.at(name).rollback_status() == RollbackStatus::Participating).then_some(())
         })
         .await;
     }
 
     async fn wait_rolled_back(&self, name: &str, late: bool) {
-        eventually("it knows that its data is older", || {
+        eventually("the node detects the rollback", || {
             (self.at(name).rollback_status() == RollbackStatus::RolledBack { late }).then_some(())
         })
         .await;
@@ -55,7 +55,8 @@ impl MetadataCluster {
     }
 }
 
-/// The node, a leader or not, notices at once, and promises nothing, whatever the others ask of it.
+/// Whether or not it was the leader, the node detects the rollback immediately and serves no Raft
+/// request.
 #[tokio::test(start_paused = true)]
 async fn rolled_back_node_does_not_participate() {
     for victim in NAMES {
@@ -68,7 +69,7 @@ async fn rolled_back_node_does_not_participate() {
         world.restore(victim, copy).await;
         let since = Instant::now();
         let older = RollbackStatus::RolledBack { late: false };
-        eventually("it notices", || {
+        eventually("the node detects the rollback", || {
             (world.at(victim).rollback_status() == older).then_some(())
         })
         .await;
@@ -76,7 +77,7 @@ async fn rolled_back_node_does_not_participate() {
         let others = world.others(victim);
         let leader = world.leader_among(&others).await;
         declare_ok(world.at(&leader), "later").await;
-        // Without its vote there is no majority any more.
+        // Without the rolled-back node's vote, no majority remains.
         world.power_off(&leader).await;
         tokio::time::sleep(TIMEOUT).await;
         let last = others.iter().find(|name| **name != leader).unwrap();
@@ -92,7 +93,7 @@ async fn rolled_back_node_does_not_participate() {
     }
 }
 
-/// Copies that were made at one moment know nothing of each other that they lack.
+/// In backups taken at one moment, no node knows a later generation of another.
 #[tokio::test(start_paused = true)]
 async fn cluster_restores_from_simultaneous_backups() {
     let mut world = MetadataCluster::cluster(&NAMES).await;
@@ -114,7 +115,7 @@ async fn cluster_restores_from_simultaneous_backups() {
     world.assert_equal().await;
 }
 
-/// Two copies of one moment are a majority, and serve until the third node tells them otherwise.
+/// Two simultaneous backups form a majority and serve until the third node exposes the rollback.
 #[tokio::test(start_paused = true)]
 async fn late_detected_rollback_persists_across_restart() {
     let mut world = MetadataCluster::cluster(&NAMES).await;
@@ -143,7 +144,7 @@ async fn late_detected_rollback_persists_across_restart() {
         world.wait_rolled_back(name, true).await;
         world.at(name).revert_generations().await.unwrap();
     }
-    // Their leader's heartbeats go on until it is started again.
+    // The restored nodes' leader keeps sending heartbeats until it is restarted.
     tokio::time::sleep(LINK_LOSS_NOTICED).await;
     for name in ["a", "b"] {
         world.power_off(name).await;
@@ -154,8 +155,8 @@ async fn late_detected_rollback_persists_across_restart() {
     assert_eq!(log_of_c(&world), newer);
 }
 
-/// Two of three that all lost their power at once need not wait for the third: they were in touch
-/// until the end.
+/// After all three nodes lose power at once, two need not wait for the third, because they were
+/// connected until the end.
 #[tokio::test(start_paused = true)]
 async fn restart_needs_only_one_recently_connected_peer() {
     let mut world = MetadataCluster::cluster(&NAMES).await;
@@ -180,8 +181,8 @@ async fn restart_needs_only_one_recently_connected_peer() {
     }
 }
 
-/// A node that was away while the others went on cannot say whether one of them has everything; who
-/// can is waited for, but not for ever.
+/// A node that was absent cannot vouch for another's data. The peer that could is awaited, but only
+/// until the timeout.
 #[tokio::test(start_paused = true)]
 async fn better_informed_peer_is_awaited_until_timeout() {
     let mut world = MetadataCluster::cluster(&NAMES).await;
@@ -204,7 +205,8 @@ async fn better_informed_peer_is_awaited_until_timeout() {
     world.assert_equal().await;
 }
 
-/// Of two, neither goes on without the other: it takes part again, and is sent what it has lost.
+/// A two-node cluster needs both nodes. The rolled-back node accepts the loss, participates again,
+/// and is resent the lost entries.
 #[tokio::test(start_paused = true)]
 async fn accepted_loss_is_repaired_from_peer() {
     for victim in ["a", "b"] {
@@ -214,7 +216,7 @@ async fn accepted_loss_is_repaired_from_peer() {
         declare_ok(world.at("a"), "after").await;
         tokio::time::sleep(GENERATION_REPORTED).await;
         world.restore(victim, copy).await;
-        eventually("it notices", || {
+        eventually("the node detects the rollback", || {
             (world.at(victim).rollback_status() == RollbackStatus::RolledBack { late: false })
                 .then_some(())
         })
@@ -229,8 +231,7 @@ async fn accepted_loss_is_repaired_from_peer() {
     }
 }
 
-/// A restart in order, of one node after the other and with one of them away, costs no time to
-/// speak of.
+/// The rollback check adds no noticeable delay to a rolling restart, even with one node absent.
 #[tokio::test(start_paused = true)]
 async fn rolling_restart_does_not_wait_for_absent_node() {
     let mut world = MetadataCluster::cluster(&NAMES).await;
@@ -252,14 +253,14 @@ async fn rolling_restart_does_not_wait_for_absent_node() {
 }
 
 impl MetadataCluster {
-    /// Puts a copy back that the node knows for one.
+    /// Restores a backup and sets `may_be_copy` on the node.
     async fn restore_flagged(&mut self, name: &str, disk: Disk) {
         self.nodes.get_mut(name).unwrap().may_be_copy = true;
         self.restore(name, disk).await;
     }
 
-    /// A cluster whose leader, first follower and second follower are returned. The second one is
-    /// off, and so has nothing of what follows.
+    /// Returns a cluster and the names of its leader and two followers. The second follower is shut
+    /// down, so it misses all later changes.
     async fn with_one_follower_down() -> (Self, [String; 3]) {
         let mut world = MetadataCluster::cluster(&NAMES).await;
         let leader = world.leader().await;
@@ -270,7 +271,7 @@ impl MetadataCluster {
     }
 }
 
-/// To the two that are there it is as if the power had gone when the copy was made.
+/// To the two nodes present, this looks like a power loss at the time of the backup.
 #[tokio::test(start_paused = true)]
 async fn flagged_backup_waits_indefinitely_for_absent_peer() {
     let (mut world, [victim, informed, other]) = MetadataCluster::with_one_follower_down().await;
@@ -288,8 +289,8 @@ async fn flagged_backup_waits_indefinitely_for_absent_peer() {
     assert!(has_queue(world.at(&other), "after"));
 }
 
-/// No edition shows what this copy lacks. The node that has it is linked with the copy alone, and
-/// would be outvoted by that and the third.
+/// The backup is too recent for generations to detect. The node with the missing entry is connected
+/// only to the restored node, and would be outvoted by that node and the third.
 #[tokio::test(start_paused = true)]
 async fn flagged_recent_backup_does_not_elect_stale_candidate() {
     for victim_leads in [true, false] {
@@ -300,7 +301,7 @@ async fn flagged_recent_backup_does_not_elect_stale_candidate() {
             false => (follower, leader),
         };
         tokio::time::sleep(GENERATION_REPORTED).await;
-        // An edition is counted for this one, and the next only half a second later.
+        // This write starts a generation, and the next one starts only half a second later.
         declare_ok(world.at(&victim), "before").await;
         tokio::time::sleep(SOON / 2).await;
         let copy = world.copy(&victim);
@@ -310,7 +311,8 @@ async fn flagged_recent_backup_does_not_elect_stale_candidate() {
         tokio::time::sleep(LINK_LOSS_NOTICED).await;
         world.net.cut(world.id(&informed), world.id(&other));
         world.restore_flagged(&victim, copy).await;
-        // It answers, and is gone before it can stand for election.
+        // The informed node reports its position and is powered off before it can start an
+        // election.
         world.start(&informed).await;
         world.start(&other).await;
         world.wait_participating(&victim).await;
@@ -328,7 +330,7 @@ async fn flagged_recent_backup_does_not_elect_stale_candidate() {
     }
 }
 
-/// The way out where the awaited node is lost for good.
+/// This is the recovery procedure when the awaited node is permanently lost.
 #[tokio::test(start_paused = true)]
 async fn flagged_backups_resume_when_empty_node_replaces_lost_peer() {
     let mut world = MetadataCluster::cluster(&NAMES).await;
@@ -348,7 +350,7 @@ async fn flagged_backups_resume_when_empty_node_replaces_lost_peer() {
     assert!(has_queue(world.at("c"), "before"));
 }
 
-/// Its own data still names the node.
+/// The restored data still lists the forgotten node as a member.
 #[tokio::test(start_paused = true)]
 async fn flagged_backup_does_not_await_forgotten_node() {
     let mut world = MetadataCluster::cluster(&["a", "b", "c", "d", "e"]).await;
@@ -359,7 +361,7 @@ async fn flagged_backup_does_not_await_forgotten_node() {
         .at("b")
         .propose(Command::NodeForgotten { node }, TIMEOUT);
     forget.await.unwrap();
-    eventually("it is no member", || {
+    eventually("the node is removed", || {
         (world.at("b").status().members.len() == 4).then_some(())
     })
     .await;

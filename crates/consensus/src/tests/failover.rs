@@ -1,4 +1,4 @@
-//! Leaders come and go: by death, and in good order.
+//! Tests of leader changes after a crash and after a graceful shutdown.
 
 use std::time::Duration;
 
@@ -26,14 +26,14 @@ async fn successor_is_elected_when_leader_dies() {
         began.elapsed()
     );
     assert_ne!(world.leader().await, leader);
-    eventually("it is marked down", || {
+    eventually("the old leader is marked down", || {
         (!world.at(&other).table().read().node(old).unwrap().up).then_some(())
     })
     .await;
     world.start(&leader).await;
     assert!(world.at(&leader).wait_routable(TIMEOUT).await);
     assert!(has_queue(world.at(&leader), "before") && has_queue(world.at(&leader), "after"));
-    eventually("it is up again", || {
+    eventually("the old leader is up again", || {
         let record = world.at(&other).table().read().node(old).cloned().unwrap();
         (record.up && record.incarnation.0 == 2).then_some(())
     })
@@ -61,7 +61,7 @@ async fn graceful_leader_shutdown_causes_no_delay() {
         );
         assert!(
             !world.at(&other).table().read().node(old).unwrap().up,
-            "it is marked down at once"
+            "the old leader is marked down immediately"
         );
         let began = Instant::now();
         declare_ok(world.at(&other), &format!("after {leader}")).await;
@@ -72,7 +72,7 @@ async fn graceful_leader_shutdown_causes_no_delay() {
         );
         world.start(&leader).await;
         world.all_routable().await;
-        eventually("it is up again", || {
+        eventually("the old leader is up again", || {
             world
                 .at(&other)
                 .table()

@@ -1,4 +1,5 @@
-//! Leases: nobody routes by a table that lacks what was answered, whatever the network does.
+//! Tests of routing leases. Under any network fault, no node routes with a table that lacks an
+//! acknowledged change.
 
 use std::time::Duration;
 
@@ -25,11 +26,11 @@ async fn partitioned_leader_stops_routing_before_successor_acks() {
         }
         assert!(
             !world.at(&old).may_route(),
-            "round {round}: it routes without {queue}"
+            "round {round}: the old leader routes without {queue}"
         );
         assert!(
             routed_until.is_some(),
-            "it routed for a while after the cut"
+            "the old leader routed for a while after the partition"
         );
         proposal.await.unwrap().unwrap();
         assert!(world.at(&other).wait_routable(TIMEOUT).await);
@@ -40,7 +41,8 @@ async fn partitioned_leader_stops_routing_before_successor_acks() {
     }
 }
 
-/// At every instant: whoever may route has applied everything that was answered anywhere. Nodes are cut off in turn.
+/// At every instant, each node that may route has applied every change acknowledged on any node.
+/// The nodes are partitioned in turn.
 #[tokio::test(start_paused = true)]
 async fn routing_nodes_have_all_acked_changes() {
     let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
@@ -79,13 +81,13 @@ async fn routing_nodes_have_all_acked_changes() {
                 world.net.cut(node, other);
             }
         }
-        // Read first: what is answered later need not be known yet.
+        // Read the index first, since a change acknowledged later need not be applied yet.
         let known = acked.load(std::sync::atomic::Ordering::SeqCst);
         for (name, metadata) in world.running() {
             if metadata.may_route() {
                 assert!(
                     metadata.table().version() >= known,
-                    "{name} routes at {} after {known} was answered",
+                    "{name} routes at {} after {known} was acknowledged",
                     metadata.table().version()
                 );
             } else {
@@ -94,12 +96,18 @@ async fn routing_nodes_have_all_acked_changes() {
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    assert!(stopped > 0, "nobody ever lost a lease: nothing was tested");
+    assert!(
+        stopped > 0,
+        "no node ever lost its lease, so nothing was tested"
+    );
     let mut count = 0;
     for task in tasks {
         count += task.await.unwrap();
     }
-    assert!(count > 300, "only {count} answers: nothing was tested");
+    assert!(
+        count > 300,
+        "only {count} proposals were acknowledged, so nothing was tested"
+    );
     world.net.heal();
     world.revive().await;
     world.assert_equal().await;
@@ -122,7 +130,7 @@ async fn lagging_node_delays_acks_only_until_lease_expires() {
         declare_ok(world.at(&leader), &queue).await;
         assert!(has_queue(world.at(&lagging), &queue));
     }
-    // Cut off, it is waited for once, until its lease has run out.
+    // A partitioned node is awaited only once, until its lease expires.
     world.isolate(&lagging);
     let began = tokio::time::Instant::now();
     declare_ok(world.at(&leader), "first").await;
@@ -136,7 +144,7 @@ async fn lagging_node_delays_acks_only_until_lease_expires() {
         "{:?}",
         began.elapsed()
     );
-    // It routes again only with everything applied.
+    // The node resumes routing only after it has caught up.
     world.net.heal();
     assert!(world.at(&lagging).wait_routable(TIMEOUT).await);
     assert!(has_queue(world.at(&lagging), "second"));
@@ -153,28 +161,34 @@ async fn unresponsive_node_is_marked_down_and_recovers() {
         .unwrap();
     let (id, metadata) = (world.id(&unresponsive), world.at(&unresponsive).clone());
     world.isolate(&unresponsive);
-    eventually("it is marked down", || {
+    eventually("the node is marked down", || {
         (!world.at(&leader).table().read().node(id).unwrap().up).then_some(())
     })
     .await;
     world.net.heal();
-    eventually("it learns so", || metadata.is_marked_down().then_some(())).await;
+    eventually("the node sees that it is marked down", || {
+        metadata.is_marked_down().then_some(())
+    })
+    .await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(
         metadata.is_marked_down() && !metadata.may_route(),
-        "it waits for its owner"
+        "the node stays down until its incarnation is renewed"
     );
     metadata.renew_incarnation(warren_model::Incarnation(2));
-    eventually("it is up", || {
+    eventually("the node is up", || {
         let known = world.at(&leader).table().read().node(id).cloned().unwrap();
         (known.up && known.incarnation.0 == 2).then_some(())
     })
     .await;
-    eventually("it knows", || (!metadata.is_marked_down()).then_some(())).await;
+    eventually("the node sees that it is up", || {
+        (!metadata.is_marked_down()).then_some(())
+    })
+    .await;
     assert!(metadata.wait_routable(TIMEOUT).await);
 }
 
-/// A leader that is cut off hears of nobody; it must not take that for everybody's end.
+/// To a partitioned leader all peers look unresponsive, but it must not mark them down.
 #[tokio::test(start_paused = true)]
 async fn partitioned_leader_marks_no_node_down() {
     let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
@@ -221,7 +235,7 @@ async fn barrier_waits_for_acked_changes() {
             .barrier(Duration::from_secs(1))
             .await
             .is_err(),
-        "cut off, it can know nothing"
+        "a barrier fails on a partitioned node"
     );
     world.net.heal();
     let index = world.at(&cut).barrier(TIMEOUT).await.unwrap();

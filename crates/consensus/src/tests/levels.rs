@@ -1,4 +1,4 @@
-//! Clusters whose nodes are upgraded one after the other.
+//! Tests of feature levels during rolling upgrades.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn level_at(world: &MetadataCluster, name: &str) -> FeatureLevel {
     world.at(name).table().read().level()
 }
 
-/// A cluster whose nodes all run an older release.
+/// Returns a cluster whose nodes all run an older release.
 async fn cluster_on_old_release(names: &[&str]) -> MetadataCluster {
     let mut world = MetadataCluster::new();
     for (at, name) in names.iter().enumerate() {
@@ -59,7 +59,7 @@ async fn feature_level_rises_after_last_upgrade() {
     let mut world = cluster_on_old_release(&names).await;
     for name in ["a", "b"] {
         upgrade(&mut world, name).await;
-        // Time enough for whoever leads to look around many times.
+        // Give the leader many chances to raise the level.
         tokio::time::sleep(SHORT).await;
         for name in names {
             assert_eq!(level_at(&world, name), FeatureLevel::FIRST);
@@ -79,7 +79,7 @@ async fn feature_level_rises_after_last_upgrade() {
     }
     upgrade(&mut world, "c").await;
     for name in names {
-        eventually("the level rises", || {
+        eventually("the feature level is raised", || {
             (level_at(&world, name) == FeatureLevel::NEWEST).then_some(())
         })
         .await;
@@ -125,8 +125,7 @@ async fn node_below_cluster_feature_level_is_refused() {
     assert_eq!(world.at("a").admit(&newer), Ok(()));
 }
 
-/// A node that runs the release before cannot say what it knows of a node's data, and is not waited
-/// for.
+/// A peer on the previous release cannot report data generations, so it is not awaited.
 #[tokio::test(start_paused = true)]
 async fn upgraded_node_participates_immediately() {
     for away in [None, Some("c")] {
@@ -137,11 +136,11 @@ async fn upgraded_node_participates_immediately() {
         for name in ["a", "b"] {
             world.shutdown(name).await;
             world.nodes.get_mut(name).unwrap().max_level = FeatureLevel::NEWEST;
-            // Until the others have noticed, there is no new link.
+            // The peers accept a new link only after noticing that the old one is gone.
             tokio::time::sleep(Duration::from_millis(500)).await;
             let since = Instant::now();
             world.start(name).await;
-            eventually("it takes part", || {
+            eventually("the node participates", || {
                 (world.at(name).rollback_status() == RollbackStatus::Participating).then_some(())
             })
             .await;

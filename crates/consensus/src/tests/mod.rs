@@ -1,4 +1,5 @@
-//! Whole groups in one process, in virtual time, over a network that can be cut.
+//! Tests of the metadata group with several nodes in one process, in virtual time, on a network
+//! that can be partitioned.
 
 mod bootstrap;
 mod editions;

@@ -1,4 +1,5 @@
-//! A network in virtual time: links come up between nodes that know each other, take a while, and can be cut.
+//! A simulated network in virtual time. Links come up between nodes when one lists the other as a
+//! peer. They have a latency and can be partitioned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::Metadata;
 use crate::wire::{ReplySender, Wire};
 
 const LATENCY: Duration = Duration::from_micros(500);
-/// After so long a cut link is noticed.
+/// Time after which a partitioned link is reported as down.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(400);
 
 #[derive(Default)]
@@ -22,20 +23,20 @@ pub(crate) struct Net {
     state: Mutex<State>,
 }
 
-/// Deliveries under way in one direction: when each arrives, over which link.
+/// Deliveries in flight in one direction, each with its arrival time and link number.
 type Queue = mpsc::UnboundedSender<(tokio::time::Instant, u64, Delivery)>;
 
 #[derive(Default)]
 struct State {
     nodes: BTreeMap<NodeId, Peer>,
-    /// Pairs, lesser id first, that nothing passes between.
+    /// Partitioned pairs, lower id first.
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// Pairs that are linked, with the number of the link.
+    /// Connected pairs, with the number of their link.
     links: BTreeMap<(NodeId, NodeId), u64>,
     links_made: u64,
-    /// One queue a direction and class, so that each is ordered.
+    /// One queue per direction and traffic class, so that each is ordered.
     queues: BTreeMap<(NodeId, NodeId, u8), Queue>,
-    /// Added to the latency of what this node gets.
+    /// Extra latency of traffic to each node.
     slow: BTreeMap<NodeId, Duration>,
 }
 
@@ -55,7 +56,7 @@ fn pair(a: NodeId, b: NodeId) -> (NodeId, NodeId) {
 }
 
 impl Net {
-    /// Adds a node that is started on the returned wire.
+    /// Returns the transport on which node `me` is to be started.
     pub(crate) fn wire(self: &Arc<Self>, me: NodeId) -> Arc<dyn Wire> {
         Arc::new(Endpoint {
             net: Arc::clone(self),
@@ -92,7 +93,7 @@ impl Net {
         );
     }
 
-    /// The node's process is gone: nobody is told.
+    /// Removes a stopped node. Its peers notice only after the idle timeout.
     pub(crate) fn remove(self: &Arc<Self>, id: NodeId) {
         let others: Vec<NodeId> = {
             let mut state = self.state.lock();
@@ -118,7 +119,7 @@ impl Net {
         self.state.lock().slow.insert(node, by);
     }
 
-    /// The link is noticed to be gone after a while, unless it is back by then as a newer one.
+    /// Takes the link down after the idle timeout, unless a newer link has replaced it by then.
     fn schedule_link_loss(self: &Arc<Self>, link: (NodeId, NodeId)) {
         let Some(number) = self.state.lock().links.get(&link).copied() else {
             return;
@@ -160,7 +161,7 @@ impl Net {
         }
     }
 
-    /// Links whoever can be linked and is not.
+    /// Connects every pair of nodes that can be connected and is not yet.
     pub(crate) fn relink(self: &Arc<Self>) {
         let mut events = Vec::new();
         {
@@ -295,7 +296,7 @@ impl Wire for Endpoint {
                 biased;
                 frame = tokio::time::timeout(timeout, received) => match frame {
                     Ok(Ok(frame)) => Ok(frame),
-                    // The queue or the answer was dropped: nothing comes before the deadline either.
+                    // The request or its reply was dropped, so wait for the timeout.
                     Ok(Err(_)) => { tokio::time::sleep(timeout).await; Err(RequestError::TimedOut) }
                     Err(_) => Err(RequestError::TimedOut),
                 },

@@ -1,4 +1,4 @@
-//! Proposals: from every node, seen on every node, in order, once.
+//! Tests of proposals: from any node, they are applied on every node, in order and once.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ async fn single_node_bootstraps_and_applies_changes_in_order() {
     .await;
     declare_ok(a, "q").await;
     assert!(has_queue(a, "q"));
-    eventually("it is up", || {
+    eventually("the node is up", || {
         a.status()
             .members
             .iter()
@@ -56,7 +56,7 @@ async fn acked_change_is_visible_on_every_node() {
             );
             assert!(
                 has_queue(metadata, &queue),
-                "{name} lacks {queue} after the answer"
+                "{name} lacks {queue} after the acknowledgement"
             );
             assert!(metadata.table().version() >= proposed.index);
         }
@@ -85,7 +85,7 @@ async fn proposals_apply_in_call_order() {
         for n in 0..1000 {
             futures.push(metadata.propose(declare(&format!("{name}{n}")), TIMEOUT));
         }
-        // Polled backwards: the calls alone count.
+        // Poll in reverse to show that only the call order matters.
         let mut ids = Vec::new();
         for future in futures.into_iter().rev() {
             match future.await.unwrap().outcome {
@@ -119,7 +119,8 @@ async fn burst_is_batched_into_few_entries() {
     assert!(entries < 40, "{entries} entries for 2000 proposals");
 }
 
-/// Proposals are made from all nodes while links break and the leader dies: each is applied once, although many are sent again.
+/// The followers propose while links break and the leader dies. Many proposals are resent, but each
+/// is applied once.
 #[tokio::test(start_paused = true)]
 async fn retried_proposal_is_applied_once() {
     let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
@@ -151,7 +152,7 @@ async fn retried_proposal_is_applied_once() {
         if round == 2 {
             world.kill(&leader).await;
         } else {
-            // The link breaks with requests and answers under way.
+            // Break the links while requests and replies are in flight.
             world.net.cut(NodeId(1), NodeId(2));
             world.net.cut(NodeId(1), NodeId(3));
             tokio::time::sleep(Duration::from_millis(450)).await;
@@ -192,7 +193,9 @@ async fn proposal_times_out_without_quorum() {
     assert!(!has_queue(world.at(&last), "q"));
 }
 
-/// Nodes fall until one is left, a leader or a follower; it is asked for a change at once and again when it knows that it is alone; then the others are back.
+/// Isolates the leader or a follower, and proposes on it twice: immediately, and after it has
+/// noticed the partition. Then heals the network and checks that the refused change was not
+/// applied.
 async fn check_isolated_node_errors(leads: bool) {
     let mut world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let leader = world.leader().await;
@@ -216,7 +219,8 @@ async fn check_isolated_node_errors(leads: bool) {
             .propose(declare(queue), Duration::from_secs(3))
     };
     let early = propose("early").await.unwrap_err();
-    // A follower may have sent it to the leader of before, and a leader has it in its log.
+    // The outcome is unknown: a follower may have sent the proposal to the old leader, and a leader
+    // has appended it.
     assert!(
         matches!(early, ProposeError::TimedOut { .. }),
         "leads: {leads}, {early}"
@@ -249,7 +253,7 @@ async fn isolated_follower_never_applies_refused_proposal() {
 
 #[tokio::test(start_paused = true)]
 async fn follower_does_not_propose_to_unresponsive_leader() {
-    // Leases run out long before anybody is elected.
+    // Make leases expire long before an election starts.
     let world = MetadataCluster::adjusted_cluster(&["a", "b", "c"], |config| {
         config.election_timeout = (Duration::from_secs(5), Duration::from_secs(8));
     })
@@ -257,7 +261,7 @@ async fn follower_does_not_propose_to_unresponsive_leader() {
     let leader = world.leader().await;
     let names = world.names();
     let left = names.iter().find(|name| **name != leader).unwrap();
-    // The links stay, as they do for a while when nodes have died.
+    // Keep the links up, as they stay for a while after a node dies.
     for other in names.iter().filter(|name| *name != left) {
         world
             .net

@@ -1,4 +1,4 @@
-//! Restarts: in any order, after loss of power, and from a snapshot.
+//! Tests of restarts: in any order, after a power loss, and from a snapshot.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ async fn cluster_restarts_in_any_order() {
                 .at(order[0])
                 .wait_routable(Duration::from_secs(10))
                 .await,
-            "alone it must wait"
+            "a single node must wait for a quorum"
         );
         world.start(order[1]).await;
         world.all_routable().await;
@@ -49,8 +49,8 @@ async fn cluster_restarts_in_any_order() {
     world.assert_equal().await;
 }
 
-/// An exchange that is not durable outlives nodes that restart one after the other, or two at once, but not a stop of all, in whatever order and
-/// number they come back.
+/// A non-durable exchange survives a rolling restart and a restart of two nodes at once. It does
+/// not survive a stop of all nodes, regardless of how many return and in which order.
 #[tokio::test(start_paused = true)]
 async fn transient_exchange_is_deleted_only_by_full_restart() {
     let names = ["a", "b", "c"];
@@ -77,7 +77,7 @@ async fn transient_exchange_is_deleted_only_by_full_restart() {
         world.all_routable().await;
         assert!(
             has_exchange(world.at(rest[0]), "fleeting"),
-            "one node was up all the time"
+            "one node stayed up throughout"
         );
         for name in names {
             world.power_off(name).await;
@@ -92,7 +92,7 @@ async fn transient_exchange_is_deleted_only_by_full_restart() {
                 "at {name} without {away}"
             );
         }
-        // An exchange that is declared now stays.
+        // An exchange declared now survives the return of the third node.
         world.at(rest[0]).propose(declare(), TIMEOUT).await.unwrap();
         world.start(away).await;
         world.all_routable().await;
@@ -126,7 +126,7 @@ async fn single_node_keeps_acked_changes_after_power_loss() {
     }
 }
 
-/// The log is purged behind snapshots: a node that was away for long, and one that is new, get a snapshot.
+/// The log is purged after snapshots, so a long-absent node and a new node both need a snapshot.
 #[tokio::test(start_paused = true)]
 async fn node_behind_purged_log_gets_snapshot() {
     let mut world = MetadataCluster::adjusted_cluster(&["a", "b", "c"], |config| {
@@ -163,27 +163,27 @@ async fn node_behind_purged_log_gets_snapshot() {
     assert_eq!(
         world.nodes[&away].hooks.replaced.lock().len(),
         1,
-        "it got a snapshot"
+        "the node installed a snapshot"
     );
     assert!(has_queue(world.at(&away), "early") && has_queue(world.at(&away), "q999"));
     world.assert_equal().await;
-    // The state that it got is durable.
+    // The installed snapshot is durable.
     world.power_off(&away).await;
     world.start(&away).await;
-    // Before it can have heard anything of the others.
+    // Check before the node can have received anything from its peers.
     assert!(has_queue(world.at(&away), "q999"));
     assert!(world.nodes[&away].hooks.replaced.lock().is_empty());
     world.all_routable().await;
-    // A new node joins by snapshot, and votes in the end.
+    // A new node joins through a snapshot and eventually becomes a voter.
     world.create("d", 4, &seeds(&["a", "b", "c"]));
     world.start("d").await;
     assert!(world.at("d").wait_routable(TIMEOUT).await);
     assert_eq!(
         world.nodes["d"].hooks.replaced.lock().len(),
         1,
-        "it got a snapshot"
+        "the node installed a snapshot"
     );
-    eventually("it votes", || {
+    eventually("the new node votes", || {
         world
             .at(&leader)
             .status()

@@ -1,4 +1,5 @@
-//! Nodes of a world: their disks, their processes, and what they have in common.
+//! The fixture for metadata group tests: nodes with simulated disks and a shared network, and
+//! helpers that build commands.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ pub(crate) struct MetadataCluster {
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     incarnation: u64,
-    /// The level that its next start knows.
+    /// The highest feature level that the node supports at its next start.
     pub(crate) max_level: FeatureLevel,
     pub(crate) may_be_copy: bool,
     seeds: Vec<PeerAddress>,
@@ -36,7 +37,7 @@ pub(crate) struct Node {
     pub(crate) hooks: Arc<RecordingHooks>,
 }
 
-/// Remembers the indexes that the hooks were told.
+/// Records the indexes passed to the hooks.
 #[derive(Default)]
 pub(crate) struct RecordingHooks {
     pub(crate) applied: Mutex<Vec<u64>>,
@@ -81,7 +82,8 @@ impl MetadataCluster {
     }
 
     pub(crate) fn adjusted(adjust: fn(&mut Config)) -> Self {
-        // Shows the story with RUST_LOG=warren_consensus=debug; a second test finds it set up.
+        // Set RUST_LOG=warren_consensus=debug to see the logs. This fails harmlessly if another
+        // test has already installed a subscriber.
         drop(
             tracing_subscriber::fmt()
                 .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
@@ -95,7 +97,7 @@ impl MetadataCluster {
         }
     }
 
-    /// A cluster of these nodes, all routable.
+    /// Starts a cluster of these nodes and waits until all may route.
     pub(crate) async fn cluster(names: &[&str]) -> Self {
         Self::adjusted_cluster(names, |_| {}).await
     }
@@ -159,7 +161,7 @@ impl MetadataCluster {
         self.net.relink();
     }
 
-    /// Kills a node's process; the disk keeps what it has.
+    /// Kills a node's process. Its disk keeps unsynced writes.
     pub(crate) async fn kill(&mut self, name: &str) {
         let node = self.nodes.get_mut(name).unwrap();
         self.net.remove(node.id);
@@ -174,14 +176,14 @@ impl MetadataCluster {
         node.running.take().unwrap().stop().await;
     }
 
-    /// Stops a node in good order.
+    /// Shuts a node down gracefully.
     pub(crate) async fn shutdown(&mut self, name: &str) {
         let node = self.nodes.get_mut(name).unwrap();
         node.running.take().unwrap().shutdown().await;
         self.net.remove(node.id);
     }
 
-    /// Cuts a node off from all others.
+    /// Partitions a node from all others.
     pub(crate) fn isolate(&self, name: &str) {
         for other in self.nodes.keys().filter(|other| *other != name) {
             self.net.cut(self.id(name), self.id(other));
@@ -212,7 +214,8 @@ impl MetadataCluster {
         }
     }
 
-    /// Brings nodes up again that were marked down while they were cut off, as their owners would, until all may route.
+    /// Renews the incarnation of each node that was marked down during a partition, as a real node
+    /// would, until all may route.
     pub(crate) async fn revive(&mut self) {
         let until = Instant::now() + TIMEOUT;
         while !self.running().all(|(_, metadata)| metadata.may_route()) {
@@ -251,13 +254,13 @@ impl MetadataCluster {
         }
     }
 
-    /// The name of the node that leads, as all running nodes see it.
+    /// Waits until all running nodes agree on a leader, and returns its name.
     pub(crate) async fn leader(&self) -> String {
         let names: Vec<String> = self.running().map(|(name, _)| name.clone()).collect();
         self.leader_among(&names).await
     }
 
-    /// The name of the node that leads, as these nodes see it.
+    /// Waits until the given nodes agree on a leader among them, and returns its name.
     pub(crate) async fn leader_among(&self, names: &[String]) -> String {
         eventually("all agree on a running leader", || {
             let leaders: Vec<_> = names
@@ -274,9 +277,10 @@ impl MetadataCluster {
         .await
     }
 
-    /// Waits until all running nodes have applied the same, and checks that their tables are equal.
+    /// Waits until all running nodes reach one applied index, and asserts that their tables are
+    /// equal.
     pub(crate) async fn assert_equal(&self) {
-        eventually("all have applied the same", || {
+        eventually("all nodes reach one applied index", || {
             let mut applied: Vec<u64> = self
                 .running()
                 .map(|(_, metadata)| metadata.table().version())
@@ -307,7 +311,7 @@ pub(crate) async fn eventually<T>(description: &str, mut check: impl FnMut() -> 
         }
         assert!(
             Instant::now() < until,
-            "not within {TIMEOUT:?}: {description}"
+            "timed out after {TIMEOUT:?}: {description}"
         );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -338,7 +342,7 @@ pub(crate) fn bind(queue: &str, key: &str) -> Command {
     })
 }
 
-/// The declaration of an exchange that is not durable.
+/// Returns a command that declares a non-durable exchange.
 pub(crate) fn transient_exchange(name: &str) -> Command {
     Command::DeclareExchange(DeclareExchange {
         vhost: "/".into(),
@@ -359,7 +363,7 @@ pub(crate) fn has_queue(metadata: &Metadata, name: &str) -> bool {
     metadata.table().read().queue("/", name).is_some()
 }
 
-/// Declares a queue from a node, which must succeed.
+/// Declares a queue through a node and asserts that it succeeds.
 pub(crate) async fn declare_ok(metadata: &Metadata, name: &str) -> Proposed {
     let proposed = metadata.propose(declare(name), TIMEOUT).await.unwrap();
     assert!(

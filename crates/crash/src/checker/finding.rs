@@ -1,37 +1,38 @@
-//! Findings by class: counts, and the first few in words.
+//! The checker's findings: a count for each class, and descriptions of the first few violations.
 
 use crate::history::Micros;
 
-/// How many findings of a class are kept in words.
+/// Number of violations per class whose descriptions are kept.
 const MAX_EXAMPLES: usize = 10;
 
 /// A class of broker misbehaviour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum FindingClass {
-    /// Confirmed, and never delivered to a consumer that acknowledged it.
+    /// A confirmed message was never delivered and acked.
     Lost,
-    /// Delivered again although it was acknowledged or held by a client that lives, or delivered again without the redelivered flag.
+    /// A message was redelivered while it was acked or unacked on a live connection, or was
+    /// redelivered without the flag.
     Duplicated,
-    /// A publisher's messages in one queue, delivered for the first time in another order than they were published.
+    /// A publisher's messages to one queue were first delivered out of order.
     Reordered,
-    /// Delivered and never published, or with another content, or from another queue.
+    /// A delivered message was never published, was modified, or came from the wrong queue.
     Phantom,
-    /// Refused with basic.nack, and delivered all the same.
+    /// A nacked message was delivered.
     RefusedButApplied,
-    /// Returned as unroutable although its queue exists.
+    /// A message was returned as unroutable although its queue exists.
     Returned,
-    /// A client's connection ended, or its consumer was cancelled, although its node works.
+    /// A connection ended, or a consumer was cancelled, although its node was healthy.
     Dropped,
-    /// Something that the protocol does not allow.
+    /// The broker violated the protocol.
     Broken,
-    /// Something that did not happen within the hang limit.
+    /// An expected event did not occur within the hang limit.
     Hung,
-    /// A node's process ended by itself.
+    /// A node's process exited unexpectedly.
     Died,
 }
 
 impl FindingClass {
-    /// All of them, in the order of reports.
+    /// All classes, in report order.
     pub const ALL: [Self; 10] = [
         Self::Lost,
         Self::Duplicated,
@@ -45,7 +46,7 @@ impl FindingClass {
         Self::Died,
     ];
 
-    /// As in reports and on the command line.
+    /// Returns the name used in reports and on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Lost => "lost",
@@ -62,25 +63,25 @@ impl FindingClass {
     }
 }
 
-/// One class's findings.
+/// The findings of one class.
 #[derive(Debug, Clone, Default)]
 pub struct Tally {
-    /// Violations.
+    /// Number of violations.
     pub violations: u64,
-    /// Findings seen by a client of a node under fault, which was not promised better.
+    /// Number of findings that are tolerated because the client's own node was faulted.
     pub tolerated: u64,
-    /// The first violations: when, and what.
+    /// The time and description of the first violations.
     pub examples: Vec<(Micros, String)>,
 }
 
-/// All findings.
+/// The findings of all classes.
 #[derive(Debug, Clone, Default)]
 pub struct Findings {
     tallies: [Tally; FindingClass::ALL.len()],
 }
 
 impl Findings {
-    /// Counts one; its words are asked for only if they are kept.
+    /// Counts a finding. `describe` is called only if the description is kept.
     pub fn add(
         &mut self,
         class: FindingClass,
@@ -99,17 +100,17 @@ impl Findings {
         }
     }
 
-    /// A class's findings.
+    /// Returns the findings of one class.
     pub fn of(&self, class: FindingClass) -> &Tally {
         &self.tallies[class as usize]
     }
 
-    /// How many violations there are.
+    /// Returns the total number of violations.
     pub fn violations(&self) -> u64 {
         self.tallies.iter().map(|tally| tally.violations).sum()
     }
 
-    /// Adds another round's.
+    /// Adds the findings of another round.
     pub fn merge(&mut self, other: Self) {
         for (mine, theirs) in self.tallies.iter_mut().zip(other.tallies) {
             mine.violations += theirs.violations;

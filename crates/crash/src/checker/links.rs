@@ -1,10 +1,11 @@
-//! Connections: those that ended although their node works, clients that could not come back, and answers that never came.
+//! Checks client connections. It finds connections that ended on a healthy node, clients that could
+//! not reconnect, and publishes that were not confirmed in time.
 
 use super::messages::{node, seconds};
 use super::{CheckLimits, FaultWindows, FindingClass, Findings};
 use crate::history::{CloseReason, ConnectionLog, History, Micros, PublishOutcome, PublisherLog};
 
-/// Judges every client's connections, and every publish's answer.
+/// Checks every client's connections and the confirm of every publish.
 pub(super) fn check(
     history: &History,
     limits: &CheckLimits,
@@ -66,7 +67,7 @@ fn check_connections(
         match &closed.reason {
             CloseReason::ByClient => since = end,
             CloseReason::Lost(why) => {
-                // A client may notice late, never early.
+                // A client can notice a disconnect late, but never early.
                 let tolerated = faults.overlaps(
                     at_node,
                     closed.at.saturating_sub(limits.disconnect_delay),
@@ -86,7 +87,8 @@ fn check_connections(
     check_reconnect_time(client, at_node, since, end, limits, faults, findings);
 }
 
-/// The time that a client spent without a connection, but for what its node's faults explain.
+/// Reports a hang if a client was disconnected for too long, not counting the time during which its
+/// node was faulted.
 fn check_reconnect_time(
     client: &str,
     at_node: usize,
@@ -124,7 +126,7 @@ fn check_confirms(
             PublishOutcome::Unknown => {
                 match &publisher.connections[message.connection as usize].closed {
                     Some(closed) if closed.reason != CloseReason::ByClient => continue,
-                    Some(_) | None => (end, "not answered"),
+                    Some(_) | None => (end, "still unconfirmed"),
                 }
             }
         };

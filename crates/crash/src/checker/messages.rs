@@ -1,4 +1,5 @@
-//! Each message by itself: is it lost, delivered too often, delivered although refused, or never published?
+//! Checks each message individually. It finds messages that were lost, duplicated, delivered
+//! despite a nack, or never published.
 
 use super::{CheckLimits, FaultWindows, FindingClass, Findings};
 use crate::history::{
@@ -6,14 +7,14 @@ use crate::history::{
     UnexpectedDelivery, UnexpectedReason,
 };
 
-/// A delivery, with the consumer that got it.
+/// A delivery with the node and connection that received it.
 struct ReceivedDelivery<'a> {
     delivery: &'a Delivery,
     node: usize,
     connection: &'a ConnectionLog,
 }
 
-/// Judges every message.
+/// Checks every message.
 pub(super) fn check(
     history: &History,
     limits: &CheckLimits,
@@ -57,7 +58,7 @@ pub(super) fn check(
             rest = after;
             checker.check_message(number, seq, message, received);
         }
-        // This publisher's remaining deliveries have numbers that it never came to.
+        // This publisher's remaining deliveries have sequence numbers that it never used.
         let unknown =
             rest.partition_point(|received| usize::from(received.delivery.publisher) <= number);
         checker.report_unpublished(&rest[..unknown]);
@@ -66,7 +67,7 @@ pub(super) fn check(
     checker.report_unpublished(rest);
 }
 
-/// The deliveries of one message, which come first in `all`, and the rest.
+/// Splits `all` into the leading deliveries of one message and the rest.
 fn split<'a, 'b>(
     all: &'a [ReceivedDelivery<'b>],
     publisher: usize,
@@ -106,7 +107,7 @@ impl MessageChecker<'_> {
             self.findings
                 .add(FindingClass::Phantom, false, received.delivery.at, || {
                     format!(
-                        "{} came from {}",
+                        "{} was delivered from {}",
                         name(),
                         self.history.queues[usize::from(received.delivery.queue)]
                     )
@@ -122,7 +123,7 @@ impl MessageChecker<'_> {
                         received.delivery.at,
                         || {
                             format!(
-                                "{}, sent at {}, refused at {}, delivered by {}",
+                                "{}, sent at {}, nacked at {}, delivered by {}",
                                 name(),
                                 seconds(message.sent),
                                 seconds(at),
@@ -134,7 +135,7 @@ impl MessageChecker<'_> {
             }
             PublishOutcome::Returned(at) => {
                 self.findings.add(FindingClass::Returned, false, at, || {
-                    format!("{} reached no queue", name())
+                    format!("{} was returned as unroutable", name())
                 })
             }
             PublishOutcome::Unknown => {}
@@ -142,7 +143,8 @@ impl MessageChecker<'_> {
         self.check_duplicates(&all, &name);
     }
 
-    /// A confirmed message must have been acknowledged by a consumer. That the acknowledgement arrived is given the benefit of doubt.
+    /// Checks that a confirmed message was acked by a consumer. A sent ack is assumed to have
+    /// reached the broker.
     fn check_not_lost(
         &mut self,
         at: Micros,
@@ -200,7 +202,8 @@ impl MessageChecker<'_> {
         }
     }
 
-    /// Whether the consumer had not given the message up by `at`: neither returned it nor lost its connection.
+    /// Returns whether the message still belonged to this consumer at `at`: the consumer had
+    /// neither requeued it nor lost its connection.
     fn still_owns(&self, received: &ReceivedDelivery<'_>, at: Micros) -> bool {
         let requeued =
             matches!(received.delivery.settlement, Settlement::Requeued(when) if when <= at);
@@ -216,7 +219,7 @@ impl MessageChecker<'_> {
         match before.delivery.settlement {
             Settlement::Acked(when) if when <= at => "after it was acknowledged",
             Settlement::Acked(_) | Settlement::Unacked | Settlement::Requeued(_) => {
-                "while it was held"
+                "while it was unacked"
             }
         }
     }
@@ -252,19 +255,19 @@ impl MessageChecker<'_> {
                 let tolerated = self.faults.overlaps(by, at, at);
                 let flag = if *redelivered { "with" } else { "without" };
                 self.findings.add(FindingClass::Duplicated, tolerated, at, || {
-                    format!("a message of round {round}, settled then, from {queue} by {}, {flag} the redelivered flag", node(by))
+                    format!("a message that was settled in round {round} was delivered from {queue} by {}, {flag} the redelivered flag", node(by))
                 });
             }
         }
     }
 }
 
-/// A node's name.
+/// Returns the name of the node with this index.
 pub(super) fn node(index: usize) -> String {
     format!("node{}", index + 1)
 }
 
-/// A time in words.
+/// Formats a time in seconds.
 pub(super) fn seconds(at: Micros) -> String {
     format!("{}.{:03} s", at / 1_000_000, at % 1_000_000 / 1000)
 }

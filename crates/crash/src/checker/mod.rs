@@ -1,15 +1,16 @@
-//! The checker: a round's history in, what the broker did wrong out. Pure.
+//! The checker: a pure function from a round's history to the broker's violations.
 //!
-//! Flow: [`check`] sorts all deliveries by message, judges every message by itself ([`messages`]), every consumer's order ([`order`]),
-//! every connection ([`connections`]), and measures how long each fault held up the clients of the other nodes ([`stalls`]).
+//! [`check`] examines each message ([`messages`]), each consumer's delivery order ([`order`]) and
+//! each connection ([`connections`]). It also measures how long each fault stalled the clients of
+//! other nodes ([`stalls`]).
 //!
-//! Findings count as follows:
-//! - *Lost*, *phantom*, *refused but applied* and *returned* count always.
-//! - *Duplicated*, *reordered* and *dropped* are promised to clients whose own node works. Where a client that is concerned was connected
-//!   to a node under fault at that time, the finding is *excused*: counted apart, and no violation. A node is under fault from the
-//!   fault's begin until [`CheckLimits::grace`] after all nodes routed again.
+//! - *Lost*, *phantom*, *refused but applied* and *returned* findings are always violations.
+//! - *Duplicated*, *reordered* and *dropped* findings are violations only for clients of a healthy
+//!   node. If an affected client was connected to a faulted node, the finding is *tolerated* and
+//!   counted separately. A node is faulted from the start of its fault until [`CheckLimits::grace`]
+//!   after all nodes are ready again.
 //!
-//! Cost: a sort of the deliveries; memory for a reference a delivery.
+//! The cost is one sort of the deliveries, with one reference per delivery in memory.
 
 mod finding;
 mod links;
@@ -26,53 +27,54 @@ pub use stalls::{Stall, percentile};
 
 use crate::history::{FaultLog, History, IncidentKind, Micros, PublishOutcome};
 
-/// A second.
+/// One second in the history's time unit.
 pub const SECOND: Micros = 1_000_000;
 
 /// The checker's time limits.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckLimits {
-    /// A longer wait is a hang.
+    /// Any longer wait counts as a hang.
     pub hang: Micros,
-    /// How long after all nodes routed again a node still counts as under fault: links and leases settle after that.
+    /// How long a node still counts as faulted after all nodes are ready again, while links and
+    /// leases settle.
     pub grace: Micros,
-    /// How much later than the broker a client may notice that its connection is gone.
+    /// How much later than the broker a client may notice that its connection has ended.
     pub disconnect_delay: Micros,
 }
 
-/// The verdict on a round.
+/// The result of checking a round.
 #[derive(Debug, Default)]
 pub struct Verdict {
     /// The findings, by class.
     pub findings: Findings,
     /// The round's counts.
     pub counts: Counts,
-    /// How long each fault held up clients of the other nodes.
+    /// How long each fault stalled the clients of other nodes.
     pub stalls: Vec<Stall>,
 }
 
-/// The counts of a round.
+/// Message and connection counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Messages published.
     pub published: u64,
-    /// Of them confirmed.
+    /// Publishes that were confirmed.
     pub confirmed: u64,
-    /// Of them refused (`basic.nack`).
+    /// Publishes that were nacked.
     pub refused: u64,
-    /// Of them without an answer, since the connection ended.
+    /// Publishes whose connection ended before a confirm.
     pub unknown: u64,
     /// Deliveries.
     pub delivered: u64,
-    /// Of them with the redelivered flag.
+    /// Deliveries with the redelivered flag.
     pub redelivered: u64,
-    /// Deliveries that consumers returned to their queue.
+    /// Deliveries that consumers requeued.
     pub requeued: u64,
     /// Connections that clients opened.
     pub connections: u64,
 }
 
-/// Judges a round.
+/// Checks the history of a round.
 pub fn check(history: &History, limits: &CheckLimits) -> Verdict {
     let faults = FaultWindows {
         faults: &history.faults,
@@ -126,7 +128,7 @@ fn count(history: &History) -> Counts {
     counts
 }
 
-/// When which node was under fault.
+/// The time intervals during which each node was faulted.
 struct FaultWindows<'a> {
     faults: &'a [FaultLog],
     grace: Micros,
@@ -134,13 +136,13 @@ struct FaultWindows<'a> {
 }
 
 impl FaultWindows<'_> {
-    /// Whether the node was under fault at any time from `from` to `until`.
+    /// Returns whether `node` was faulted at any time between `from` and `until`.
     fn overlaps(&self, node: usize, from: Micros, until: Micros) -> bool {
         self.intervals(node)
             .any(|(begin, over)| begin <= until && over >= from)
     }
 
-    /// How much of the time from `from` to `until` no fault of the node explains.
+    /// Returns how much of the time between `from` and `until` the node was not faulted.
     fn fault_free_time(&self, node: usize, from: Micros, until: Micros) -> Micros {
         let (mut at, mut sum) = (from, 0);
         for (begin, over) in self.intervals(node) {
@@ -150,7 +152,7 @@ impl FaultWindows<'_> {
         sum + until.saturating_sub(at)
     }
 
-    /// The node's faults as intervals, by when they began.
+    /// Returns the node's fault intervals, ordered by start time.
     fn intervals(&self, node: usize) -> impl Iterator<Item = (Micros, Micros)> {
         self.faults
             .iter()

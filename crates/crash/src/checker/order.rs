@@ -1,8 +1,10 @@
-//! The order in which a consumer gets a publisher's messages from one queue for the first time.
+//! Checks the order in which a consumer first receives a publisher's messages from one queue.
 //!
-//! A queue may have several consumers, on several nodes, whose clocks of arrival cannot be compared: so each connection's order is judged
-//! by itself, where the messages of one publisher in one queue must come with rising numbers. Redeliveries come late by nature. Messages of
-//! two connections of a publisher have an order only if the earlier was confirmed before the later was sent.
+//! A queue may have consumers on several nodes, whose arrival times are not comparable, so each
+//! consumer connection is checked separately. On one connection, the messages from one publisher
+//! and queue must have increasing sequence numbers. Redeliveries are ignored. Messages from two
+//! connections of a publisher are ordered only if the earlier one was confirmed before the later
+//! one was sent.
 
 use std::collections::HashMap;
 
@@ -10,10 +12,10 @@ use super::messages::{node, seconds};
 use super::{FaultWindows, FindingClass, Findings};
 use crate::history::{ConsumerLog, Delivery, History, Micros, PublishOutcome, Published};
 
-/// The latest message that a consumer's connection got, and when.
+/// The highest sequence number that a consumer connection has received, and when it arrived.
 type Latest = (u64, Micros);
 
-/// Judges every consumer's order.
+/// Checks the delivery order of every consumer.
 pub(super) fn check(history: &History, faults: &FaultWindows<'_>, findings: &mut Findings) {
     for consumer in &history.consumers {
         check_consumer(history, consumer, faults, findings);
@@ -26,7 +28,8 @@ fn check_consumer(
     faults: &FaultWindows<'_>,
     findings: &mut Findings,
 ) {
-    // By the consumer's connection, publisher, queue, and the publisher's connection; and over all connections of the publisher.
+    // Both maps are keyed by consumer connection, publisher and queue. The first also includes the
+    // publisher's connection.
     let mut per_connection: HashMap<(u32, u16, u16, u32), Latest> = HashMap::new();
     let mut per_publisher: HashMap<(u32, u16, u16), Latest> = HashMap::new();
     for delivery in consumer
@@ -48,7 +51,7 @@ fn check_consumer(
             let tolerated = faults.overlaps(consumer.node, *at, delivery.at);
             findings.add(FindingClass::Reordered, tolerated, delivery.at, || {
                 format!(
-                    "message {} of publisher {} from {}: came at {} by {}, after message {seq}, which came at {}",
+                    "message {} of publisher {} from {}: arrived at {} through {}, after message {seq}, which arrived at {}",
                     delivery.seq,
                     delivery.publisher,
                     history.queues[usize::from(delivery.queue)],
@@ -70,7 +73,7 @@ fn check_consumer(
     }
 }
 
-/// Whether the message that came first had to come after this one.
+/// Returns whether the message `seq`, which arrived first, was required to arrive after `delivery`.
 fn must_follow(
     history: &History,
     delivery: &Delivery,
@@ -88,7 +91,8 @@ fn must_follow(
     message.connection == later.connection || confirmed_before
 }
 
-/// The message with this number of the delivery's publisher, if it went to the delivery's queue; anything else is a phantom.
+/// Returns message `seq` of the delivery's publisher, if it was published to the delivery's queue.
+/// Other deliveries are phantoms and are reported elsewhere.
 fn published<'a>(history: &'a History, delivery: &Delivery, seq: u64) -> Option<&'a Published> {
     let publisher = history.publishers.get(usize::from(delivery.publisher))?;
     let message = publisher.messages.get(usize::try_from(seq).ok()?)?;

@@ -1,15 +1,19 @@
-//! How long a fault holds up the clients of the other nodes.
+//! Measures how long each fault stalls the clients of the other nodes.
 //!
-//! Two figures a fault, both over all queues and over the publishers at nodes that are not at fault (which they are until all nodes route
-//! again; there is no grace here): *flow*, from the fault's begin until
-//! in every queue a message that was published after it is confirmed; and *slowest*, the longest that a message published from then until
-//! the next fault waited for its confirm. The second also sees what the way back costs: the node's return, and leaders that move to it.
+//! There are two figures per fault. Both cover all queues, and only publishers on nodes that are
+//! not faulted. Here a node is faulted until all nodes are ready again, without a grace period.
+//!
+//! - *Flow* is the time from the start of the fault until every queue has confirmed a message that
+//!   was published after it.
+//! - *Slowest* is the longest confirm latency of a message published between this fault and the
+//!   next. It includes the cost of recovery, when the node returns and leadership moves back to it.
 
 use super::messages::{node, seconds};
 use super::{CheckLimits, FaultWindows, FindingClass, Findings, SECOND};
 use crate::history::{FaultKind, History, Micros, PublishOutcome, Published};
 
-/// How long after a fault's end messages are counted to it, if no fault comes before.
+/// How long after recovery messages are still attributed to a fault, unless the next fault starts
+/// first.
 const ATTRIBUTION_WINDOW: Micros = 15 * SECOND;
 
 /// The stall that one fault caused for the clients of the other nodes.
@@ -17,15 +21,18 @@ const ATTRIBUTION_WINDOW: Micros = 15 * SECOND;
 pub struct Stall {
     /// The kind of fault.
     pub kind: FaultKind,
-    /// Whether it or the next one was hasty: there may have been no majority for a while.
+    /// Whether this fault overlapped the previous or the next one, so that there may have been no
+    /// majority for a while.
     pub overlapping: bool,
-    /// Until confirmed publishes flowed in every queue; `None` if they never did, or nobody was there to publish.
+    /// Time until every queue confirmed publishes again. `None` if that never happened or no
+    /// publisher was available to measure it.
     pub flow: Option<Micros>,
-    /// The slowest confirm until the next fault.
+    /// The highest confirm latency before the next fault.
     pub slowest: Option<Micros>,
 }
 
-/// Measures every fault; one after which nothing flows within the hang limit is a finding.
+/// Measures the stall of every fault. Reports a hang if a queue confirms nothing within the hang
+/// limit.
 pub(super) fn measure(
     history: &History,
     limits: &CheckLimits,
@@ -55,7 +62,8 @@ pub(super) fn measure(
                 .messages
                 .partition_point(|message| message.sent < fault.begin);
             for message in &publisher.messages[first..] {
-                // Once its own node is at fault, it tells nothing about this one.
+                // Once the publisher's own node is faulted, its latencies no longer reflect this
+                // fault.
                 if faults.overlaps(publisher.node, message.sent, message.sent) {
                     continue;
                 }
@@ -97,7 +105,7 @@ pub(super) fn measure(
     stalls
 }
 
-/// The outcomes of the messages published to a queue since the fault.
+/// The earliest publish to a queue since the fault, and the earliest confirm.
 #[derive(Default)]
 struct QueueProgress {
     attempt: Option<Micros>,
@@ -114,7 +122,7 @@ impl QueueProgress {
     }
 }
 
-/// The value that `percent` of all do not exceed.
+/// Sorts `values` and returns their nearest-rank percentile.
 pub fn percentile(values: &mut [Micros], percent: usize) -> Option<Micros> {
     values.sort_unstable();
     let rank = (values.len() * percent).div_ceil(100).max(1);

@@ -1,4 +1,4 @@
-//! Histories in a few words, for the checker's tests. Times are in milliseconds.
+//! A builder of histories for the checker's tests. Times are in milliseconds.
 
 use super::{CheckLimits, Findings, SECOND, Verdict, check};
 use crate::history::{
@@ -12,7 +12,8 @@ pub(super) const LIMITS: CheckLimits = CheckLimits {
     disconnect_delay: 2 * SECOND,
 };
 
-/// A history of two queues, a publisher at node1, and a consumer at each of node1 and node2, that lasts 200 s.
+/// Builds a 200 s history with two queues, a publisher on node1, and one consumer each on node1 and
+/// node2.
 pub(super) struct HistoryBuilder(pub(super) History);
 
 impl HistoryBuilder {
@@ -41,7 +42,7 @@ impl HistoryBuilder {
         })
     }
 
-    /// Publishes one to q1, with this outcome.
+    /// Publishes a message to q1 with this outcome.
     pub(super) fn publish(mut self, at: u64, outcome: PublishOutcome) -> Self {
         let connection = self.0.publishers[0].connections.len() as u32 - 1;
         self.0.publishers[0].messages.push(Published {
@@ -53,12 +54,13 @@ impl HistoryBuilder {
         self
     }
 
-    /// Publishes one that is confirmed after a millisecond.
+    /// Publishes a message that is confirmed after one millisecond.
     pub(super) fn confirmed(self, at: u64) -> Self {
         self.publish(at, PublishOutcome::Confirmed(ms(at + 1)))
     }
 
-    /// Delivers a message to the consumer's latest connection, for the first time, and acknowledges it after a millisecond.
+    /// Delivers a message for the first time on the consumer's latest connection, and acks it after
+    /// one millisecond.
     pub(super) fn acked(self, consumer: usize, seq: u64, at: u64) -> Self {
         self.deliver(consumer, seq, at, false, Settlement::Acked(ms(at + 1)))
     }
@@ -85,19 +87,19 @@ impl HistoryBuilder {
         self
     }
 
-    /// The consumer's connection ends, and it connects again.
+    /// Ends the consumer's connection at `at` and opens a new one at `reopened_at`.
     pub(super) fn reconnect(mut self, consumer: usize, at: u64, reopened_at: u64) -> Self {
         replace_connection(&mut self.0.consumers[consumer].connections, at, reopened_at);
         self
     }
 
-    /// The publisher's connection ends, and it connects again.
+    /// Ends the publisher's connection at `at` and opens a new one at `reopened_at`.
     pub(super) fn publisher_reconnects(mut self, at: u64, reopened_at: u64) -> Self {
         replace_connection(&mut self.0.publishers[0].connections, at, reopened_at);
         self
     }
 
-    /// A fault of a node.
+    /// Adds a fault on a node.
     pub(super) fn fault(
         mut self,
         kind: FaultKind,

@@ -1,4 +1,5 @@
-//! Planted histories: each class of wrong is found, and what looks like it and is right is not.
+//! Tests the checker with handcrafted histories. Each class of violation must be detected, and
+//! similar but correct behaviour must not be reported.
 
 use super::testing::{HistoryBuilder, ms};
 use super::*;
@@ -7,7 +8,7 @@ use crate::history::{
     UnexpectedReason,
 };
 
-/// The violations by class, without those that there are none of.
+/// Returns the number of violations of each class that has any.
 fn violations(history: &HistoryBuilder) -> Vec<(FindingClass, u64)> {
     let findings = history.findings();
     let of = |class| (class, findings.of(class).violations);
@@ -117,7 +118,7 @@ fn redelivery_while_unacked_is_duplicate_despite_fault_elsewhere() {
     assert!(
         history.findings().of(FindingClass::Duplicated).examples[0]
             .1
-            .ends_with("while it was held")
+            .ends_with("while it was unacked")
     );
 }
 
@@ -332,7 +333,7 @@ fn missing_or_late_confirm_on_open_connection_is_hang() {
     };
     assert_eq!(violations(&late(29_000)), []);
     assert_eq!(violations(&late(31_000)), [(FindingClass::Hung, 1)]);
-    // Its own node stood still meanwhile.
+    // The publisher's own node was paused for part of the time.
     let stopped = late(31_000).fault(FaultKind::Stop, 0, 10, 3_000);
     assert_eq!(violations(&stopped), []);
 }
@@ -359,7 +360,7 @@ fn stall_measures_slowest_queue_on_other_nodes() {
         slowest: Some(ms(470)),
     };
     assert_eq!(verdict.stalls[0], expected);
-    // The publisher's own node: nobody is left to measure it.
+    // The second fault hits the publisher's own node, so no publisher can measure it.
     assert_eq!(
         (verdict.stalls[1].flow, verdict.stalls[1].slowest),
         (None, None)

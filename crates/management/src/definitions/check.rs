@@ -1,7 +1,9 @@
-//! Dry runs: whether all of an import would succeed. It is carried out on a table of its own.
+//! Validates an import by applying it to a scratch routing table. Used for dry runs, and to list
+//! every error of a refused import.
 //!
-//! That table is given what the cluster has of all that the import names. Since it is the same code that carries imports out, only what others change
-//! meanwhile can make an import that passes fail.
+//! The scratch table is seeded with the cluster's current version of each object that the import
+//! refers to. Real imports run the same code, so an import that passes validation can fail only
+//! because of a concurrent change.
 
 use super::refusals::Refusals;
 use crate::CHUNK_SIZE;
@@ -15,11 +17,11 @@ use warren_model::{
 use warren_node::Node;
 use warren_routing::{ApplyOutput, Table};
 
-/// The node that stands for all nodes of the cluster in the table that is tried on.
+/// The node that represents the whole cluster in the scratch table.
 const PLACEHOLDER_NODE: (NodeId, Incarnation) = (NodeId(1), Incarnation(1));
 const SHARD: QueueLocation = QueueLocation::Shard(ShardId(0));
 
-/// Tries definitions, and notes what of them would be refused.
+/// Applies `definitions` to a scratch table and records the refusals.
 pub(super) async fn validate_import(
     node: &Node,
     definitions: &[Definition],
@@ -37,7 +39,8 @@ pub(super) async fn validate_import(
             return;
         }
         if try_import(&mut table, chunk).is_some() {
-            // Nothing of it has come about: one by one they show which are refused.
+            // The whole chunk was rolled back. Apply its definitions one by one to find the refused
+            // ones.
             for definition in chunk {
                 if let Some(refusal) = try_import(&mut table, std::slice::from_ref(definition)) {
                     refusals.add_definition(definition, &refusal);
@@ -48,7 +51,7 @@ pub(super) async fn validate_import(
     }
 }
 
-/// Carries definitions out, all or none; why it was none.
+/// Applies definitions atomically and returns the refusal, if any.
 fn try_import(table: &mut Table, definitions: &[Definition]) -> Option<Refusal> {
     let definitions = definitions
         .iter()
@@ -63,7 +66,7 @@ fn try_import(table: &mut Table, definitions: &[Definition]) -> Option<Refusal> 
     }
 }
 
-/// With a place that the table knows.
+/// Places a queue in the scratch table's only shard.
 fn with_scratch_location(mut definition: Definition) -> Definition {
     if let Definition::Queue(queue) = &mut definition {
         queue.location = SHARD;
@@ -71,7 +74,8 @@ fn with_scratch_location(mut definition: Definition) -> Definition {
     definition
 }
 
-/// Notes virtual hosts that would have more queues than their limit allows. The table that is tried on has not all of their queues, so this is counted here.
+/// Records the virtual hosts that would exceed their queue limit. The scratch table lacks most of
+/// their queues, so this check uses the live table.
 fn check_queue_limits(table: &Table, definitions: &[Definition], refusals: &mut Refusals) {
     for (vhost, _) in table.all_vhost_limits() {
         let Some(limit) = table.effective_vhost_limit(vhost, VhostLimit::MaxQueues) else {
@@ -85,7 +89,7 @@ fn check_queue_limits(table: &Table, definitions: &[Definition], refusals: &mut 
         let existing = table.queue_count_of(vhost);
         if new > 0 && (existing + new) as u64 > limit {
             let reason = format!(
-                "vhost '{vhost}' has {existing} queues, {new} more are given, and its limit is {limit}: raise that first"
+                "vhost '{vhost}' has {existing} queues, the import adds {new}, and its limit is {limit}; raise the limit first"
             );
             refusals.add(reason, None);
         }
@@ -96,7 +100,8 @@ fn apply(table: &mut Table, commands: &[Command]) -> Vec<CommandOutcome> {
     table.apply(table.index() + 1, commands, &mut ApplyOutput::default())
 }
 
-/// Commands that recreate every named object that the cluster has.
+/// Returns the commands that seed the scratch table with the existing objects that `definitions`
+/// refer to.
 async fn seed_commands(node: &Node, definitions: &[Definition]) -> Vec<Command> {
     let mut builder = SeedBuilder {
         node,
@@ -133,7 +138,7 @@ async fn seed_commands(node: &Node, definitions: &[Definition]) -> Vec<Command> 
     for definition in definitions {
         builder.add_referenced(definition).await;
     }
-    // After the queues that are there, whose type does not change any more.
+    // Set the default queue types last, so that they do not change the type of existing queues.
     let table = node.metadata().table().read();
     for vhost in table.vhosts() {
         let details = table.vhost_details(vhost).cloned().unwrap_or_default();
@@ -146,7 +151,7 @@ async fn seed_commands(node: &Node, definitions: &[Definition]) -> Vec<Command> 
     builder.commands
 }
 
-/// The user that a definition is about, if it has to be there.
+/// Returns the user that a definition requires to exist, if any.
 fn required_user(definition: &Definition) -> Option<&str> {
     if let Definition::Permission(permission) = definition {
         Some(&permission.user)
@@ -159,7 +164,7 @@ fn required_user(definition: &Definition) -> Option<&str> {
     }
 }
 
-/// The cluster's own, as commands that make the like.
+/// Collects commands that recreate the cluster's existing objects in the scratch table.
 struct SeedBuilder<'a> {
     node: &'a Node,
     looked_up: usize,
@@ -167,7 +172,7 @@ struct SeedBuilder<'a> {
 }
 
 impl SeedBuilder<'_> {
-    /// The exchanges and queues that a definition names.
+    /// Adds the exchanges and queues that `definition` refers to.
     async fn add_referenced(&mut self, definition: &Definition) {
         if let Definition::Exchange(exchange) = definition {
             self.add_exchange(&exchange.vhost, &exchange.name).await;
@@ -185,7 +190,7 @@ impl SeedBuilder<'_> {
     }
 
     async fn add_exchange(&mut self, vhost: &str, name: &str) {
-        // Built-in exchanges come with the virtual host.
+        // Built-in exchanges are created with the virtual host.
         if !name.is_empty() && !name.starts_with("amq.") {
             let table = self.node.metadata().table().read();
             self.commands

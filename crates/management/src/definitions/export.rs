@@ -1,8 +1,10 @@
-//! The export: of all virtual hosts with users and permissions, or of one virtual host.
+//! Exports the definitions of the whole cluster, including users and permissions, or of one virtual
+//! host.
 //!
-//! As in RabbitMQ, what is there without having been declared (the default exchange, `amq.*` exchanges) and what goes with a connection (exclusive queues)
-//! is left out. The table is read in pieces, so things may change meanwhile; a binding is listed only if both its ends are, or are always there.
-//! Exchanges, queues and bindings, of which there may be many, are written while they are sent.
+//! As in RabbitMQ, built-in exchanges (the default exchange and `amq.*`) and exclusive queues are
+//! omitted. Exchanges, queues and bindings can be numerous, so they are streamed. The routing table
+//! is read in chunks and may change during the export. A binding is therefore exported only if each
+//! of its endpoints was exported or is built in.
 
 use super::put_arguments;
 use crate::bindings::{collect_bindings, put_destination};
@@ -25,7 +27,7 @@ use std::sync::Arc;
 use warren_node::Node;
 use warren_routing::{BindingCopy, BindingFilter};
 
-/// All that the cluster has.
+/// Exports the definitions of the whole cluster.
 pub(crate) async fn export_cluster(
     State(node): NodeState,
     parameters: QueryParams,
@@ -46,14 +48,14 @@ pub(crate) async fn export_cluster(
     Ok((headers, stream_export(node, document, vhosts, true)))
 }
 
-/// Under which name whoever asks wants to save the answer.
+/// Builds the `Content-Disposition` header if the `download` parameter gives a file name.
 fn download_headers(parameters: &QueryParams) -> Result<HeaderMap, Error> {
     let mut headers = HeaderMap::new();
     if let Some(name) = parameters.get("download") {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || " .-_@+()".contains(c);
         if name.is_empty() || !name.chars().all(is_allowed) {
             return Err(Error::bad_request(format!(
-                "'{name}' is no name of a file to download: use letters, digits and .-_@+()"
+                "invalid download file name '{name}': use letters, digits and .-_@+()"
             )));
         }
         let value = HeaderValue::from_str(&format!("attachment; filename=\"{name}\""))
@@ -63,7 +65,7 @@ fn download_headers(parameters: &QueryParams) -> Result<HeaderMap, Error> {
     Ok(headers)
 }
 
-/// All that a virtual host has, without saying which one it is.
+/// Exports the definitions of one virtual host, without its name.
 pub(crate) async fn export_vhost(
     State(node): NodeState,
     PathParams(vhost): PathParams<String>,
@@ -74,12 +76,12 @@ pub(crate) async fn export_vhost(
     Ok((headers, stream_export(node, json!({}), vec![vhost], false)))
 }
 
-/// Whether every virtual host has an exchange of that name from the start.
+/// Returns whether `exchange` names a built-in exchange.
 fn is_built_in(exchange: &str) -> bool {
     exchange.is_empty() || exchange.starts_with("amq.")
 }
 
-/// The definitions of virtual hosts, after what is in `answer` already.
+/// Streams the fields of `document`, followed by the definitions of `vhosts`.
 fn stream_export(
     node: Arc<Node>,
     mut document: Value,
@@ -108,7 +110,7 @@ fn stream_export(
     document["parameters"] = all_parameters.into();
     document["policies"] = all_policies.into();
     let mut prefix = document.to_string();
-    // Lists follow, within the braces.
+    // Remove the closing brace, because more lists follow.
     prefix.pop();
     let mut text = JsonWriter::default();
     text.write_raw(&prefix);
@@ -121,14 +123,14 @@ fn stream_export(
     streamed_response(|sender| export.write(vhosts, sender))
 }
 
-/// An export that is being written.
+/// An export in progress.
 struct Export {
     node: Arc<Node>,
     rows: ExportRows,
     text: JsonWriter,
 }
 
-/// A virtual host, and the names of what is written of it, in order.
+/// A virtual host and the sorted names of its exchanges and queues exported so far.
 struct ExportedVhost {
     name: String,
     exchanges: Vec<String>,
@@ -144,7 +146,7 @@ impl ExportedVhost {
         }
     }
 
-    /// Whether both ends of a binding are written, or always there.
+    /// Returns whether both endpoints of a binding were exported or are built in.
     fn has_endpoints_of(&self, binding: &BindingCopy) -> bool {
         let is_in = |names: &[String], name: &str| {
             let found = names.binary_search_by(|candidate| candidate.as_str().cmp(name));
@@ -196,7 +198,7 @@ impl Export {
         sender.send(&mut self.text).await
     }
 
-    /// Writes the next exchanges; whether there may be more.
+    /// Writes the next chunk of exchanges. Returns whether more may follow.
     fn put_exchanges(&mut self, vhost: &mut ExportedVhost, after: &mut String) -> bool {
         let table = self.node.metadata().table().read();
         let (from, mut visited) = (std::mem::take(after), 0);
@@ -220,7 +222,7 @@ impl Export {
         visited == CHUNK_SIZE
     }
 
-    /// Writes the next queues; whether there may be more.
+    /// Writes the next chunk of queues. Returns whether more may follow.
     fn put_queues(&mut self, vhost: &mut ExportedVhost, after: &mut String) -> bool {
         let table = self.node.metadata().table().read();
         let (from, mut visited) = (std::mem::take(after), 0);
@@ -243,14 +245,14 @@ impl Export {
     }
 }
 
-/// Bindings as they are exported.
+/// Writes bindings in the export format.
 struct ExportRows {
-    /// Whether rows say which virtual host they are of.
+    /// Whether rows include the `vhost` field.
     includes_vhost: bool,
 }
 
 impl ExportRows {
-    /// The fields that all exported rows end with.
+    /// Writes the `arguments` and `vhost` fields with which every exported row ends.
     fn put_common_fields(&self, vhost: &str, arguments: &[u8], fields: &mut impl FieldSink) {
         if arguments.is_empty() {
             fields.put("arguments", || json!({}));

@@ -1,12 +1,17 @@
-//! The import: read, and carried out as one command, so that all of it comes about on every node at once, or nothing.
+//! Imports definitions as a single command, so that an import is applied on every node completely
+//! or not at all.
 //!
-//! Flow: [`read`] makes definitions of the JSON, in an order in which they can succeed; queues get
-//! their places; one command carries all of them through the metadata log. If one is refused, the
-//! table takes back those before it. A dry run tries them on a table of its own ([`check`]) and
-//! says what they would do ([`report`]); so all refusals are told, too. Once begun, an import goes
-//! on though its client leaves. One at a time runs on a node. Entries of people's files that nobody
-//! would miss do not stand in the way ([`skip_definitions`]).
-//! Bounds: the largest body, and [`IMPORTED_QUEUES_MAX`] queues.
+//! 1. The JSON is parsed into definitions in dependency order.
+//! 2. Entries that can safely be left out are skipped (`skip_definitions`).
+//! 3. Queues are assigned their locations.
+//! 4. One command carries all definitions through the metadata log. If one is refused, the routing
+//!    table rolls back the earlier ones.
+//!
+//! A dry run applies the definitions to a scratch table (`validate_import`) and reports their
+//! effects. A refused import is validated in that way too, so that the response lists every error.
+//!
+//! Once started, an import continues even if the client disconnects. A node runs one import at a
+//! time. An import is limited by the body size and to [`IMPORTED_QUEUES_MAX`] queues.
 
 use super::check::validate_import;
 use super::passed_over::skip_definitions;
@@ -28,12 +33,12 @@ use warren_model::{Command, CommandOutcome, Definition};
 use warren_node::Node;
 use warren_node::audit::Actor;
 
-/// How long the cluster may take to commit and apply an import.
+/// Timeout for committing and applying an import.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often places are chosen anew.
+/// Maximum number of attempts, each with newly chosen queue locations.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Imports definitions of the whole cluster.
+/// Imports definitions for the whole cluster.
 pub(crate) async fn import_cluster(
     State(node): NodeState,
     Extension(bounds): Extension<ResourceLimits>,
@@ -100,7 +105,7 @@ async fn run_import(
             result
         });
         task.await
-            .map_err(|_| Error::unavailable("the import was stopped: import again"))??;
+            .map_err(|_| Error::unavailable("the import was interrupted; retry it"))??;
     }
     Ok(match report {
         Some(report) => Json(report).into_response(),
@@ -115,7 +120,7 @@ fn check_queue_count(definitions: &Definitions) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::bad_request(format!(
-        "nothing is imported: {queues} queues are given, and an import may have {IMPORTED_QUEUES_MAX}; divide the file, with the bindings beside their queues"
+        "nothing was imported: the file has {queues} queues, and the limit per import is {IMPORTED_QUEUES_MAX}; split the file, keeping bindings with their queues"
     )))
 }
 
@@ -139,31 +144,32 @@ async fn commit_import(
         let proposed = node.propose_for(&actor, Command::Import { definitions }, IMPORT_TIMEOUT);
         let proposed = proposed.await.map_err(|error| {
             Error::unavailable(if error.changed_nothing() {
-                format!("nothing is imported: {error}")
+                format!("nothing was imported: {error}")
             } else {
-                format!("{error}; whether the definitions are imported is not known: import again, which does no harm")
+                format!("{error}; the import may have been applied; it is safe to retry")
             })
         })?;
         match proposed.outcome {
             CommandOutcome::Refused(refusal) => {
-                // That is the first refusal. All of them are found by trying.
+                // The outcome carries only the first refusal. Validation finds all of them.
                 let mut refusals = Refusals::default();
                 validate_import(node, &all, &mut refusals).await;
                 refusals.into_result()?;
-                // The obstacle has gone meanwhile.
+                // Validation passed, so the cause has disappeared in the meantime.
                 return Err(import_refused(&refusal));
             }
             CommandOutcome::Done | CommandOutcome::Queue { .. } => return Ok(()),
-            // A node that was to have queues has gone down, or other imports left too little room in their entry.
+            // A node chosen for some queues has gone down, or other imports left too little room in
+            // the log entry.
             CommandOutcome::Retry => {}
         }
     }
     Err(Error::unavailable(
-        "nothing is imported, since nodes come and go; import again",
+        "nothing was imported: cluster membership kept changing; retry the import",
     ))
 }
 
-/// Chooses where queues are to live.
+/// Assigns a location to each queue.
 fn place_queues(node: &Node, definitions: &mut [Definition]) -> Result<(), Error> {
     let table = node.metadata().table().read();
     for definition in definitions {
@@ -173,7 +179,7 @@ fn place_queues(node: &Node, definitions: &mut [Definition]) -> Result<(), Error
         let location = node.locate_new_queue(&table, queue);
         queue.location = location.ok_or_else(|| {
             Error::unavailable(format!(
-                "nothing is imported, since no node is up that could take queue '{}' in vhost '{}'",
+                "nothing was imported: no running node can host queue '{}' in vhost '{}'",
                 queue.name, queue.vhost
             ))
         })?;

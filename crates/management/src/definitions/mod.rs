@@ -1,8 +1,10 @@
-//! Definitions as RabbitMQ exports and imports them: one JSON object of lists.
+//! Export and import of definitions in RabbitMQ's format: one JSON object with a list for each kind
+//! of object.
 //!
-//! JSON has fewer types than field tables. Where `arguments` would not come back as they were declared, an export carries them a second time, as AMQP's own
-//! bytes in base64 under [`EXACT_ARGUMENTS_FIELD`]: RabbitMQ passes over it, and here it is what an import takes, so that bindings keep their identity and AMQP clients
-//! can redeclare and unbind with the types that they have always used.
+//! JSON has fewer types than AMQP field tables. If `arguments` would not survive the round trip, an
+//! export also includes their AMQP encoding, in base64, under `arguments_table`. RabbitMQ ignores
+//! that field, and Warren's import prefers it. Bindings thus keep their identity, and AMQP clients
+//! can redeclare and unbind with their original types.
 
 mod check;
 pub(crate) mod export;
@@ -21,22 +23,22 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use warren_model::Refusal;
 
-/// The field with the arguments' exact form.
+/// The field that holds the exact AMQP encoding of the arguments.
 const EXACT_ARGUMENTS_FIELD: &str = "arguments_table";
 
-/// An import that is refused as a whole.
+/// Builds the error for an import that was refused as a whole.
 fn import_refused(refusal: &Refusal) -> Error {
-    Error::bad_request(format!("nothing is imported, since {}", refusal.text))
+    Error::bad_request(format!("nothing was imported: {}", refusal.text))
 }
 
-/// Raw field table entries after a round trip through JSON text.
+/// Converts raw field table entries to JSON as it would be parsed back from text.
 fn json_after_round_trip(entries: &[u8]) -> Value {
     let json = arguments::to_json(entries);
-    // Numbers with a point may come back a little off.
+    // Floating-point numbers may change slightly in the round trip.
     serde_json::from_str(&json.to_string()).unwrap_or(json)
 }
 
-/// Adds arguments to a row, exactly.
+/// Adds `arguments` to a row, together with their exact encoding if JSON cannot represent them.
 fn put_arguments(row: &mut Value, entries: &[u8]) {
     let json = json_after_round_trip(entries);
     let back = json
@@ -48,7 +50,7 @@ fn put_arguments(row: &mut Value, entries: &[u8]) {
     row["arguments"] = json;
 }
 
-/// Reads arguments, in their exact form if it is given.
+/// Parses a row's arguments, preferring the exact encoding if it is present.
 fn arguments(body: &JsonBody) -> Result<Vec<u8>, Error> {
     let Some(exact) = body.optional_str(EXACT_ARGUMENTS_FIELD)? else {
         return body.arguments();
@@ -58,13 +60,13 @@ fn arguments(body: &JsonBody) -> Result<Vec<u8>, Error> {
     })?;
     if let Err(error) = warren_protocol::Table::parse(&entries) {
         return Err(Error::bad_request(format!(
-            "{EXACT_ARGUMENTS_FIELD} is no field table: {error}"
+            "{EXACT_ARGUMENTS_FIELD} is not a valid field table: {error}"
         )));
     }
     match body.0.get("arguments") {
         Some(json_arguments) if *json_arguments != json_after_round_trip(&entries) => {
             Err(Error::bad_request(format!(
-                "arguments and {EXACT_ARGUMENTS_FIELD} differ: whoever changes arguments takes {EXACT_ARGUMENTS_FIELD} away"
+                "arguments and {EXACT_ARGUMENTS_FIELD} differ; remove {EXACT_ARGUMENTS_FIELD} when editing arguments"
             )))
         }
         Some(_) | None => Ok(entries),

@@ -1,18 +1,21 @@
-//! `rabbitmqctl export_definitions` writes some objects as lists of pairs, `[["max-length", 5]]`:
-//! the values of global parameters, and before RabbitMQ 4 the definitions of operator policies.
+//! Converts lists of pairs in an import back to JSON objects.
+//!
+//! `rabbitmqctl export_definitions` writes some objects as lists such as `[["max-length", 5]]`: the
+//! values of global parameters and, before RabbitMQ 4, the definitions of operator policies.
 
 use crate::limits::parse_pair;
 use crate::policies::OPERATOR_COMPONENT;
 use serde_json::{Map, Value};
 
-/// Makes objects of them again.
+/// Replaces the lists of pairs in `file` with objects.
 pub(super) fn restore_objects(file: &mut Map<String, Value>) {
     for row in rows(file, "parameters") {
         if row["component"] == OPERATOR_COMPONENT {
             restore(row.pointer_mut("/value/definition"));
         }
     }
-    // Exports over HTTP name their product. In them, and in people's own files, a list is meant.
+    // HTTP exports include `product_name`. In those, and in hand-written files, a list really is a
+    // list.
     if file.contains_key("rabbit_version") && !file.contains_key("product_name") {
         for row in rows(file, "global_parameters") {
             restore(row.get_mut("value"));
@@ -20,7 +23,8 @@ pub(super) fn restore_objects(file: &mut Map<String, Value>) {
     }
 }
 
-/// The rows of a list; none if it is no list.
+/// Returns the entries of the top-level list `list`, or an empty slice if it is missing or not an
+/// array.
 pub(super) fn rows<'a>(file: &'a mut Map<String, Value>, list: &str) -> &'a mut [Value] {
     let rows = file.get_mut(list).and_then(Value::as_array_mut);
     rows.map(Vec::as_mut_slice).unwrap_or_default()

@@ -1,12 +1,17 @@
-//! Definitions that an import passes over, so that files come in as people have them, and again and
-//! again.
+//! Skips the parts of an import that cannot be applied and are safe to omit, so that real-world
+//! files import unedited and repeatedly.
 //!
-//! Flow: after the file is read and before anything is refused, objects that exist already with
-//! other properties are taken out of the import, and so are those that could not come about and
-//! harm nobody: streams, queues and exchanges of plugins' types, the broker's own exchanges, and
-//! bindings of which an end is missing. Each is named, but for the broker's own, which are there as
-//! they should be. A definition in a virtual host that does not exist is left in, and so refused.
-//! Parts of rows are passed over before the file is read: [`skip_unsupported_fields`].
+//! `skip_definitions` runs after parsing and before validation. It removes:
+//!
+//! - objects that already exist with different properties;
+//! - streams, and queues and exchanges of plugin types;
+//! - bindings with a missing endpoint;
+//! - built-in exchanges and implicit bindings.
+//!
+//! Every skipped object is reported, except for the built-in ones, which already exist. A
+//! definition in a virtual host that does not exist is kept, so that the import is refused.
+//!
+//! `skip_unsupported_fields` runs before parsing and handles individual fields.
 
 use super::pairs::rows;
 use super::read::Definitions;
@@ -21,34 +26,35 @@ use warren_node::Node;
 use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{Table, is_predeclared};
 
-/// The name prefix of the broker's own exchanges.
+/// The name prefix of built-in exchanges.
 const BUILT_IN_PREFIX: &str = "amq.";
-/// The prefix of plugins' exchange types. An unknown type without it is misspelt, and refused.
+/// The prefix of plugin exchange types. An unknown type without it is a typo and is refused.
 const PLUGIN_TYPE_PREFIX: &str = "x-";
 const QUEUE_TYPE: &str = "x-queue-type";
 const STREAM: &str = "stream";
 const MQTT: &str = "rabbit_mqtt_qos0_queue";
 const MD5: &str = "rabbit_password_hashing_md5";
 
-/// Whether a definition stays in the import.
+/// The decision on whether a definition stays in the import.
 enum SkipDecision {
     Keep,
-    /// It is there without having been declared.
+    /// The object exists implicitly, so it is skipped without a report.
     BuiltIn,
-    /// Why it is passed over.
+    /// The definition is skipped and reported with this reason.
     Skip(String),
 }
 
-/// Objects that an import brings and later parts of it may need.
+/// The objects defined so far by the import, on which later definitions may depend.
 #[derive(Default)]
 struct ImportedObjects {
     vhosts: HashSet<String>,
-    /// By virtual host.
+    /// Exchange names by virtual host.
     exchanges: HashMap<String, HashSet<String>>,
     queues: HashMap<String, HashSet<String>>,
 }
 
-/// Takes out of a file's rows what would have them refused; returns the objects, each with a note.
+/// Removes or rewrites the fields that would cause an entry to be refused. Returns each affected
+/// object with a note for the report.
 pub(super) fn skip_unsupported_fields(
     table: &Table,
     file: &mut Map<String, Json>,
@@ -61,8 +67,7 @@ pub(super) fn skip_unsupported_fields(
             if let Some(kind) = vhost.pointer_mut(pointer).filter(|kind| **kind == STREAM) {
                 *kind = UNSET.into();
                 if stream_vhosts.insert(name.clone()) {
-                    let reason =
-                        "its default queue type is not taken over: there are no streams here";
+                    let reason = "default queue type not imported: streams are not supported";
                     dropped.push((format!("vhost '{name}'"), reason.to_owned()));
                 }
             }
@@ -94,32 +99,32 @@ pub(super) fn skip_unsupported_fields(
         if user["hashing_algorithm"] != MD5 || !user["password_hash"].is_string() {
             continue;
         }
-        // A password that was set after the first import must outlive the second.
+        // A password set after the first import must survive a repeated import.
         let name = name(user, "name");
         let existing = table.user(&name).filter(|u| !u.password_hash.is_empty());
         let (mut kept, consequence) = match existing {
             Some(existing) => (
                 users::user_json(table, existing),
-                "it keeps the password that it has",
+                "the user keeps the current password",
             ),
             None => (
                 serde_json::json!({"password_hash": ""}),
-                "it has no password until one is set",
+                "the user has no password until one is set",
             ),
         };
         for key in ["password_hash", "hashing_algorithm"] {
             user[key] = kept[key].take();
         }
-        let reason = format!("its MD5 hash is not taken over: {consequence}");
+        let reason = format!("MD5 password hash not imported: {consequence}");
         dropped.push((format!("user '{name}'"), reason));
     }
     dropped
 }
 
-/// Takes out of an import what is passed over, and names it.
+/// Removes the definitions to be skipped and records them in `definitions.dropped`.
 pub(super) async fn skip_definitions(node: &Node, definitions: &mut Definitions) {
     let mut imported = ImportedObjects::default();
-    // Users come before all that is taken out, so the places of their passwords stay right.
+    // Users precede all skippable definitions, so the indexes in `passwords` stay valid.
     let mut kept = Vec::with_capacity(definitions.all.len());
     let mut rest = std::mem::take(&mut definitions.all).into_iter().peekable();
     while rest.peek().is_some() {
@@ -158,7 +163,7 @@ impl ImportedObjects {
             return SkipDecision::Keep;
         }
         if let Some(kind) = unsupported_kind(definition) {
-            return SkipDecision::Skip(format!("not taken over: there are no {kind} here"));
+            return SkipDecision::Skip(format!("not imported: {kind} are not supported"));
         }
         let by_vhost = if let Definition::Queue(_) = definition {
             &mut self.queues
@@ -169,7 +174,7 @@ impl ImportedObjects {
             &mut self.exchanges
         };
         if let Some(refusal) = table.find_conflict(definition) {
-            return SkipDecision::Skip(format!("stays as it is: {}", refusal.text));
+            return SkipDecision::Skip(format!("left unchanged: {}", refusal.text));
         }
         let names = by_vhost.entry(vhost.clone()).or_default();
         names.insert(name.clone());
@@ -204,13 +209,15 @@ impl ImportedObjects {
         };
         if source.is_empty() {
             return SkipDecision::Skip(
-                "not taken over: the default exchange takes no bindings".into(),
+                "not imported: the default exchange cannot have explicit bindings".into(),
             );
         }
         if has_exchange(source) && has_destination {
             return SkipDecision::Keep;
         }
-        SkipDecision::Skip("not taken over: an end of it is missing, or a connection's own".into())
+        SkipDecision::Skip(
+            "not imported: the source or destination is missing or is an exclusive queue".into(),
+        )
     }
 
     fn has_vhost(&self, table: &Table, name: &str) -> bool {
@@ -218,19 +225,19 @@ impl ImportedObjects {
     }
 }
 
-/// The kind of object that a definition is of, if RabbitMQ has it and Warren does not.
+/// Returns a plural description of the object's type if RabbitMQ supports it and Warren does not.
 fn unsupported_kind(definition: &Definition) -> Option<String> {
     if let Definition::Exchange(DeclareExchange { kind, .. }) = definition {
         let is_unsupported =
             kind.starts_with(PLUGIN_TYPE_PREFIX) && !EXCHANGE_TYPES.contains(&kind.as_str());
-        return is_unsupported.then(|| format!("exchanges of the type {kind}"));
+        return is_unsupported.then(|| format!("exchanges of type {kind}"));
     }
     let Definition::Queue(queue) = definition else {
         return None;
     };
     let arguments = FieldTable::parse(&queue.arguments).unwrap_or_default();
     let has_type = |kind: &str| matches!(arguments.get(QUEUE_TYPE), Some(Value::LongStr(value)) if value == kind.as_bytes());
-    let kinds = [(STREAM, "streams"), (MQTT, "queues of MQTT")];
+    let kinds = [(STREAM, "streams"), (MQTT, "MQTT queues")];
     let found = kinds.into_iter().find(|(kind, _)| has_type(kind));
     found.map(|(_, description)| description.to_owned())
 }

@@ -1,9 +1,9 @@
-//! An import's definitions, read from JSON; invalid ones are named and passed over, so that all of
-//! them can be told.
+//! Parses the JSON of an import into definitions. An invalid entry is recorded and parsing
+//! continues, so that all errors are reported together.
 //!
-//! An entry that has no equivalent here (whatever a list of another name holds) is not dropped in
-//! silence: it is refused, unless the request says that it is to be ignored. RabbitMQ's notes on
-//! itself among the global parameters are passed over, and told in the report.
+//! Entries with no equivalent in Warren (any list with an unknown name) are never dropped silently:
+//! they are refused unless the request lists them in `ignore`. Global parameters that describe the
+//! exporting RabbitMQ cluster are skipped and listed in the report.
 
 use super::passed_over::skip_unsupported_fields;
 use super::refusals::Refusals;
@@ -26,7 +26,7 @@ use warren_model::command::{
 use warren_model::{Command, Definition, ShardId};
 use warren_node::Node;
 
-/// Lists that an import of one virtual host has no use for.
+/// Lists that do not apply to an import into one virtual host.
 const CLUSTER_WIDE: [&str; 5] = [
     "topic_permissions",
     "users",
@@ -34,34 +34,35 @@ const CLUSTER_WIDE: [&str; 5] = [
     "permissions",
     "global_parameters",
 ];
-/// The other lists.
+/// Lists whose entries belong to a virtual host.
 const PER_VHOST: [&str; 5] = ["exchanges", "queues", "bindings", "policies", "parameters"];
-/// Lists of which RabbitMQ's exports of one virtual host say in each row which one it was.
+/// Lists whose entries name the source virtual host even in RabbitMQ's single-vhost exports.
 const LISTS_WITH_SOURCE_VHOST: [&str; 2] = ["policies", "parameters"];
-/// Global parameters with which RabbitMQ notes what a cluster is, and no other one. Its name is another matter: that is given, and moves with the definitions.
+/// Global parameters that describe one specific RabbitMQ cluster. The cluster name is not among
+/// them: users set it, and it moves with the definitions.
 const CLUSTER_IDENTITY_PARAMETERS: [&str; 2] = ["internal_cluster_id", "cluster_tags"];
 
-/// Definitions to be imported, in an order in which they can succeed.
+/// The definitions to import, in dependency order.
 #[derive(Debug, Default)]
 pub(super) struct Definitions {
-    /// Queues have no place yet.
+    /// The definitions. Queue locations are placeholders until the import is committed.
     pub(super) all: Vec<Definition>,
-    /// Passwords that users are to be given, by their place among all.
+    /// Plaintext passwords, each with the index of its user in `all`.
     pub(super) passwords: Vec<(usize, String)>,
-    /// Objects of which something cannot be kept, each with a note for the report.
+    /// Objects that were skipped completely or in part, each with a note for the report.
     pub(super) dropped: Vec<(String, String)>,
 }
 
 struct ImportParser<'a> {
     lists: serde_json::Map<String, Value>,
-    /// The virtual host that all belongs to, if the path says so.
+    /// The target virtual host, if the path names one.
     vhost: Option<&'a str>,
-    /// The kinds of entry that have no equivalent, with their counts.
+    /// The number of entries in each unsupported list.
     unsupported: BTreeMap<String, usize>,
     refusals: Refusals,
 }
 
-/// Reads definitions, and notes what cannot be read; of `ignored` lists nothing is looked at.
+/// Parses an import and records its errors. Lists named in `ignored` are not read.
 pub(super) fn parse_definitions(
     node: &Arc<Node>,
     body: JsonBody,
@@ -88,7 +89,7 @@ pub(super) fn parse_definitions(
         dropped: skip_unsupported_fields(&node.metadata().table().read(), &mut parser.lists),
         ..Definitions::default()
     };
-    // Last, so that they do not stand in the way of what is imported.
+    // Limits are applied last, so that they do not block the import's own objects.
     let mut limits = definitions.add_vhosts(&mut parser);
     limits.extend(definitions.add_users(&mut parser, node));
     let all = &mut definitions.all;
@@ -111,7 +112,7 @@ pub(super) fn parse_definitions(
         parse_exchange(body).map(Definition::Exchange)
     });
     parser.add(all, "queues", |body| {
-        // Its place is chosen when it is declared.
+        // The real location is chosen when the import is committed.
         let declare =
             parse_queue(body)?.to_declaration(QueueLocation::Shard(ShardId(0)), node.own_session());
         Ok(Definition::Queue(declare))
@@ -123,7 +124,7 @@ pub(super) fn parse_definitions(
         let is_cluster_identity = CLUSTER_IDENTITY_PARAMETERS.contains(&name.as_str());
         let global = Definition::GlobalParameter { name, value };
         if is_cluster_identity {
-            let dropped = (global.to_string(), "not taken over".to_owned());
+            let dropped = (global.to_string(), "not imported".to_owned());
             definitions.dropped.push(dropped);
         } else {
             all.push(global);
@@ -147,7 +148,7 @@ pub(super) fn parse_definitions(
     (definitions, parser.finish(ignored))
 }
 
-/// The definitions made by commands that each set something.
+/// Converts commands that each set one value into definitions.
 fn commands_to_definitions(
     commands: impl IntoIterator<Item = Command>,
 ) -> impl Iterator<Item = Definition> {
@@ -156,7 +157,7 @@ fn commands_to_definitions(
 }
 
 impl Definitions {
-    /// Each user, and whether it will be an administrator who can log in.
+    /// Returns each user's name and whether that user will be an administrator who can log in.
     pub(super) fn users(&self) -> impl Iterator<Item = (&str, bool)> {
         let with_password = self.users_with_password();
         self.all
@@ -172,15 +173,15 @@ impl Definitions {
             })
     }
 
-    /// Which of all are users that are given a password. It is hashed only once nothing speaks
-    /// against the import.
+    /// Returns the indexes in `all` of users with a non-empty plaintext password. Passwords are
+    /// hashed only after the import has passed its checks.
     pub(super) fn users_with_password(&self) -> BTreeSet<usize> {
         let passwords = self.passwords.iter();
         let passwords = passwords.filter(|(_, password)| !password.is_empty());
         passwords.map(|(index, _)| *index).collect()
     }
 
-    /// Returns what sets the limits that the rows name.
+    /// Adds the virtual hosts and returns the commands that set their limits.
     fn add_vhosts(&mut self, parser: &mut ImportParser<'_>) -> Vec<Command> {
         let vhosts = parser.parse_list("vhosts", |body| {
             let name = name_field(body)?;
@@ -198,7 +199,7 @@ impl Definitions {
         all
     }
 
-    /// Returns what sets the limits that the rows name.
+    /// Adds the users and returns the commands that set their limits.
     fn add_users(&mut self, parser: &mut ImportParser<'_>, node: &Arc<Node>) -> Vec<Command> {
         let users = parser.parse_list("users", |body| {
             let (user, password) = parse_user_entry(node, body)?;
@@ -219,21 +220,21 @@ impl Definitions {
 }
 
 impl ImportParser<'_> {
-    /// Refuses a file that is something else, such as a saved error. `{}` is taken, as RabbitMQ
-    /// takes it: templates begin so.
+    /// Refuses a file that is not a definitions export, such as a saved error response. `{}` is
+    /// accepted, as in RabbitMQ, because templates start out empty.
     fn check_has_lists(&mut self) {
         let mut known = CLUSTER_WIDE.iter().chain(&PER_VHOST);
         if !self.lists.is_empty() && !known.any(|list| self.lists.contains_key(*list)) {
             let found: Vec<&str> = self.lists.keys().take(5).map(String::as_str).collect();
             let reason = format!(
-                "these are no definitions: there is no list such as queues or users, but {}",
+                "not a definitions file: expected lists such as queues or users, found {}",
                 found.join(", ")
             );
             self.refusals.add(reason, None);
         }
     }
 
-    /// Adds what each item of a list defines.
+    /// Parses each entry of `list` and appends the definitions to `to`.
     fn add(
         &mut self,
         to: &mut Vec<Definition>,
@@ -243,7 +244,7 @@ impl ImportParser<'_> {
         to.extend(self.parse_list(list, read));
     }
 
-    /// Reads each item of a list, which may be left out.
+    /// Parses each entry of an optional list, recording the invalid ones.
     fn parse_list<T>(
         &mut self,
         list: &str,
@@ -283,7 +284,7 @@ impl ImportParser<'_> {
         all
     }
 
-    /// Puts an item into the virtual host that all belongs to, if there is one.
+    /// Assigns an entry to the target virtual host, if there is one.
     fn put_in_vhost(&self, list: &str, item: &mut JsonBody) -> Result<(), Error> {
         if let Some(vhost) = self.vhost {
             let fields = &mut item.0;
@@ -299,7 +300,7 @@ impl ImportParser<'_> {
         Ok(())
     }
 
-    /// Notes a list that has no equivalent, and takes it away.
+    /// Removes an unsupported list and records its length.
     fn record_unsupported(&mut self, name: &str) {
         if let Some(Value::Array(items)) = self.lists.remove(name)
             && !items.is_empty()
@@ -308,7 +309,7 @@ impl ImportParser<'_> {
         }
     }
 
-    /// Refuses what was left out, too, but for what may be.
+    /// Refuses the unsupported lists that are not in `ignored`, and returns all refusals.
     fn finish(mut self, ignored: &[&str]) -> Refusals {
         let names: Vec<String> = self.lists.keys().cloned().collect();
         for name in names {
@@ -324,7 +325,7 @@ impl ImportParser<'_> {
             texts.join(separator)
         };
         let reason = format!(
-            "there is no equivalent here of: {}; to import the rest, add ?ignore={}",
+            "unsupported definitions: {}; to import the rest, add ?ignore={}",
             list(&|(name, count)| format!("{name} ({count})"), ", "),
             list(&|(name, _)| name.clone(), ","),
         );
@@ -333,8 +334,8 @@ impl ImportParser<'_> {
     }
 }
 
-/// The names of a row's object, for finding it in a large file: ` (queue 'orders', vhost 'shop')`.
-/// Nothing if it does not say.
+/// Formats the names in an entry so that it can be found in a large file, such as
+/// ` (queue 'orders', vhost 'shop')`. Returns an empty string if it has none.
 fn describe_entry(list: &str, row: &JsonBody) -> String {
     let name_label = match list {
         "vhosts" => "vhost",
@@ -362,7 +363,8 @@ fn describe_entry(list: &str, row: &JsonBody) -> String {
     format!(" ({})", parts.join(", "))
 }
 
-/// How definitions call what a row describes, if others may need it.
+/// Returns an entry's object as `Definition` displays it, if other definitions can depend on that
+/// object.
 fn object_label(list: &str, row: &JsonBody) -> Option<String> {
     let text = |key| row.0.get(key).and_then(Value::as_str);
     let (name, vhost) = (text("name")?, text("vhost"));
@@ -385,8 +387,8 @@ fn checked_name(body: &JsonBody, key: &str) -> Result<String, Error> {
     Ok(name.to_owned())
 }
 
-/// A virtual host's details in a row. RabbitMQ puts them beside the name, under `metadata`, or
-/// both.
+/// Parses a virtual host's metadata. RabbitMQ exports it next to the name, under `metadata`, or in
+/// both places.
 fn parse_vhost_metadata(vhost: &str, body: &JsonBody) -> Result<Vec<Definition>, Error> {
     let mut merged = body.0.clone();
     if let Some(Value::Object(metadata)) = body.0.get("metadata") {

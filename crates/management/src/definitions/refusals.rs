@@ -1,26 +1,26 @@
-//! An import's refusals: all of them, up to a bound, so that one look is enough to mend a file.
+//! Collects the errors of an import, up to a limit, so that a file can be fixed in one pass.
 //!
-//! A definition that is refused only because it needs something that is refused itself, as a
-//! binding to a refused queue, is not told besides.
+//! A definition that fails only because it depends on a refused one, such as a binding to a refused
+//! queue, is not reported.
 
 use crate::error::Error;
 use std::collections::BTreeSet;
 use warren_model::command::{Binding, Destination, Permission, TopicPermission};
 use warren_model::{Definition, Refusal};
 
-/// So many refusals are told.
+/// Maximum number of reported errors.
 const REPORTED_MAX: usize = 100;
 
-/// Reasons why an import cannot come about; none so far.
+/// The reasons why an import is refused. Empty if none has been found.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     reasons: Vec<String>,
-    /// The refused objects, as definitions are called in texts.
+    /// The refused objects, as `Definition` displays them.
     objects: BTreeSet<String>,
 }
 
 impl Refusals {
-    /// Notes a reason, and what is refused for it, if others may need that.
+    /// Records a reason, and the refused object if other definitions can depend on it.
     pub(super) fn add(&mut self, reason: String, object: Option<String>) {
         if !self.is_full() {
             self.reasons.push(reason);
@@ -28,14 +28,14 @@ impl Refusals {
         }
     }
 
-    /// Notes that a definition is refused, unless it is because of another one that is.
+    /// Records a refused definition, unless it depends on an object that was already refused.
     pub(super) fn add_definition(&mut self, definition: &Definition, refusal: &Refusal) {
         if !dependencies(definition).any(|object| self.objects.contains(&object)) {
             self.add(refusal.text.clone(), Some(definition.to_string()));
         }
     }
 
-    /// Whether no more are told.
+    /// Returns whether the limit on reported errors is reached.
     pub(super) fn is_full(&self) -> bool {
         self.reasons.len() >= REPORTED_MAX
     }
@@ -44,22 +44,22 @@ impl Refusals {
         self.reasons.is_empty()
     }
 
-    /// The error that tells all of them, one a line, if there are any.
+    /// Returns an error that lists the reasons, one per line, or `Ok` if there are none.
     pub(super) fn into_result(self) -> Result<(), Error> {
         let count = match self.reasons.len() {
             0 => return Ok(()),
             1 => String::new(),
-            REPORTED_MAX => format!("{REPORTED_MAX} things in it are refused, and maybe more:\n"),
-            count => format!("{count} things in it are refused:\n"),
+            REPORTED_MAX => format!("{REPORTED_MAX} or more entries were refused:\n"),
+            count => format!("{count} entries were refused:\n"),
         };
         let all = self.reasons.join("\n");
         Err(Error::bad_request(format!(
-            "nothing is imported, since {count}{all}"
+            "nothing was imported: {count}{all}"
         )))
     }
 }
 
-/// How definitions call what another one needs.
+/// Returns the objects that a definition depends on, as `Definition` displays them.
 fn dependencies(definition: &Definition) -> impl Iterator<Item = String> {
     let user = |name: &str| format!("user '{name}'");
     let exchange = |name: &str, vhost: &str| format!("exchange '{name}' in vhost '{vhost}'");

@@ -1,5 +1,5 @@
-//! The report of a dry run: how much of each kind is given, made and changed, which users are
-//! changed, and which parts are kept without having an effect here.
+//! Builds the report of an import or dry run: how many objects of each kind are listed, created and
+//! changed, which users change, and which parts have no effect.
 
 use super::read::Definitions;
 use crate::effects::without_effect;
@@ -11,7 +11,7 @@ use warren_model::command::User;
 use warren_node::Node;
 use warren_routing::ImportEffect;
 
-/// Kinds of objects, in the order of a report.
+/// The kinds of objects, in report order.
 const KINDS: [&str; 11] = [
     "vhosts",
     "users",
@@ -35,7 +35,7 @@ fn kind(definition: &Definition) -> &'static str {
         Definition::Exchange(_) => "exchanges",
         Definition::Queue(_) => "queues",
         Definition::Binding(_) => "bindings",
-        // RabbitMQ's exports have operator policies among the parameters.
+        // RabbitMQ's exports list operator policies under `parameters`.
         Definition::Policy(policy) if policy.operator => "parameters",
         Definition::Policy(_) => "policies",
         Definition::Parameter { parameter, .. } if parameter.component == vhosts::COMPONENT => {
@@ -47,12 +47,12 @@ fn kind(definition: &Definition) -> &'static str {
     }
 }
 
-/// Whether it only takes a limit away that a parameter does not name.
+/// Returns whether a definition only clears a limit that a `vhost-limits` parameter omits.
 fn only_clears_limit(definition: &Definition) -> bool {
     matches!(definition, Definition::VhostLimit { value: None, .. })
 }
 
-/// The report of an import that has not been carried out yet.
+/// Builds the report. Must be called before the import is applied.
 pub(super) async fn build_report(node: &Node, definitions: &Definitions) -> Value {
     let mut counts: BTreeMap<&str, [u64; 3]> = BTreeMap::new();
     let mut changed_vhosts = BTreeSet::new();
@@ -82,7 +82,7 @@ pub(super) async fn build_report(node: &Node, definitions: &Definitions) -> Valu
                 }
                 match (effect, metadata_vhost) {
                     (ImportEffect::Unchanged, _) => {}
-                    // One that comes new is counted as such.
+                    // A new virtual host is already counted as created.
                     (ImportEffect::Create | ImportEffect::Update, Some(vhost)) => {
                         let is_changed = table.vhost_exists(vhost) && changed_vhosts.insert(vhost);
                         *changed += u64::from(is_changed);
@@ -115,7 +115,8 @@ pub(super) async fn build_report(node: &Node, definitions: &Definitions) -> Valu
     report.into()
 }
 
-/// The virtual host of which a definition says something: that belongs to it.
+/// Returns the virtual host whose metadata a definition sets. Such a definition counts as part of
+/// that virtual host.
 fn vhost_of_metadata(definition: &Definition) -> Option<&str> {
     if let Definition::VhostDetails { vhost, .. } = definition {
         Some(vhost)
@@ -128,8 +129,8 @@ fn vhost_of_metadata(definition: &Definition) -> Option<&str> {
     }
 }
 
-/// The fields of a user that change. A password that is given is taken for a new one: it is
-/// compared with none.
+/// Returns the fields of a user that change. A plaintext password always counts as a change,
+/// because it is not checked against the stored hash.
 fn changed_user_fields(before: &User, after: &User, new_password: bool) -> Vec<&'static str> {
     let new_password = new_password || before.password_hash != after.password_hash;
     let password = new_password.then_some("password");

@@ -1,11 +1,12 @@
-//! Rows of lists that may be long, described field by field, so that no list is ever in memory as values.
+//! Writes long lists field by field, so that a list is never held in memory as JSON values.
 //!
-//! Flow: a list's source ([`RowSource`]) describes its items to whoever takes their fields ([`FieldSink`]).
-//! If they are to be sorted, that is [`SortKeys`] first, which keeps what they are sorted by
-//! ([`Listing::select_page`]); then [`JsonWriter`] writes the rows that are shown, a page at once and a whole
-//! list while it is sent ([`Listing::respond`]). A value that nobody wants is not made.
-//! Cost: a list takes memory for its items, and a sorted one for the values that it is sorted by.
-//! Sorting takes long, so it is done on a thread that serves nobody.
+//! A `RowSource` describes its items to a `FieldSink`. For a sorted list, `Listing::select_page`
+//! first uses the `SortKeys` sink, which keeps only the values to sort by. `Listing::respond` then
+//! writes the selected rows with `JsonWriter`: a page in one piece, and a whole list as a stream.
+//! Fields that the sink does not want are never computed.
+//!
+//! A list uses memory for its items and, if sorted, for their sort keys. Sorting is slow, so it
+//! runs on a blocking thread.
 
 use super::{Listing, Selection, compare, field_at_path, select_paths};
 use crate::CHUNK_SIZE;
@@ -23,30 +24,31 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// About what a row takes as text.
+/// Approximate size of a row as JSON.
 const ROW_BYTES: usize = 384;
-/// A thread that nobody else wants comes back within this.
+/// A task that yields on an idle thread is resumed within this time.
 const IDLE_YIELD_MAX: Duration = Duration::from_micros(100);
-/// How long an answer rests after a piece, at least, while others want the thread: a list of 100,000 queues takes some 200 pieces.
+/// Minimum pause after each chunk while other tasks need the thread. A list of 100,000 queues has
+/// about 200 chunks.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// And how many times as long as it had to wait for the thread, which is longer the more there is to do: whoever asks for all queues again and again
-/// slows a node that has no processor time to spare by a twentieth at most.
+/// The pause as a multiple of the time spent waiting for the thread, which grows with the load. A
+/// client that lists all queues repeatedly thus slows a CPU-bound node by at most 5%.
 const BACKOFF_FACTOR: u32 = 10;
-/// No longer than this: a whole list comes within seconds, however busy the node is.
+/// Maximum pause, so that a whole list arrives within seconds even from a busy node.
 const BACKOFF_MAX: Duration = Duration::from_millis(50);
 
-/// Takes the fields of rows.
+/// Receives the fields of rows.
 pub(crate) trait FieldSink {
-    /// Begins the row of an item, by its place among those that are described.
+    /// Starts a row. `item` is the item's index in the slice being described.
     fn begin_row(&mut self, item: usize);
 
-    /// Whether a field is of any use.
+    /// Returns whether the sink uses the field `name`.
     fn wants(&self, name: &str) -> bool;
 
-    /// A field of the row. Its name is one of ours, that needs no escaping.
+    /// Adds a field to the current row. `name` must not need JSON escaping.
     fn put<T: Serialize>(&mut self, name: &str, value: impl FnOnce() -> T);
 
-    /// All fields of an object.
+    /// Adds all fields of a JSON object to the current row.
     fn put_all(&mut self, object: Value) {
         if let Value::Object(fields) = object {
             for (name, value) in fields {
@@ -56,17 +58,17 @@ pub(crate) trait FieldSink {
     }
 }
 
-/// The source of a list's rows.
+/// Produces the rows of a list.
 pub(crate) trait RowSource: Send + Sync + 'static {
-    /// The item that a row is made of.
+    /// The item from which a row is produced.
     type Item: Send + Sync + 'static;
 
-    /// Describes items, [`CHUNK_SIZE`] at most, without those that are gone by now.
+    /// Writes the rows of at most `CHUNK_SIZE` items, skipping items that no longer exist.
     fn write_rows(&self, items: &[Self::Item], fields: &mut impl FieldSink);
 }
 
-/// The part of a field that a path (`a.b` stands for the field `b` within `a`) asks for, as a path
-/// within that; an empty one: all of it.
+/// Returns the remainder of `path` below the field `name`, or `None` if the path selects another
+/// field. `a.b` denotes the field `b` within `a`. An empty remainder selects the whole field.
 fn subpath<'a>(path: &'a str, name: &str) -> Option<&'a str> {
     let rest = path.strip_prefix(name)?;
     if rest.is_empty() {
@@ -80,32 +82,32 @@ fn is_on_any_path(paths: &[String], name: &str) -> bool {
     paths.iter().any(|path| subpath(path, name).is_some())
 }
 
-/// Rows as JSON, and what stands around them.
+/// Serializes rows, and the text around them, as JSON.
 #[derive(Default)]
 pub(crate) struct JsonWriter {
-    /// Paths of the fields that are asked for; none: all of them.
+    /// Paths of the requested fields. Empty means all fields.
     columns: Vec<String>,
     buffer: Vec<u8>,
-    /// Rows of the list that is being written.
+    /// Number of rows written to the current list.
     rows: usize,
-    /// Fields of the row that is being written; none between rows.
+    /// Number of fields written to the current row, or `None` between rows.
     fields: Option<usize>,
 }
 
 impl JsonWriter {
-    /// Rows of the list so far.
+    /// Returns the number of rows written to the current list.
     pub(crate) fn row_count(&self) -> usize {
         self.rows
     }
 
-    /// Writes what stands between lists.
+    /// Writes literal text between lists, and starts a new list.
     pub(crate) fn write_raw(&mut self, text: &str) {
         self.end_row();
         self.rows = 0;
         self.buffer.extend_from_slice(text.as_bytes());
     }
 
-    /// The text written since it was last taken.
+    /// Takes the output written since the previous call.
     pub(crate) fn take(&mut self) -> Vec<u8> {
         self.end_row();
         std::mem::take(&mut self.buffer)
@@ -127,7 +129,8 @@ impl JsonWriter {
         self.buffer.extend_from_slice(b"\":");
         match serde_json::to_writer(&mut self.buffer, value) {
             Ok(()) => self.fields = self.fields.map(|fields| fields + 1),
-            // It had keys that are no texts. None of ours has.
+            // Serialization fails only for maps with non-string keys, which this crate does not
+            // produce.
             Err(_) => self.buffer.truncate(before),
         }
     }
@@ -164,15 +167,15 @@ impl FieldSink for JsonWriter {
     }
 }
 
-/// The sort keys of rows.
+/// Collects the sort keys of rows.
 struct SortKeys {
-    /// Paths of fields.
+    /// Paths of the fields to sort by.
     paths: Vec<String>,
-    /// So many items were described before those that are being described.
+    /// Number of items in the chunks before the current one.
     offset: usize,
-    /// The rows' items.
+    /// The item index of each row.
     items: Vec<usize>,
-    /// For each row as many as there are paths.
+    /// The sort keys, one per path for each row.
     values: Vec<Value>,
 }
 
@@ -181,7 +184,8 @@ impl SortKeys {
         &self.values[row * self.paths.len()..][..self.paths.len()]
     }
 
-    /// The items at these places of the sorted list. Equal ones stay in their order, or are turned round with all others.
+    /// Returns the item indexes at positions `range` of the sorted list. Equal rows keep their
+    /// order, which `reverse` also reverses.
     fn sorted(&self, reverse: bool, range: Range<usize>) -> Vec<usize> {
         let order = |a: &usize, b: &usize| {
             let pairs = self.keys_of(*a).iter().zip(self.keys_of(*b));
@@ -192,7 +196,7 @@ impl SortKeys {
             if reverse { order.reverse() } else { order }
         };
         let mut rows: Vec<usize> = (0..self.items.len()).collect();
-        // How those before and after are sorted is nobody's business.
+        // Rows outside the range need not be sorted.
         if range.end < rows.len() {
             rows.select_nth_unstable_by(range.end, order);
             rows.truncate(range.end);
@@ -234,8 +238,8 @@ impl FieldSink for SortKeys {
 }
 
 impl Listing {
-    /// The items that are shown, in the listing's order. Items that are gone are left out if it is
-    /// sorted.
+    /// Sorts and paginates the selected items. When sorting, items that no longer exist are
+    /// dropped.
     pub(crate) async fn select_page<R: RowSource>(
         &self,
         rows: &R,
@@ -268,7 +272,7 @@ impl Listing {
         })
     }
 
-    /// The answer: a page at once, a whole list while it is sent.
+    /// Builds the response: a page in one piece, or a whole list as a stream.
     pub(crate) fn respond<R: RowSource>(&self, rows: R, selected: Selection<R::Item>) -> Response {
         let mut text = JsonWriter {
             columns: self.columns.clone(),
@@ -287,7 +291,7 @@ impl Listing {
             .counts_json(&selected, text.row_count())
             .to_string()
             .into_bytes();
-        // One more field, within the braces.
+        // Remove the closing brace to append one more field.
         body.pop();
         body.extend_from_slice(b",\"items\":[");
         body.extend(text.take());
@@ -296,32 +300,33 @@ impl Listing {
     }
 }
 
-/// An answer that is JSON already.
+/// Builds a response from a body that is already JSON.
 pub(crate) fn raw_json_response(text: impl Into<Body>) -> Response {
     let headers = [(header::CONTENT_TYPE, "application/json")];
     (headers, text.into()).into_response()
 }
 
-/// Does what takes long where it holds up nobody.
+/// Runs slow work on a blocking thread, so that it does not stall other tasks.
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The process ends, and this task with it.
+        // The runtime is shutting down and will drop this task.
         Err(_) => std::future::pending().await,
     }
 }
 
-/// The client does not listen any more.
+/// The client has disconnected.
 pub(crate) struct ClientDisconnected;
 
-/// Where the pieces of an answer go that is written while it is sent.
+/// Sends the chunks of a streamed response.
 pub(crate) struct ChunkSender(mpsc::Sender<Vec<u8>>);
 
 impl ChunkSender {
-    /// Sends what is written, once others have had their turn.
+    /// Sends the buffered output, after yielding to other tasks and backing off if the node is
+    /// busy.
     pub(crate) async fn send(&self, text: &mut JsonWriter) -> Result<(), ClientDisconnected> {
         let yielded_at = Instant::now();
         tokio::task::yield_now().await;
@@ -336,7 +341,7 @@ impl ChunkSender {
             .map_err(|_| ClientDisconnected)
     }
 
-    /// Writes and sends rows of all these items.
+    /// Writes and sends the rows of all `items`, a chunk at a time.
     pub(crate) async fn send_rows<R: RowSource>(
         &self,
         rows: &R,
@@ -356,7 +361,8 @@ impl ChunkSender {
     }
 }
 
-/// An answer of JSON that is written while it is sent, so that it takes neither the memory of the whole nor a thread from messages for as long as it takes.
+/// Builds a streamed JSON response. It needs no memory for the whole body, and does not keep a
+/// thread from message traffic while it is written.
 pub(crate) fn streamed_response<F>(write: impl FnOnce(ChunkSender) -> F) -> Response
 where
     F: Future<Output = Result<(), ClientDisconnected>> + Send + 'static,
@@ -364,7 +370,7 @@ where
     let (sender, mut chunks) = mpsc::channel(1);
     let writing = write(ChunkSender(sender));
     tokio::spawn(async move {
-        // Nothing is left to be done for somebody who has gone.
+        // A disconnected client needs no cleanup.
         let (Ok(()) | Err(ClientDisconnected)) = writing.await;
     });
     let chunks = stream::poll_fn(move |context| {
@@ -380,7 +386,7 @@ mod tests {
     use crate::extract::QueryParams;
     use serde_json::json;
 
-    /// Rows of values; null is gone by now.
+    /// A row source over JSON values. Null represents a deleted item.
     struct Values;
 
     impl RowSource for Values {
@@ -435,7 +441,7 @@ mod tests {
             let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
             let listing =
                 Listing::new(&QueryParams::from_pairs(&pairs.collect::<Vec<_>>())).unwrap();
-            // More than two chunks, and not a whole number of pages.
+            // More than two chunks, with a partial last page.
             let items = items(2 * CHUNK_SIZE + 177);
             let expected = listing.apply(items.clone());
             assert_eq!(render_listing(&listing, items).await, expected, "{query}");
@@ -466,7 +472,9 @@ mod tests {
         };
         text.begin_row(0);
         text.put("a", || 1);
-        text.put("ab", || -> u8 { panic!("it is not wanted") });
+        text.put("ab", || -> u8 {
+            panic!("an unrequested field was computed")
+        });
         assert_eq!(text.take(), b"{\"a\":1}");
     }
 }

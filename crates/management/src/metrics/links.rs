@@ -1,4 +1,4 @@
-//! Metrics of the links to other nodes.
+//! Metrics of the peer links, the QUIC connections to other nodes.
 
 use super::Family;
 use crate::exposition::Exposition;
@@ -7,24 +7,24 @@ use warren_node::{ClassTraffic, LinkStatus, Node};
 
 pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
     let links = node.admin().links();
-    out.gauge("warren_links", "Links to other nodes", links.len());
+    out.gauge("warren_links", "Open links to other nodes", links.len());
     if links.is_empty() {
         return;
     }
     let gauges: [Family<LinkStatus, f64>; 3] = [
         (
             "warren_link_rtt_seconds",
-            "Round trip as QUIC estimates it",
+            "Round-trip time to the peer, as estimated by QUIC",
             |link| link.rtt.as_secs_f64(),
         ),
         (
             "warren_link_queued_bytes",
-            "Bytes that wait to be written to the peer",
+            "Bytes waiting to be sent to the peer",
             |link| link.queued_bytes as f64,
         ),
         (
             "warren_link_age_seconds",
-            "Since when the link is up",
+            "Time since the link was established",
             |link| link.age.as_secs_f64(),
         ),
     ];
@@ -37,17 +37,17 @@ pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
     let counters: [Family<LinkStatus, u64>; 3] = [
         (
             "warren_link_datagrams_received_bytes_total",
-            "Bytes of datagrams from the peer: frames, and what QUIC adds",
+            "Datagram bytes received from the peer, including QUIC overhead",
             |link| link.received_bytes,
         ),
         (
             "warren_link_datagrams_sent_bytes_total",
-            "Bytes of datagrams to the peer: frames, and what QUIC adds",
+            "Datagram bytes sent to the peer, including QUIC overhead",
             |link| link.sent_bytes,
         ),
         (
             "warren_link_lost_packets_total",
-            "Packets to the peer that were lost and sent again",
+            "Packets to the peer that were lost and retransmitted",
             |link| link.lost_packets,
         ),
     ];
@@ -60,27 +60,27 @@ pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
     write_traffic_classes(out, &links);
 }
 
-/// The traffic of each link by class.
+/// Writes each link's traffic by traffic class.
 fn write_traffic_classes(out: &mut Exposition, links: &[LinkStatus]) {
     let families: [Family<ClassTraffic, u64>; 4] = [
         (
             "warren_link_received_frames_total",
-            "Frames from the peer, by class of traffic",
+            "Frames received from the peer, by traffic class",
             |class| class.received.frames,
         ),
         (
             "warren_link_received_bytes_total",
-            "Bytes of those frames",
+            "Frame bytes received from the peer, by traffic class",
             |class| class.received.bytes,
         ),
         (
             "warren_link_sent_frames_total",
-            "Frames to the peer, by class of traffic",
+            "Frames sent to the peer, by traffic class",
             |class| class.sent.frames,
         ),
         (
             "warren_link_sent_bytes_total",
-            "Bytes of those frames",
+            "Frame bytes sent to the peer, by traffic class",
             |class| class.sent.bytes,
         ),
     ];

@@ -1,4 +1,4 @@
-//! Metrics of the Raft logs, the state store and the data folder.
+//! Metrics of the Raft logs, the state store and the data directory.
 
 use super::Family;
 use crate::exposition::Exposition;
@@ -8,7 +8,7 @@ use std::fs::DirEntry;
 use std::path::Path;
 use warren_node::Node;
 
-/// The storage's counters, and the size of the files in the data folder.
+/// Writes the storage counters and the disk usage of the data directory.
 pub(super) async fn write(out: &mut Exposition, node: &Node) {
     let stats = node.storage_stats();
     for (name, help, value) in [
@@ -19,7 +19,7 @@ pub(super) async fn write(out: &mut Exposition, node: &Node) {
         ),
         (
             "warren_log_syncs_total",
-            "Syncs that those writes took: one for all that wait at a time",
+            "Syncs of the Raft logs; one sync covers all pending writes",
             stats.log_syncs,
         ),
         (
@@ -34,12 +34,12 @@ pub(super) async fn write(out: &mut Exposition, node: &Node) {
         ),
         (
             "warren_log_disk_reads_total",
-            "Reads of the Raft logs that memory could not answer",
+            "Raft log reads that were served from disk rather than memory",
             stats.log_reads_from_disk,
         ),
         (
             "warren_state_writes_total",
-            "Writes to the state store: what is declared, and messages that have left the logs",
+            "Writes to the state store, which holds definitions and messages moved out of the Raft logs",
             stats.state_writes,
         ),
     ] {
@@ -48,19 +48,21 @@ pub(super) async fn write(out: &mut Exposition, node: &Node) {
     let Some(directory) = node.config().files.data_dir.clone() else {
         return;
     };
-    // Folders that cannot be read now are told at the next scrape.
+    // If a directory cannot be read, omit the usage until the next scrape.
     let usage =
         run_blocking(move || DiskUsage::by_subdirectory(directory.as_ref()).unwrap_or_default())
             .await;
     let families: [Family<DiskUsage, u64>; 2] = [
         (
             "warren_data_files",
-            "Files in the data folder's folders: raft-log has the segments of the Raft logs, and . stands for the state store",
+            "Files per subdirectory of the data directory: raft-log holds the Raft log segments, and . is the state store",
             |usage| usage.files,
         ),
-        ("warren_data_bytes", "Bytes of those files", |usage| {
-            usage.bytes
-        }),
+        (
+            "warren_data_bytes",
+            "Size of the files per subdirectory of the data directory",
+            |usage| usage.bytes,
+        ),
     ];
     for (name, help, value_of) in families {
         out.family(name, "gauge", help);
@@ -70,7 +72,7 @@ pub(super) async fn write(out: &mut Exposition, node: &Node) {
     }
 }
 
-/// The number and size of files.
+/// The number and total size of a set of files.
 #[derive(Clone, Copy, Default)]
 struct DiskUsage {
     files: u64,
@@ -78,7 +80,7 @@ struct DiskUsage {
 }
 
 impl DiskUsage {
-    /// The files in a folder (`.`) and in each folder within.
+    /// Returns the usage of each subdirectory, and of the directory's own files under the key `.`.
     fn by_subdirectory(directory: &Path) -> std::io::Result<BTreeMap<String, Self>> {
         let mut parts = BTreeMap::new();
         for entry in std::fs::read_dir(directory)? {
@@ -103,7 +105,7 @@ impl DiskUsage {
         }))
     }
 
-    /// Of a file; nothing if it is gone by now.
+    /// Returns the usage of one file, or zero if it has been deleted.
     fn of_file(file: &DirEntry) -> Self {
         file.metadata().map_or(Self::default(), |metadata| Self {
             files: 1,

@@ -1,8 +1,9 @@
-//! The API's description, in the form of OpenAPI 3.0: `GET /api/openapi.json`, without a login,
-//! since it tells nothing of the cluster.
+//! The OpenAPI 3.0 description of the API, served at `GET /api/openapi.json`. It reveals nothing
+//! about the cluster, so it requires no authentication.
 //!
-//! Flow: [`document`] makes it of a table of operations ([`operations`]) and of the shapes of bodies and answers ([`schemas`]). Invariant, which a test
-//! keeps: the table has exactly the router's paths and methods. Names in a path are one segment, percent-encoded.
+//! [`document`] builds it from the table of [`operations`] and the request and response
+//! [`schemas`]. A test verifies that the table has exactly the router's paths and methods. Each
+//! path parameter is a single percent-encoded segment.
 
 pub(crate) mod operations;
 mod schemas;
@@ -12,7 +13,7 @@ use axum::Json;
 use operations::{OPERATIONS, Operation, ResponseKind};
 use serde_json::{Map, Value, json};
 
-/// The document at `/api/openapi.json`.
+/// Serves `/api/openapi.json`.
 pub(crate) async fn document() -> Json<Value> {
     Json(build_document())
 }
@@ -29,7 +30,7 @@ fn build_document() -> Value {
         "openapi": "3.0.3",
         "info": {
             "title": "Warren's HTTP API",
-            "description": "RabbitMQ's management API, and what Warren has besides under /api/cluster, /api/ring and /api/routing. Any node answers for the whole cluster.",
+            "description": "RabbitMQ's management API, plus Warren's extensions under /api/cluster, /api/ring and /api/routing. Any node responds for the whole cluster.",
             "version": env!("CARGO_PKG_VERSION"),
             "license": {"name": "Apache-2.0"},
         },
@@ -59,7 +60,7 @@ fn tags() -> Value {
     names.iter().map(|name| json!({"name": name})).collect()
 }
 
-/// The part common to all methods of a path: the names in it.
+/// Builds the path item with the path parameters, which all methods share.
 fn path_item(path: &str) -> Value {
     let names = path
         .split('/')
@@ -114,11 +115,11 @@ fn responses_json(operation: &Operation) -> Value {
     let empty = |description: &str| json!({"description": description});
     let mut responses = match operation.response {
         ResponseKind::One(schema) => {
-            json!({"200": with_body("What is asked for", reference(schema))})
+            json!({"200": with_body("The requested object", reference(schema))})
         }
         ResponseKind::Array(schema) => {
             let list = json!({"type": "array", "items": reference(schema)});
-            json!({"200": with_body("All of them", list)})
+            json!({"200": with_body("All items", list)})
         }
         ResponseKind::List(schema) => {
             let list = json!({"type": "array", "items": reference(schema)});
@@ -127,16 +128,16 @@ fn responses_json(operation: &Operation) -> Value {
                 {"type": "object", "required": ["items"], "properties": {"items": list}},
             ]});
             let either = json!({"oneOf": [list, page]});
-            json!({"200": with_body("All of them, or, if a page is asked for, that page", either)})
+            json!({"200": with_body("All items, or one page if page is specified", either)})
         }
         ResponseKind::Put => {
             let mut responses = json!({
-                "201": empty("It is new"),
-                "204": empty("It was there; it is now as asked"),
+                "201": empty("Created"),
+                "204": empty("Already existed, and now matches the request"),
             });
             if let Some("NewQueue" | "NewExchange" | "NewPolicy") = operation.body {
                 let headers = json!({"warren-without-effect": {
-                    "description": "What of it is kept and has no effect, divided by commas",
+                    "description": "Comma-separated keys that are stored but have no effect",
                     "schema": {"type": "string"},
                 }});
                 for status in ["201", "204"] {
@@ -145,28 +146,28 @@ fn responses_json(operation: &Operation) -> Value {
             }
             responses
         }
-        ResponseKind::Done => json!({"204": empty("Done")}),
+        ResponseKind::Done => json!({"204": empty("Success")}),
         ResponseKind::Bound => json!({"201": {
-            "description": "It is bound; Location says where the binding is found",
+            "description": "Binding created; the Location header identifies it",
             "headers": {"Location": {"schema": {"type": "string"}}},
         }}),
         ResponseKind::Imported => json!({
-            "200": with_body("What is declared, or would be if it was only tried (report, dry_run)", reference("Imported")),
-            "204": empty("All of it is declared"),
+            "200": with_body("Report of the import (report) or of the dry run (dry_run)", reference("Imported")),
+            "204": empty("All definitions were imported"),
         }),
         ResponseKind::Check => json!({
-            "200": with_body("The check has passed", reference("Passed")),
-            "503": with_body("The check has failed", reference("Failed")),
+            "200": with_body("The check passed", reference("Passed")),
+            "503": with_body("The check failed", reference("Failed")),
         }),
         ResponseKind::Metrics => json!({"200": {
-            "description": "Prometheus' text form",
+            "description": "Metrics in the Prometheus text format",
             "content": {"text/plain": {"schema": {"type": "string"}}},
         }}),
     };
     if operation.access_rule != AccessRule::Public {
         responses["401"] = json!({"$ref": "#/components/responses/Refused"});
     }
-    // A check that has failed says so with 503 itself.
+    // Health checks define their own 503 response, which takes precedence over this default.
     responses["default"] = json!({"$ref": "#/components/responses/Error"});
     responses
 }
@@ -210,7 +211,10 @@ mod tests {
             .keys()
         {
             let target = format!("#/components/schemas/{name}");
-            assert!(found.contains(target.as_str()), "{name} is used nowhere");
+            assert!(
+                found.contains(target.as_str()),
+                "{name} is never referenced"
+            );
         }
     }
 

@@ -1,34 +1,35 @@
-//! Shapes of what is sent and answered, and the meaning of names in paths and parameters after the question mark.
+//! The request and response schemas of the OpenAPI document, and the descriptions of path and query
+//! parameters.
 //!
-//! Answers have more fields than those that are named here; those that are required are always there.
+//! Responses may have more fields than their schemas list. Required fields are always present.
 
 use super::operations::{Operation, ResponseKind};
 use serde_json::{Map, Value, json};
 
-/// The meaning of a name in a path.
+/// Returns the description of a path parameter.
 pub(super) fn path_parameter_description(name: &str) -> &'static str {
     match name {
-        "vhost" => "A virtual host",
-        "user" => "A user",
-        "exchange" => "An exchange; amq.default stands for the default exchange",
-        "queue" => "A queue",
-        "source" => "The exchange that is bound from; amq.default stands for the default exchange",
-        "kind" => "q: the destination is a queue; e: it is an exchange",
-        "destination" => "The queue or exchange that is bound to",
-        "pattern" => "A regular expression",
-        "properties_key" => "What tells bindings between the same two ends apart",
-        "component" => "The component that a parameter belongs to",
-        "node" => "A node",
-        "name" => "The name of what the path is about",
-        "port" => "A port",
-        "protocol" => "A protocol, such as amqp, amqp/ssl or http",
-        "within" => "How many units of time",
-        "unit" => "The unit of time",
+        "vhost" => "Virtual host name",
+        "user" => "User name",
+        "exchange" => "Exchange name; amq.default denotes the default exchange",
+        "queue" => "Queue name",
+        "source" => "Source exchange; amq.default denotes the default exchange",
+        "kind" => "Destination type: q for a queue, e for an exchange",
+        "destination" => "Destination queue or exchange",
+        "pattern" => "Regular expression",
+        "properties_key" => "Key that distinguishes bindings with the same source and destination",
+        "component" => "Component that the parameter belongs to",
+        "node" => "Node name",
+        "name" => "Name of the object",
+        "port" => "Port number",
+        "protocol" => "Protocol name, such as amqp, amqp/ssl or http",
+        "within" => "Number of time units",
+        "unit" => "Time unit",
         _ => "",
     }
 }
 
-/// The schema of a name in a path.
+/// Returns the schema of a path parameter.
 pub(super) fn path_parameter_schema(name: &str) -> Value {
     match name {
         "kind" => json!({"type": "string", "enum": ["q", "e"]}),
@@ -41,7 +42,7 @@ pub(super) fn path_parameter_schema(name: &str) -> Value {
     }
 }
 
-/// An operation's query parameters.
+/// Returns an operation's query parameters.
 pub(super) fn query(operation: &Operation) -> Vec<Value> {
     let query_param = |name: &str, schema: Value, description: &str| json!({"name": name, "in": "query", "schema": schema, "description": description});
     let flag = |name, description| query_param(name, json!({"type": "boolean"}), description);
@@ -53,24 +54,33 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
             .collect();
     }
     if let ResponseKind::One("Moved") = operation.response {
-        return vec![text("from", "Goes on where an answer with `more` ended")];
+        return vec![text(
+            "from",
+            "Bookmark from an earlier response with `more` set; resumes from there",
+        )];
     }
     match (operation.method, operation.path) {
         ("delete", "/api/queues/{vhost}/{queue}") => vec![
-            flag("if-empty", "Only if it has no messages"),
-            flag("if-unused", "Only if it has no consumers"),
+            flag("if-empty", "Delete only if the queue has no messages"),
+            flag("if-unused", "Delete only if the queue has no consumers"),
         ],
         ("delete", "/api/exchanges/{vhost}/{exchange}") => {
-            vec![flag("if-unused", "Only if nothing is bound from it")]
+            vec![flag(
+                "if-unused",
+                "Delete only if the exchange is not the source of any binding",
+            )]
         }
         ("get", "/api/definitions" | "/api/definitions/{vhost}" | "/api/all-configuration") => {
-            vec![text("download", "The name of a file to save the answer as")]
+            vec![text(
+                "download",
+                "File name under which to save the response",
+            )]
         }
         ("post", "/api/definitions" | "/api/definitions/{vhost}" | "/api/all-configuration") => {
             vec![
-                flag("dry_run", "Only try it, and say what would be declared"),
-                flag("report", "Say what is declared"),
-                text("ignore", "Kinds to pass over, divided by commas"),
+                flag("dry_run", "Validate and report without applying any change"),
+                flag("report", "Return a report of the import"),
+                text("ignore", "Comma-separated kinds of definitions to skip"),
                 flag("force", FORCE_USERS_DESCRIPTION),
             ]
         }
@@ -79,32 +89,35 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
         }
         ("get", "/api/cluster") => vec![flag(
             "health",
-            "With the health of each member that answers",
+            "Include the health of each member that responds",
         )],
         ("get", "/api/log") => {
             let integer = |name, description| {
                 query_param(name, json!({"type": "integer", "minimum": 0}), description)
             };
             vec![
-                integer("since", "The number of the first line"),
-                integer("limit", "How many lines; 100 by default, 1000 at most"),
+                integer("since", "Number of the first line to return"),
+                integer(
+                    "limit",
+                    "Maximum number of lines; default 100, at most 1000",
+                ),
             ]
         }
         ("post", "/api/cluster/forget/{node}") => vec![flag(
             "force",
-            "Also if shards have no majority without it: what is in them is lost",
+            "Proceed even if shards have no quorum without the node; their messages are lost",
         )],
         ("post", "/api/cluster/drain/{node}")
         | ("delete", "/api/queues/quorum/replicas/on/{node}/shrink") => vec![flag(
             "force",
-            "Also if durable queues are left with one copy",
+            "Proceed even if durable queues are left with one replica",
         )],
         ("post", "/api/session") => {
             let seconds = json!({"type": "integer", "minimum": 1, "maximum": 28_800});
             vec![query_param(
                 "seconds",
                 seconds,
-                "Its lifetime; 8 hours by default",
+                "Token lifetime; default 8 hours",
             )]
         }
         ("get", "/api/session/permissions/{vhost}") => {
@@ -112,28 +125,37 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
             vec![query_param("name", names, "Names of queues and exchanges")]
         }
         ("get", "/api/history") => vec![
-            text("vhost", "Only this virtual host"),
-            text("queue", "Only this queue of it"),
+            text("vhost", "Restrict to this virtual host"),
+            text("queue", "Restrict to this queue of the virtual host"),
         ],
-        ("get", "/api/topology/{vhost}") => vec![text("name", "A part of a name or binding key")],
+        ("get", "/api/topology/{vhost}") => {
+            vec![text("name", "Substring of a name or binding key")]
+        }
         ("get", "/api/policy-preview/{vhost}") => vec![
-            text("name", "The policy's name"),
-            text("pattern", "Its regular expression"),
-            text("apply-to", "The kind of objects that it is for"),
-            query_param("priority", json!({"type": "integer"}), "Its priority"),
+            text("name", "Policy name"),
+            text(
+                "pattern",
+                "Regular expression that the policy matches names against",
+            ),
+            text("apply-to", "Kind of objects that the policy applies to"),
+            query_param("priority", json!({"type": "integer"}), "Policy priority"),
             flag("operator", "Whether it is an operator policy"),
         ],
         ("get", "/api/routing/explain") => {
             let headers = json!({"type": "array", "items": {"type": "string"}});
             vec![
-                text("vhost", "The virtual host; / by default"),
-                text("exchange", "The exchange; the default exchange by default"),
-                text("routing_key", "The routing key"),
-                text("key", "The same, if routing_key is not given"),
-                query_param("header", headers, "NAME=VALUE, any number of times"),
+                text("vhost", "Virtual host; default /"),
+                text("exchange", "Exchange; defaults to the default exchange"),
+                text("routing_key", "Routing key"),
+                text("key", "Alias for routing_key, used if that is absent"),
+                query_param(
+                    "header",
+                    headers,
+                    "Message header as NAME=VALUE; repeatable",
+                ),
                 text(
                     "user",
-                    "Whose publish it is: what its permissions refuse is told, and the queues that they leave out",
+                    "Apply this user's permissions and list the queues they exclude",
                 ),
             ]
         }
@@ -141,37 +163,38 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
         {
             vec![text(
                 "columns",
-                "Fields to answer, divided by commas; a.b is b within a",
+                "Comma-separated fields to return; a.b selects b within a",
             )]
         }
         _ => Vec::new(),
     }
 }
 
-/// The meaning of `force` where users change.
-const FORCE_USERS_DESCRIPTION: &str = "Also if no administrator is left who can log in";
+/// The description of `force` on routes that change users.
+const FORCE_USERS_DESCRIPTION: &str =
+    "Proceed even if no administrator who can log in would remain";
 
-/// Parameters of lists: name, type, meaning.
+/// The query parameters of listings: name, type and description.
 const LISTING: [(&str, &str, &str); 7] = [
-    ("page", "integer", "The page, from 1 on"),
+    ("page", "integer", "Page number, starting at 1"),
     (
         "page_size",
         "integer",
-        "Items on a page, 1 to 500; 100 by default",
+        "Items per page, 1 to 500; default 100",
     ),
     (
         "name",
         "string",
-        "On pages: a part of the name, or a regular expression",
+        "Filter by a substring of the name or by a regular expression; requires page",
     ),
     (
         "use_regex",
         "boolean",
         "Whether name is a regular expression",
     ),
-    ("sort", "string", "The field to sort by"),
-    ("sort_reverse", "boolean", "Whether to turn the order round"),
-    ("columns", "string", "Fields to answer, divided by commas"),
+    ("sort", "string", "Field to sort by"),
+    ("sort_reverse", "boolean", "Reverse the sort order"),
+    ("columns", "string", "Comma-separated fields to return"),
 ];
 
 pub(super) fn listing_parameters() -> Value {
@@ -191,12 +214,13 @@ pub(super) fn listing_parameters() -> Value {
 pub(super) fn responses() -> Value {
     let error = |description: &str| json!({"description": description, "content": {"application/json": {"schema": super::reference("Error")}}});
     json!({
-        "Refused": error("Not logged in, or not allowed to"),
-        "Error": error("Refused (400, 405, 413), not there (404), or not possible now (408, 503)"),
+        "Refused": error("Not authenticated or not authorized"),
+        "Error": error("Invalid request (400, 405, 413), not found (404), or temporarily unavailable (408, 503)"),
     })
 }
 
-/// The fields that an object always has, `NAME:TYPE`, divided by spaces. A type is a letter: s(tring), n(umber), b(oolean), o(bject), a(rray), x: any of them.
+/// Builds an object schema from its required fields, given as space-separated `NAME:TYPE`. A type
+/// is one letter: s(tring), n(umber), b(oolean), o(bject), a(rray), or x for any type.
 fn object(fields: &str) -> Value {
     let mut properties = Map::new();
     for field in fields.split_whitespace() {
@@ -218,7 +242,8 @@ fn object(fields: &str) -> Value {
     json!({"type": "object", "required": required, "properties": properties})
 }
 
-/// A list's row, which `columns` may narrow: so nothing is required.
+/// Builds the schema of a listing's row. No field is required, because `columns` may omit any of
+/// them.
 fn row(fields: &str) -> Value {
     let mut schema = object(fields);
     if let Some(schema) = schema.as_object_mut() {
@@ -345,7 +370,7 @@ fn response_schemas() -> Map<String, Value> {
     schemas.extend(objects.map(|(name, fields)| (name.to_owned(), object(fields))));
     schemas.extend(rows.map(|(name, fields)| (name.to_owned(), row(fields))));
     schemas.insert("Version".into(), json!({"type": "string"}));
-    // Their values are whatever somebody has set.
+    // Parameter values are arbitrary JSON.
     let mut parameter = row("vhost:s component:s name:s");
     parameter["properties"]["value"] = json!({});
     schemas.insert("Parameter".into(), parameter);
@@ -536,7 +561,7 @@ fn request_schemas() -> Map<String, Value> {
         .collect()
 }
 
-/// Whether an answer still fits its schema when `columns` has left fields out.
+/// Returns whether a response still matches its schema after `columns` has removed fields.
 fn has_no_required_fields(schema: &str) -> bool {
     response_schemas()
         .get(schema)

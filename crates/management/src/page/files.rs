@@ -1,5 +1,5 @@
-//! The files of `web/`, served from the binary as they are written. They tell nothing of the
-//! cluster, and need no login.
+//! Serves the management UI's static files, which are embedded in the binary unmodified. They
+//! reveal nothing about the cluster, so they require no authentication.
 
 use crate::error::Error;
 use crate::extract::PathParams;
@@ -8,8 +8,8 @@ use axum::response::{IntoResponse, Response};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::LazyLock;
 
-/// Nothing inline and nothing from elsewhere. Trusted types without a policy make the browser
-/// refuse every way of turning a text into markup.
+/// Forbids inline and third-party content. Requiring Trusted Types without allowing any policy
+/// makes the browser refuse every conversion of a string to markup.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
@@ -73,7 +73,7 @@ const FILES: &[(&str, &str)] = embedded![
     "views/vhosts.js",
 ];
 
-/// One tag for all files, so that a browser notices any upgrade.
+/// One ETag for all files, so that a browser detects any upgrade.
 static ETAG: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = DefaultHasher::new();
     FILES.hash(&mut hasher);

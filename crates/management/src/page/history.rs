@@ -1,4 +1,5 @@
-//! `GET /api/history?vhost=V&queue=Q`: the last ten minutes, as far as the user may see them.
+//! `GET /api/history?vhost=V&queue=Q`: message rates and queue lengths of the last ten minutes,
+//! restricted to the queues that the user may see.
 
 use crate::access::Access;
 use crate::error::Error;
@@ -11,10 +12,10 @@ use warren_model::QueueId;
 use warren_node::{HistorySample, QueueMetrics};
 use warren_routing::Table;
 
-/// Queues that are named as the busiest.
+/// Maximum number of queues listed as the busiest.
 const BUSIEST_QUEUES_MAX: usize = 8;
 
-/// The queues that are summed up.
+/// The set of queues that the history sums over.
 enum HistoryScope {
     Cluster,
     Vhosts(Vec<String>),
@@ -32,7 +33,9 @@ impl HistoryScope {
                 Some(queue) => Ok(Self::Queue(queue.id)),
                 None => Err(queues::queue_not_found(vhost, name)),
             },
-            (None, Some(_)) => Err(Error::bad_request("a queue needs its vhost")),
+            (None, Some(_)) => Err(Error::bad_request(
+                "the queue parameter requires the vhost parameter",
+            )),
             (None, None) if access.is_monitor() => Ok(Self::Cluster),
             (_, None) => Ok(Self::Vhosts(access.listed_vhosts(table, vhost))),
         }
@@ -40,7 +43,7 @@ impl HistoryScope {
 
     fn figures(&self, sample: &HistorySample) -> Option<QueueMetrics> {
         match self {
-            // A gap is truer than a dip that never was.
+            // An incomplete sample would show a false dip, so leave a gap instead.
             _ if sample.partial => None,
             Self::Cluster => Some(sample.all),
             Self::Queue(id) => sample.queues.get(&id.0),
@@ -66,7 +69,7 @@ pub(crate) async fn get(
     let samples = history.iter().filter_map(|sample| {
         let figures = scope.figures(sample)?;
         Some(json!({
-            // An age holds whatever the browser's clock says.
+            // An age, unlike a timestamp, does not depend on the browser's clock.
             "age_ms": sample.at.elapsed().as_millis() as u64,
             "publish": figures.publish,
             "deliver": figures.deliver,

@@ -1,7 +1,7 @@
-//! The web page: its [`files`], and the routes that it needs beyond RabbitMQ's API.
+//! The management UI: its static [`files`], and the routes that it needs beyond RabbitMQ's API.
 //!
-//! The page is a client like any other: it has no right that its user lacks, and all that it asks
-//! for is in the API's description.
+//! The UI is an ordinary API client. It has no rights beyond those of its user, and every route
+//! that it calls is in the OpenAPI document.
 
 pub(crate) mod files;
 pub(crate) mod history;

@@ -1,8 +1,8 @@
-//! `GET /api/policy-preview/{vhost}`: the queues and exchanges that a policy would match, and the
-//! policies that would win over it there.
+//! `GET /api/policy-preview/{vhost}`: lists the queues and exchanges that a policy would match, and
+//! the existing policies that would take precedence on them.
 //!
-//! Names are copied and matched aside: a half-typed pattern may be slow, and must not hold the
-//! table.
+//! Names are copied out of the routing table and matched on a blocking thread. A partly typed
+//! pattern may be slow, and must not hold the table lock.
 
 use crate::error::Error;
 use crate::extract::{JsonBody, PathParams, QueryParams};
@@ -17,13 +17,13 @@ use std::time::{Duration, Instant};
 use warren_model::command::{ApplyTo, Policy};
 use warren_routing::Pattern;
 
-/// Matches that are named; the others are counted.
+/// Maximum number of matches listed. Further matches are only counted.
 const LISTED_MATCHES_MAX: usize = 50;
-/// The search ends after this time, and says so.
+/// After this time the search stops and reports an incomplete result.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const EXCHANGE: &str = "exchange";
 
-/// A name, with the type of a queue or [`EXCHANGE`].
+/// An object's name, and either its queue type or [`EXCHANGE`].
 type PolicyTarget = (String, &'static str);
 
 pub(crate) async fn get(
@@ -50,16 +50,16 @@ pub(crate) async fn get(
     ))
 }
 
-/// The policy that the parameters describe, read as if it were saved.
+/// Builds a policy from the query parameters, validated as if it were being saved.
 fn policy_from_query(vhost: &str, parameters: &QueryParams) -> Result<Policy, Error> {
     let text = |name| parameters.get(name).unwrap_or_default();
     let priority = parameters.get("priority").map_or(Ok(0), str::parse::<i64>);
-    let priority = priority.map_err(|_| Error::bad_request("priority must be a whole number"))?;
+    let priority = priority.map_err(|_| Error::bad_request("priority must be an integer"))?;
     let body = Map::from_iter([
         ("pattern".to_owned(), json!(text("pattern"))),
         ("apply-to".to_owned(), json!(parameters.get("apply-to"))),
         ("priority".to_owned(), json!(priority)),
-        // Any key does: the definition has no say in what is matched.
+        // Any valid key works, because the definition does not affect matching.
         ("definition".to_owned(), json!({"max-length": 0})),
     ]);
     let kind = if parameters.is_true("operator") {
@@ -71,7 +71,7 @@ fn policy_from_query(vhost: &str, parameters: &QueryParams) -> Result<Policy, Er
     policies::parse_policy(kind, PolicySource::Request, vhost, name, &JsonBody(body))
 }
 
-/// The least of the matching policies applies.
+/// Returns a policy's precedence. Among matching policies, the one with the lowest rank applies.
 fn rank(policy: &Policy) -> (Reverse<i64>, &str) {
     (Reverse(policy.priority), &policy.name)
 }

@@ -1,7 +1,8 @@
-//! Logins that end, and what their user may do: the page shows no button that would be refused.
+//! Login sessions for the management UI: expiring tokens, and routes that report the user's
+//! permissions so that the UI can hide actions that would be refused.
 //!
-//! A token travels as `Authorization: Bearer`, not as a cookie. Browsers send cookies to every port
-//! of a host and with requests that other sites cause.
+//! The token is sent as `Authorization: Bearer` rather than as a cookie, because browsers send
+//! cookies to every port of a host and with cross-site requests.
 
 use crate::access::{Access, HttpLogin};
 use crate::error::Error;
@@ -18,12 +19,12 @@ use std::time::Duration;
 use warren_node::{Ticket, TicketError};
 use warren_routing::Pattern;
 
-/// A working day, as in RabbitMQ.
+/// Maximum token lifetime: eight hours, as in RabbitMQ.
 const LIFETIME_SECONDS_MAX: u64 = 8 * 60 * 60;
-/// Names in one question for permissions.
+/// Maximum number of names in one permissions request.
 const NAMES_MAX: usize = 100;
 
-/// The ticket that a request shows, if any.
+/// Returns the ticket in the request's bearer token, if any.
 pub(crate) fn bearer_ticket(headers: &HeaderMap) -> Option<Ticket> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ')?;
@@ -39,8 +40,8 @@ impl From<TicketError> for Error {
     }
 }
 
-/// Keeps the browser's own password dialog away from scripts' requests: it would remember the
-/// password for good.
+/// Middleware that keeps the browser from showing its own password dialog for requests made by
+/// scripts. The browser would cache the password indefinitely.
 pub(crate) async fn suppress_login_dialog(request: Request, next: Next) -> Response {
     let is_scripted = request.headers().contains_key("x-requested-with");
     let mut response = next.run(request).await;
@@ -51,7 +52,7 @@ pub(crate) async fn suppress_login_dialog(request: Request, next: Next) -> Respo
     response
 }
 
-/// `POST /api/session?seconds=N`: a token for the password.
+/// `POST /api/session?seconds=N`: issues a token in exchange for the password.
 pub(crate) async fn create(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
@@ -59,7 +60,9 @@ pub(crate) async fn create(
     headers: HeaderMap,
 ) -> Result<impl IntoResponse, Error> {
     if bearer_ticket(&headers).is_some() {
-        return Err(Error::not_authorised("a new login takes the password"));
+        return Err(Error::not_authorised(
+            "a new token requires the password, not another token",
+        ));
     }
     let requested = parameters.get("seconds");
     let seconds = requested
@@ -71,23 +74,23 @@ pub(crate) async fn create(
     let ticket = node
         .access()
         .issue_ticket(&login.user, &login.password, Duration::from_secs(seconds))
-        .map_err(|error| Error::unavailable(format!("no token can be drawn: {error}")))?;
+        .map_err(|error| Error::unavailable(format!("failed to generate a token: {error}")))?;
     let body = json!({"token": ticket.encode(), "seconds": seconds});
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(body)))
 }
 
-/// `DELETE /api/session`.
+/// `DELETE /api/session`: revokes the request's token.
 pub(crate) async fn revoke(
     State(node): NodeState,
     headers: HeaderMap,
 ) -> Result<StatusCode, Error> {
     let ticket = bearer_ticket(&headers)
-        .ok_or_else(|| Error::bad_request("only a login with a token can be ended"))?;
+        .ok_or_else(|| Error::bad_request("logging out requires a bearer token"))?;
     node.access().revoke_ticket(&ticket, PEER_TIMEOUT).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// `GET /api/session`: the user, and the virtual hosts that it may enter.
+/// `GET /api/session`: returns the user and the virtual hosts that the user may access.
 pub(crate) async fn get(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -108,8 +111,9 @@ pub(crate) async fn get(
     }))
 }
 
-/// `GET /api/session/permissions/{vhost}?name=A&name=B`: of these names, those that the user may
-/// configure, write and read. A browser's regular expressions are not the server's.
+/// `GET /api/session/permissions/{vhost}?name=A&name=B`: returns which of the names the user may
+/// configure, write and read. The server evaluates the patterns because browsers use a different
+/// regular expression syntax.
 pub(crate) async fn permissions(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -118,7 +122,7 @@ pub(crate) async fn permissions(
 ) -> Result<Json<Value>, Error> {
     let names: Vec<String> = parameters.all("name").map(str::to_owned).collect();
     if names.len() > NAMES_MAX {
-        let reason = format!("at most {NAMES_MAX} names are possible");
+        let reason = format!("too many names: the maximum is {NAMES_MAX}");
         return Err(Error::bad_request(reason));
     }
     names.iter().try_for_each(|name| check_name("name", name))?;

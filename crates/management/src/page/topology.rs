@@ -1,5 +1,6 @@
-//! `GET /api/topology/{vhost}?name=PART`: exchanges with the ends that they are bound to, cut to
-//! the size of a picture. The busiest are kept, and the others counted.
+//! `GET /api/topology/{vhost}?name=PART`: exchanges and their binding destinations, for the UI's
+//! topology diagram. Only the busiest are returned, so that the diagram stays readable; the others
+//! are counted.
 
 use crate::extract::{PathParams, QueryParams};
 use crate::listing::run_blocking;
@@ -14,9 +15,9 @@ use warren_node::{MessageStats, Node, QueueCounts};
 use warren_routing::{BindingCopy, BindingFilter, DELAYED, DELAYED_TYPE, ExchangeView, Table};
 
 const EXCHANGES_MAX: usize = 40;
-/// Ends of one exchange.
+/// Maximum number of destinations returned per exchange.
 const DESTINATIONS_MAX: usize = 40;
-/// Keys of the bindings to one end.
+/// Maximum number of binding keys returned per destination.
 const KEYS_MAX: usize = 3;
 
 #[derive(Serialize)]
@@ -27,21 +28,21 @@ struct TopologyExchange {
     #[serde(skip)]
     routes_by_headers: bool,
     alternate: Option<String>,
-    /// Messages a second that clients publish to it.
+    /// Messages per second that clients publish to the exchange.
     rate: f64,
-    /// Ends that fit the filter, of which `ends` has the first.
+    /// Number of destinations that match the filter. `ends` holds the first of them.
     end_count: usize,
     ends: Vec<TopologyDestination>,
 }
 
-/// A queue or exchange, with all bindings that lead there from one exchange.
+/// A destination queue or exchange, summarizing all bindings to it from one exchange.
 #[derive(Serialize)]
 struct TopologyDestination {
     name: String,
     is_exchange: bool,
     bindings: usize,
     keys: Vec<String>,
-    /// Messages a second that reach the queue, from anywhere.
+    /// Messages per second that reach the queue from any source.
     rate: f64,
     messages: u64,
 }
@@ -71,7 +72,7 @@ pub(crate) async fn get(
         exchanges.retain_mut(|exchange| {
             let stats = published.get(&(vhost.clone(), exchange.name.clone()));
             exchange.rate = stats.map_or(0.0, |stats| rate(stats, "publish_in"));
-            // Every virtual host has those of the specification, mostly unused.
+            // Every virtual host has the standard `amq.*` exchanges, and most of them are unused.
             let is_used = exchange.rate > 0.0 || !exchange.name.starts_with("amq.");
             by_source.contains_key(&*exchange.name) || (is_used && is_match(&exchange.name))
         });
@@ -93,7 +94,8 @@ fn rate(stats: &MessageStats, name: &str) -> f64 {
     stats.get(name).map_or(0.0, |rated| rated.rate)
 }
 
-/// A binding's key; its arguments if it has none, as at a headers exchange.
+/// Returns a binding's label: its routing key, or its arguments if the key is empty, as on a
+/// headers exchange.
 fn binding_label(binding: &BindingCopy) -> String {
     if !binding.key.is_empty() {
         return String::from_utf8_lossy(&binding.key).into_owned();
@@ -107,7 +109,7 @@ fn binding_label(binding: &BindingCopy) -> String {
     text[..text.floor_char_boundary(NAME_BYTES_MAX)].to_owned()
 }
 
-/// All but the default exchange, without traffic and ends.
+/// Returns all exchanges except the default one, with rates and destinations left empty.
 fn collect_exchanges(node: &Node, vhost: &str) -> Vec<TopologyExchange> {
     let mut all: Vec<TopologyExchange> = Vec::new();
     loop {
@@ -136,7 +138,8 @@ fn routes_by_headers(exchange: &ExchangeView<'_>) -> bool {
     }
 }
 
-/// A headers exchange ignores the keys of its bindings, so the picture must not show them.
+/// Clears the routing keys of bindings from headers exchanges, which ignore them, so that the
+/// diagram does not show them.
 fn clear_ignored_keys(bindings: &mut [BindingCopy], exchanges: &[TopologyExchange]) {
     let by_headers = exchanges
         .iter()
@@ -162,7 +165,8 @@ fn alternate_exchange(table: &Table, exchange: &ExchangeView<'_>) -> Option<Stri
     alternate_in(exchange.arguments).or_else(|| alternate_in(&policy.definition))
 }
 
-/// The ends of one exchange's bindings, which are in order: exchanges, then the busiest queues.
+/// Groups one exchange's sorted bindings by destination. Exchanges come first, followed by the
+/// busiest queues.
 fn group_destinations(
     node: &Arc<Node>,
     bindings: &[BindingCopy],

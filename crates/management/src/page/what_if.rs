@@ -1,5 +1,5 @@
-//! `GET /api/ring/what-if/{node}`: the leaders that shards would settle on after the loss of a node
-//! that is up, or the return of one that is down. Replicas stay where they are in both cases.
+//! `GET /api/ring/what-if/{node}`: predicts the shard leaders after a running node fails, or after
+//! a node that is down returns. Replica placement is assumed not to change.
 
 use crate::error::Error;
 use crate::extract::PathParams;

@@ -1,11 +1,11 @@
-//! The last administrator who can log in is taken away by force only, and there is a way back.
+//! Tests that removing the last administrator requires `force`, and that access can be recovered.
 
 use crate::common::{Api, ready};
 use axum::http::Method;
 use serde_json::{Value, json};
 use warren_node::audit::Actor;
 
-/// All that takes guest's rights or password away.
+/// Returns every request that would remove guest's administrator tag or password.
 fn lockout_requests() -> Vec<(Method, &'static str, Value)> {
     let import = |user: Value| json!({"users": [user], "vhosts": [{"name": "imported"}]});
     vec![
@@ -82,7 +82,7 @@ async fn removing_last_administrator_is_refused() {
     assert_eq!(api.delete("users/locked").await, 204);
 }
 
-/// The first thing that many do: an administrator of their own, and guest goes.
+/// A common first step: create a new administrator and remove guest.
 #[tokio::test(flavor = "multi_thread")]
 async fn guest_can_be_removed_if_another_administrator_exists() {
     for request in &lockout_requests() {
@@ -101,7 +101,7 @@ async fn recover_admin_restores_access_after_forced_lockout() {
     let (status, _) = send_request(&api, &lockout_requests()[0], "?force=true").await;
     assert_eq!(status, 204);
     let (status, response) = api.try_get("overview").await;
-    assert_eq!(status, 401, "the cluster is there: {response}");
+    assert_eq!(status, 401, "the cluster is still available: {response}");
     let reason = response["reason"].as_str().unwrap();
     assert!(reason.contains("warren recover-admin"), "{reason}");
 
@@ -120,7 +120,7 @@ async fn recover_admin_restores_access_after_forced_lockout() {
         heir.user("heir", "wrong").try_get("whoami").await.1["reason"],
         "Login failed"
     );
-    // One that is there keeps what else it is.
+    // An existing user keeps their other tags.
     let tags = json!({"password": "x", "tags": ["mine"]});
     assert_eq!(heir.put("users/guest", tags).await, 201);
     let done = recover("guest", "new").await.unwrap();

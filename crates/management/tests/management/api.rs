@@ -1,4 +1,5 @@
-//! The API as its users see it, against a real node: its state, who may ask, users, explanations and errors.
+//! Tests of node status, authentication, users, routing explanations and error responses, against a
+//! real node.
 
 use crate::common::{Api, ready, start};
 use axum::http::Method;
@@ -87,7 +88,7 @@ async fn status_routes_report_node_state() {
         overview["listeners"][0],
         json!({"node": "node1", "protocol": "amqp", "ip_address": "127.0.0.1", "port": 5672})
     );
-    // The name that the cluster is given is a global parameter; without it the configuration's counts.
+    // The cluster name is stored as a global parameter, and falls back to the configured name.
     let parameter = "global-parameters/cluster_name";
     for (path, body, name) in [
         ("cluster-name", json!({"name": "shop"}), "shop"),
@@ -111,7 +112,7 @@ async fn status_routes_report_node_state() {
     assert_eq!(api.try_get("nodes/node2").await.0, 404);
 }
 
-/// A load balancer sends the node no more clients as soon as it begins to stop.
+/// A load balancer must stop sending clients to a node as soon as it starts shutting down.
 #[tokio::test(flavor = "multi_thread")]
 async fn health_fails_while_node_is_stopping() {
     let api = ready().await;
@@ -123,7 +124,8 @@ async fn health_fails_while_node_is_stopping() {
     );
 }
 
-/// A node whose peers are not there founds nothing, says so, and does not pretend to know definitions.
+/// A node that cannot reach its peers does not bootstrap a cluster. It reports that, and serves no
+/// definitions.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_without_cluster_is_unavailable() {
     let api = Api::for_node(start(&["node2", "node3"]).await);
@@ -289,9 +291,12 @@ async fn users_vhosts_and_permissions_can_be_managed() {
     );
     assert_eq!(api.put("users/u", json!({"tags": "monitoring"})).await, 204);
     let (status, _) = api.user("u", "secret").try_get("whoami").await;
-    assert_eq!(status, 401, "the password is gone, as in RabbitMQ");
+    assert_eq!(
+        status, 401,
+        "omitting the password removes it, as in RabbitMQ"
+    );
     assert_eq!(api.get("users/u").await["tags"], json!(["monitoring"]));
-    // The example of RabbitMQ's documentation: test12.
+    // The hash of `test12`, from RabbitMQ's documentation.
     let hash = "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR";
     assert_eq!(api.put("users/u", json!({"password_hash": hash, "hashing_algorithm": "rabbit_password_hashing_sha256", "tags": "monitoring"})).await, 204);
     assert_eq!(api.user("u", "test12").get("whoami").await["name"], "u");
@@ -322,7 +327,7 @@ async fn users_vhosts_and_permissions_can_be_managed() {
     assert_eq!(
         api.get("vhosts/a%2Fb%25/permissions").await,
         json!([creator, expected]),
-        "who makes a virtual host may do everything in it"
+        "the creator of a virtual host gets full permissions in it"
     );
     assert_eq!(api.get("permissions").await.as_array().unwrap().len(), 3);
     assert!(
@@ -421,7 +426,7 @@ async fn explain_reports_matching_bindings_and_unroutable_reason() {
         ),
         (
             "exchange=amq.fanout",
-            Some("nothing is bound from exchange 'amq.fanout'"),
+            Some("exchange 'amq.fanout' has no bindings"),
         ),
     ] {
         let reason = &api.get(&format!("routing/explain?{query}")).await["unroutable"];
@@ -497,7 +502,7 @@ async fn bad_requests_get_json_errors() {
     }
 }
 
-/// RabbitMQ's routes that have little to do here.
+/// These RabbitMQ routes have little or no effect in Warren.
 #[tokio::test(flavor = "multi_thread")]
 async fn rebalance_and_queue_actions_are_accepted() {
     let api = ready().await;
@@ -518,7 +523,7 @@ async fn rebalance_and_queue_actions_are_accepted() {
     assert_eq!(api.get("ring").await["given"], json!([]));
 }
 
-/// A node that is alone has the same table as itself.
+/// A single node's routing table equals itself.
 #[tokio::test(flavor = "multi_thread")]
 async fn routing_diff_of_single_node_is_empty() {
     let api = ready().await;

@@ -1,4 +1,4 @@
-//! Health checks against a real node, good and bad.
+//! Tests of passing and failing health checks, against a real node.
 
 use crate::common::{Api, ready, ready_with, start};
 use axum::http::Method;
@@ -26,7 +26,7 @@ const ALL: [&str; 17] = [
     "quorum-queues-without-elected-leaders/vhost/%2F/pattern/^q",
 ];
 
-/// The checks that are answered without a login, as in RabbitMQ.
+/// The checks that require no authentication, as in RabbitMQ.
 const PUBLIC_CHECKS: [&str; 4] = [
     "below-node-connection-limit",
     "ready-to-serve-clients",
@@ -119,7 +119,7 @@ async fn memory_alarm_fails_alarm_checks() {
         ..Settings::default()
     };
     let api = ready_with(settings).await;
-    // Messages of durable queues lie in the log.
+    // Use a non-durable queue, because durable queues keep their messages in the log.
     assert_eq!(
         api.put("queues/%2F/q", json!({"durable": false})).await,
         201
@@ -137,7 +137,7 @@ async fn memory_alarm_fails_alarm_checks() {
     }
 }
 
-/// A node that stops is taken out by whoever looks after it.
+/// Orchestrators use these checks to take a stopping node out of service.
 #[tokio::test(flavor = "multi_thread")]
 async fn readiness_checks_fail_while_node_is_stopping() {
     let api = ready().await;

@@ -1,4 +1,4 @@
-//! Connections, channels, consumers and rates as operators see them.
+//! Tests of the routes for connections, channels, consumers and their rates.
 
 use crate::common::amqp::{AmqpClient, short};
 use crate::common::{Api, ready};
@@ -14,7 +14,8 @@ const PEER: &str = "127.0.0.1:40001";
 const NAME: &str = "127.0.0.1:40001 -> 127.0.0.1:5672";
 const PATH: &str = "127.0.0.1%3A40001%20-%3E%20127.0.0.1%3A5672";
 
-/// Asks until what is answered fits: what a session has done shows when its turn is over.
+/// Polls `path` until the response satisfies `predicate`. A session publishes its statistics only
+/// at the end of an iteration.
 async fn poll_until(api: &Api, path: &str, predicate: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
@@ -108,7 +109,10 @@ async fn connection_is_listed_with_channels_and_consumers() {
     let found = api
         .get("connections?page=1&name=%5En%24&use_regex=true")
         .await;
-    assert_eq!(found["items"][0]["name"], NAME, "by its client's name");
+    assert_eq!(
+        found["items"][0]["name"], NAME,
+        "the filter matches the client-provided name"
+    );
     let one = api.get(&format!("connections/{PATH}")).await;
     assert_eq!(one["name"], NAME);
     for path in [
@@ -260,7 +264,7 @@ async fn closed_connection_receives_reason() {
     again.wait_for("connection.close").await;
 }
 
-/// Such a client hears nothing, but its connection goes on being told of, and goes.
+/// The client never receives the close, but its connection is still listed and can be closed.
 #[tokio::test(flavor = "multi_thread")]
 async fn connection_of_stalled_client_is_listed_and_can_be_closed() {
     let api = ready().await;
@@ -321,6 +325,6 @@ async fn users_can_see_and_close_only_own_connections() {
     assert_eq!(
         api.authorized(None).try_get("connections").await.0,
         401,
-        "nobody"
+        "unauthenticated"
     );
 }

@@ -1,4 +1,4 @@
-//! Exchanges, queues and bindings over the API, against a real node.
+//! Tests of the routes for exchanges, queues and bindings, against a real node.
 
 use crate::common::ready;
 use axum::http::Method;
@@ -53,7 +53,7 @@ async fn exchanges_can_be_declared_listed_and_deleted() {
         api.put("exchanges/%2F/amq.new", json!({"type": "direct"}))
             .await,
         401,
-        "as RabbitMQ answers AMQP's 403"
+        "RabbitMQ maps AMQP's 403 to 401"
     );
     assert_eq!(
         api.put("exchanges/none/z", json!({"type": "direct"})).await,
@@ -97,8 +97,8 @@ async fn exchanges_can_be_declared_listed_and_deleted() {
     assert_eq!(api.delete("exchanges/%2F/amq.direct").await, 401);
 }
 
-/// A queue declared over HTTP is equivalent to one that AMQP clients declare with integers of any
-/// width.
+/// A queue declared over HTTP is equivalent to one that an AMQP client declares with integers of
+/// any width.
 #[tokio::test(flavor = "multi_thread")]
 async fn http_queue_declaration_is_equivalent_to_amqp() {
     let api = ready().await;
@@ -213,7 +213,7 @@ async fn http_queue_declaration_is_equivalent_to_amqp() {
     );
 }
 
-/// An exclusive queue is seen and not touched.
+/// An exclusive queue is visible over HTTP but cannot be changed.
 #[tokio::test(flavor = "multi_thread")]
 async fn exclusive_queue_is_visible_but_locked() {
     let api = ready().await;
@@ -356,7 +356,7 @@ async fn bindings_can_be_created_listed_and_deleted() {
         .await
         .0,
         201,
-        "once more changes nothing"
+        "binding again is idempotent"
     );
     let listed = api.get(path).await;
     assert_eq!(listed.as_array().unwrap().len(), 1);
@@ -383,10 +383,10 @@ async fn bindings_can_be_created_listed_and_deleted() {
         api.get(&format!("bindings/%2F/e/x/q/q%2F1/{properties_key}"))
             .await,
         *binding,
-        "encoded once only"
+        "a key without the second encoding is accepted"
     );
 
-    // Bindings of the default exchange are listed, and nothing more.
+    // Bindings of the default exchange are read-only.
     let implicit = json!({"source": "", "vhost": "/", "destination": "q/1", "destination_type": "queue", "routing_key": "q/1", "arguments": {}, "properties_key": "q%2F1"});
     assert_eq!(api.get("bindings").await, json!([implicit, binding]));
     assert_eq!(api.get("bindings/%2F").await, api.get("bindings").await);
@@ -425,7 +425,7 @@ async fn bindings_can_be_created_listed_and_deleted() {
         401
     );
 
-    // Between exchanges, without key or arguments.
+    // An exchange-to-exchange binding without key or arguments.
     let (status, headers, _) = api.post("bindings/%2F/e/amq.fanout/e/x", json!({})).await;
     assert_eq!(
         (status, headers["location"].to_str().unwrap()),

@@ -1,4 +1,5 @@
-//! Fields and routes of RabbitMQ's that monitoring tools and clients read, against a real node.
+//! Tests of the RabbitMQ fields and routes that monitoring tools and clients rely on, against a
+//! real node.
 
 use crate::common::ready;
 use axum::http::Method;
@@ -23,7 +24,7 @@ async fn node_reports_fields_used_by_monitoring_tools() {
         assert!(node[number].as_u64().unwrap() > 0, "{number}: {node}");
     }
     assert!(node["run_queue"].is_u64());
-    // Without messages, both are what the process has beside them.
+    // With no queued messages, all used memory is overhead, and the limit includes that overhead.
     let number = |name: &str| node[name].as_u64().unwrap();
     assert_eq!(
         number("mem_limit"),
@@ -119,7 +120,11 @@ async fn queue_listing_reports_replicas_and_honors_disable_stats() {
     let all = api.get("queues").await;
     for field in ["members", "online"] {
         assert_eq!(all[0][field], json!(["node1"]), "{field}");
-        assert_eq!(all[1].get(field), None, "it has no replicas");
+        assert_eq!(
+            all[1].get(field),
+            None,
+            "a non-durable queue has no replicas"
+        );
     }
     assert_eq!(
         (&all[0]["leader"], &all[0]["state"]),
@@ -179,7 +184,7 @@ async fn users_without_permissions_are_listed_and_bulk_deleted() {
     assert_eq!(
         api.get("users/b").await["name"],
         "b",
-        "a bad list deletes nobody"
+        "an invalid list deletes no user"
     );
 }
 
@@ -235,7 +240,11 @@ async fn user_can_be_created_with_permissions() {
     let reason = api.put_expecting_400("users/bob", user("/", "(")).await;
     assert!(reason.starts_with("/: read is no"), "{reason}");
     assert_eq!(api.put("users/bob", user("none", "")).await, 404);
-    assert_eq!(api.try_get("users/bob").await.0, 404, "nothing is made");
+    assert_eq!(
+        api.try_get("users/bob").await.0,
+        404,
+        "the user is not created"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! Limits of virtual hosts and users over HTTP, against a real node.
+//! Tests of virtual host and user limits over HTTP, against a real node.
 
 use crate::common::{Api, ready};
 use serde_json::{Value, json};
@@ -113,27 +113,31 @@ async fn limits_are_exported_and_imported() {
         api.get("definitions/v").await["parameters"],
         json!([{"component": "vhost-limits", "name": "limits", "value": {"max-queues": 2}}])
     );
-    assert_eq!(import(&api, &exported).await.0, 204, "the same again");
+    assert_eq!(
+        import(&api, &exported).await.0,
+        204,
+        "a repeated import succeeds"
+    );
 
-    // All of it or nothing: two queues are there, and three would be too many.
+    // The import is atomic: two queues exist, and a third would exceed the limit.
     let more = json!({"queues": [{"name": "b", "vhost": "v"}, {"name": "c", "vhost": "v"}], "vhosts": [{"name": "new"}]});
     let (status, response) = import(&api, &more).await;
     assert_eq!(status, 400);
     let reason = response["reason"].as_str().unwrap();
     assert!(
-        reason.contains("vhost 'v' has 2 queues, 1 more are given, and its limit is 2"),
+        reason.contains("vhost 'v' has 2 queues, the import adds 1, and its limit is 2"),
         "{reason}"
     );
     let (status, _, response) = api.post("definitions?dry_run=true", more).await;
     assert_eq!(status, 400);
     let reason = response["reason"].as_str().unwrap();
     assert!(
-        reason.contains("vhost 'v' has 2 queues, 1 more are given, and its limit is 2"),
+        reason.contains("vhost 'v' has 2 queues, the import adds 1, and its limit is 2"),
         "{reason}"
     );
     assert_eq!(api.try_get("vhosts/new").await.0, 404);
 
-    // The parameter says all limits of its virtual host.
+    // The parameter replaces all limits of its virtual host.
     let other = json!({"parameters": [{"vhost": "v", "component": "vhost-limits", "name": "limits", "value": {"max-connections": 1}}]});
     assert_eq!(import(&api, &other).await.0, 204);
     assert_eq!(

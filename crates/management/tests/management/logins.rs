@@ -1,4 +1,5 @@
-//! Logins that succeed or fail, and how long a login lasts.
+//! Tests of login throttling, and of what happens to a connection when its user or permissions
+//! change.
 
 use crate::common::amqp::{AmqpClient, short};
 use crate::common::{Api, ready, ready_with};
@@ -15,7 +16,8 @@ use warren_protocol::{
 
 const PEER: &str = "192.0.2.1:40000";
 
-/// An API whose node keeps passwords as a server does, and a user, asking from [`PEER`].
+/// Starts a node with Argon2id hashing, login throttling and two users. Requests come from
+/// [`PEER`].
 async fn start_with_throttling(failures_per_minute: u32) -> Api {
     let settings = Settings {
         password_hashing: PasswordHashing::Argon2id,
@@ -63,13 +65,16 @@ async fn correct_password_succeeds_during_flood_from_same_address() {
         "{another_after:?} of {all_after:?}"
     );
 
-    // The same user, too, who has not logged in before.
+    // The targeted user can also log in, even for the first time.
     assert_eq!(login_status(&api, "someone", "right").await, 200);
     AmqpClient::open_as(&api.node, PEER, ["someone", "right"]).await;
 
     let (started, delay) = (Instant::now(), Duration::from_secs(1));
     assert_eq!(login_status(&api, "someone", "wrong again").await, 401);
-    assert!(started.elapsed() >= delay, "there were too many");
+    assert!(
+        started.elapsed() >= delay,
+        "failures are delayed once the limit is exceeded"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,7 +89,7 @@ async fn cached_login_does_not_wait_behind_guesses_for_other_users() {
     assert_eq!(cached.now_or_never(), Some(Ok(())));
 }
 
-/// The line is a quarter of a minute long, and the answer a second late.
+/// The queued guesses take about 15 s, but the login is delayed by only 1 s.
 #[tokio::test(flavor = "multi_thread")]
 async fn cached_login_does_not_wait_behind_guesses_for_same_user() {
     let api = start_with_throttling(5).await;
@@ -101,20 +106,20 @@ async fn cached_login_does_not_wait_behind_guesses_for_same_user() {
     let started = Instant::now();
     let mut refused = 0;
     let legitimate = async {
-        // By then all guesses are in line.
+        // By then all guesses are queued.
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert_eq!(elsewhere().now_or_never(), Some(Ok(())));
         login_status(&api, "someone", "right").await
     };
     tokio::select! {
         biased;
-        () = async { while flood.next().await.is_some() { refused += 1 } } => panic!("it came last"),
+        () = async { while flood.next().await.is_some() { refused += 1 } } => panic!("the correct login finished after all guesses"),
         status = legitimate => assert_eq!(status, 200),
     }
     assert!(refused < 500, "{refused}");
     assert!(
         started.elapsed() >= Duration::from_secs(1),
-        "it may be a guess"
+        "the login is delayed because it could be a guess"
     );
 }
 
@@ -131,14 +136,15 @@ async fn repeated_stale_password_does_not_delay_logins() {
     assert_eq!(cached.now_or_never(), Some(Ok(())));
 }
 
-/// Else a guesser could hand many in, wait until they are forgotten, and try them for nothing.
+/// Otherwise an attacker could submit many guesses, wait until the failures expire, and then retry
+/// them at no cost.
 #[tokio::test(flavor = "multi_thread")]
 async fn unhashed_guess_counts_on_every_attempt() {
     let api = start_with_throttling(20).await;
     assert_eq!(login_status(&api, "someone", "right").await, 200);
     let (access, peer) = (api.node.access(), [192, 0, 2, 1].into());
     let login = |password| access.authenticate(b"someone", password, peer);
-    // The second of these gets the place, and keeps it while nobody polls it.
+    // The second guess acquires the hashing permit and holds it while it is not polled.
     let guess = |n: u8| async move { access.authenticate(&[n], b"wrong", peer).await };
     let mut others = std::pin::pin!(join_all((0..30).map(guess)));
     assert!(futures::poll!(&mut others).is_pending());
@@ -153,7 +159,7 @@ async fn first_login_succeeds_however_long_earlier_guesses_take() {
     let api = start_with_throttling(5).await;
     let (access, peer) = (api.node.access(), [192, 0, 2, 1].into());
     let guess = |n: u8| async move { access.authenticate(b"someone", &[n], peer).await };
-    // Its second guess gets the place, and keeps it while nobody polls it.
+    // The second guess acquires the hashing permit and holds it while it is not polled.
     let mut flood = Box::pin(join_all((0..30).map(guess)));
     assert!(futures::poll!(&mut flood).is_pending());
     let time_passes = async {
@@ -163,7 +169,7 @@ async fn first_login_succeeds_however_long_earlier_guesses_take() {
         drop(flood);
     };
     let amqp = async {
-        // This client does not wait as long.
+        // Start later, because this client has a shorter timeout.
         tokio::time::sleep(Duration::from_secs(20)).await;
         AmqpClient::open_as(&api.node, PEER, ["someone", "right"]).await
     };
@@ -181,7 +187,7 @@ async fn refusal_time_does_not_reveal_whether_user_exists() {
             .await
             < 300
     );
-    // Guest may come from this machine only, whatever its password.
+    // Guest may log in only from loopback, even with the correct password.
     let logins = [
         ("someone", "wrong"),
         ("nobody", "wrong"),
@@ -189,10 +195,10 @@ async fn refusal_time_does_not_reveal_whether_user_exists() {
         ("guest", "guest"),
     ];
     let mut fastest = [Duration::MAX; 4];
-    // In turns, so that whatever else this machine does holds all of them up.
+    // Interleave the cases, so that other load on the machine affects all of them equally.
     for round in 0..5 {
         for ((user, password), fastest) in logins.iter().zip(&mut fastest) {
-            // One that is known to be wrong is not checked again.
+            // Vary the password, because one that is known to be wrong is not hashed again.
             let password = format!("{password}{}", " ".repeat(round));
             let started = Instant::now();
             assert_eq!(login_status(&api, user, &password).await, 401);
@@ -213,7 +219,7 @@ async fn deleting_user_or_vhost_closes_connection() {
         allow(&api, "someone").await;
         let mut amqp = AmqpClient::open_as(&api.node, PEER, ["someone", "right"]).await;
         assert_eq!(login_status(&api, "someone", "right").await, 200);
-        // A user's other losses end nothing.
+        // Losing the password, tags or permissions does not close the connection.
         let user = json!({"password": "another", "tags": ""});
         assert!(api.put("users/someone", user).await < 300);
         assert_eq!(api.delete("permissions/%2F/someone").await, 204);
@@ -253,7 +259,7 @@ async fn revoked_permission_keeps_consumer_but_refuses_next_request() {
     assert!(close.contains("403"), "{close}");
 }
 
-/// Such a client cannot be told: what it is sent already comes first.
+/// The client cannot receive the close method, which is queued behind pending deliveries.
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_connection_of_deleted_user_is_dropped() {
     let api = ready().await;
@@ -288,12 +294,12 @@ async fn stalled_connection_of_deleted_user_is_dropped() {
         .as_u64()
         .is_none_or(|pending| pending == 0)
     {
-        assert!(Instant::now() < deadline, "it goes on taking messages");
+        assert!(Instant::now() < deadline, "the connection never stalled");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(api.delete("users/someone").await, 204);
     while !first_connection().await.is_null() {
-        assert!(Instant::now() < deadline, "it is still there");
+        assert!(Instant::now() < deadline, "the connection was not closed");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of the HTTP API against a real node in this process.
-//! One program: each test file that is one by itself would be linked with all of the node anew.
+//!
+//! They form a single test binary, because each separate binary would have to link the whole node
+//! again.
 
 #![allow(clippy::unwrap_used, missing_docs)]
 

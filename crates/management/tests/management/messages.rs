@@ -1,4 +1,4 @@
-//! Publishing, getting, purging and conditional deletes over the API, against a real node.
+//! Tests of publishing, getting, purging and conditional deletes over HTTP, against a real node.
 
 use crate::common::amqp::{AmqpClient, short};
 use crate::common::{Api, ready, ready_with};
@@ -49,16 +49,19 @@ async fn error_reason(api: &Api, method: Method, path: &str, body: Value, expect
     response["reason"].as_str().unwrap().to_owned()
 }
 
-/// Sessions end by themselves soon after they are closed.
+/// Waits until no session remains. A session ends shortly after it is closed.
 async fn wait_for_no_sessions(api: &Api) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
     while api.node.session_count() > 0 {
-        assert!(tokio::time::Instant::now() < deadline, "sessions end");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "sessions did not end"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Bodies of no bytes, through every type of exchange, persistent and not (A21).
+/// Covers every standard exchange type, with persistent and transient messages.
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_payload_is_routed_through_every_exchange_type() {
     let api = ready().await;
@@ -117,7 +120,7 @@ async fn fetched_messages_are_settled_by_ackmode() {
     assert_eq!(
         payloads(&all),
         [("1", false), ("2", false), ("3", false)],
-        "each once, though all go back"
+        "each message is returned once, although all are requeued"
     );
     assert_eq!(message_counts(&api, "q").await, (3, 0));
     let two = get(&api, "q", 2, "reject_requeue_true").await;
@@ -237,7 +240,7 @@ async fn messaging_errors_match_amqp() {
     wait_for_no_sessions(&api).await;
 }
 
-/// It takes the tag `management` and AMQP's permissions, not more.
+/// The `management` tag and the AMQP permissions are sufficient.
 #[tokio::test(flavor = "multi_thread")]
 async fn http_messaging_enforces_amqp_permissions() {
     let api = ready().await;
@@ -343,7 +346,7 @@ async fn conditional_delete_requires_empty_and_unused_queue() {
     amqp.call(delete, "queue.delete-ok").await;
 }
 
-/// While the node is low on memory, nothing is published, then or later, and getting goes on.
+/// During a memory alarm, a refused publish is not applied later, and gets still work.
 #[tokio::test(flavor = "multi_thread")]
 async fn publishes_are_refused_while_publishers_are_blocked() {
     let api = ready_with(Settings {
@@ -363,7 +366,7 @@ async fn publishes_are_refused_while_publishers_are_blocked() {
     assert_eq!(
         payloads(&rest),
         [("z", false)],
-        "what was told to fail is not there"
+        "the refused publish was not enqueued"
     );
 }
 
@@ -376,7 +379,8 @@ async fn session_limit_is_enforced() {
     for _ in 0..64 {
         let api = api.clone();
         slow.spawn(async move {
-            // Refused while one of the requests below has its place; else it waits for a body that never comes.
+            // The request is refused while one of the requests below holds the slot. Otherwise it
+            // waits for a body that never arrives.
             loop {
                 let never = futures::stream::pending::<Result<Bytes, std::io::Error>>();
                 api.send(Method::POST, path, Body::from_stream(never)).await;
@@ -404,7 +408,7 @@ async fn session_limit_is_enforced() {
     assert_eq!(wait_for_status(200).await, json!([]));
 }
 
-/// Each queue that a message goes to asks for write permission, where that is configured.
+/// With `queue_write_checks`, the publisher needs write permission on each destination queue.
 #[tokio::test(flavor = "multi_thread")]
 async fn queue_write_checks_skip_queues_without_permission() {
     for queue_write_checks in [false, true] {

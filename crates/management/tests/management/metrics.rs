@@ -1,4 +1,4 @@
-//! `/metrics` against a real node.
+//! Tests of `/metrics`, against a real node.
 
 use crate::common::amqp::AmqpClient;
 use crate::common::{ready, ready_with};
@@ -10,7 +10,7 @@ use warren_protocol::ConfirmSelect;
 
 const HEARTBEAT: [u8; 8] = [8, 0, 0, 0, 0, 0, 0, 0xce];
 
-/// Samples by name and labels; each name must have been introduced, once.
+/// Parses samples, keyed by name and labels. Asserts that each family is declared exactly once.
 fn samples(text: &str) -> BTreeMap<String, f64> {
     let (mut all, mut families) = (BTreeMap::new(), Vec::new());
     for line in text.lines() {
@@ -20,7 +20,7 @@ fn samples(text: &str) -> BTreeMap<String, f64> {
                 ["gauge", "counter", "histogram", "untyped"].contains(&kind),
                 "{line}"
             );
-            assert!(!families.contains(&name), "{name} is introduced twice");
+            assert!(!families.contains(&name), "{name} is declared twice");
             assert_eq!(name.ends_with("_total"), kind == "counter", "{line}");
             families.push(name);
         } else if !line.starts_with("# HELP ") {
@@ -48,7 +48,7 @@ async fn metrics_report_node_activity_without_login() {
     let _amqp = AmqpClient::open(&api.node).await;
     assert_eq!(api.put("queues/%2F/q", json!({"durable": true})).await, 201);
     for key in ["q", "q", "nowhere"] {
-        // This counts as a connection, and the publish as none.
+        // This session counts as a connection; the HTTP publish below does not.
         let mut short_lived = AmqpClient::open(&api.node).await;
         short_lived.write(&HEARTBEAT.repeat(25)).await;
         short_lived
@@ -61,7 +61,7 @@ async fn metrics_report_node_activity_without_login() {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     let found = loop {
         let found = samples(&anonymous.text("/metrics").await);
-        // Sessions end in their own time, and shards hear of their leaders in theirs.
+        // Closing sessions and electing shard leaders are asynchronous.
         let expected = [
             ("rabbitmq_connections", 1.0),
             ("rabbitmq_channels", 1.0),
@@ -125,7 +125,7 @@ async fn metrics_report_node_activity_without_login() {
         found["rabbitmq_raft_term_total"]
     );
     assert!(found["rabbitmq_resident_memory_limit_bytes"] > found["warren_queued_bytes_limit"]);
-    // Each group has elected its leader, and written that it did.
+    // Each shard has elected a leader, which has appended an entry.
     assert!(found["rabbitmq_raft_term_total"] >= 8.0);
     assert!(found["rabbitmq_raft_log_last_written_index"] >= 8.0);
     let identity = found
@@ -143,7 +143,7 @@ async fn metrics_report_node_activity_without_login() {
 async fn per_object_metrics_are_opt_in_and_limited() {
     let api = ready().await;
     let (status, _) = api.raw("/metrics/per-object").await;
-    assert_eq!(status, 404, "off unless it is configured");
+    assert_eq!(status, 404, "disabled unless configured");
 
     let settings = Settings {
         metrics_objects_max: 2,

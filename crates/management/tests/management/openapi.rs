@@ -1,12 +1,12 @@
-//! The API's description has what the router has, no more and no less.
+//! Tests that the OpenAPI document lists exactly the router's operations.
 
 use crate::common::ready;
 use std::collections::{BTreeMap, BTreeSet};
 
 type Operations = BTreeSet<(String, String)>;
 
-/// The router's operations. It shows them only in its form for debugging: paths under numbers, and
-/// for each number the methods that it tells to a client that uses another.
+/// Extracts the router's operations from its `Debug` output, the only place where axum exposes
+/// them. That output maps route ids to paths, and to the methods of their `Allow` headers.
 fn router_operations(router: &axum::Router) -> Operations {
     let debug_output = format!("{router:?}");
     let (debug_output, _) = debug_output.split_once(", fallback_router: ").unwrap();
@@ -24,9 +24,9 @@ fn router_operations(router: &axum::Router) -> Operations {
     let paths = regex::Regex::new(r#"RouteId\((\d+)\): "([^"]+)""#).unwrap();
     let mut operations = Operations::new();
     for found in paths.captures_iter(debug_output) {
-        // A name that takes the rest of a path is a name like any other in OpenAPI.
+        // OpenAPI writes a wildcard parameter like any other parameter.
         let path = found[2].replace("{*", "{");
-        // The page for people is no part of the API.
+        // The management UI's files are not part of the API.
         if path == "/" || path == "/web/{file}" {
             continue;
         }
@@ -58,7 +58,13 @@ async fn openapi_document_matches_router() {
     let routed = router_operations(&warren_management::router(api.node.clone()));
     assert!(routed.len() > 100, "{routed:?}");
     let undocumented: Vec<_> = routed.difference(&documented).collect();
-    assert!(undocumented.is_empty(), "not described: {undocumented:?}");
+    assert!(
+        undocumented.is_empty(),
+        "routed but not documented: {undocumented:?}"
+    );
     let unrouted: Vec<_> = documented.difference(&routed).collect();
-    assert!(unrouted.is_empty(), "not there: {unrouted:?}");
+    assert!(
+        unrouted.is_empty(),
+        "documented but not routed: {unrouted:?}"
+    );
 }

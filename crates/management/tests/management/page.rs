@@ -1,4 +1,5 @@
-//! The routes of the web page. The page itself is tested in a browser, among the black-box tests.
+//! Tests of the routes that the management UI uses. The black-box tests cover the UI itself in a
+//! browser.
 
 use crate::common::{Api, ready};
 use axum::http::Method;
@@ -60,14 +61,18 @@ async fn token_grants_no_more_than_password() {
     let first = with_token(&guest, "").await;
     assert_eq!(first.post("session", json!({})).await.0, 401);
     assert_eq!(guest.post("session?seconds=28801", json!({})).await.0, 400);
-    assert_eq!(status(&first.with_peer(None)).await, 401, "guest is local");
+    assert_eq!(
+        status(&first.with_peer(None)).await,
+        401,
+        "guest is limited to loopback"
+    );
     for _ in 0..64 {
         assert_eq!(status(&first).await, 200);
         with_token(&guest, "").await;
     }
     let script = first.with_header("x-requested-with", "page");
     let (status, headers, _) = script.send(Method::GET, "session", "").await;
-    assert_eq!(status, 401, "a user's tokens are bounded");
+    assert_eq!(status, 401, "the number of tokens per user is limited");
     assert!(
         headers["www-authenticate"]
             .as_bytes()

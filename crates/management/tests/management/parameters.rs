@@ -1,4 +1,4 @@
-//! Parameters of virtual hosts over HTTP, against a real node.
+//! Tests of virtual host parameters over HTTP, against a real node.
 
 use crate::common::ready;
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! Policies, operator policies, global parameters and topic permissions over HTTP, against a real node.
+//! Tests of policies, operator policies, global parameters and topic permissions over HTTP, against
+//! a real node.
 
 use crate::common::{Api, ready};
 use axum::http::Method;
@@ -16,7 +17,7 @@ async fn routed(api: &Api) -> Value {
     response["routed"].clone()
 }
 
-/// The same as an import's report says, at each put, whether the thing is new or not.
+/// Every PUT reports the keys that an import report would list, whether or not the object is new.
 #[tokio::test(flavor = "multi_thread")]
 async fn put_reports_keys_without_effect_in_header() {
     let api = ready().await;
@@ -104,7 +105,7 @@ async fn policy_is_created_listed_applied_and_deleted() {
             .await,
         201
     );
-    assert_eq!(routed(&api).await, true, "it applies at once");
+    assert_eq!(routed(&api).await, true, "the policy applies immediately");
     let policy = json!({
         "vhost": "/", "name": "lost", "pattern": "^x", "apply-to": "exchanges", "definition": {"alternate-exchange": "amq.fanout"}, "priority": 0
     });
@@ -364,9 +365,17 @@ async fn topic_permissions_restrict_routing_keys() {
     assert_eq!(api.put(path, permission.clone()).await, 201);
     assert_eq!(api.put(path, permission.clone()).await, 204);
     assert_eq!(publish("amq.topic", "k").await, 401);
-    assert_eq!(publish("amq.topic", "uyx.k").await, 401, "a name is text");
+    assert_eq!(
+        publish("amq.topic", "uyx.k").await,
+        401,
+        "the user name is matched literally"
+    );
     assert_eq!(publish("amq.topic", "u.x.k").await, 200);
-    assert_eq!(publish("amq.direct", "k").await, 200, "no topic exchange");
+    assert_eq!(
+        publish("amq.direct", "k").await,
+        200,
+        "other exchange types are unaffected"
+    );
 
     let mut row = permission.clone();
     row["user"] = json!("u.x");
@@ -400,5 +409,9 @@ async fn topic_permissions_restrict_routing_keys() {
     assert_eq!(api.delete(path).await, 204);
     assert_eq!(publish("amq.topic", "k").await, 200);
     assert_eq!(api.post("definitions", export).await.0, 204);
-    assert_eq!(publish("amq.topic", "k").await, 401, "it is back");
+    assert_eq!(
+        publish("amq.topic", "k").await,
+        401,
+        "the import restores the permission"
+    );
 }

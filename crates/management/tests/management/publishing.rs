@@ -1,4 +1,4 @@
-//! A user's right to publish, with all that decides it changed over HTTP.
+//! Tests that permission changes made over HTTP apply to AMQP publishers.
 
 use crate::common::amqp::{AmqpClient, short};
 use crate::common::ready;
@@ -8,7 +8,8 @@ use warren_protocol::{
     write_content,
 };
 
-/// A publish to `amq.topic` with these keys, the first of which is its own.
+/// Encodes a publish to `amq.topic` with the routing key `key` and an additional key in `header`
+/// (`CC` or `BCC`).
 fn publish(header: &str, [key, copy]: [&str; 2]) -> Vec<u8> {
     let (mut bytes, mut headers, mut properties) = (Vec::new(), OwnedTable::new(), Vec::new());
     let copy = OwnedValue::LongStr(copy.as_bytes().to_vec());
@@ -51,7 +52,7 @@ async fn topic_permissions_apply_to_cc_and_bcc_keys() {
         assert!(close.contains("topic 'theirs.b'"), "{close}");
     }
 
-    // A route that is remembered does not outlive the permission that it was found with.
+    // A cached route is invalidated when the permission changes.
     let mut amqp = AmqpClient::open(&api.node).await;
     amqp.call(ConfirmSelect { no_wait: false }, "confirm.select-ok")
         .await;

@@ -1,5 +1,5 @@
-//! Access rights: every route, for users of every tag, with and without permissions in the virtual
-//! host. Rights are RabbitMQ's (4.3), and stand here as they were read there.
+//! Tests the access rule of every route for users with every tag, with and without permissions in
+//! the virtual host. The expected results were taken from RabbitMQ 4.3.
 
 use crate::common::amqp::AmqpClient;
 use crate::common::{Api, ready};
@@ -7,17 +7,17 @@ use axum::http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Tags that let nobody use the API.
+/// Tags that do not grant access to the API.
 const NON_API_TAGS: [&str; 3] = ["", "impersonator", "protected"];
-/// The others.
+/// Tags that grant access to the API.
 const API_TAGS: [&str; 4] = ["management", "policymaker", "monitoring", "administrator"];
-/// The virtual host that nobody has permissions in but `guest`, and the one that everybody has.
+/// A virtual host in which only `guest` has permissions, and one in which all API users do.
 const VHOSTS: [&str; 2] = ["closed", "open"];
 
-/// The outcomes for users with tags of [`API_TAGS`] in the two [`VHOSTS`]: `+` they may, `-` they may
-/// not (401), `?` there is no such virtual host (404).
+/// The expected outcome for each of `API_TAGS` in the two [`VHOSTS`]: `+` allowed, `-` denied
+/// (401), `?` virtual host not found (404).
 const RIGHTS: [([&str; 4], &str); 10] = [
-    // Any user of the API.
+    // Any API user.
     (
         ["++", "++", "++", "++"],
         "get overview, get cluster-name, get extensions, get feature-flags, get deprecated-features, get deprecated-features/used, get whoami,
@@ -31,7 +31,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get exchanges, get queues, get queues/detailed, get bindings, get policies, get operator-policies, get vhost-limits,
         get routing/digest, get routing/explain, get history, get session, post session, delete session",
     ),
-    // Users who see how the cluster does, and what others do in it.
+    // Users who may see cluster-wide status and other users' activity.
     (
         ["--", "--", "++", "++"],
         "get nodes, get nodes/{node}, get nodes/{node}/memory, get nodes/{node}/memory/relative,
@@ -51,7 +51,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         "put policies/{vhost}/{name}, delete policies/{vhost}/{name}, get parameters/{component}/{vhost}, get policy-preview/{vhost},
         get parameters/{component}/{vhost}/{name}, put parameters/{component}/{vhost}/{name}, delete parameters/{component}/{vhost}/{name}",
     ),
-    // Users who may enter the virtual host.
+    // Users who may access the virtual host.
     (
         ["?+", "?+", "?+", "++"],
         "get vhosts/{vhost}/connections, get vhosts/{vhost}/channels, get exchanges/{vhost}, get exchanges/{vhost}/{exchange},
@@ -61,7 +61,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get policies/{vhost}/{name}, get operator-policies/{vhost}/{name}, get topology/{vhost}, get session/permissions/{vhost},
         get bindings/{vhost}/e/{source}/{kind}/{destination}/{properties_key}",
     ),
-    // The same, and AMQP's permissions hold for administrators, too.
+    // As above, but AMQP permissions also apply to administrators.
     (
         ["?+", "?+", "?+", "-+"],
         "get aliveness-test/{vhost}, put exchanges/{vhost}/{exchange}, delete exchanges/{vhost}/{exchange},
@@ -72,14 +72,14 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         delete queues/{vhost}/{queue}/parked, post queues/{vhost}/{queue}/parked/return, post queues/{vhost}/{queue}/parked/move,
         post bindings/{vhost}/e/{source}/{kind}/{destination}, delete bindings/{vhost}/e/{source}/{kind}/{destination}/{properties_key}",
     ),
-    // Monitors know of all virtual hosts.
+    // Monitoring users can see all virtual hosts.
     (
         ["?+", "?+", "++", "++"],
         "get vhosts/{vhost}, get vhost-limits/{vhost}, get consumers/{vhost},
         get health/checks/quorum-queues-without-elected-leaders/vhost/{vhost},
         get health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}/pattern/{pattern}",
     ),
-    // Administrators, of what is shown to nobody else.
+    // Reads that only administrators may perform.
     (
         ["--", "--", "--", "++"],
         "get log, get all-configuration, get definitions, get definitions/{vhost}, get vhosts/{vhost}/permissions,
@@ -87,7 +87,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get users/{user}/topic-permissions, get permissions, get permissions/{vhost}/{user}, get topic-permissions,
         get topic-permissions/{vhost}/{user}, get user-limits",
     ),
-    // And of what nobody else changes.
+    // Changes that only administrators may make.
     (
         ["--", "--", "--", "++"],
         "put cluster-name, put nodes/{node}/watermarks, put feature-flags/{name}/enable, delete reset, delete reset/{node}, delete auth/attempts/{node},
@@ -102,17 +102,17 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         delete vhost-limits/{vhost}/{name}, put user-limits/{user}/{name}, delete user-limits/{user}/{name},
         post cluster/drain/{node}, post cluster/revive/{node}, post cluster/forget/{node}",
     ),
-    // Everybody, without a login.
+    // Public routes that need no authentication.
     (
         ["++", "++", "++", "++"],
         "get version, get auth, get openapi.json, get health, get health/checks/below-node-connection-limit,
         get health/checks/ready-to-serve-clients, get health/checks/is-in-service, get health/checks/reached-target-cluster-size",
     ),
 ];
-/// Of [`RIGHTS`], those of everybody.
+/// The index of the public routes in [`RIGHTS`].
 const PUBLIC_GROUP: usize = 9;
 
-/// Makes the objects of both virtual hosts, and a user whom requests are about.
+/// Creates the objects in both virtual hosts, and a user for requests to refer to.
 async fn prepare(guest: &Api) {
     let all = json!({"configure": "", "write": "", "read": ""});
     guest
@@ -137,7 +137,8 @@ async fn prepare(guest: &Api) {
     }
 }
 
-/// A path whose names are of what is there, but for nodes: nothing is to happen to the only one.
+/// Fills in a path's parameters with existing objects. The node name does not exist, so that no
+/// request affects the only node.
 fn fill_path(path: &str, vhost: &str) -> String {
     let connection = "127.0.0.1:5%20-%3E%20127.0.0.1:5672";
     let mut path = path.replace("{vhost}", vhost);
@@ -168,9 +169,9 @@ fn fill_path(path: &str, vhost: &str) -> String {
     path
 }
 
-/// The outcome of a user's request.
+/// Sends a request and classifies the response as in [`RIGHTS`].
 async fn access_outcome(client: &Api, method: &Method, path: &str, vhost: &str) -> char {
-    // Enough for every route whose permissions are looked at after its body.
+    // This body is valid for every route that checks permissions after parsing the body.
     let body = json!({
         "routing_key": "k", "properties": {}, "payload": "", "payload_encoding": "string",
         "count": 1, "ackmode": "ack_requeue_true", "encoding": "auto",
@@ -189,12 +190,12 @@ async fn access_outcome(client: &Api, method: &Method, path: &str, vhost: &str) 
     }
 }
 
-/// The operations of the API, as it describes them.
+/// Returns the operations listed in the OpenAPI document.
 async fn operations(api: &Api) -> Vec<String> {
     let document = api.get("openapi.json").await;
     let mut all = Vec::new();
     for (path, item) in document["paths"].as_object().unwrap() {
-        // Those for Prometheus are everybody's, and elsewhere.
+        // The Prometheus routes are public and tested elsewhere.
         let Some(path) = path.strip_prefix("/api/") else {
             continue;
         };
@@ -234,7 +235,7 @@ async fn access_rules_match_rabbitmq() {
     let mut wrong = Vec::new();
     for operation in &operations {
         let Some((group, rights)) = expected.get(operation.as_str()) else {
-            wrong.push(format!("{operation}: nobody has said who may"));
+            wrong.push(format!("{operation}: missing from RIGHTS"));
             continue;
         };
         let (method, path) = operation.split_once(' ').unwrap();
@@ -252,7 +253,7 @@ async fn access_rules_match_rabbitmq() {
             }
             if actual != rights {
                 wrong.push(format!(
-                    "{operation}: {name} should meet {rights}, not {actual}"
+                    "{operation}: expected {rights} for {name}, got {actual}"
                 ));
             }
         }
@@ -313,12 +314,12 @@ async fn listings_include_only_accessible_vhosts() {
         let all = guest.get(list).await.to_string();
         assert!(all.contains("closed"), "{list} of an administrator: {all}");
     }
-    // Monitors know of all virtual hosts, and how much is in them.
+    // Monitoring users see all virtual hosts and their totals.
     assert_eq!(names(&both.get("vhosts").await), ["/", "closed", "open"]);
     assert_eq!(both.get("vhost-limits").await.as_array().unwrap().len(), 2);
     assert_eq!(both.get("overview").await["object_totals"]["queues"], 2);
-    // A virtual host that it may not enter looks to it as if it were not there, to the length of
-    // the answer.
+    // An inaccessible virtual host is indistinguishable from a missing one, even by the response
+    // length.
     for (method, path) in [
         (Method::GET, "queues/{vhost}"),
         (Method::PUT, "policies/{vhost}/p"),
@@ -358,7 +359,7 @@ async fn protected_user_can_be_changed_only_by_import() {
     assert_eq!(
         guest.user("safe", "p").get("whoami").await["name"],
         "safe",
-        "its password is the same"
+        "the password is unchanged"
     );
     let mut user = changed;
     user["name"] = "safe".into();

@@ -1,10 +1,12 @@
-//! Looking at a queue's messages, moving them and sending them home: who may, and from where on.
+//! Tests of browsing, moving and returning a queue's messages: permissions, and resuming from a
+//! bookmark.
 
 use crate::common::{Api, ready};
 use axum::http::Method;
 use serde_json::{Value, json};
 
-/// Queues `from`, with three messages that claim to have died in `to`, and `to`.
+/// Creates the queues `from` and `to`. `from` holds three messages whose publisher-written
+/// `x-death` header names `to`.
 async fn start_with_dead_letters() -> Api {
     let api = ready().await;
     for queue in ["from", "to"] {

@@ -1,4 +1,4 @@
-//! Exports and imports of definitions, against a real node.
+//! Tests of exporting and importing definitions, against a real node.
 
 use crate::common::amqp::{AmqpClient, short};
 use crate::common::{Api, ready};
@@ -19,7 +19,7 @@ async fn refused(api: &Api, definitions: Value) -> String {
     let (status, reason) = import(api, "definitions", &definitions).await;
     assert_eq!(status, 400, "{definitions}: {reason}");
     let after = api.get("routing/digest").await["digest"].clone();
-    assert_eq!(before, after, "nothing is changed");
+    assert_eq!(before, after, "a refused import changes nothing");
     reason
 }
 
@@ -28,7 +28,7 @@ fn find<'a>(export: &'a Value, list: &str, name: &str) -> &'a Value {
     items.find(|item| item["name"] == name).unwrap()
 }
 
-/// Everything that AMQP clients declare, with the types that they like.
+/// Arguments of a queue, an exchange and a binding, using field types that JSON cannot represent.
 struct AmqpArguments {
     queue: Vec<u8>,
     exchange: Vec<u8>,
@@ -96,7 +96,8 @@ impl AmqpArguments {
     }
 }
 
-/// Export, wipe, import, compare; then redeclare and unbind over AMQP with the types of before (A36).
+/// Exports, deletes, imports and compares. Then redeclares and unbinds over AMQP with the original
+/// field types.
 #[tokio::test(flavor = "multi_thread")]
 async fn export_round_trips_through_import() {
     let api = ready().await;
@@ -160,7 +161,7 @@ async fn export_round_trips_through_import() {
     assert_eq!(
         api.get("definitions").await,
         export,
-        "nothing is declared a second time"
+        "redeclaring creates no duplicates"
     );
     declared.unbind(&mut amqp).await;
     assert_eq!(
@@ -203,7 +204,7 @@ async fn vhost_export_can_be_imported_into_another_vhost() {
     );
 }
 
-/// A definition that would fail at the end is found before the beginning.
+/// An invalid definition at the end of a file prevents the earlier ones from being applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn import_with_invalid_definition_changes_nothing() {
     let api = ready().await;
@@ -239,7 +240,7 @@ async fn import_with_invalid_definition_changes_nothing() {
         ),
         (
             json!({"queues": [good], "permissions": [{"user": "guest", "vhost": "/", "configure": "(", "write": "", "read": ""}]}),
-            "permissions[0] (user 'guest', vhost '/'): configure is no regular expression",
+            "permissions[0] (user 'guest', vhost '/'): configure is not a valid regular expression",
         ),
         (
             json!({"vhosts": [{"name": "w"}], "users": [{"name": "x", "tags": "", "password_hash": "AA=="}]}),
@@ -249,7 +250,7 @@ async fn import_with_invalid_definition_changes_nothing() {
         let reason = refused(&api, definitions).await;
         assert!(
             reason.contains(expected_reason),
-            "{reason}\nshould say {expected_reason}"
+            "{reason}\nshould contain {expected_reason}"
         );
     }
     let whole = json!({
@@ -259,7 +260,8 @@ async fn import_with_invalid_definition_changes_nothing() {
     assert_eq!(import(&api, "definitions", &whole).await.0, 204);
 }
 
-/// As in RabbitMQ, whose exports have such things. Each is named, unless it is the broker's own.
+/// RabbitMQ's exports contain such entries, and it skips them too. Each is reported unless it is
+/// built in.
 #[tokio::test(flavor = "multi_thread")]
 async fn harmless_unsupported_definitions_are_skipped_and_reported() {
     let api = ready().await;
@@ -294,13 +296,13 @@ async fn harmless_unsupported_definitions_are_skipped_and_reported() {
         .iter()
         .map(|row| format!("{}: {}", row["object"], row["what"]).replace('"', ""))
         .collect();
-    let missing = "not taken over: an end of it is missing, or a connection's own";
+    let missing = "not imported: the source or destination is missing or is an exclusive queue";
     for (index, expected) in [
-        "exchange 'x/%' in vhost '/': stays as it is: inequivalent arg 'type'".to_owned(),
-        "queue 'q' in vhost '/': stays as it is: inequivalent arg 'durable'".to_owned(),
-        "queue 'locked' in vhost '/': stays as it is: cannot obtain exclusive access".to_owned(),
-        "queue 's' in vhost '/': not taken over: there are no streams here".to_owned(),
-        "the binding from '' to 'new' in vhost '/': not taken over: the default exchange takes no bindings".to_owned(),
+        "exchange 'x/%' in vhost '/': left unchanged: inequivalent arg 'type'".to_owned(),
+        "queue 'q' in vhost '/': left unchanged: inequivalent arg 'durable'".to_owned(),
+        "queue 'locked' in vhost '/': left unchanged: cannot obtain exclusive access".to_owned(),
+        "queue 's' in vhost '/': not imported: streams are not supported".to_owned(),
+        "the binding from '' to 'new' in vhost '/': not imported: the default exchange cannot have explicit bindings".to_owned(),
         format!("the binding from 'none' to 'new' in vhost '/': {missing}"),
         format!("the binding from 'x/%' to 'none' in vhost '/': {missing}"),
         format!("the binding from 'amq.direct' to 'locked' in vhost '/': {missing}"),
@@ -321,8 +323,8 @@ async fn harmless_unsupported_definitions_are_skipped_and_reported() {
     assert_eq!(bound.as_array().unwrap().len(), 2, "{bound}");
 }
 
-/// `curl -F file=@d.json`, what editors put before a text, what PowerShell writes, and limits as
-/// `rabbitmqctl export_definitions` has them.
+/// Covers `curl -F file=@d.json`, a byte order mark, PowerShell's UTF-16, and limits in the format
+/// of `rabbitmqctl export_definitions`.
 #[tokio::test(flavor = "multi_thread")]
 async fn import_accepts_multipart_bom_and_utf16() {
     let api = ready().await;
@@ -383,7 +385,7 @@ async fn unsupported_lists_are_refused_unless_ignored() {
     assert_eq!(api.get("queues/%2F/q").await["name"], "q");
 }
 
-/// As in RabbitMQ. A cluster's notes on itself stay with it, which is told.
+/// The name is imported as in RabbitMQ. The internal cluster id is skipped and reported.
 #[tokio::test(flavor = "multi_thread")]
 async fn import_sets_cluster_name_but_skips_cluster_id() {
     let api = ready().await;
@@ -401,7 +403,7 @@ async fn import_sets_cluster_name_but_skips_cluster_id() {
                 (200, json!(creates), json!(changes))
             );
             let object = "global parameter 'internal_cluster_id'";
-            let expected = json!([{"object": object, "what": "not taken over"}]);
+            let expected = json!([{"object": object, "what": "not imported"}]);
             assert_eq!(report["without_effect"], expected);
         }
         assert_eq!(api.get("cluster-name").await["name"], name);
@@ -460,7 +462,7 @@ async fn dry_run_validates_without_applying() {
     assert_eq!(status, 400);
     assert_eq!(before, api.get("routing/digest").await);
 
-    // Carried out, it says the same; made again, that there is nothing to do.
+    // The real import gives an identical report. Afterwards, a dry run has nothing to create.
     let (status, _, response) = api
         .post("definitions?report=true", definitions.clone())
         .await;
@@ -471,7 +473,7 @@ async fn dry_run_validates_without_applying() {
     assert_eq!((status, response), (200, expected));
 }
 
-/// Mirroring and federation have no equivalent; an export that has them is taken all the same.
+/// Mirroring and federation are not supported, but an export that uses them is still accepted.
 #[tokio::test(flavor = "multi_thread")]
 async fn mirroring_policy_keys_are_stored_and_reported() {
     let api = ready().await;
@@ -490,7 +492,7 @@ async fn mirroring_policy_keys_are_stored_and_reported() {
     assert!(refused(&api, unknown).await.contains("'none'"));
 }
 
-/// Its form is that of 4.3's sources, with every key that releases after 3.10 have brought.
+/// The fixture follows the format in RabbitMQ 4.3's source, with every key added since 3.10.
 #[tokio::test(flavor = "multi_thread")]
 async fn rabbitmq_4_export_imports_unmodified() {
     let api = ready().await;
@@ -524,7 +526,11 @@ async fn rabbitmq_4_export_imports_unmodified() {
         api.user("carol", "test12").get("whoami").await["name"],
         "carol"
     );
-    assert_eq!(api.delete("vhosts/shop").await, 412, "it is protected");
+    assert_eq!(
+        api.delete("vhosts/shop").await,
+        412,
+        "the virtual host is protected"
+    );
     let shop = api.get("vhosts/shop").await;
     assert_eq!(
         (&shop["description"], &shop["default_queue_type"]),
@@ -550,7 +556,7 @@ async fn operator_policy_with_mirroring_keys_is_accepted_only_by_import() {
         .await;
     assert!(
         reason.contains("'ha-mode'"),
-        "nobody makes new ones: {reason}"
+        "mirroring keys are refused outside imports: {reason}"
     );
 }
 
@@ -578,7 +584,7 @@ async fn import_errors_are_reported_up_to_limit() {
         .collect();
     let reason = refused(&api, json!({"queues": queues})).await;
     assert_eq!(reason.lines().count(), 101, "{reason}");
-    assert!(reason.contains("and maybe more"), "{reason}");
+    assert!(reason.contains("100 or more entries"), "{reason}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -588,5 +594,5 @@ async fn import_exceeding_queue_count_limit_is_refused() {
         .map(|i| json!({"name": i.to_string(), "vhost": "/"}))
         .collect();
     let reason = refused(&api, json!({"queues": queues})).await;
-    assert!(reason.contains("50001 queues are given"), "{reason}");
+    assert!(reason.contains("the file has 50001 queues"), "{reason}");
 }

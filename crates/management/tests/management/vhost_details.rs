@@ -1,4 +1,4 @@
-//! Details of virtual hosts over HTTP, against a real node.
+//! Tests of virtual host metadata over HTTP, against a real node.
 
 use crate::common::ready;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ async fn vhost_metadata_can_be_read_and_updated() {
     for key in ["description", "tags", "default_queue_type"] {
         assert_eq!(vhost[key], metadata[key], "{key}");
     }
-    // Fields that are not named stay.
+    // Fields omitted from the body keep their values.
     assert_eq!(api.put("vhosts/v", json!({})).await, 204);
     assert_eq!(api.get("vhosts/v").await["metadata"], metadata);
     let other = json!({"description": "Stock", "default_queue_type": "undefined"});
@@ -40,7 +40,11 @@ async fn vhost_metadata_can_be_read_and_updated() {
         api.put_expecting_400("vhosts/v", bad.clone()).await;
         api.put_expecting_400("vhosts/none", bad).await;
     }
-    assert_eq!(api.try_get("vhosts/none").await.0, 404, "nothing is made");
+    assert_eq!(
+        api.try_get("vhosts/none").await.0,
+        404,
+        "the virtual host is not created"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,14 +81,20 @@ async fn default_queue_type_applies_to_new_queues_and_survives_export() {
     assert_eq!(vhost["default_queue_type"], "quorum");
     assert_eq!(vhost["metadata"]["default_queue_type"], "quorum");
     let (status, _, response) = api.post("definitions", exported.clone()).await;
-    assert_eq!(status, 204, "as things are: {response}");
+    assert_eq!(
+        status, 204,
+        "import over the existing virtual host: {response}"
+    );
     assert_eq!(api.delete("vhosts/v").await, 204);
     let (status, _, response) = api.post("definitions", exported).await;
-    assert_eq!(status, 204, "anew: {response}");
+    assert_eq!(
+        status, 204,
+        "import after deleting the virtual host: {response}"
+    );
     assert_eq!(kinds().await, expected);
     assert_eq!(api.get("vhosts/v").await["default_queue_type"], "quorum");
 
-    // RabbitMQ's older exports say it under metadata alone; their queues are of the type as well.
+    // Older RabbitMQ exports have the type only under `metadata`. It applies to their queues too.
     let older = json!({
         "vhosts": [{"name": "w", "limits": [], "metadata": {"description": "d", "tags": ["t"], "default_queue_type": "quorum"}}],
         "queues": [{"name": "q", "vhost": "w", "durable": true, "auto_delete": false, "arguments": {}}],
@@ -107,8 +117,12 @@ async fn protected_vhost_cannot_be_deleted() {
     let vhost = api.get("vhosts/v").await;
     assert_eq!(vhost["protected_from_deletion"], true);
     assert_eq!(vhost["metadata"]["protected_from_deletion"], true);
-    assert_eq!(api.get("parameters").await, json!([]), "it is none to see");
-    // Fields that are not named stay.
+    assert_eq!(
+        api.get("parameters").await,
+        json!([]),
+        "the internal parameter is hidden"
+    );
+    // Fields omitted from the body keep their values.
     let fields = json!({"description": "Orders"});
     assert_eq!(api.put("vhosts/v", fields).await, 204);
     assert_eq!(api.delete("vhosts/v").await, 412);

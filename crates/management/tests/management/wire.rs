@@ -1,4 +1,5 @@
-//! The listener, over TCP: clients that speak HTTP, something else, or nothing.
+//! Tests of the TCP listener with clients that send HTTP, another protocol, or an incomplete
+//! request.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,7 +19,7 @@ async fn serve() -> (SocketAddr, tokio::task::JoinHandle<()>) {
     )
 }
 
-/// All that is answered to `bytes` until the connection is closed.
+/// Sends `bytes` and returns everything received until the server closes the connection.
 async fn send_raw(address: SocketAddr, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(bytes).await.unwrap();
@@ -26,7 +27,8 @@ async fn send_raw(address: SocketAddr, bytes: &[u8]) -> String {
     let read = timeout(TIMEOUT, stream.read_to_end(&mut response))
         .await
         .expect("the connection is closed");
-    // A reset after the answer is a close, too: the server does not read on.
+    // A reset also counts as a close, because the server closes without reading the remaining
+    // input.
     if let Err(error) = read {
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
     }
@@ -52,7 +54,7 @@ async fn listener_serves_http_and_passes_peer_address() {
     let _ = serving.await;
     assert!(
         TcpStream::connect(address).await.is_err(),
-        "the port is closed when serving is dropped"
+        "dropping the server future closes the port"
     );
 }
 
@@ -76,10 +78,13 @@ async fn non_http_input_is_rejected_and_connection_closed() {
     huge.resize(100_000, b'a');
     assert!(
         send_raw(address, &huge).await.starts_with("HTTP/1.1 431"),
-        "heads are bounded"
+        "the header size is limited"
     );
     let health = send_raw(address, b"GET /api/health HTTP/1.0\r\n\r\n").await;
-    assert!(health.contains(" 200 "), "others are served on: {health}");
+    assert!(
+        health.contains(" 200 "),
+        "other clients are still served: {health}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,10 +1,11 @@
-//! The audit log: who logged in, connected and changed what, from where, and what came of it; what permissions refuse is among it.
+//! The audit log: logins, connections and changes, each with the user, the client address and the
+//! outcome. Operations denied by permissions are included.
 //!
-//! Records are tracing events of the target [`TARGET`]; a server writes those as JSON lines.
-//! Without a subscriber for them they cost a look at a flag. Nodes that come and go are in that of
-//! the metadata group's leader of the time. Anything else that the broker does by itself (queues
-//! that are deleted with their connection or last consumer) is nobody's deed and is not in it.
-//! Secrets are not either.
+//! Records are tracing events with the target [`TARGET`], which the server writes as JSON lines.
+//! Without a subscriber, a record costs a flag check. Membership changes are recorded by the node
+//! that leads the metadata group at the time. Other actions that the broker takes on its own, such
+//! as deleting a queue with its connection or last consumer, are not recorded. Secrets are never
+//! recorded.
 
 use crate::spans;
 use std::collections::BTreeMap;
@@ -14,29 +15,29 @@ use warren_model::command::{Destination, Policy};
 use warren_model::{Command, CommandOutcome, Definition, NodeId, QueueId};
 use warren_routing::Table;
 
-/// The target of the events.
+/// The tracing target of audit records.
 pub const TARGET: &str = "audit";
 
-/// The actor of a deed.
+/// The user who performs an audited action.
 #[derive(Clone, Debug, Default)]
 pub struct Actor {
-    /// The user.
+    /// User name.
     pub user: String,
-    /// The address that it comes from.
+    /// Client address.
     pub peer: String,
-    /// The protocol that it speaks: `amqp` or `http`; `local` on the node's own machine, where
-    /// `user` is the system's.
+    /// The protocol: `amqp`, `http`, or `local` for the node's local socket, in which case `user`
+    /// is the operating system user.
     pub via: &'static str,
 }
 
-/// A change that somebody asks for.
+/// A requested change, as described in the audit log.
 #[derive(Debug, PartialEq, Eq)]
 struct AuditAction {
-    /// The action, as `queue.declare`.
+    /// Name of the action, such as `queue.declare`.
     action: &'static str,
-    /// The virtual host that it is done in; empty where there is none.
+    /// The affected virtual host; empty if there is none.
     vhost: String,
-    /// The object of the action.
+    /// Name of the affected object.
     object: String,
     /// Further details.
     detail: String,
@@ -46,35 +47,36 @@ pub(crate) fn is_enabled() -> bool {
     tracing::enabled!(target: TARGET, tracing::Level::INFO)
 }
 
-/// A login was refused.
+/// Records a refused login.
 pub fn login_refused(actor: &Actor, reason: &str) {
     let Actor { user, peer, via } = actor;
     tracing::info!(target: TARGET, event = "login", user, peer, via, outcome = "refused", reason);
 }
 
-/// A client's connection is open: it has logged in and chosen its virtual host.
+/// Records that a client has logged in and opened a virtual host.
 pub(crate) fn connected(actor: &Actor, vhost: &str, client: &str) {
     let Actor { user, peer, via } = actor;
     tracing::info!(target: TARGET, event = "connect", user, peer, via, vhost, client, outcome = "ok");
 }
 
-/// A client's connection has ended.
+/// Records the end of a client connection.
 pub(crate) fn disconnected(actor: &Actor, vhost: &str, reason: &str) {
     let Actor { user, peer, via } = actor;
     tracing::info!(target: TARGET, event = "disconnect", user, peer, via, vhost, reason);
 }
 
-/// A node has come or gone. Nobody did it, unless a change that somebody asked for is recorded just before.
+/// Records a membership change. The record names no user; if an operator caused the change, that
+/// request is recorded just before it.
 pub(crate) fn member_changed(action: &str, name: &str, peer: &str, detail: &str) {
     tracing::info!(target: TARGET, event = "membership", peer, via = "link", action, object = name, detail, outcome = "ok");
 }
 
-/// Somebody who would be a node is not let in.
+/// Records that a peer's link was refused.
 pub(crate) fn member_refused(name: &str, peer: &str, reason: &str) {
     tracing::info!(target: TARGET, event = "membership", peer, via = "link", action = "node.link", object = name, outcome = "refused", reason);
 }
 
-/// Messages of a publisher do not go to a queue that it may not write to.
+/// Records that a publisher's messages skip a queue on which it lacks write permission.
 pub(crate) fn queue_write_denied(actor: &Actor, vhost: &str, exchange: &str, queue: &str) {
     let Actor { user, peer, via } = actor;
     tracing::info!(
@@ -83,28 +85,29 @@ pub(crate) fn queue_write_denied(actor: &Actor, vhost: &str, exchange: &str, que
     );
 }
 
-/// Somebody asks for what it may not do, so that nothing is proposed. `action` is as
-/// [`crate::Node::propose_for`] would record it, or, of a request to the HTTP API, its method;
-/// `object` what it is about.
+/// Records a change that was denied before anything was proposed.
+///
+/// `action` is the name that [`crate::Node::propose_for`] would record, or the method of an HTTP
+/// API request. `object` is the target of the change.
 pub fn change_refused(actor: &Actor, action: &str, vhost: &str, object: &str, reason: &str) {
     let Actor { user, peer, via } = actor;
     tracing::info!(target: TARGET, event = "change", user, peer, via, action, vhost, object, detail = "", outcome = "refused", reason);
 }
 
-/// An operator has paused a queue, or moved or deleted messages of it.
+/// Records that an operator paused a queue, or moved or deleted messages in it.
 pub fn queue_changed(actor: &Actor, action: &str, vhost: &str, object: &str, detail: &str) {
     let Actor { user, peer, via } = actor;
     tracing::info!(target: TARGET, event = "change", user, peer, via, action, vhost, object, detail, outcome = "done", reason = "");
 }
 
-/// An operator sets the limits of a node's alarms.
+/// Records that an operator set a node's alarm watermarks.
 pub(crate) fn watermarks_set(actor: &Actor, node: &str, detail: &str, is_done: bool) {
     let Actor { user, peer, via } = actor;
     let outcome = if is_done { "ok" } else { "unknown" };
     tracing::info!(target: TARGET, event = "change", user, peer, via, action = "node.watermarks", vhost = "", object = node, detail, outcome, reason = "");
 }
 
-/// Somebody closes a client's connection; `outcome` is what came of it.
+/// Records a request to close a client connection, and its `outcome`.
 pub(crate) fn connection_closed(
     actor: &Actor,
     (name, vhost, of_user): (&str, &str, &str),
@@ -116,7 +119,7 @@ pub(crate) fn connection_closed(
     tracing::info!(target: TARGET, event = "change", user, peer, via, action = "connection.close", vhost, object = name, detail, outcome, reason);
 }
 
-/// A change that somebody has asked for, until its outcome is known.
+/// An audit record that awaits the outcome of its proposal.
 pub(crate) struct PendingAudit {
     actor: Actor,
     audit_action: AuditAction,
@@ -124,7 +127,8 @@ pub(crate) struct PendingAudit {
 }
 
 impl PendingAudit {
-    /// None if nobody listens, or if the command is nobody's deed.
+    /// Starts a record for `command`. Returns `None` if auditing and trace export are both off, or
+    /// if the command is internal to the broker.
     pub(crate) fn start(
         actor: &dyn Fn() -> Actor,
         command: &Command,
@@ -161,7 +165,7 @@ impl AuditAction {
                 CommandOutcome::Retry => ("not done", "to be tried again".into()),
             },
             Err(error) if error.changed_nothing() => ("refused", error.to_string()),
-            // Nobody knows: it may still be applied.
+            // The command may still be applied.
             Err(error) => ("unknown", error.to_string()),
         };
         let Actor { user, peer, via } = actor;
@@ -175,7 +179,7 @@ impl AuditAction {
         outcome
     }
 
-    /// Names the node that a command is about, which itself has but its id.
+    /// Replaces the node id in a node command with the node's name.
     fn with_node_name(mut self, command: &Command, table: &Table) -> Self {
         let name = |node: &NodeId| table.node(*node).map(|record| record.name.clone());
         if let Command::NodeForgotten { node } | Command::DrainNode { node, .. } = command {
@@ -196,7 +200,7 @@ impl AuditAction {
         })
     }
 
-    /// The deed of a command; none for a command that nobody asks for.
+    /// Describes a command, or returns `None` if it is internal to the broker.
     fn from_command(command: &Command) -> Option<Self> {
         let nothing = String::new;
         match command {
@@ -207,7 +211,7 @@ impl AuditAction {
             | Command::PlaceShards { .. }
             | Command::Barrier
             | Command::RaiseLevel { .. } => None,
-            // A barrier in its older form.
+            // The encoding of a barrier at older feature levels.
             Command::DeleteQueue { only: Some(id), .. } if *id == QueueId::default() => None,
             Command::NodeForgotten { node } => {
                 Self::new("node.forget", "", &node.to_string(), nothing())
@@ -354,7 +358,7 @@ impl AuditAction {
     }
 }
 
-/// How much of what an import brings.
+/// Summarizes an import as the number of definitions of each kind.
 fn summarize_import(definitions: &[Definition]) -> String {
     let mut counts = BTreeMap::new();
     for definition in definitions {

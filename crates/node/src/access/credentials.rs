@@ -1,7 +1,8 @@
-//! Passwords: Argon2id for our own hashes, and RabbitMQ's salted ones, so that its exports can be taken over as they are.
+//! Password hashing. Warren creates Argon2id hashes, and also supports RabbitMQ's salted SHA hashes
+//! so that exported definitions can be imported unchanged.
 //!
-//! Argon2id costs tens of milliseconds and 19 MiB, so nothing here is called with it where tasks
-//! run: see [`crate::access::logins`].
+//! An Argon2id hash takes tens of milliseconds and 19 MiB, so it must not be computed on an async
+//! worker thread; see [`crate::access::logins`].
 
 use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
 use argon2::{Algorithm, Argon2, Params, Version};
@@ -9,20 +10,20 @@ use rand::RngCore;
 use sha2::{Digest, Sha256, Sha512};
 use warren_model::command::PasswordHashing;
 
-/// Bytes of salt that a hash is made with; RabbitMQ's forms take the first [`SHORT_SALT`] of them.
+/// Salt length in bytes. RabbitMQ's formats use only the first [`SHORT_SALT`] bytes.
 pub(crate) const SALT_LEN: usize = 16;
 const SHORT_SALT: usize = 4;
 
 /// The minimum that OWASP recommends.
 const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
-/// The highest cost of a hash from elsewhere: a login must not take the machine's memory, nor
+/// Upper bounds on the cost of an imported hash, so that a login cannot exhaust memory or take
 /// seconds.
 const MEMORY_KIB_MAX: u32 = 256 * 1024;
 const PASSES_MAX: u32 = 16;
 const PARALLELISM_MAX: u32 = 16;
 
-/// Draws a salt, as much of it as the hash takes.
+/// Generates a salt, filling only as many bytes as the algorithm uses.
 pub(crate) fn generate_salt(hashing: PasswordHashing, random: &mut impl RngCore) -> [u8; SALT_LEN] {
     let mut salt = [0; SALT_LEN];
     match hashing {
@@ -61,7 +62,8 @@ fn sha512(salt: &[u8], password: &[u8]) -> Vec<u8> {
     hash.finalize().to_vec()
 }
 
-/// The PHC string; empty, which no password matches, if the password is longer than Argon2 can take (4 GiB).
+/// Returns the hash as a PHC string. If the password exceeds Argon2's limit of 4 GiB, returns an
+/// empty hash, which matches no password.
 fn argon2id(salt: &[u8], password: &[u8]) -> Vec<u8> {
     let hashed = Params::new(MEMORY_KIB, PASSES, 1, None)
         .ok()
@@ -74,7 +76,7 @@ fn argon2id(salt: &[u8], password: &[u8]) -> Vec<u8> {
     hashed.unwrap_or_default().into_bytes()
 }
 
-/// Whether a password is the one that was hashed, in time that does not tell how nearly.
+/// Checks a password against a stored hash. The comparison takes constant time.
 pub(crate) fn verify_password(hashing: PasswordHashing, stored: &[u8], password: &[u8]) -> bool {
     let short = |of: fn(&[u8], &[u8]) -> Vec<u8>| {
         let Some((salt, stored)) = stored.split_at_checked(SHORT_SALT) else {
@@ -94,36 +96,35 @@ pub(crate) fn verify_password(hashing: PasswordHashing, stored: &[u8], password:
         PasswordHashing::Argon2id => std::str::from_utf8(stored)
             .ok()
             .and_then(|text| PasswordHash::new(text).ok())
-            // The cost is the hash's own.
+            // The cost parameters are taken from the stored hash.
             .is_some_and(|hash| Argon2::default().verify_password(password, &hash).is_ok()),
     }
 }
 
-/// Takes as long as to check a password against a hash that we have made.
+/// Computes and discards a hash, taking as long as verifying one of Warren's own hashes.
 pub(crate) fn dummy_hash(password: &[u8]) {
     std::hint::black_box(argon2id(&[0; SALT_LEN], password));
 }
 
-/// Checks that a text is an Argon2id hash that a login can be checked against at a reasonable cost.
+/// Validates that `text` is an Argon2id hash that can be verified at a reasonable cost.
 ///
 /// # Errors
-/// The reason why it is invalid.
+/// Returns the reason if the hash is invalid or too expensive.
 pub fn check_argon2id(text: &str) -> Result<(), String> {
-    let hash = PasswordHash::new(text).map_err(|error| format!("it is no PHC string: {error}"))?;
+    let hash = PasswordHash::new(text).map_err(|error| format!("not a PHC string: {error}"))?;
     if hash.algorithm != Algorithm::Argon2id.ident() {
-        return Err(format!("its algorithm is {}, not argon2id", hash.algorithm));
+        return Err(format!("the algorithm is {}, not argon2id", hash.algorithm));
     }
     if hash.salt.is_none() || hash.hash.is_none() {
-        return Err("it has no salt or no hash".to_owned());
+        return Err("the salt or the hash is missing".to_owned());
     }
-    let params =
-        Params::try_from(&hash).map_err(|error| format!("its parameters are bad: {error}"))?;
+    let params = Params::try_from(&hash).map_err(|error| format!("invalid parameters: {error}"))?;
     if params.m_cost() > MEMORY_KIB_MAX
         || params.t_cost() > PASSES_MAX
         || params.p_cost() > PARALLELISM_MAX
     {
         return Err(format!(
-            "it costs too much: at most m={MEMORY_KIB_MAX}, t={PASSES_MAX} and p={PARALLELISM_MAX} are possible"
+            "the cost is too high; the maximum is m={MEMORY_KIB_MAX}, t={PASSES_MAX} and p={PARALLELISM_MAX}"
         ));
     }
     Ok(())
@@ -135,7 +136,7 @@ mod tests {
 
     #[test]
     fn salted_sha_hashes_match_rabbitmq() {
-        // The example of RabbitMQ's documentation.
+        // The example from RabbitMQ's documentation.
         let mut salt = [0; SALT_LEN];
         salt[..4].copy_from_slice(&[0x90, 0x8d, 0xc6, 0x0a]);
         let hash = hash_password(PasswordHashing::SaltedSha256, salt, b"test12");
@@ -149,9 +150,9 @@ mod tests {
         };
         assert!(verify(&hash, b"test12"));
         assert!(!verify(&hash, b"test13"));
-        assert!(!verify(b"", b""), "no hash: no password login");
+        assert!(!verify(b"", b""), "an empty hash disables password login");
         let long = hash_password(PasswordHashing::SaltedSha512, [1; SALT_LEN], b"x");
-        assert!(!verify(&long, b"x"), "the kind of hash is the user's");
+        assert!(!verify(&long, b"x"), "the user's hash algorithm must match");
         assert!(verify_password(PasswordHashing::SaltedSha512, &long, b"x"));
     }
 
@@ -170,7 +171,7 @@ mod tests {
         assert!(verify(&hash, b"secret"));
         assert!(!verify(&hash, b"Secret"));
         assert!(!verify(b"", b"") && !verify(b"x", b"x"));
-        // The reference implementation's test vector: other parameters are the hash's own.
+        // The reference implementation's test vector, whose parameters differ from Warren's.
         let other =
             b"$argon2id$v=19$m=256,t=2,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4";
         assert!(verify(other, b"password"));

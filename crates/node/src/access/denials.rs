@@ -1,8 +1,11 @@
-//! Queues that messages do not go to, because their publisher may not write to them: a count, and a bounded number of lines in the audit log.
+//! Tracks queues that messages skip because the publisher lacks write permission on them. Denials
+//! are counted, and written to the audit log at a limited rate.
 //!
-//! Each publisher, exchange and queue is told once in [`LOG_INTERVAL`], and [`LOGGED_MAX`] of them at most in that time, however many a client makes up.
-//! Cost: a publish whose route is remembered adds to a counter, if anything was left out; a route that is looked for takes a lock for each queue left out,
-//! if there is an audit log.
+//! Each combination of user, exchange and queue is logged once per [`LOG_INTERVAL`], and at most
+//! [`LOGGED_MAX`] combinations are logged in that time, however many a client produces.
+//!
+//! Cost: a publish on a cached route increments a counter if any queue was skipped. If auditing is
+//! enabled, a route lookup takes a lock for each skipped queue.
 
 use crate::access::audit::{self, Actor};
 use parking_lot::Mutex;
@@ -11,15 +14,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A denial that was told is not told again within this time.
+/// Minimum time between audit records of the same denial.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// So many are told in that time.
+/// Maximum number of distinct denials logged per interval.
 const LOGGED_MAX: usize = 1024;
 
 /// User, virtual host, exchange, queue.
 type DenialKey = (String, String, String, String);
 
-/// A node's record of denials.
+/// A node's denial count and its recently logged denials.
 #[derive(Debug, Default)]
 pub(crate) struct Denials {
     total: AtomicU64,
@@ -27,7 +30,7 @@ pub(crate) struct Denials {
 }
 
 impl Denials {
-    /// A message did not go to so many queues.
+    /// Counts a message that skipped `queues` queues.
     #[inline]
     pub(crate) fn count(&self, queues: u32) {
         if queues > 0 {
@@ -39,7 +42,7 @@ impl Denials {
         self.total.load(Ordering::Relaxed)
     }
 
-    /// Writes to the audit log that a queue is left out, unless that was said of late.
+    /// Writes an audit record for a skipped queue, unless one was written recently.
     pub(crate) fn log(&self, actor: &dyn Fn() -> Actor, vhost: &str, exchange: &str, queue: &str) {
         if !audit::is_enabled() {
             return;
@@ -87,7 +90,7 @@ mod tests {
         assert_eq!(logged.count(), LOGGED_MAX - 2);
         assert!(
             denials.should_log("u", ["/", "y", "q"], at(200)),
-            "the old ones make room"
+            "expired entries are evicted"
         );
         denials.count(0);
         denials.count(3);

@@ -1,8 +1,10 @@
-//! Whether a user's password is being guessed at, and how late the right one is answered then.
+//! Detects password guessing against a user, and decides how long to delay a correct login during
+//! it.
 //!
-//! A password that is known to be right is not hashed again. If it were answered at once, a guesser
-//! who gets no answer at once could try the next. With a pause, each of its connections has one try
-//! in that time. A password that is known to be wrong is no guess.
+//! A password that is cached as correct is not hashed again. If it were accepted immediately, an
+//! attacker could treat any slow response as a failure and move on to the next guess. The delay
+//! limits each of the attacker's connections to one guess per delay. A password that is cached as
+//! wrong does not count as a guess.
 
 use super::remembered::LoginCache;
 use super::wrong_logins::{FailedLogins, LoginSource, network};
@@ -11,20 +13,22 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const DELAY_MIN: Duration = Duration::from_secs(1);
-/// Less than clients wait for an answer.
+/// Shorter than the login timeout of clients.
 const DELAY_MAX: Duration = Duration::from_secs(5);
-/// The pause is longer by [`DELAY_MIN`] for so many guesses a minute, which one processor can hash.
+/// The delay grows by [`DELAY_MIN`] for each multiple of this many guesses per minute, which is
+/// what one CPU can hash.
 const GUESSES_PER_STEP: f64 = 3000.0;
-/// A count below this is what is left of guesses that have faded.
+/// A count below this is the residue of old guesses and is treated as zero.
 const DECAYED: f64 = 0.5;
 
-/// A login from an address.
+/// A user and password presented from one address.
 #[derive(Clone, Copy)]
 pub(super) struct LoginAttempt {
     login: [u8; 32],
     source: LoginSource,
 }
 
+/// Recent password guesses, and the addresses that recently logged in successfully.
 #[derive(Default)]
 pub(super) struct GuessTracker {
     accepted: LoginCache,
@@ -32,7 +36,7 @@ pub(super) struct GuessTracker {
 }
 
 impl GuessTracker {
-    /// `entry` stands for user and password.
+    /// Identifies an attempt. `fingerprint` is the keyed hash of the user and password.
     pub(super) fn attempt(
         &self,
         fingerprint: &[u8; 32],
@@ -49,23 +53,24 @@ impl GuessTracker {
         }
     }
 
-    /// Counts a password that is neither known to be right nor to be wrong: also one that was tried
-    /// before by a client that left before it was hashed.
+    /// Counts a guess: a password that is not cached as correct or as wrong. This includes repeats
+    /// by a client that disconnected before its password was hashed.
     pub(super) fn count(&self, attempt: LoginAttempt, now: Instant) {
         self.counts.count(attempt.source, now);
     }
 
-    /// One that was counted was right.
+    /// Reverts the count for a guess that turned out to be correct.
     pub(super) fn uncount(&self, attempt: LoginAttempt, now: Instant) {
         self.counts.uncount(attempt.source, now);
     }
 
-    /// The client was told that its password is right.
+    /// Records that the client's login was accepted.
     pub(super) fn record_accepted(&self, attempt: LoginAttempt, now: Instant) {
         self.accepted.insert(attempt.login, now);
     }
 
-    /// How long a right password is not answered; `a_minute` guesses at a user go without that.
+    /// Returns how long to delay a correct login. There is no delay below `per_minute` guesses
+    /// against the user.
     pub(super) fn delay(
         &self,
         attempt: LoginAttempt,
@@ -76,7 +81,8 @@ impl GuessTracker {
         if !self.counts.reaches_limit(user, per_minute, now) {
             return None;
         }
-        // Any other address may be one of a guesser who has many.
+        // Exempt only addresses that have logged in and are not guessing. Any other address may
+        // belong to an attacker who has many.
         let is_trusted = self.counts.get(attempt.source, now) < DECAYED
             && self.accepted.touch(&attempt.login, now);
         let steps = 1.0 + self.counts.get(user, now) / GUESSES_PER_STEP;
@@ -125,8 +131,12 @@ mod tests {
         guesses.record_accepted(attempt(&guesses, 1, RIGHT, 2), now);
         guess(&guesses, 60, 1, now);
         assert_eq!(pause(&guesses, 1, 2, now), None);
-        assert_eq!(pause(&guesses, 1, 3, now), Some(1), "it is new");
+        assert_eq!(pause(&guesses, 1, 3, now), Some(1), "unknown address");
         guess(&guesses, 1, 2, now);
-        assert_eq!(pause(&guesses, 1, 2, now), Some(1), "it guesses, too");
+        assert_eq!(
+            pause(&guesses, 1, 2, now),
+            Some(1),
+            "this address is also guessing"
+        );
     }
 }

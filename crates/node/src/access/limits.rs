@@ -1,10 +1,16 @@
-//! How many connections and channels virtual hosts and users have, to hold them to their limits.
+//! Enforces the connection and channel limits of virtual hosts and users.
 //!
-//! Flow: a session counts itself in as it opens its virtual host, counts each channel, and counts itself out before its client is told that it is closed.
-//! A node tells the others its counts when they change, but only those whose number is limited ([`tell`]); to these it adds what the others said last.
-//! Invariant: this node's own connections never pass a limit, however many are opened at once. Between nodes a count is as old as the last message, some
-//! ten milliseconds, so connections that are opened at several nodes in the same moment may pass it together; connections at nodes that are not linked do not count.
-//! Cost: a lock and a few look-ups when a connection or a channel is opened or closed; nothing per message.
+//! A session is counted when it opens its virtual host, and so is each of its channels. It is
+//! removed from the counts before its client learns of the close. [`broadcast_usage`] sends changed
+//! counts to peers, but only for vhosts and users that have limits. A limit is checked against the
+//! local count plus the latest report from each peer.
+//!
+//! Invariant: this node's own connections never exceed a limit, however many open concurrently.
+//! Peer reports lag by about ten milliseconds, so connections opened simultaneously on several
+//! nodes may together exceed a limit. Connections on unlinked nodes are not counted.
+//!
+//! Cost: a lock and a few lookups when a connection or channel opens or closes; nothing per
+//! message.
 
 use crate::access::AccessControl;
 use crate::node::Node;
@@ -19,10 +25,10 @@ use warren_model::command::{UserLimit, VhostLimit};
 use warren_model::{NodeId, Refusal};
 use warren_routing::Table;
 
-/// Changes within this time are told together.
+/// Minimum time between broadcasts. Changes within this interval are coalesced.
 const BROADCAST_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How many connections a new one may be among.
+/// The vhost and user connection limits that apply to a new connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ConnectionLimits {
     vhost: Option<u64>,
@@ -38,7 +44,7 @@ impl ConnectionLimits {
     }
 }
 
-/// A connection that is counted, until it is given to [`UsageTracker::close`].
+/// A connection's entry in the usage counts. It must be released with [`UsageTracker::close`].
 #[derive(Debug)]
 pub(crate) struct CountedConnection {
     vhost: String,
@@ -47,13 +53,13 @@ pub(crate) struct CountedConnection {
 }
 
 impl CountedConnection {
-    /// Channels that it is counted with.
+    /// Returns the number of channels counted for this connection.
     pub(crate) fn channels(&self) -> u64 {
         self.channels
     }
 }
 
-/// The usage on this node and on others.
+/// Connection and channel counts of this node and its peers.
 #[derive(Debug, Default)]
 pub(crate) struct UsageTracker {
     counts: Mutex<UsageCounts>,
@@ -79,7 +85,7 @@ impl UsageCounts {
         self.vhosts.get(vhost).copied().unwrap_or(0) + others.sum::<u64>()
     }
 
-    /// Connections and channels.
+    /// Returns a user's cluster-wide numbers of connections and channels.
     fn of_user(&self, user: &str) -> (u64, u64) {
         let own = self.users.get(user).copied().unwrap_or_default();
         let others = self
@@ -93,7 +99,8 @@ impl UsageCounts {
 }
 
 impl UsageTracker {
-    /// Counts a connection in, unless it would be one too many or is not `permitted` for another reason, which is found after the limits, as in RabbitMQ.
+    /// Counts a new connection, or refuses it if a limit is reached. Returns `None` without
+    /// counting it if it is not `permitted`; as in RabbitMQ, limits are checked before permissions.
     pub(crate) fn open(
         &self,
         vhost: &str,
@@ -128,7 +135,8 @@ impl UsageTracker {
         }))
     }
 
-    /// Counts a channel in beside `open` ones of its connection, unless it would be one too many.
+    /// Counts a new channel on a connection that already has `open` channels, or refuses it if the
+    /// user's limit is reached.
     pub(crate) fn open_channel(
         &self,
         connection: &mut CountedConnection,
@@ -149,7 +157,7 @@ impl UsageTracker {
         Ok(())
     }
 
-    /// A connection has so many channels now. Returns whether that is news.
+    /// Sets a connection's channel count and returns whether it changed.
     pub(crate) fn count_channels(&self, connection: &mut CountedConnection, open: u64) -> bool {
         if connection.channels == open {
             return false;
@@ -158,7 +166,7 @@ impl UsageTracker {
         true
     }
 
-    /// Counts a connection out.
+    /// Removes a connection and its channels from the counts.
     pub(crate) fn close(&self, mut connection: CountedConnection) {
         let mut counts = self.counts.lock();
         set_channels(&mut counts, &mut connection, 0);
@@ -176,7 +184,7 @@ impl UsageTracker {
         }
     }
 
-    /// Another node's report of its usage; `None`: it is not linked any more.
+    /// Stores a peer's usage report. `None` means that its link was lost.
     pub(crate) fn set_peer_usage(&self, from: NodeId, usage: Option<Usage>) {
         let others = &mut self.counts.lock().peers;
         match usage {
@@ -185,12 +193,12 @@ impl UsageTracker {
         };
     }
 
-    /// Something may be other than the others were told.
+    /// Wakes the broadcast task because counts or limits may have changed.
     pub(crate) fn notify_changed(&self) {
         self.changed.notify_one();
     }
 
-    /// This node's counts, of what is limited.
+    /// Returns this node's counts for the vhosts and users that have limits.
     fn limited(&self, table: &Table) -> Usage {
         let counts = self.counts.lock();
         let vhosts = table.all_vhost_limits().filter_map(|(vhost, _)| {
@@ -220,14 +228,14 @@ fn not_allowed(text: String) -> Refusal {
 }
 
 impl AccessControl<'_> {
-    /// Connections or channels have come or gone.
+    /// Schedules a usage broadcast after connections or channels opened or closed.
     pub(crate) fn usage_changed(self) {
         if self.node.metadata().table().read().has_limits() {
             self.node.access.usage.notify_changed();
         }
     }
 
-    /// Tells a node that is linked now.
+    /// Sends this node's usage to a newly linked peer.
     pub(crate) fn send_usage_to(self, peer: NodeId) {
         let to_peer = |usage: &Usage| {
             self.node
@@ -244,7 +252,7 @@ impl AccessControl<'_> {
     }
 }
 
-/// Tells the other nodes what changes, until the node stops.
+/// Broadcasts usage changes to peers until the node stops.
 pub(crate) async fn broadcast_usage(node: Arc<Node>) {
     loop {
         node.access.usage.changed.notified().await;
@@ -294,7 +302,7 @@ mod tests {
         in_use.close(open(bounds(Some(4), Some(4))).unwrap().unwrap());
         in_use.set_peer_usage(NodeId(2), None);
         assert!(open(bounds(Some(0), None)).is_err(), "0 allows none");
-        // A user who may not enter is told of the limit first, and is not counted.
+        // A user without permission gets the limit error first, and is not counted.
         assert!(in_use.open("v", "u", bounds(Some(1), None), false).is_err());
         assert!(in_use.open("v", "u", two, false).unwrap().is_none());
         in_use.close(second);
@@ -322,7 +330,7 @@ mod tests {
                 .text,
             "number of channels opened for user 'u' has reached the maximum allowed user limit of (3)"
         );
-        // One that was closed in the same turn counts no more.
+        // A channel that was closed in the same iteration no longer counts.
         in_use.open_channel(&mut one, 1, Some(3)).unwrap();
         assert!(in_use.count_channels(&mut one, 1));
         assert!(!in_use.count_channels(&mut one, 1));

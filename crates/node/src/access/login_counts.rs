@@ -1,6 +1,8 @@
-//! How many logins were tried at this node, by protocol: RabbitMQ's `auth_attempts`. Only sums are kept, whatever addresses and users there are.
+//! Counts login attempts on this node per protocol, like RabbitMQ's `auth_attempts`. Only totals
+//! are kept, so memory does not depend on the number of addresses or users.
 //!
-//! A login over HTTP counts with each request, since each brings a password. A session that the HTTP API opens for a request counts no second time.
+//! Each HTTP request counts as a login, because each carries a password. An AMQP session that the
+//! HTTP API opens for a request is not counted again.
 
 use crate::access::AccessControl;
 use crate::node::inquiry::AdminRequest;
@@ -11,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
 
-/// The protocol that clients log in over.
+/// The protocol of a login attempt.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum LoginProtocol {
     /// AMQP 0-9-1.
@@ -21,7 +23,7 @@ pub enum LoginProtocol {
 }
 
 impl LoginProtocol {
-    /// RabbitMQ's name.
+    /// Returns RabbitMQ's name for the protocol.
     fn name(self) -> &'static str {
         match self {
             Self::Amqp => "amqp091",
@@ -30,7 +32,7 @@ impl LoginProtocol {
     }
 }
 
-/// Logins over one protocol.
+/// Login attempts over one protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoginCount {
@@ -40,7 +42,7 @@ pub struct LoginCount {
     pub failed: u64,
 }
 
-/// By protocol. One over which nobody has tried is not there.
+/// Login attempts per protocol. Protocols without any attempt are absent.
 #[derive(Debug, Default)]
 pub(crate) struct LoginCounts(Mutex<BTreeMap<LoginProtocol, LoginCount>>);
 
@@ -55,7 +57,7 @@ impl LoginCounts {
         }
     }
 
-    /// The counts, by RabbitMQ's names of the protocols.
+    /// Returns the counts, keyed by RabbitMQ's protocol names.
     pub(crate) fn snapshot(&self) -> BTreeMap<String, LoginCount> {
         let all = self.0.lock();
         let named = all
@@ -64,7 +66,7 @@ impl LoginCounts {
         named.collect()
     }
 
-    /// Begins anew.
+    /// Resets all counts.
     pub(crate) fn reset(&self) {
         self.0.lock().clear();
     }
@@ -76,7 +78,8 @@ impl AccessControl<'_> {
         self.node.access.login_counts.count(protocol, succeeded);
     }
 
-    /// Logins at a node since its start, or since they were forgotten, by protocol; `None` if it does not answer in time.
+    /// Returns a node's login counts per protocol since its start or the last reset, or `None` on
+    /// timeout.
     pub async fn logins_at(
         self,
         node: NodeId,
@@ -87,7 +90,7 @@ impl AccessControl<'_> {
             .await
     }
 
-    /// Lets a node count logins anew. `None` if it does not answer in time.
+    /// Resets a node's login counts. Returns `None` on timeout.
     pub async fn reset_logins_at(self, node: NodeId, timeout: Duration) -> Option<()> {
         self.node
             .admin_request(node, &AdminRequest::ForgetLogins, Instant::now() + timeout)

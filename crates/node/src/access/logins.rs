@@ -1,22 +1,25 @@
-//! Logins: who may log in from where, with a password that is checked where that does not hold anybody up.
+//! Authentication: decides which users may log in from where, and verifies passwords without
+//! blocking other work.
 //!
-//! Flow: [`crate::AccessControl::begin_login`] lets in a login whose password this node has seen to
-//! be right; everybody else goes on to [`crate::AccessControl::check_login`], and waits for one of a
-//! few places where passwords are hashed, on threads of their own, so that logins take no more than
-//! a part of the machine.
+//! [`crate::AccessControl::begin_login`] immediately accepts a password that is cached as correct.
+//! Every other login goes to [`crate::AccessControl::check_login`] and waits for one of a few
+//! hashing permits. Hashing runs on blocking threads, and the permits limit it to a share of the
+//! CPUs.
+//!
 //! Invariants:
-//! - A right password gets in, whatever else came from its address or in its user's name. Nothing
-//!   is refused unseen. Once it is known, it waits in no line.
-//! - Guessing is slow: it takes turns at those places, behind everybody with fewer wrong logins of
-//!   late ([`crate::access::wrong_logins`]), and wrong passwords beyond so many a minute are
-//!   answered [`FAILURE_DELAY`]. Where a user's password is being guessed at, the right one is late, too
-//!   ([`crate::access::guesses`]).
-//! - Neither what is answered nor when tells whether there is a user: where there is no password to
-//!   check, as much work is done for nothing.
-//! - Logins are remembered, since HTTP's basic authentication sends the password with each request,
-//!   and clients with a wrong one try again and again: not the password, but a hash of user,
-//!   password and stored hash under a key that this process has drawn, so that a changed password
-//!   or user is another login. Memory is bounded: each user has one right login.
+//! - A correct password is always accepted, whatever other attempts came from its address or for
+//!   its user. No login is rejected unchecked, and a cached password never waits for a permit.
+//! - Guessing is slow. A guess waits for a permit behind all logins with fewer recent failures
+//!   ([`crate::access::wrong_logins`]), and failures above the per-minute limit are delayed by
+//!   [`FAILURE_DELAY`]. While a user's password is being guessed, the correct password is delayed
+//!   too ([`crate::access::guesses`]).
+//! - Neither the response nor its timing reveals whether a user exists: if there is no stored hash,
+//!   a dummy hash is computed.
+//! - Results are cached, because HTTP basic authentication sends the password with every request
+//!   and misconfigured clients retry constantly. The cache holds no passwords, only fingerprints:
+//!   hashes of the user, the password and the stored hash under a random per-process key. Changing
+//!   the password or the user therefore changes the fingerprint. Memory is bounded, with one
+//!   correct fingerprint per user.
 
 use crate::access::AccessControl;
 use crate::access::credentials::{dummy_hash, generate_salt, hash_password, verify_password};
@@ -32,35 +35,36 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::command::{PasswordHashing, User};
 
-/// How much later a wrong login is answered when there were too many. Less than clients wait for an
-/// answer.
+/// Delay before rejecting a login once the failure limit is exceeded. It is shorter than the login
+/// timeout of clients.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
-/// Right logins of users who are gone are looked for when there are as many, or twice as many, and so on.
+/// Cached logins of deleted users are pruned when the cache reaches this size, and at each further
+/// power of two.
 const PRUNE_THRESHOLD: usize = 1024;
-/// Characters of an unknown user's name that the log shows.
+/// Maximum number of characters of an unknown user name that are logged.
 const LOGGED_NAME_MAX: usize = 255;
 
-/// Remembered logins and recent failures.
+/// Cached login results, recent failures and hashing permits.
 pub(crate) struct Logins {
-    /// Places for password hashing.
+    /// Limits the number of concurrent password hashes.
     hash_permits: Arc<PrioritySemaphore>,
     key: [u8; 32],
-    /// By user, what [`Logins::fingerprint`] makes of its right password.
+    /// For each user, the [`Logins::fingerprint`] of the correct password.
     correct: Mutex<HashMap<String, [u8; 32]>>,
     wrong: LoginCache,
     recent_failures: FailedLogins,
     guesses: GuessTracker,
 }
 
-/// The immediate outcome of a login.
+/// The result of [`crate::AccessControl::begin_login`].
 pub(crate) enum LoginStep {
-    /// It is decided.
+    /// The login was decided without hashing.
     Done(Result<(), String>),
-    /// The password has to be checked with [`crate::AccessControl::check_login`].
+    /// The password must be verified with [`crate::AccessControl::check_login`].
     Check(Box<PendingLogin>),
 }
 
-/// A login that is to be checked.
+/// A login that awaits verification.
 pub(crate) struct PendingLogin {
     user: String,
     password: Vec<u8>,
@@ -68,16 +72,17 @@ pub(crate) struct PendingLogin {
     fingerprint: [u8; 32],
     source: LoginSource,
     attempt: LoginAttempt,
-    /// The password is known to be right, and this is to be told only after so long.
+    /// If set, the password is already known to be correct, and the login is accepted after this
+    /// delay.
     delay: Option<Duration>,
 }
 
-/// The value that a password is compared with.
+/// The credential that a password is compared with.
 #[derive(Clone)]
 enum StoredCredential {
     /// The user's stored hash.
     Hash(PasswordHashing, Vec<u8>),
-    /// Nobody gets in with any password, and why.
+    /// No password can succeed, for the given reason.
     Denied(String),
 }
 
@@ -89,7 +94,8 @@ impl StoredCredential {
         }
     }
 
-    /// Whether the password is right, as far as that takes no time to tell.
+    /// Returns whether the password matches a hash that is cheap to verify. Always false for
+    /// Argon2id.
     fn matches_cheap_hash(&self, password: &[u8]) -> bool {
         match self {
             Self::Hash(PasswordHashing::Argon2id, _) | Self::Denied(_) => false,
@@ -97,7 +103,7 @@ impl StoredCredential {
         }
     }
 
-    /// Whether the password is right. One that is not takes as long as any other.
+    /// Verifies the password. Every failure takes as long as an Argon2id hash.
     fn is_correct(&self, password: &[u8]) -> bool {
         let (is_correct, is_cheap) = match self {
             Self::Hash(hashing @ PasswordHashing::Argon2id, hash) => {
@@ -115,7 +121,7 @@ impl StoredCredential {
         is_correct
     }
 
-    /// Why a wrong login is refused, for the log.
+    /// Returns the reason to log for a failed login.
     fn refusal(self, user: &str) -> String {
         match self {
             Self::Hash(..) => format!("wrong password for user '{user}'"),
@@ -146,7 +152,7 @@ impl Logins {
         hasher.finalize().into()
     }
 
-    /// The remembered verdict on a login.
+    /// Returns the cached result for a fingerprint, if any.
     fn cached_result(&self, user: &str, fingerprint: &[u8; 32], now: Instant) -> Option<bool> {
         if self.correct.lock().get(user) == Some(fingerprint) {
             return Some(true);
@@ -154,7 +160,7 @@ impl Logins {
         self.wrong.touch(fingerprint, now).then_some(false)
     }
 
-    /// `is_user` tells whose logins are worth keeping.
+    /// Caches a correct login. When pruning, entries for which `is_user` is false are dropped.
     fn cache_correct(&self, user: String, fingerprint: [u8; 32], is_user: impl Fn(&str) -> bool) {
         let mut correct = self.correct.lock();
         if correct.len() >= PRUNE_THRESHOLD && correct.len().is_power_of_two() {
@@ -165,7 +171,7 @@ impl Logins {
 }
 
 impl AccessControl<'_> {
-    /// Checks a login. The error says why not, for the log.
+    /// Authenticates a user by password. The error is the reason to log.
     pub async fn authenticate(
         self,
         user: &[u8],
@@ -178,7 +184,7 @@ impl AccessControl<'_> {
         }
     }
 
-    /// Begins a login.
+    /// Decides a login immediately if that needs no expensive hash and no delay.
     pub(crate) fn begin_login(self, user: &[u8], password: &[u8], peer: IpAddr) -> LoginStep {
         let (logins, now) = (&self.node.access.logins, Instant::now());
         let expected = self.stored_credential(user, password, peer);
@@ -221,7 +227,7 @@ impl AccessControl<'_> {
         }))
     }
 
-    /// In simulations, whose passwords are no secrets, and which have one thread.
+    /// True in simulations, which have one thread and no real secrets.
     fn uses_cheap_hashing(self) -> bool {
         self.node.settings().password_hashing != PasswordHashing::Argon2id
     }
@@ -239,7 +245,7 @@ impl AccessControl<'_> {
         let (hashing, hash) = {
             let table = self.node.metadata().table().read();
             let Some(record) = table.user(name) else {
-                // A made-up name must not fill the log.
+                // Truncate, so that a client cannot flood the log with a long name.
                 let shown: String = name.chars().take(LOGGED_NAME_MAX).collect();
                 return StoredCredential::Denied(format!("there is no user '{shown}'"));
             };
@@ -256,7 +262,7 @@ impl AccessControl<'_> {
         StoredCredential::Hash(hashing, hash)
     }
 
-    /// Checks a login, when there is room for that. The error says why not, for the log.
+    /// Completes a login, waiting for a hashing permit if needed. The error is the reason to log.
     pub(crate) async fn check_login(self, check: Box<PendingLogin>) -> Result<(), String> {
         if let Some(delay) = check.delay {
             tokio::time::sleep(delay).await;
@@ -271,12 +277,12 @@ impl AccessControl<'_> {
         self.check_unchanged(&check.user, check.expected.hash())
     }
 
-    /// The login counts as a wrong one until then.
+    /// Verifies the password. The attempt counts as a failure until it is found to be correct.
     async fn verify_counted(self, check: &PendingLogin) -> bool {
         let (logins, started) = (&self.node.access.logins, Instant::now());
         let rank = logins.recent_failures.rank(check.source, started);
         logins.recent_failures.count(check.source, started);
-        // That a password is wrong may be told from memory wherever it comes from.
+        // A cached failure can be returned regardless of the client's address.
         if logins.wrong.touch(&check.fingerprint, started) {
             return false;
         }
@@ -291,7 +297,7 @@ impl AccessControl<'_> {
 
     async fn is_correct(self, check: &PendingLogin, rank: u64) -> bool {
         let permit = self.node.access.logins.hash_permits.acquire(rank).await;
-        // Many may have waited with the same login.
+        // Another login with the same password may have been verified during the wait.
         let logins = &self.node.access.logins;
         if let Some(cached) = logins.cached_result(&check.user, &check.fingerprint, Instant::now())
         {
@@ -308,14 +314,14 @@ impl AccessControl<'_> {
             } else {
                 logins.wrong.insert(fingerprint, Instant::now());
             }
-            // The place is taken until here, also if the client has left.
+            // Hold the permit until hashing ends, even if the client has disconnected.
             drop(permit);
             is_correct
         };
         tokio::task::spawn_blocking(hash).await.unwrap_or(false)
     }
 
-    /// Refuses a user who was changed while the password was checked.
+    /// Refuses the login if the user was changed or deleted during verification.
     fn check_unchanged(self, user: &str, hash: &[u8]) -> Result<(), String> {
         let table = self.node.metadata().table().read();
         let same = table.user(user).is_some_and(|u| u.password_hash == hash);
@@ -326,7 +332,7 @@ impl AccessControl<'_> {
         }
     }
 
-    /// Checks a login of a client whose certificate stands for the user. The error says why not, for the log.
+    /// Authenticates a user identified by a client certificate. The error is the reason to log.
     pub fn admit(self, user: &str, peer: IpAddr) -> Result<(), String> {
         if self.node.metadata().table().read().user(user).is_none() {
             return Err(format!("there is no user '{user}'"));
@@ -347,7 +353,7 @@ impl AccessControl<'_> {
         Ok(())
     }
 
-    /// A record of a user who cannot log in with a password, for [`warren_model::Command::PutUser`].
+    /// Returns a user record without a password, for [`warren_model::Command::PutUser`].
     pub fn new_user(self, name: &str, tags: Vec<String>) -> User {
         User {
             name: name.to_owned(),
@@ -357,7 +363,7 @@ impl AccessControl<'_> {
         }
     }
 
-    /// Gives a user this password; an empty one takes it away.
+    /// Sets a user's password. An empty password disables password login.
     pub async fn set_password(self, user: &mut User, password: &str) {
         user.hashing = self.node.settings().password_hashing;
         user.password_hash = Vec::new();
@@ -376,7 +382,7 @@ impl AccessControl<'_> {
                     drop(permit);
                     hash
                 };
-                // One that could not be made stays empty: nobody logs in with it.
+                // If hashing fails, the hash stays empty and matches no password.
                 tokio::task::spawn_blocking(hash).await.unwrap_or_default()
             }
         };
@@ -408,7 +414,11 @@ mod tests {
         }
         assert_ne!(right, Logins::new([2; 32]).fingerprint(b"u", b"p", b"hash"));
         assert_eq!(known(wrong, now + CACHE_TTL / 2), Some(false));
-        assert_eq!(known(wrong, now + CACHE_TTL), Some(false), "it was used");
+        assert_eq!(
+            known(wrong, now + CACHE_TTL),
+            Some(false),
+            "a hit extends the lifetime"
+        );
         assert_eq!(known(wrong, now + 3 * CACHE_TTL), None);
         assert_eq!(known(right, now + 1000 * CACHE_TTL), Some(true));
     }

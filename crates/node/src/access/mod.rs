@@ -1,7 +1,8 @@
-//! Logins, permissions and limits, and the record of what users did.
+//! Authentication, authorization, connection limits and auditing.
 //!
-//! Flow: [`logins`] checks a password, [`limits`] admits the connection, [`permissions`] decides on
-//! each resource, and [`audit`] writes all of it down.
+//! [`logins`] verifies a password, [`limits`] admits the connection, [`permissions`] authorizes
+//! each access to a resource, and [`audit`] records the results. Sessions and the HTTP API use them
+//! through [`AccessControl`].
 
 pub mod audit;
 pub(crate) mod credentials;
@@ -21,13 +22,13 @@ pub(crate) mod wrong_logins;
 use crate::node::Node;
 use std::sync::{Arc, OnceLock};
 
-/// A node's logins, tickets and permissions.
+/// Handle to a node's logins, tickets and permissions.
 #[derive(Clone, Copy)]
 pub struct AccessControl<'a> {
     pub(crate) node: &'a Arc<Node>,
 }
 
-/// This room's part of a node.
+/// The per-node state of access control.
 pub(crate) struct AccessState {
     logins: logins::Logins,
     pub(crate) login_counts: login_counts::LoginCounts,

@@ -1,7 +1,9 @@
-//! A user's permissions on a resource: RabbitMQ's three regular expressions over names, compiled
-//! once and checked against the table's current text.
+//! Authorization with RabbitMQ's three regular expressions over resource names: configure, write
+//! and read. Each session compiles a pattern once, and recompiles it when its text changes in the
+//! routing table.
 //!
-//! Cost: a check is a map look-up, a string comparison and a match; the publish path asks once a remembered route.
+//! Cost: a check is a map lookup, a string comparison and a regex match. The publish path checks
+//! once per cached route.
 
 use crate::access::AccessControl;
 use parking_lot::Mutex;
@@ -14,7 +16,7 @@ use warren_routing::{
     check_queue_declared,
 };
 
-/// The kind of access.
+/// The kind of permission that an operation requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Access {
     /// Declare, delete.
@@ -25,24 +27,25 @@ pub(crate) enum Access {
     Read,
 }
 
-/// Whether a user may publish messages whose `user_id` is another one.
+/// Returns whether a user may publish messages with another user's name in `user_id`.
 pub(crate) fn may_impersonate(table: &Table, user: &str) -> bool {
     let user = table.user(user);
     user.is_some_and(|user| user.tags.iter().any(|tag| tag == "impersonator"))
 }
 
-/// Compiled patterns of topic permissions that a session remembers.
+/// Maximum number of compiled topic permission patterns per session.
 const TOPICS_MAX: usize = 64;
 
-/// A session's compiled patterns. A pattern is taken anew when its text has changed in the table.
+/// A session's cache of compiled patterns. A pattern is recompiled when its text changes in the
+/// routing table.
 #[derive(Debug, Default)]
 pub(crate) struct Permissions {
     patterns: Mutex<[Option<CompiledPattern>; 3]>,
-    /// By exchange and whether it is about writing.
+    /// Topic patterns, keyed by exchange and by whether the pattern is for writing.
     topics: Mutex<BTreeMap<(String, bool), CompiledPattern>>,
 }
 
-/// A pattern's text, and what it compiles to, if it does.
+/// A pattern's text and its compiled form, which is `None` if the text is invalid.
 #[derive(Debug)]
 struct CompiledPattern {
     text: String,
@@ -50,7 +53,7 @@ struct CompiledPattern {
 }
 
 impl Permissions {
-    /// Whether the user may do something with what has this name.
+    /// Returns whether the user has `access` to the resource called `name`.
     pub(crate) fn allows(
         &self,
         table: &Table,
@@ -69,7 +72,8 @@ impl Permissions {
         })
     }
 
-    /// Refuses (403) what the user may not do. The default exchange is called `amq.default` here.
+    /// Returns a 403 refusal unless the user has `access` to the resource. The default exchange is
+    /// checked as `amq.default`.
     pub(crate) fn check(
         &self,
         table: &Table,
@@ -91,8 +95,9 @@ impl Permissions {
         )))
     }
 
-    /// Refuses (403) who may do nothing at all with a name: a passive declare would tell them whether it is there. The refusal is that of a declare, as in
-    /// RabbitMQ.
+    /// Returns a 403 refusal if the user has no permission at all on a name, because a passive
+    /// declare would reveal whether the resource exists. As in RabbitMQ, the refusal is that of a
+    /// declare.
     pub(crate) fn check_any(
         &self,
         table: &Table,
@@ -107,8 +112,9 @@ impl Permissions {
             .or_else(|_| may(Access::Configure))
     }
 
-    /// Refuses the declaration of an exchange that nobody may declare, or (403) that the user may not: it takes configure on it, and for a new one with an
-    /// alternate exchange read on it and write on that one.
+    /// Validates and authorizes (403) an exchange declaration. It requires configure on the
+    /// exchange. A new exchange with an alternate exchange also requires read on itself and write
+    /// on the alternate.
     pub(crate) fn check_exchange(
         &self,
         table: &Table,
@@ -130,7 +136,8 @@ impl Permissions {
         Ok(())
     }
 
-    /// Refuses (403) the deletion of an exchange that nobody may delete, or that the user may not: it takes configure on it.
+    /// Authorizes (403) an exchange deletion. It requires configure on the exchange, and reserved
+    /// exchanges can never be deleted.
     pub(crate) fn check_exchange_deletion(
         &self,
         table: &Table,
@@ -142,8 +149,9 @@ impl Permissions {
         self.check(table, user, vhost, Access::Configure, "exchange", name)
     }
 
-    /// Refuses (403) the declaration of a queue that nobody may declare, or that the user may not: it takes configure on it, and for a new one with a
-    /// dead-letter exchange read on it and write on that.
+    /// Validates and authorizes (403) a queue declaration. It requires configure on the queue. A
+    /// new queue with a dead-letter exchange also requires read on itself and write on that
+    /// exchange.
     pub(crate) fn check_queue(
         &self,
         table: &Table,
@@ -169,8 +177,8 @@ impl Permissions {
         Ok(())
     }
 
-    /// Refuses (403) a publish: it takes write on the exchange, and leave to write with each of its
-    /// keys.
+    /// Authorizes (403) a publish. It requires write on the exchange and topic write permission for
+    /// each routing key.
     pub(crate) fn check_publish(
         &self,
         table: &Table,
@@ -184,8 +192,8 @@ impl Permissions {
         keys.iter().try_for_each(may)
     }
 
-    /// Refuses (403) binding and unbinding: it takes write on the destination, then two ends that are not the default exchange, read on the source, and
-    /// leave to read with the key.
+    /// Authorizes (403) a bind or unbind. Checks, in order: write on the destination, that neither
+    /// end is the default exchange, read on the source, and topic read permission for the key.
     pub(crate) fn check_binding(
         &self,
         table: &Table,
@@ -207,7 +215,8 @@ impl Permissions {
         self.check_topic(table, user, vhost, Access::Read, source, key)
     }
 
-    /// Refuses (403) routing keys that the user may not use with a topic exchange. Other exchanges take any.
+    /// Authorizes (403) the use of a routing key with a topic exchange. Other exchange types accept
+    /// any key.
     pub(crate) fn check_topic(
         &self,
         table: &Table,
@@ -260,11 +269,11 @@ impl Permissions {
                 pattern: None,
             });
         if compiled.text != text {
-            // A placeholder's value is text, whatever it looks like.
+            // Escape the substituted names so that they match literally.
             let expanded = text
                 .replace("{username}", &regex::escape(user))
                 .replace("{vhost}", &regex::escape(vhost));
-            let pattern = Pattern::new(&expanded).inspect_err(|error| tracing::warn!(pattern = text, %error, "a topic permission's pattern cannot be used: it allows nothing")).ok();
+            let pattern = Pattern::new(&expanded).inspect_err(|error| tracing::warn!(pattern = text, %error, "invalid topic permission pattern; denying access")).ok();
             *compiled = CompiledPattern {
                 text: text.to_owned(),
                 pattern,
@@ -275,7 +284,7 @@ impl Permissions {
     }
 
     fn matches(&self, access: Access, text: &str, name: &str) -> bool {
-        // The empty pattern means "nothing", as in RabbitMQ.
+        // As in RabbitMQ, an empty pattern matches no resource.
         match text {
             ".*" => return true,
             "" => return name.is_empty(),
@@ -284,7 +293,7 @@ impl Permissions {
         let mut patterns = self.patterns.lock();
         let slot = &mut patterns[access as usize];
         if slot.as_ref().is_none_or(|compiled| compiled.text != text) {
-            let pattern = Pattern::new(text).inspect_err(|error| tracing::warn!(pattern = text, %error, "a permission pattern cannot be used: it allows nothing")).ok();
+            let pattern = Pattern::new(text).inspect_err(|error| tracing::warn!(pattern = text, %error, "invalid permission pattern; denying access")).ok();
             *slot = Some(CompiledPattern {
                 text: text.to_owned(),
                 pattern,
@@ -297,7 +306,7 @@ impl Permissions {
 }
 
 impl AccessControl<'_> {
-    /// Refuses (403) what a user may not publish.
+    /// Returns a 403 refusal unless the user may publish to `exchange` with `key`.
     pub fn check_publish(
         self,
         table: &Table,
@@ -309,13 +318,15 @@ impl AccessControl<'_> {
         Permissions::default().check_publish(table, user, vhost, exchange, &[key])
     }
 
-    /// Whether a user's messages do not go to a queue that they are routed to, because it may not write to that: never without write checks on queues.
+    /// Returns whether the user's messages skip `queue` for lack of write permission. Always false
+    /// if queue write checks are disabled.
     pub fn skips_queue(self, table: &Table, user: &str, vhost: &str, queue: &str) -> bool {
         self.node.settings().queue_write_checks
             && !Permissions::default().allows(table, user, vhost, Access::Write, queue)
     }
 
-    /// Whether a user may declare a queue, publish to it by its name, and read from it.
+    /// Returns whether a user may declare a queue, publish to it through the default exchange, and
+    /// read from it.
     pub fn may_send_through(self, user: &str, vhost: &str, queue: &str) -> bool {
         let table = self.node.metadata().table().read();
         let may = |access| Permissions::default().allows(&table, user, vhost, access, queue);
@@ -326,7 +337,8 @@ impl AccessControl<'_> {
             && !self.skips_queue(&table, user, vhost, queue)
     }
 
-    /// Refuses (403) a change of exchanges, queues or bindings that a user may not make over AMQP. Whether the user may see the virtual host is not asked here.
+    /// Authorizes (403) a change to exchanges, queues or bindings by the same rules as AMQP. Access
+    /// to the virtual host itself is not checked.
     pub fn check_change(self, user: &str, command: &Command) -> Result<(), Refusal> {
         let table = self.node.metadata().table().read();
         let permissions = Permissions::default();
@@ -342,7 +354,7 @@ impl AccessControl<'_> {
             permissions.check_binding(&table, user, &binding.vhost, binding)
         } else {
             Err(Refusal::access_refused(
-                "this is nothing that permissions could allow",
+                "permissions do not cover this operation",
             ))
         }
     }
@@ -362,13 +374,13 @@ mod tests {
         assert!(!p.matches(Access::Read, "^q-", "x-q-1"));
         assert!(
             p.matches(Access::Write, "q", "x-q-1"),
-            "not anchored unless it says so"
+            "patterns are unanchored by default"
         );
         assert!(p.matches(Access::Write, r"^(?!amq\.)", "q"));
         assert!(!p.matches(Access::Write, r"^(?!amq\.)", "amq.q"));
         assert!(
             !p.matches(Access::Read, "(", "("),
-            "an unusable pattern allows nothing"
+            "an invalid pattern denies access"
         );
     }
 
@@ -381,15 +393,12 @@ mod tests {
         assert!(matches(r"^{username}\.", "a.b", "a.b.c"));
         assert!(!matches(r"^{username}\.", "a.b", "axb.c"));
         assert!(matches("{vhost}$", "u", "k/"));
-        // With every sign that has a meaning in patterns.
+        // A name with characters that are special in patterns.
         let odd = "a-&~# b";
         assert!(matches(r"^{username}(?!\.x)", odd, "a-&~# b.c"));
         assert!(!matches(r"^{username}(?!\.x)", odd, "a-&~# b.x"));
         assert!(matches("", "u", "") && !matches("", "u", "k"));
-        assert!(
-            !matches("(", "u", "("),
-            "an unusable pattern allows nothing"
-        );
+        assert!(!matches("(", "u", "("), "an invalid pattern denies access");
         for (text, expected) in [("^a", true), ("^b", false), ("^a", true)] {
             assert_eq!(p.topic_matches("x", true, text, ["u", "/"], "a"), expected);
         }

@@ -1,23 +1,23 @@
-//! The way back in when nobody can log in: whoever has a node's machine makes an administrator
-//! through it.
+//! Recovery from an administrator lockout: a person with access to a node's host creates or resets
+//! an administrator.
 //!
-//! Users belong to the whole cluster, so it is a change like any other, and needs a majority. The
-//! caller decides who may ask: see the server's local socket.
+//! Users are cluster-wide, so this is an ordinary metadata change and needs a quorum. The caller,
+//! which is the server's local socket, is responsible for authorization.
 
 use crate::access::AccessControl;
 use crate::access::audit::Actor;
 use std::time::Duration;
 use warren_model::{Command, CommandOutcome};
 
-/// How long the cluster may take.
+/// How long to wait for the change to commit.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// AMQP's limit of names.
+/// AMQP's limit on the length of a name.
 const NAME_BYTES_MAX: usize = 255;
 const ADMINISTRATOR: &str = "administrator";
 
 impl AccessControl<'_> {
-    /// Gives a user this password and makes it an administrator; one that is not there is made.
-    /// Returns what there is to know, or why nothing has changed.
+    /// Sets a user's password and adds the administrator tag, creating the user if needed. Returns
+    /// a confirmation for the operator, or the reason for the failure.
     pub async fn recover_administrator(
         self,
         name: &str,
@@ -26,17 +26,17 @@ impl AccessControl<'_> {
     ) -> Result<String, String> {
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
             return Err(format!(
-                "a user's name has 1 to {NAME_BYTES_MAX} bytes, not {}",
+                "the user name must be 1 to {NAME_BYTES_MAX} bytes long, not {}",
                 name.len()
             ));
         }
         if password.is_empty() {
-            return Err("an empty password opens nothing: give another one".into());
+            return Err("the password must not be empty".into());
         }
         let existing = {
             let table = self.node.metadata().table().read();
             if table.cluster().is_none() {
-                return Err("this node has not founded or joined a cluster so far".into());
+                return Err("this node has not bootstrapped or joined a cluster yet".into());
             }
             table.user(name).cloned()
         };
@@ -50,7 +50,7 @@ impl AccessControl<'_> {
                 .propose_for(&|| actor.clone(), Command::PutUser(user), RECOVERY_TIMEOUT);
         match proposed.await.map_err(|error| error.to_string())?.outcome {
             CommandOutcome::Refused(refusal) => return Err(refusal.text),
-            CommandOutcome::Retry => return Err("nodes come and go: try again".into()),
+            CommandOutcome::Retry => return Err("cluster membership is changing; try again".into()),
             CommandOutcome::Done | CommandOutcome::Queue { .. } => {}
         }
         let from = if self
@@ -60,7 +60,7 @@ impl AccessControl<'_> {
             .iter()
             .any(|u| u == name)
         {
-            ", from a node's own machine only (limits.loopback_users)"
+            ", from localhost only (limits.loopback_users)"
         } else {
             ""
         };

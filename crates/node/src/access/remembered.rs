@@ -1,20 +1,21 @@
-//! Logins that were seen a moment ago, as hashes. Memory is bounded.
+//! A bounded, expiring set of login fingerprints. Authentication uses it to cache wrong passwords
+//! and recently accepted logins.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a login is remembered after it was last seen.
+/// How long an entry stays cached after its last use.
 pub(super) const CACHE_TTL: Duration = Duration::from_secs(60);
 const CACHE_CAPACITY: usize = 10_000;
 
-/// Logins, and until when they are remembered.
+/// Login fingerprints with their expiry times.
 #[derive(Default)]
 pub(super) struct LoginCache(Mutex<HashMap<[u8; 32], Instant>>);
 
 impl LoginCache {
-    /// Whether a login is remembered; it is for longer then.
+    /// Returns whether a fingerprint is cached, and if so extends its lifetime.
     pub(super) fn touch(&self, fingerprint: &[u8; 32], now: Instant) -> bool {
         let mut logins = self.0.lock();
         let expiry = logins.get_mut(fingerprint).filter(|until| now < **until);
@@ -27,7 +28,7 @@ impl LoginCache {
             logins.retain(|_, until| now < *until);
         }
         if logins.len() >= CACHE_CAPACITY {
-            // A forgotten login is checked again.
+            // This is safe: an evicted login is verified again.
             logins.clear();
         }
         logins.insert(fingerprint, now + CACHE_TTL);

@@ -1,6 +1,8 @@
-//! The cluster's nodes as they were last seen, to tell the audit log which have come and gone.
+//! Detects membership changes for the audit log by comparing successive versions of the routing
+//! table's node list.
 //!
-//! Every node follows the table; the metadata group's leader of the time writes the records, so that each change is in one node's audit log.
+//! Every node tracks the list, but only the current leader of the metadata group writes records.
+//! Each change therefore appears in one node's audit log.
 
 use crate::access::AccessControl;
 use crate::access::audit;
@@ -11,11 +13,11 @@ use warren_routing::{NodeRecord, Table};
 
 type Nodes = BTreeMap<NodeId, NodeRecord>;
 
-/// The nodes that were seen last.
+/// The node list as of the last comparison.
 #[derive(Debug)]
 pub(crate) struct Roster(Mutex<Nodes>);
 
-/// Something that has happened to a node.
+/// A change to one node's membership or state.
 #[derive(Debug, PartialEq, Eq)]
 struct RosterChange<'a> {
     action: &'static str,
@@ -45,7 +47,7 @@ fn changes<'a>(before: &'a Nodes, after: &'a Nodes) -> Vec<RosterChange<'a>> {
     };
     let named = |nodes: &'a Nodes, name: &str| nodes.values().find(|record| record.name == name);
     for (id, node) in before {
-        // One whose name another one has by now is told of with that one.
+        // If another node has taken this name, the change is reported below as a replacement.
         if !after.contains_key(id) && named(after, &node.name).is_none() {
             add("node.leave", node, format!("id {id}"));
         }
@@ -75,7 +77,8 @@ fn changes<'a>(before: &'a Nodes, after: &'a Nodes) -> Vec<RosterChange<'a>> {
 }
 
 impl AccessControl<'_> {
-    /// The table's nodes are not what they were: notes them, and tells the audit log as the metadata group's leader.
+    /// Updates the roster from the routing table and, on the metadata leader, writes the changes to
+    /// the audit log.
     pub(crate) fn audit_membership(self, roster: &Roster) {
         let after = nodes(&self.node.metadata().table().read());
         let mut seen = roster.0.lock();

@@ -1,10 +1,12 @@
-//! Logins that last for a while, so that a browser keeps a ticket instead of a password.
+//! Login tickets, which let a browser stay logged in without storing the password.
 //!
-//! A ticket names the node that issued it and holds a random key. That node keeps the password in
-//! memory, sealed with the key, and forgets the key: neither half tells anything alone. A ticket is
-//! redeemed for the user and password, which are then checked like any others, so that it is void
-//! as soon as the password changes or the user goes. Other nodes ask the issuer, since a load
-//! balancer may send each request elsewhere. Tickets end with their issuer's process.
+//! A ticket contains the id of the issuing node and a random key. The issuer keeps the password in
+//! memory, encrypted with that key, and discards the key, so neither half is useful alone.
+//! Redeeming a ticket yields the user and password, which are then verified as usual. A ticket
+//! therefore becomes invalid as soon as the password changes or the user is deleted.
+//!
+//! Other nodes redeem a ticket through its issuer, because a load balancer may send each request to
+//! a different node. Tickets do not survive a restart of their issuer.
 
 use crate::access::AccessControl;
 use crate::node::inquiry::{AdminRequest, TicketId};
@@ -20,10 +22,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
 
-/// Tickets of one user at one node. One more ends the one that would end first.
+/// Maximum tickets per user on one node. Issuing another evicts the one that expires first.
 const TICKETS_PER_USER_MAX: usize = 64;
 
-/// The secret that a client shows instead of a password.
+/// A secret that a client presents instead of a password.
 #[derive(Clone)]
 pub struct Ticket {
     issuer: NodeId,
@@ -31,7 +33,7 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// Reads the form that [`Ticket::encode`] writes.
+    /// Parses the format produced by [`Ticket::encode`].
     pub fn parse(text: &str) -> Option<Self> {
         let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
         let (issuer, key) = bytes.split_first_chunk()?;
@@ -41,7 +43,7 @@ impl Ticket {
         })
     }
 
-    /// The form for an HTTP header.
+    /// Encodes the ticket for use in an HTTP header.
     pub fn encode(&self) -> String {
         URL_SAFE_NO_PAD.encode([&self.issuer.0.to_be_bytes()[..], &self.key].concat())
     }
@@ -50,7 +52,7 @@ impl Ticket {
         blake3::keyed_hash(&self.key, b"id").into()
     }
 
-    /// Seals a password, or opens a sealed one. A key is used for a single password.
+    /// Encrypts or decrypts a password. Each key is used for only one password.
     fn cipher(&self, bytes: &[u8]) -> Vec<u8> {
         let mut stream = vec![0; bytes.len()];
         let mut hasher = blake3::Hasher::new_keyed(&self.key);
@@ -59,25 +61,25 @@ impl Ticket {
     }
 }
 
-/// The reason why a ticket cannot be used.
+/// The reason why a ticket cannot be redeemed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TicketError {
-    /// It was never issued, or is over.
-    #[error("the login has ended")]
+    /// The ticket was never issued, has expired or was revoked.
+    #[error("the login session has ended")]
     Expired,
-    /// It may be good again in a moment.
-    #[error("the node that keeps this login does not answer")]
+    /// The issuer did not respond. A retry may succeed.
+    #[error("the node that issued this login session is not responding")]
     IssuerUnresponsive,
 }
 
-/// The issuer's half of a ticket.
+/// The part of a ticket that its issuer stores.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct TicketStub {
     user: Vec<u8>,
     sealed_password: Vec<u8>,
 }
 
-/// The stubs of the tickets that a node has issued, each with its end.
+/// The stubs of the tickets that this node has issued, with their expiry times.
 #[derive(Default)]
 pub(crate) struct Tickets(Mutex<BTreeMap<TicketId, (Instant, TicketStub)>>);
 
@@ -97,7 +99,7 @@ impl Tickets {
         all.insert(id, (now + lifetime, stub));
     }
 
-    /// The stub of a ticket that has not ended; for the last time if it is to be revoked.
+    /// Returns the stub of an unexpired ticket, and removes it if `revoke` is set.
     pub(crate) fn stub(&self, id: &TicketId, revoke: bool) -> Option<TicketStub> {
         let mut all = self.0.lock();
         let (end, stub) = if revoke {
@@ -110,14 +112,14 @@ impl Tickets {
 }
 
 impl AccessControl<'_> {
-    /// Issues a ticket for a login that the caller has checked.
+    /// Issues a ticket for credentials that the caller has already verified.
     pub fn issue_ticket(
         self,
         user: &[u8],
         password: &[u8],
         lifetime: Duration,
     ) -> Result<Ticket, OsError> {
-        // The node's own generator may have been given its seed.
+        // Do not use the node's generator: its seed may be fixed.
         let mut key = [0; 32];
         OsRng.try_fill_bytes(&mut key)?;
         let issuer = self.node.id();
@@ -130,7 +132,7 @@ impl AccessControl<'_> {
         Ok(ticket)
     }
 
-    /// The user and the password that a ticket stands for. They are still to be checked.
+    /// Returns the user and password of a ticket. The caller must still verify them.
     pub async fn redeem_ticket(
         self,
         ticket: &Ticket,
@@ -140,7 +142,7 @@ impl AccessControl<'_> {
         Ok((stub.user, ticket.cipher(&stub.sealed_password)))
     }
 
-    /// Ends a ticket on all nodes.
+    /// Revokes a ticket for the whole cluster.
     pub async fn revoke_ticket(
         self,
         ticket: &Ticket,

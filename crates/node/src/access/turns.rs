@@ -1,17 +1,20 @@
-//! Turns at something that only a few can do at a time: whoever has the lowest rank is next, and of
-//! equals who has waited longest. Some turns go by that alone, so that nobody waits for ever.
+//! A semaphore with priorities, used to limit concurrent password hashing.
 //!
-//! A waiter that gives up leaves the line. A turn ends when it is dropped, wherever that
-//! happens.
+//! The waiter with the lowest rank gets the next permit, and equal ranks are served in arrival
+//! order. A fixed share of permits goes to the oldest waiter regardless of rank, which prevents
+//! starvation.
+//!
+//! A cancelled waiter leaves the queue. A permit is released when dropped, on any thread.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// One of so many turns is for who has waited longest.
+/// One in this many permits goes to the oldest waiter.
 const OLDEST_FIRST_PERIOD: u64 = 8;
 
+/// A semaphore that serves waiters by rank.
 #[derive(Debug)]
 pub(crate) struct PrioritySemaphore(Mutex<SemaphoreState>);
 
@@ -19,11 +22,11 @@ pub(crate) struct PrioritySemaphore(Mutex<SemaphoreState>);
 struct SemaphoreState {
     free: usize,
     last_number: u64,
-    /// By rank and number.
+    /// Waiters, keyed by rank and arrival number.
     waiting: BTreeMap<(u64, u64), oneshot::Sender<Permit>>,
-    /// Their ranks, by number.
+    /// The rank of each waiter, keyed by arrival number.
     ranks: BTreeMap<u64, u64>,
-    /// Turns that were passed on.
+    /// Number of permits handed to waiters so far.
     handed_over: u64,
 }
 
@@ -42,7 +45,7 @@ impl SemaphoreState {
     }
 }
 
-/// A place in the line, until it is dropped.
+/// Removes a waiter from the queue when dropped.
 struct Waiter<'a>(&'a PrioritySemaphore, u64);
 
 impl Drop for Waiter<'_> {
@@ -51,12 +54,12 @@ impl Drop for Waiter<'_> {
     }
 }
 
-/// Somebody's turn, until it is dropped.
+/// A permit, which is released when dropped.
 #[derive(Debug)]
 pub(crate) struct Permit(Option<Arc<PrioritySemaphore>>);
 
 impl PrioritySemaphore {
-    /// So many at a time.
+    /// Creates a semaphore with `permits` permits.
     pub(crate) fn new(permits: usize) -> Arc<Self> {
         Arc::new(Self(Mutex::new(SemaphoreState {
             free: permits,
@@ -67,7 +70,7 @@ impl PrioritySemaphore {
         })))
     }
 
-    /// Waits for a turn.
+    /// Waits for a permit. Lower ranks are served first.
     pub(crate) async fn acquire(self: &Arc<Self>, rank: u64) -> Permit {
         let (receiver, _waiter) = {
             let mut state = self.0.lock();
@@ -84,8 +87,7 @@ impl PrioritySemaphore {
         };
         match receiver.await {
             Ok(permit) => permit,
-            // Only the turns themselves could have let go of the other end, and they live as long
-            // as this call.
+            // Not expected: only the semaphore could drop the sender, and it outlives this call.
             Err(_) => Permit(None),
         }
     }
@@ -108,7 +110,7 @@ impl Drop for Permit {
             let Some(next) = next else { return };
             match next.send(Permit(Some(semaphore.clone()))) {
                 Ok(()) => return,
-                // It has left: this turn is not one that ends.
+                // The waiter was cancelled. Disarm its permit so that dropping it releases nothing.
                 Err(mut unused) => unused.0 = None,
             }
         }
@@ -142,7 +144,7 @@ mod tests {
     fn lowest_rank_goes_first_and_cancelled_waiter_is_skipped() {
         let semaphore = PrioritySemaphore::new(1);
         let mut permit = poll(&mut wait(&semaphore, 9));
-        assert!(permit.is_some(), "nobody else is there");
+        assert!(permit.is_some(), "the semaphore is uncontended");
         let mut waiting: Vec<_> = [5, 0, 5, 2, 1].map(|rank| wait(&semaphore, rank)).into();
         assert!(waiting.iter_mut().all(|w| poll(w).is_none()));
         drop(waiting.remove(1));
@@ -176,7 +178,7 @@ mod tests {
         }
         assert!(
             semaphore.0.lock().waiting.is_empty(),
-            "the last one has left"
+            "the last waiter was cancelled"
         );
     }
 

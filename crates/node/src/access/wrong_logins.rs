@@ -1,10 +1,10 @@
-//! How many wrong logins there were of late: from an address, as a user, and as a user from an
-//! address.
+//! Counts recent failed logins per address, per user, and per pair of both.
 //!
-//! Counts fade: while as many come each minute, a count is how many that is. Every login whose
-//! password has to be checked counts, until it is found right: so a flood is known for one before
-//! its first check has ended. Nobody is refused for a count; [`crate::access::logins`] has what
-//! follows from it. Memory is bounded: when there are too many counts, those that are lowest go.
+//! Counts decay exponentially, so at a steady rate a count equals the failures per minute. Every
+//! login that needs verification counts as a failure until it is found to be correct, so a flood is
+//! detected before its first hash completes. No login is refused because of a count;
+//! [`crate::access::logins`] uses the counts for ordering and delays. Memory is bounded: when the
+//! table is full, the lowest counts are evicted.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -15,17 +15,17 @@ use tokio::time::Instant;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const COUNTS_MAX: usize = 30_000;
-/// The weight of a user's own wrong logins beside all others from the same address.
+/// Weight of the user's own failures from an address, relative to all failures from that address.
 const OWN_WEIGHT: f64 = 8.0;
 
-/// Where a login comes from, and as whom: names are kept as hashes, however long they are.
+/// The address and user of a login. User names are hashed, so their length does not matter.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct LoginSource {
     address: Option<IpAddr>,
     user: Option<u64>,
 }
 
-/// A count as of when.
+/// A decaying count and the time of its last update.
 #[derive(Clone, Copy, Debug)]
 struct DecayingCount {
     value: f64,
@@ -46,7 +46,7 @@ impl FailedLogins {
         }
     }
 
-    /// Counts a login that may be wrong.
+    /// Counts a login that may fail.
     pub(crate) fn count(&self, source: LoginSource, now: Instant) {
         let mut counts = self.counts.lock();
         if counts.len() + 3 > COUNTS_MAX {
@@ -57,7 +57,7 @@ impl FailedLogins {
         }
     }
 
-    /// One that was counted was right.
+    /// Reverts the count for a login that turned out to be correct.
     pub(crate) fn uncount(&self, source: LoginSource, now: Instant) {
         let mut counts = self.counts.lock();
         for part in source.keys() {
@@ -67,21 +67,21 @@ impl FailedLogins {
         }
     }
 
-    /// Whether there are as many a minute as may be, from the address or as the user; never if
-    /// `a_minute` is 0.
+    /// Returns whether the address or the user has reached `per_minute` failures. Always false if
+    /// `per_minute` is 0.
     pub(crate) fn reaches_limit(&self, source: LoginSource, per_minute: u32, now: Instant) -> bool {
         let counts = self.counts.lock();
         let [address, user, _] = source.keys().map(|part| current_count(&counts, part, now));
         per_minute > 0 && address.max(user) >= f64::from(per_minute)
     }
 
-    /// The count of a user from an address.
+    /// Returns the current count for `source`.
     pub(crate) fn get(&self, source: LoginSource, now: Instant) -> f64 {
         current_count(&self.counts.lock(), source, now)
     }
 
-    /// By this logins wait for each other: lower ones go first. A user with few wrong ones passes
-    /// the logins of a flood, also from the same address as another user.
+    /// Returns a login's rank for a hashing permit; lower ranks go first. A user with few failures
+    /// overtakes a flood, even one from the same address against another user.
     pub(crate) fn rank(&self, source: LoginSource, now: Instant) -> u64 {
         let counts = self.counts.lock();
         let [address, _, both] = source.keys().map(|part| current_count(&counts, part, now));
@@ -90,7 +90,7 @@ impl FailedLogins {
 }
 
 impl LoginSource {
-    /// The same user, from anywhere.
+    /// Returns the source that stands for this user at any address.
     pub(crate) fn user_only(self) -> Self {
         Self {
             address: None,
@@ -98,7 +98,7 @@ impl LoginSource {
         }
     }
 
-    /// The address alone, the user alone, and both.
+    /// Returns the three keys that a login counts under: address, user, and both.
     fn keys(self) -> [Self; 3] {
         [Self { user: None, ..self }, self.user_only(), self]
     }
@@ -129,7 +129,7 @@ fn add(
     counts.insert(source, DecayingCount { value, at: now });
 }
 
-/// Makes room, at a cost that is shared by all that it is made for.
+/// Evicts the lower half of the counts, which amortizes the cost over many insertions.
 fn drop_lower_half(counts: &mut HashMap<LoginSource, DecayingCount>, now: Instant) {
     let mut values: Vec<f64> = counts.values().map(|count| count.value_at(now)).collect();
     let middle = values.len() / 2;
@@ -138,7 +138,7 @@ fn drop_lower_half(counts: &mut HashMap<LoginSource, DecayingCount>, now: Instan
     counts.retain(|_, count| count.value_at(now) > median);
 }
 
-/// An IPv6 client has a whole network to choose addresses from.
+/// Maps an IPv6 address to its /64 network, because a client can use any address in it.
 pub(crate) fn network(peer: IpAddr) -> IpAddr {
     match peer.to_canonical() {
         IpAddr::V6(address) => {
@@ -178,11 +178,14 @@ mod tests {
             );
         }
         assert!(!wrong.reaches_limit(source("u", 1), 11, now));
-        assert!(!wrong.reaches_limit(source("u", 1), 0, now), "any number");
+        assert!(
+            !wrong.reaches_limit(source("u", 1), 0, now),
+            "0 means unlimited"
+        );
         assert!(wrong.reaches_limit(source("u", 1), 4, after(50)));
         assert!(!wrong.reaches_limit(source("u", 1), 4, after(60)));
 
-        // Right ones count for as long as they are checked.
+        // Correct logins count only while they are being verified.
         wrong.count(source("w", 3), now);
         assert!(wrong.reaches_limit(source("w", 3), 1, now));
         wrong.uncount(source("w", 3), now);
@@ -196,8 +199,11 @@ mod tests {
         for _ in 0..100 {
             wrong.count(wrong.source(b"u", address(1)), now);
         }
-        assert_eq!((rank("u", 2), rank("v", 2)), (0, 0), "from elsewhere");
-        assert!(rank("v", 1) < rank("u", 1) / 2, "a neighbour of the flood");
+        assert_eq!((rank("u", 2), rank("v", 2)), (0, 0), "another address");
+        assert!(
+            rank("v", 1) < rank("u", 1) / 2,
+            "another user at the flooding address"
+        );
     }
 
     #[test]

@@ -1,9 +1,13 @@
-//! The part of a lane that keeps its shards' states: checkpoints, views for other nodes, and what may go from the log.
+//! Persistence of a worker's shard state: checkpoints, snapshots for other nodes, and log
+//! reclamation.
 //!
-//! Flow: when enough was applied ([`Worker::reclaim`]), messages of the oldest entries are moved to
-//! the store if the log has grown long, and the shard's group is told what it may purge; it asks
-//! for a checkpoint first. Only what has changed is written.
-//! Cost: a short-lived message is never written here: its entry is purged when it is gone.
+//! Once enough entries have been applied, [`Worker::reclaim`] tells the shard's Raft group which
+//! entries it may purge. If the log is too long, the messages in its oldest entries are first moved
+//! to the state store. The group requests a checkpoint before it purges, and a checkpoint writes
+//! only the changes since the previous one.
+//!
+//! Cost: a short-lived message is never written to the state store, because it is gone by the time
+//! its entry is purged.
 
 use super::stored_messages::{self, move_to_store};
 use super::view::ShardSnapshot;
@@ -18,15 +22,15 @@ use warren_model::planted;
 use warren_model::{FeatureLevel, NodeId, QueueId, ShardId};
 use warren_storage::{Scan, Space, StateStore, StorageError, StorageLocation, Write};
 
-/// A replica that is behind may hold up so many times what a log may have.
+/// A lagging replica may delay purging until it is behind by this multiple of the log size limit.
 const LAG_FACTOR_MAX: u64 = 16;
-/// Moving a byte to the store costs as much as reading so many from the log.
+/// Moving one byte to the state store costs about as much as reading this many bytes from the log.
 const MOVE_COST: u64 = 16;
-/// Bytes of the log that are moved at once for reads out of order.
+/// Log bytes moved at a time to speed up out-of-order reads.
 const MOVE_BYTES: u64 = 1 << 20;
 
 const MOVE_FAILED: &str =
-    "messages could not be moved from the log to the store; the log keeps them";
+    "failed to move messages from the log to the state store; they remain in the log";
 
 type StorageReply = oneshot::Sender<Result<(), StorageError>>;
 
@@ -35,7 +39,7 @@ impl Worker {
         self.node.storage().state()
     }
 
-    /// Frees log space when enough has been applied.
+    /// Releases log entries for purging once enough have been applied.
     pub(super) fn reclaim(&mut self, shard: ShardId) {
         let node = self.node.clone();
         let limits = node.settings().logs;
@@ -70,10 +74,12 @@ impl Worker {
         node.shards().release(shard, unused);
     }
 
-    /// A shard's leader has read so many bytes of entries for nothing, since it wanted a few of
-    /// their messages. When that has cost as much as moving the oldest entries' messages to the
-    /// store, where each is read by itself, they are moved. So no order of reads costs more than a
-    /// constant factor beyond the messages' bytes.
+    /// Records log bytes that a shard's leader read but did not need, because it wanted only a few
+    /// of the messages in those entries.
+    ///
+    /// When the waste equals the cost of moving the oldest entries' messages to the state store,
+    /// where each can be read individually, they are moved. This keeps the cost of any read order
+    /// within a constant factor of the message bytes.
     pub(super) fn record_wasted_reads(&mut self, shard: ShardId, bytes: u64) {
         let Some(replica) = self.replicas.get_mut(&shard) else {
             return;
@@ -83,7 +89,7 @@ impl Worker {
             return;
         }
         replica.wasted_bytes = 0;
-        // Recent entries are in memory, and cost nothing to read.
+        // Recent entries are cached in memory, so moving them gains nothing.
         let oldest = replica.state.oldest_entry();
         let Some(oldest) = oldest.filter(|oldest| replica.recent.get(*oldest).is_none()) else {
             return;
@@ -97,7 +103,7 @@ impl Worker {
         }
     }
 
-    /// Makes the state durable, together with its position.
+    /// Persists the shard's state together with its log position.
     pub(super) fn checkpoint(&mut self, shard: ShardId, position: &[u8], done: StorageReply) {
         let store = self.store();
         let replica = self.replicas.get_mut(&shard);
@@ -110,7 +116,7 @@ impl Worker {
         sync_and_complete(&self.node, store, written, done);
     }
 
-    /// Makes a view that stands for the state as it is now.
+    /// Creates a snapshot of the shard's current state.
     pub(super) fn create_snapshot(
         &mut self,
         shard: ShardId,
@@ -125,7 +131,7 @@ impl Worker {
         let _ = done.send(Ok(Box::new(snapshot)));
     }
 
-    /// Records of another node's view.
+    /// Stages records of a snapshot received from another node.
     pub(super) fn stage_snapshot(
         &mut self,
         shard: ShardId,
@@ -156,7 +162,7 @@ impl Worker {
             match state_keys::staging_write(shard, generation, &key, value) {
                 Some((space, write)) => batches.push((space, vec![write])),
                 None => {
-                    let what = format!("unknown record {} of a shard's view", key.escape_ascii());
+                    let what = format!("unknown record {} in a shard snapshot", key.escape_ascii());
                     let place = StorageLocation::State {
                         space: Space::Queue,
                     };
@@ -171,7 +177,7 @@ impl Worker {
         let _ = done.send(store.write_spaces(batches));
     }
 
-    /// Makes the staged view the current state.
+    /// Replaces the current state with the staged snapshot.
     pub(super) fn install_snapshot(&mut self, shard: ShardId, position: &[u8], done: StorageReply) {
         let store = self.store();
         let Some(replica) = self
@@ -207,7 +213,7 @@ impl Worker {
         sync_and_complete(&self.node, store, written, done);
     }
 
-    /// Deletes a staged view that the log has caught up with.
+    /// Deletes a staged snapshot that log replication has made obsolete.
     pub(super) fn drop_obsolete_snapshot(&mut self, shard: ShardId) {
         let store = self.store();
         if let Some(replica) = self.replicas.get_mut(&shard)
@@ -215,11 +221,12 @@ impl Worker {
             && let Err(error) =
                 store.write_spaces(state_keys::delete_generation(shard, replica.generation + 1))
         {
-            tracing::warn!(shard = shard.0, %error, "what was sent of a state that is not used could not be deleted");
+            tracing::warn!(shard = shard.0, %error, "failed to delete an obsolete staged snapshot");
         }
     }
 
-    /// This node is no replica any more. Should it become one again, it begins with nothing.
+    /// Deletes a shard's state after this node's replica was removed. A future replica starts
+    /// empty.
     pub(super) fn delete_replica(&mut self, shard: ShardId, done: StorageReply) {
         self.replicas.insert(shard, ShardReplica::default());
         let store = self.store();
@@ -228,17 +235,18 @@ impl Worker {
     }
 }
 
-/// The beginning of a view was dropped, or never came: its sender starts over.
+/// Returns the error for a snapshot whose first part was dropped or never arrived. The sender then
+/// restarts the transfer.
 fn incomplete_snapshot() -> StorageError {
     StorageError::Corrupt {
-        detail: "parts of a shard's view are missing".into(),
+        detail: "incomplete shard snapshot".into(),
         location: StorageLocation::State {
             space: Space::Queue,
         },
     }
 }
 
-/// Syncs the store where that holds up nobody, and answers.
+/// Syncs the store on a blocking thread and sends the result to `done`.
 fn sync_and_complete(
     node: &Arc<Node>,
     store: Arc<dyn StateStore>,
@@ -247,18 +255,19 @@ fn sync_and_complete(
 ) {
     match written {
         Ok(()) => node.spawn_blocking(move || drop(done.send(store.sync()))),
-        // The requester has gone, or stops the group.
+        // The requester either has gone or will stop the Raft group.
         Err(error) => drop(done.send(Err(error))),
     }
 }
 
 impl ShardReplica {
-    /// The entry through which messages are to move to the store, if the log has grown too long.
+    /// If the log exceeds its size limit, returns the last entry whose messages should move to the
+    /// state store.
     fn last_excess_entry(&self, log_bytes_max: u64) -> Option<u64> {
         self.entry_after_bytes(0, self.log_bytes.checked_sub(log_bytes_max)?)
     }
 
-    /// The entry with which those from `first` on come to so many bytes.
+    /// Returns the entry at which the total size of the entries from `first` reaches `left` bytes.
     fn entry_after_bytes(&self, first: u64, mut left: u64) -> Option<u64> {
         for &(index, bytes) in self.log.iter().skip_while(|(index, _)| *index < first) {
             left = left.saturating_sub(u64::from(bytes));
@@ -269,9 +278,12 @@ impl ShardReplica {
         None
     }
 
-    /// Where the log of a replica ends that is linked and behind, if this node leads: what it lacks stays, or it would have to be sent the whole state again and
-    /// again, since more is purged while that is on its way. One that is very far behind holds up nothing, nor does one that counts as down: its storage may
-    /// have failed, for example, while its links still carry.
+    /// Returns the match index of the slowest linked replica, if this node is the leader.
+    ///
+    /// Later entries are retained. Otherwise the replica could need one snapshot after another,
+    /// because more of the log is purged during each transfer. A replica that is very far behind
+    /// does not delay purging. Neither does one that is marked down: its storage may have failed
+    /// while its link still works.
     fn slowest_match_index(&self, node: &Node, shard: ShardId, log_bytes_max: u64) -> Option<u64> {
         let (status, linked) = (node.shards().status(shard)?, node.linked_peers());
         let table = node.metadata().table().read();
@@ -289,12 +301,13 @@ impl ShardReplica {
             .rev()
             .take_while(|(index, _)| *index > least);
         let bytes: u64 = missing.map(|(_, bytes)| u64::from(*bytes)).sum();
-        // To send the whole state instead pays only where that is smaller.
+        // Sending a snapshot instead pays off only if it is smaller than the missing entries.
         let state: u64 = self.state.queues().map(|(_, index)| index.bytes()).sum();
         (bytes <= log_bytes_max.saturating_mul(LAG_FACTOR_MAX).max(state)).then_some(least)
     }
 
-    /// The changes since the last checkpoint, for the spaces of state and of messages.
+    /// Returns the writes for all changes since the last checkpoint: those for the queue space, and
+    /// those for the message space.
     fn take_checkpoint_writes(
         &mut self,
         shard: ShardId,
@@ -307,7 +320,7 @@ impl ShardReplica {
         for id in self.state.take_dropped() {
             state.push(state_keys::delete_queue(shard, generation, id));
         }
-        // A view that is being sent may have the queue still.
+        // A snapshot in transfer may still refer to a dropped queue.
         let is_dropped = |id: &QueueId, _: &mut _| may_delete && self.state.queue(*id).is_none();
         for (id, _) in self.stored.extract_if(.., is_dropped) {
             stored_messages::delete((shard, generation, id), 0..u64::MAX, &mut messages);

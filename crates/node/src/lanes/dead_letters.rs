@@ -1,11 +1,15 @@
-//! Carries one leader's dead letters to their targets, in a task beside its lane.
+//! Forwards one leader's dead letters to their target queues, in a task separate from the worker.
 //!
-//! Flow: a letter gets its history and is routed once. Each of its target queues has a line of its
-//! own, so a target that is full or without a leader is tried again without further copies for the
-//! others. The leader hears a letter's fate when all targets have it.
-//! Invariants: after a refusal a line waits for all its answers and begins again with the oldest
-//! letter. The leader bounds the letters that are under way. The task ends with the leader, whose
-//! successor sends again what the log has as dying.
+//! Each dead letter gets its death history and is routed once. Every target has its own backlog, so
+//! a target that is full or has no leader is retried without duplicating the message in other
+//! targets. The leader receives the result once all targets are finished.
+//!
+//! Invariants:
+//! - After a refusal, a target's backlog waits for all outstanding results and restarts from its
+//!   oldest message.
+//! - The leader bounds the number of dead letters in flight.
+//! - The task ends with its leader. The next leader resends the messages that the log marks as
+//!   dead-lettering.
 
 use super::{QueueGroup, WorkerMessage};
 use crate::node::Node;
@@ -27,32 +31,34 @@ use warren_queue::mark::DeathReason;
 use warren_queue::{DeadLetter, DeadLetterOutcome};
 use warren_routing::{Publish, Route, Table};
 
-/// How long a target that has refused a letter is left alone, and a node without a lease waits.
+/// Delay before retrying a target that refused a message, or routing while the node has no lease.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The lane's end of the task.
+/// The worker's handle to the forwarding task.
 pub(super) struct DeadLetterForwarder(mpsc::UnboundedSender<DeadLetterBatch>);
 
-/// A target, and a letter's number.
+/// A target queue and a dead letter's sequence number.
 type ForwardTag = (QueueRef, u64);
 
+/// A routed dead letter that has not reached all of its targets.
 struct InFlightLetter {
     queue: QueueId,
     position: u64,
     record: Bytes,
-    /// The keys that it was routed by.
+    /// The routing keys that were used.
     keys: Vec<Vec<u8>>,
-    /// The record for targets behind an exchange that delays, and those, in order.
+    /// The record to send to targets behind a delayed-message exchange, and the sorted ids of those
+    /// targets.
     delayed: Option<(Bytes, Vec<QueueId>)>,
-    /// Targets that do not have it yet.
+    /// Number of targets that have not accepted the message yet.
     pending_targets: usize,
     is_at_most_once: bool,
     result: DeadLetterOutcome,
 }
 
 impl InFlightLetter {
-    /// Whether a target that has refused it is still there and bound: unbinding a full queue frees
-    /// the letters that wait for it, and those behind them.
+    /// Returns whether a target that refused the message still exists and is still bound. Unbinding
+    /// a full queue thus releases the dead letters that wait for it, and those behind them.
     fn still_routes_to(&self, target: QueueId, node: &Node, route: &mut Route) -> bool {
         let table = node.metadata().table().read();
         let letter = (&self.record[..], &self.keys[..]);
@@ -70,7 +76,7 @@ impl InFlightLetter {
     }
 }
 
-/// Routes a letter. None if it reaches no queue.
+/// Routes a dead letter into `route`. Returns `None` if it reaches no queue.
 fn find_targets(
     table: &Table,
     vhost: &str,
@@ -88,12 +94,13 @@ fn find_targets(
     (!route.queues.is_empty()).then_some(())
 }
 
-/// The letters for one target.
+/// The dead letters pending for one target queue.
 #[derive(Default)]
 struct TargetBacklog {
     unsent: BTreeSet<u64>,
     sent: usize,
-    /// Since a refusal: how many may be sent at once, and from when on.
+    /// Set after a refusal: the number of messages allowed in flight, and the time at which sending
+    /// may resume.
     backoff: Option<(usize, Instant)>,
 }
 
@@ -140,7 +147,7 @@ impl DeadLetterForwarder {
                 task.route_all();
                 task.send();
                 for (queue, results) in std::mem::take(&mut task.results) {
-                    // Lanes live as long as the node.
+                    // Workers live as long as the node.
                     let _ = task.node.send_to_local_worker(
                         worker,
                         WorkerMessage::Forwarded {
@@ -157,7 +164,7 @@ impl DeadLetterForwarder {
     }
 
     pub(super) fn send(&self, letters: DeadLetterBatch) {
-        // The task outlives this sender, unless the runtime ends.
+        // The task outlives this sender unless the runtime is shutting down.
         let _ = self.0.send(letters);
     }
 }
@@ -205,7 +212,8 @@ impl ForwarderTask {
         }
     }
 
-    /// A letter's record and keys, with its targets in `self.route`; or its fate if it has none.
+    /// Builds and routes a dead letter. Returns its record and routing keys, leaving the targets in
+    /// `self.route`, or its final result if it has no targets.
     fn route(
         &mut self,
         table: &Table,
@@ -240,8 +248,8 @@ impl ForwarderTask {
             self.route.queues.retain(|target| Some(target.id) != barred);
         }
         if self.route.queues.is_empty() {
-            // A letter that this full queue has passed on was on its way back from a retry, and
-            // goes round in no circle of its own.
+            // A dead letter that this full queue rejected was returning from a retry. That is not a
+            // cycle of its own, so it counts as unroutable instead of being dropped.
             let is_rejected_dead_letter = dead.reason == DeathReason::Maxlen
                 && from.settings.overflow == Overflow::RejectPublishDlx
                 && RecordFlags::of(&dead.record).has(RecordFlags::DEAD_LETTER);
@@ -254,7 +262,7 @@ impl ForwarderTask {
         Ok((letter.record.into(), letter.keys))
     }
 
-    /// See [`InFlightLetter::delayed`].
+    /// Builds the value of [`InFlightLetter::delayed`].
     fn delayed(&self, record: &[u8]) -> Option<(Bytes, Vec<QueueId>)> {
         let ids = self.route.queues.iter().map(|target| target.id);
         let ids: Vec<_> = ids.filter(|id| self.route.is_delayed(*id)).collect();

@@ -1,4 +1,5 @@
-//! Proposes the deletions that leaders ask for, and answers those who wait for them.
+//! Proposes the queue deletions that leaders request, and responds to the sessions that wait for
+//! them.
 
 use super::{QueueGroup, Worker, WorkerMessage};
 use crate::access::audit::Actor;
@@ -57,7 +58,7 @@ impl Worker {
                 )
             }
         };
-        // The task's answer must not overtake what the leader has said before.
+        // Flush first, so that the task's response cannot overtake the leader's earlier events.
         self.send_events();
         let task = tokio::spawn(async move {
             let result = proposed.await;
@@ -68,7 +69,7 @@ impl Worker {
             let deleted = into_refusal_result(result);
             if deleted.is_err() {
                 let try_again = may_still_commit && message_count.is_none();
-                // Lanes live as long as the node.
+                // Workers live as long as the node.
                 let _ = node.send_to_local_worker(
                     worker,
                     WorkerMessage::DeletionFailed {
@@ -93,28 +94,29 @@ impl Worker {
         }
     }
 
-    /// Answers when the deletions that a session's releases have led to are done.
+    /// Responds to a fence once all deletions triggered by the session's releases have finished.
     pub(super) fn fence(&mut self, session: SessionId, id: u64) {
         let (node, response) = (self.node.clone(), QueueResponse::Done);
         let Some(tasks) = self.deletions.remove(&session) else {
             return self.out.outbox.respond(session, id, response);
         };
         tokio::spawn(async move {
-            // Each reports its own failure.
+            // Each task reports its own failure.
             futures::future::join_all(tasks).await;
             node.send_to_session(session, vec![ToSession::Response { id, response }]);
         });
     }
 }
 
-/// `asked`: a client has asked for the deletion, of a queue with so many messages.
+/// Builds the response to a deletion. `message_count` is the queue's length if a client requested
+/// the deletion, and `None` if the queue was deleted as unused.
 fn deletion_response(deleted: Result<(), Refusal>, message_count: Option<u64>) -> QueueResponse {
     match (deleted, message_count) {
         (Ok(()), Some(messages)) => QueueResponse::MessageCount(messages),
         (Err(Refusal { code, text }), Some(_)) => QueueResponse::Refused { code, text },
         (Ok(()), None) => QueueResponse::Done,
         (Err(refusal), None) => {
-            tracing::warn!(error = %refusal.text, "an unused queue could not be deleted");
+            tracing::warn!(error = %refusal.text, "failed to delete an unused queue");
             QueueResponse::Done
         }
     }

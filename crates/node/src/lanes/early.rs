@@ -1,8 +1,8 @@
-//! Messages that have come before this node's routing table has their queue.
+//! Defers worker messages that arrive before their queue appears in this node's routing table.
 //!
-//! Another node may have applied a declare first. Such a message is put aside until the table has
-//! caught up, and with it all that must stay behind it: later messages of its session, and news of
-//! its node as a whole. Everybody else goes on.
+//! This happens when another node applies a declare first. The message waits until the table has
+//! caught up, together with everything that must stay ordered behind it: later messages from its
+//! session, and node-wide messages from its node. Other senders are not delayed.
 
 use super::{ShardMessage, Worker, WorkerMessage};
 use std::collections::BTreeSet;
@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{NodeId, SessionId};
 
-/// How long a message waits for the table. Its queue counts as deleted then.
+/// How long a message waits for the routing table. After that, its queue is treated as deleted.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct DeferredMessages {
-    /// In order, each with the end of its wait.
+    /// The messages in arrival order, each with its deadline.
     messages: Vec<(Instant, WorkerMessage)>,
-    /// Their senders: sessions, and nodes as a whole.
+    /// The senders of those messages: a session, or `None` for a node-wide message.
     senders: BTreeSet<(NodeId, Option<SessionId>)>,
 }
 
@@ -30,7 +30,7 @@ impl DeferredMessages {
 }
 
 impl Worker {
-    /// Handles a message now, or puts it aside.
+    /// Handles a message now, or defers it.
     pub(super) fn handle_or_defer(&mut self, message: WorkerMessage) {
         self.handle_or_defer_until(
             self.node.started() + self.now.monotonic + CATCH_UP_TIMEOUT,
@@ -38,7 +38,7 @@ impl Worker {
         );
     }
 
-    /// The table has caught up with a message, or its wait is over.
+    /// Retries the deferred messages after the table caught up or a deadline passed.
     pub(super) fn retry_deferred(&mut self) {
         for (until, message) in std::mem::take(&mut self.deferred).messages {
             self.handle_or_defer_until(until, message);
@@ -78,10 +78,10 @@ impl Worker {
                 .wait_applied(index, until - Instant::now())
                 .await;
             if node.metadata().table().version() < index {
-                // A metadata group that has stopped answers at once.
+                // A stopped metadata group returns immediately, so wait out the deadline here.
                 tokio::time::sleep_until(until).await;
             }
-            // Lanes live as long as the node.
+            // Workers live as long as the node.
             let _ = node.send_to_local_worker(worker, WorkerMessage::CaughtUp);
         });
     }

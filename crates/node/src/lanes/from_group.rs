@@ -1,4 +1,5 @@
-//! The way from a shard's Raft group to its lane: committed entries, leadership, checkpoints.
+//! Connects a shard's Raft group to its queue worker. Committed entries, leadership changes, and
+//! checkpoint and snapshot requests are forwarded as worker messages.
 
 use super::{ShardMessage, ShardReplica, state_keys};
 use crate::node::Node;
@@ -11,7 +12,8 @@ use warren_consensus::{Committed, Leadership, Replica, ShardOpenError};
 use warren_model::{NodeId, ShardId};
 use warren_storage::{Scan, StorageError};
 
-/// Gives a shard's stored state to its lane, and runs its group. `found`: its first members.
+/// Loads a shard's stored state into its worker and starts its Raft group. `bootstrap` lists the
+/// initial members if this node is one of them.
 pub(crate) async fn open_replica(
     node: &Arc<Node>,
     shard: ShardId,
@@ -24,7 +26,7 @@ pub(crate) async fn open_replica(
         Some((loaded, position)) => (loaded, Some(position)),
         None => (ShardReplica::default(), None),
     };
-    // Deletes the parts of a view that an earlier process received and did not install.
+    // Delete any partial snapshot that a previous process staged but did not install.
     store
         .write_spaces(state_keys::delete_generation(shard, loaded.generation + 1))
         .map_err(of_storage)?;
@@ -37,7 +39,8 @@ pub(crate) async fn open_replica(
     node.shards().open(shard, replica, bootstrap).await
 }
 
-/// The state of a shard, as its group sees it: a way to the shard's lane.
+/// The shard's state machine as seen by its Raft group. Each call becomes a message to the shard's
+/// worker.
 struct WorkerReplicaHandle {
     node: Weak<Node>,
     shard: ShardId,

@@ -1,4 +1,5 @@
-//! A lane's shards: it applies their entries, and begins and ceases to lead them.
+//! The shard side of a queue worker: applies committed entries, and creates or drops a shard's
+//! leader when Raft leadership changes.
 
 use super::{ActiveLeader, QueueGroup, ShardMessage, ShardReplica, Worker, worker_index_at};
 use crate::node::Node;
@@ -12,8 +13,8 @@ use warren_queue::entry::MessageSpan;
 use warren_queue::leader::{ConsumerRecovery, QueueLeader};
 use warren_queue::shard::ApplyEffect;
 
-/// A leader delivers while a majority has backed it within this time: less than the least time in
-/// which another can be elected.
+/// A leader delivers only if a quorum acknowledged it within this time, which is shorter than the
+/// fastest possible election of a successor.
 pub(crate) const LEADER_LEASE: Duration = Duration::from_millis(190);
 
 impl Worker {
@@ -71,7 +72,7 @@ impl Worker {
         let (group, node, mut effects) = (QueueGroup::Shard(shard), self.node.clone(), Vec::new());
         let leads = self.leaders.contains_key(&group);
         for entry in entries {
-            // An entry behind one that makes no sense must not be taken in as if that had been.
+            // Never apply an entry that follows one that failed to apply.
             let intact = |replica: &&mut ShardReplica| !replica.failed;
             let Some(replica) = self.replicas.get_mut(&shard).filter(intact) else {
                 return;
@@ -88,7 +89,7 @@ impl Worker {
                 .state
                 .apply(entry.index, &entry.payload, &mut on_effect)
             {
-                tracing::error!(shard = shard.0, index = entry.index, %error, "an entry of a shard's log makes no sense: this replica stops");
+                tracing::error!(shard = shard.0, index = entry.index, %error, "failed to apply a shard log entry; stopping this replica");
                 replica.failed = true;
                 self.step_down(shard);
                 return node.stop_shard(shard);
@@ -107,7 +108,7 @@ impl Worker {
         self.reclaim(shard);
     }
 
-    /// This node leads from now on.
+    /// Creates the shard's leader after this node won an election.
     fn begin_term(&mut self, shard: ShardId, term: u64) {
         self.step_down(shard);
         let (node, group) = (self.node.clone(), QueueGroup::Shard(shard));
@@ -115,15 +116,16 @@ impl Worker {
             return;
         };
         let queues = state.queues().count();
-        tracing::info!(shard = shard.0, term, queues, "this node leads the shard");
+        tracing::info!(shard = shard.0, term, queues, "became shard leader");
         let table = node.metadata().table().read();
-        // One that is up and not linked yet may be so in a moment.
+        // Also wait for nodes that are up but not linked, because their link may come up shortly.
         let up = table
             .nodes()
             .filter(|record| record.up)
             .map(|record| record.id);
         let missing = up.chain(node.linked_peers()).chain([node.id()]).collect();
-        // Sessions whose incarnation has ended, or whose node was forgotten, while nobody led.
+        // Find sessions whose incarnation ended, or whose node was forgotten, while the shard had
+        // no leader.
         let mut ended: BTreeMap<NodeId, Incarnation> = (state.sessions())
             .filter(|_| self.now.table_is_current)
             .map(|(session, _)| (session.node, session.incarnation))
@@ -148,16 +150,17 @@ impl Worker {
         });
         self.refresh_leader_leases();
         node.on_elected(shard);
-        // First this, so that the lane is told of each queue that the table gets behind its look.
+        // Announce first, so that the worker is notified of every queue created after `reconcile`
+        // reads the table.
         leaders::announce(&node, shard, term);
         self.reconcile(group);
     }
 
-    /// This node does not lead (any more): its queues are the next leader's.
+    /// Drops the shard's leader, if this node has one. The next leader takes over its queues.
     pub(super) fn step_down(&mut self, shard: ShardId) {
         if let Some(ActiveLeader { leader, .. }) = self.leaders.remove(&QueueGroup::Shard(shard)) {
             let term = leader.term();
-            tracing::info!(shard = shard.0, term, "this node no longer leads the shard");
+            tracing::info!(shard = shard.0, term, "no longer shard leader");
             self.node.on_resigned(shard, term);
         }
     }
@@ -171,7 +174,7 @@ impl Worker {
         }
     }
 
-    /// Brings a leader in line with the table: with the queues that it has, and their rules.
+    /// Reconciles a leader's queues and their settings with the routing table.
     pub(super) fn reconcile(&mut self, group: QueueGroup) {
         let (index, mut in_table): (u64, BTreeSet<QueueId>) = {
             let (table, location) = (
@@ -199,7 +202,8 @@ impl Worker {
     }
 }
 
-/// Tells an operator who asks for it what became of messages.
+/// Emits a trace event with the reason why messages changed state, for operators who enable the
+/// `warren::messages` target.
 fn trace(
     node: &Node,
     MessageSpan {

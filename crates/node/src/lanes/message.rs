@@ -1,4 +1,4 @@
-//! Messages to a lane.
+//! The messages that a queue worker receives from sessions, Raft groups and the rest of the node.
 
 use super::{QueueGroup, ShardReplica};
 use crate::node::counters::queue_rows::QueueStatsReport;
@@ -12,76 +12,77 @@ use warren_queue::leader::DiskReadResult;
 use warren_storage::{Scan, StorageError};
 
 pub(crate) enum WorkerMessage {
-    /// From a session.
+    /// A message from a session.
     Session(ToQueueLeader),
-    /// About a shard of this lane.
+    /// A message about one of this worker's shards.
     Shard(ShardId, ShardMessage),
-    /// Applied: this queue, which this lane serves, is new.
+    /// A queue that this worker serves was added to the routing table.
     Created(QueueId),
-    /// Applied: these queues are deleted.
+    /// These queues were removed from the routing table.
     Deleted(Vec<QueueId>),
-    /// A deletion that a leader had asked for has come to nothing.
+    /// A deletion that a leader requested has failed.
     DeletionFailed {
         group: QueueGroup,
         term: u64,
         queue: QueueId,
         try_again: bool,
     },
-    /// The fates of a leader's dead letters, by position.
+    /// The results of forwarding a leader's dead letters, by queue position.
     Forwarded {
         group: QueueGroup,
         term: u64,
         queue: QueueId,
         results: Vec<(u64, DeadLetterOutcome)>,
     },
-    /// The link to a node broke, or its incarnations up to this one have ended.
+    /// The link to a node was lost (`None`), or its incarnations up to the given one have ended.
     PeerGone(NodeId, Option<Incarnation>),
-    /// The table was replaced as a whole, or queues may have other rules.
+    /// The routing table was replaced by a snapshot, or queue settings may have changed.
     Reconcile,
-    /// The table has what a message was put aside for, or that has waited for long enough.
+    /// The routing table has caught up with a deferred message, or that message has timed out.
     CaughtUp,
-    /// This incarnation of this node was counted out: its sessions and its queues in memory are
-    /// gone.
+    /// This incarnation of the local node was marked down, which ends its sessions and in-memory
+    /// queues.
     Reset(Incarnation),
-    /// Numbers of these queues; of all that are served here if none are named.
+    /// Requests statistics for the given queues, or for all served queues if `None`.
     Counts(Option<Vec<QueueId>>, oneshot::Sender<QueueStatsReport>),
 }
 
-/// A message to a lane about one shard.
+/// A message to a worker about one shard.
 pub(crate) enum ShardMessage {
-    /// The group runs here: this is the state that was kept.
+    /// The shard's Raft group is starting on this node with this stored state.
     Opened(Box<ShardReplica>),
     Apply(Vec<Committed>),
     Leadership(Leadership),
-    /// All sessions of a node have attached their consumers.
+    /// All sessions of a node have reattached their consumers.
     Reattached {
         node: NodeId,
         term: u64,
     },
-    /// The read that the leader of this term has wanted is done.
+    /// A read requested by the leader of this term has completed.
     ReadCompleted {
         term: u64,
         contents: DiskReadResult,
     },
-    /// Keep the state.
+    /// Persist the state at this log position.
     Checkpoint(Bytes, oneshot::Sender<Result<(), StorageError>>),
-    /// A view of the state, for another node.
+    /// Create a snapshot for another node.
     CreateSnapshot(oneshot::Sender<Result<Scan, StorageError>>),
-    /// Records of another node's view.
+    /// Stage records of a snapshot from another node.
     StageSnapshot {
         records: Vec<(Bytes, Bytes)>,
         first: bool,
         done: oneshot::Sender<Result<(), StorageError>>,
     },
-    /// The staged view replaces the state.
+    /// Replace the state with the staged snapshot.
     InstallSnapshot(Bytes, oneshot::Sender<Result<(), StorageError>>),
-    /// This node is no replica any more: the state goes.
+    /// Delete the state, because this node's replica was removed.
     DeleteReplica(oneshot::Sender<Result<(), StorageError>>),
-    /// The group does not run here any more.
+    /// The shard's Raft group has stopped on this node.
     Closed,
-    /// Leadership is about to be handed over: says exactly what was delivered, and answers when that is proposed.
+    /// Leadership is about to be transferred. The leader logs exactly which messages it has
+    /// delivered, and responds once that entry is proposed.
     HandingOver(oneshot::Sender<()>),
-    /// It was not handed over.
+    /// The leadership transfer failed.
     HandOverFailed {
         term: u64,
     },

@@ -1,13 +1,17 @@
-//! Lanes: the tasks that own this node's queues, so that queues need no locks.
+//! Queue workers: the tasks that own this node's queues. Each queue belongs to one worker, so
+//! queues need no locks.
 //!
-//! A lane is the I/O around [`Leader`]s: one for its queues that are not replicated, and one for
-//! each of its shards that this node leads. A turn takes the messages that have come, gives each to
-//! its leader, and carries out what they ask for. Then the lane sleeps until the next message, or
-//! the moment that a leader has named.
-//! Invariant: a turn waits for no other task or node, and no queue's records are read in it
-//! ([`reads`]) but to move them to the store. Its writes, such as checkpoints, are unsynced.
-//! A message about a queue that the table does not have yet is put aside ([`deferred`]); any other
-//! queue that the table lacks is deleted.
+//! A worker performs the I/O for several [`Leader`]s, which are pure state machines: one for its
+//! non-replicated queues, and one for each of its shards that this node leads. In each iteration
+//! the worker takes the pending messages, passes each to its leader, and executes the leaders'
+//! output. It then sleeps until the next message or the earliest leader deadline.
+//!
+//! Invariants:
+//! - An iteration never waits for another task or node. It reads message records from disk only to
+//!   move them to the state store; [`reads`] runs all other reads in the background. Its writes,
+//!   such as checkpoints, are not synced.
+//! - A message for a queue that the routing table does not have yet is deferred ([`deferred`]). Any
+//!   other queue that is missing from the table has been deleted.
 
 mod checkpoints;
 mod dead_letters;
@@ -45,47 +49,49 @@ use warren_model::{QueueId, SessionId, ShardId};
 use warren_queue::leader::{LeaderOutput, QueueLeader, StepContext, StepTime};
 use world::WorkerEnvironment;
 
-/// Messages taken a turn: enough to batch, few enough that a session waits less than a millisecond
-/// for its turn's outcome.
+/// Maximum messages per iteration: enough for batching, but few enough that a session waits less
+/// than a millisecond for the results.
 const BATCH_MAX: usize = 128;
-/// A lane with a deadline looks at the wall clock this often at least: that may be set.
+/// Longest sleep while a deadline is pending, because the wall clock may be adjusted.
 const SLEEP_MAX: Duration = Duration::from_secs(10);
 
-/// The queues of one leader.
+/// Identifies the queues that share one leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum QueueGroup {
-    /// Those of the lane that are not replicated.
+    /// The worker's non-replicated queues.
     Memory,
     Shard(ShardId),
 }
 
-/// A leader with its I/O.
+/// A leader together with its I/O resources.
 #[derive(Default)]
 struct ActiveLeader {
     leader: QueueLeader,
-    /// Started with the first dead letter.
+    /// Forwards dead letters. Started when the first one occurs.
     forwarder: Option<DeadLetterForwarder>,
-    /// Each waits until the log says what was delivered.
+    /// Pending leadership transfers, each waiting until the delivery state has been written to the
+    /// log.
     hand_overs: Vec<oneshot::Sender<()>>,
 }
 
+/// A queue worker.
 pub(crate) struct Worker {
     node: Arc<Node>,
     index: u8,
     replicas: BTreeMap<ShardId, ShardReplica>,
-    /// Stands for the replica that queues in memory do not have.
+    /// An empty placeholder for non-replicated queues, which have no replica.
     no_replica: ShardReplica,
     leaders: BTreeMap<QueueGroup, ActiveLeader>,
     now: StepTime,
     out: LeaderOutput,
     deferred: DeferredMessages,
-    /// Record bytes that the node's account has for this lane.
+    /// Message bytes that this worker last reported for the memory alarm.
     reported_bytes: u64,
-    /// Deletions of unused queues that sessions' releases have led to and that are under way.
+    /// In-flight deletions of unused queues, keyed by the session whose release triggered them.
     deletions: BTreeMap<SessionId, Vec<JoinHandle<()>>>,
 }
 
-/// The lane that serves a queue on its owner.
+/// Returns the index of the worker that serves a queue on its leader.
 pub(crate) fn worker_index_at(queue: QueueId, location: QueueLocation) -> u8 {
     match location {
         QueueLocation::Shard(shard) => worker_index_of_shard(shard),
@@ -131,8 +137,9 @@ impl Worker {
                 .end_iteration()
                 .map(|after| started + after.min(SLEEP_MAX));
             if wake == Some(started) {
-                // More is due at once. The sessions that this turn has woken may wait for this very
-                // thread, which tokio would leave to the lane for a hundred turns.
+                // More work is due immediately. Yield, because sessions woken by this iteration may
+                // be waiting for this thread, and tokio would otherwise let the worker run for
+                // about a hundred iterations.
                 tokio::task::yield_now().await;
             }
         }
@@ -208,13 +215,13 @@ impl Worker {
                 });
             }
             WorkerMessage::CaughtUp => self.retry_deferred(),
-            // The asker may have given up.
+            // The requester may have timed out.
             WorkerMessage::Counts(ids, reply) => drop(reply.send(self.counts(ids.as_deref()))),
         }
     }
 
-    /// A shard that this lane does not lead takes nothing: the session hears of the next leader,
-    /// and says it again.
+    /// Handles a message from a session. Messages for a shard that this worker does not lead are
+    /// dropped; the session resends them when the next leader is announced.
     fn handle_session_message(&mut self, message: ToQueueLeader) {
         match message {
             ToQueueLeader::Publish(batch) => self
@@ -284,7 +291,7 @@ impl Worker {
         self.leaders.keys().copied().collect()
     }
 
-    /// Calls the leader of a realm, if this lane has it.
+    /// Runs `call` on the group's leader, if this worker has one, and executes its output.
     fn with_leader(
         &mut self,
         group: QueueGroup,
@@ -309,7 +316,7 @@ impl Worker {
         self.execute_output(group);
     }
 
-    /// The same, if it is still the leader of this term.
+    /// Like [`Self::with_leader`], but only if the leader's term is still `term`.
     fn with_leader_in_term(
         &mut self,
         group: QueueGroup,
@@ -331,7 +338,7 @@ impl Worker {
         }
     }
 
-    /// Does what a leader has asked for, but for its events, which wait for the end of the turn.
+    /// Executes a leader's output. Events for sessions are held until the end of the iteration.
     fn execute_output(&mut self, group: QueueGroup) {
         let Some(active) = self.leaders.get_mut(&group) else {
             return;
@@ -339,7 +346,7 @@ impl Worker {
         let term = active.leader.term();
         if std::mem::take(&mut self.out.may_hand_over) {
             for done in active.hand_overs.drain(..) {
-                // The asker may have given up.
+                // The requester may have timed out.
                 let _ = done.send(());
             }
         }
@@ -353,7 +360,7 @@ impl Worker {
         if !self.out.unreadable.is_empty() {
             let (shard, lost) = (group.shard(), std::mem::take(&mut self.out.unreadable));
             let (shard, first, count) = (shard.map(|shard| shard.0), lost.first(), lost.len());
-            tracing::error!(shard, ?first, count, "messages are missing on the disk");
+            tracing::error!(shard, ?first, count, "messages are missing from disk");
         }
         if let (Some(shard), bytes @ 1..) =
             (group.shard(), std::mem::take(&mut self.out.wasted_bytes))
@@ -362,7 +369,7 @@ impl Worker {
         }
     }
 
-    /// Numbers of these queues, or of all that are served.
+    /// Returns statistics for the given queues, or for all served queues if `ids` is `None`.
     fn counts(&mut self, ids: Option<&[QueueId]>) -> QueueStatsReport {
         let led = self
             .leaders
@@ -382,7 +389,8 @@ impl Worker {
         }
     }
 
-    /// Proposes and sends what the turn has gathered. Returns after how long the next one is due.
+    /// Proposes the iteration's log entries and sends its events. Returns the delay until the next
+    /// iteration is due.
     fn end_iteration(&mut self) -> Option<Duration> {
         let (node, mut next, mut bytes) = (self.node.clone(), None, 0);
         for group in self.groups() {
@@ -394,7 +402,8 @@ impl Worker {
                 while let Some((shard, entry)) =
                     group.shard().zip(leader.next_entry(context.now.monotonic))
                 {
-                    // If it is refused, the lane is told next that it no longer leads.
+                    // If the proposal is refused, the worker's next message reports the loss of
+                    // leadership.
                     let _ = node.shards().propose(shard, leader.term(), entry);
                 }
             });
@@ -417,7 +426,7 @@ impl Worker {
     }
 }
 
-/// Why a queue cannot be served here.
+/// The reason why this worker cannot serve a queue.
 enum QueueAbsence {
     Deleted,
     Elsewhere,
@@ -431,7 +440,7 @@ impl QueueGroup {
         }
     }
 
-    /// The place of its queues in the routing table.
+    /// Returns the location that the routing table records for this group's queues.
     fn location(self, node: &Node) -> QueueLocation {
         self.shard().map_or_else(
             || QueueLocation::Node(node.id(), node.incarnation()),

@@ -1,4 +1,5 @@
-//! Reads of records that leaders want, on threads where the disk holds up nobody.
+//! Reads message records for leaders on blocking threads, so that disk I/O does not stall the
+//! worker.
 
 use super::{ShardMessage, Worker, state_keys};
 use crate::node::Node;
@@ -8,7 +9,7 @@ use warren_queue::leader::{DiskRead, RecordSource};
 use warren_storage::Space;
 
 impl Worker {
-    /// The leader of this term gets the contents in a later turn.
+    /// Starts a background read. The leader of `term` receives the result in a later iteration.
     pub(super) fn begin_read(&self, shard: ShardId, term: u64, read: DiskRead) {
         let generation = self
             .replicas
@@ -23,7 +24,8 @@ impl Worker {
     }
 }
 
-/// A source that is missing may have gone with its messages meanwhile, which the leader can tell.
+/// Reads a log entry or a stored message. A missing source may have been removed along with its
+/// messages in the meantime; the leader decides whether that is an error.
 fn read_from_disk(
     node: &Node,
     (shard, generation): (ShardId, u32),
@@ -37,7 +39,7 @@ fn read_from_disk(
         }
     };
     read.unwrap_or_else(|error| {
-        tracing::error!(shard = shard.0, ?source, %error, "messages cannot be read");
+        tracing::error!(shard = shard.0, ?source, %error, "failed to read messages from disk");
         None
     })
 }

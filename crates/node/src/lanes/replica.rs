@@ -1,4 +1,5 @@
-//! A shard as one of its replicas has it: the replicated state, and where its messages lie.
+//! A worker's local replica of a shard: the replicated state, plus bookkeeping about which messages
+//! are in the log and which are in the state store.
 
 use super::stored_messages::StoredRanges;
 use bytes::Bytes;
@@ -6,66 +7,69 @@ use std::collections::{BTreeMap, VecDeque};
 use warren_model::QueueId;
 use warren_queue::shard::ShardState;
 
-/// An entry's cost beside its payload, in its frame and in the indexes that point to it: a log of
-/// small entries is as long as it is costly.
+/// Overhead per entry for its framing and the indexes that refer to it, so that a log of small
+/// entries is measured by its real cost.
 const ENTRY_OVERHEAD: u32 = 256;
-/// One part in so many of the longest log stays in memory, for queues that are a little behind.
+/// The log size limit divided by this is cached in memory, for queues that lag slightly.
 const RECENT_DIVISOR: u64 = 16;
 const RECENT_BYTES_MAX: u64 = 4 << 20;
 
-/// A replica of a shard.
+/// The local replica of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct ShardReplica {
     pub(crate) state: ShardState,
     pub(crate) recent: RecentEntries,
-    /// Bytes of entries applied since the state was last kept.
+    /// Bytes of entries applied since the last checkpoint.
     pub(crate) bytes_since_checkpoint: u64,
-    /// Sizes of the entries that are in the log since this node was started, oldest first.
+    /// Index and size of each retained log entry applied since startup, oldest first.
     pub(crate) log: VecDeque<(u64, u32)>,
     pub(crate) log_bytes: u64,
-    /// Which of the places in the store holds the state: a view that is installed takes the next one.
+    /// The generation under which the state is stored. Installing a snapshot increments it.
     pub(crate) generation: u32,
-    /// Queues with messages in the store.
+    /// The queues that have messages in the state store.
     pub(crate) stored: BTreeMap<QueueId, StoredRanges>,
-    /// Bytes that its leader has read for nothing since messages were last moved for that.
+    /// Bytes that the leader read unnecessarily since messages were last moved for that reason.
     pub(crate) wasted_bytes: u64,
-    /// Views that are being sent: while there is one, nothing that it may refer to goes.
+    /// Pins held by snapshots in transfer. While any is alive, nothing that a snapshot may refer to
+    /// is deleted.
     pub(crate) snapshot_pins: Vec<std::sync::Weak<()>>,
-    /// Parts of another node's view lie in the next place in the store: that of this entry.
+    /// The applied index of the snapshot being staged in the next generation, if any.
     pub(crate) staged: Option<u64>,
-    /// An entry could not be applied.
+    /// Set when an entry failed to apply.
     pub(crate) failed: bool,
 }
 
 impl ShardReplica {
-    /// An entry of the log was applied.
+    /// Updates the cache and the size accounting for an applied entry.
     pub(crate) fn record_applied(&mut self, index: u64, payload: &Bytes, log_bytes_max: u64) {
         let recent_bytes_max = RECENT_BYTES_MAX.min(log_bytes_max / RECENT_DIVISOR);
         self.recent.push(index, payload, recent_bytes_max as usize);
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-        // Removed messages are freed by a checkpoint only, however small the entries that remove
-        // them.
+        // Only a checkpoint frees removed messages, so count their size too, however small the
+        // entries that remove them.
         self.bytes_since_checkpoint += u64::from(bytes) + self.state.take_removed_bytes();
         let bytes = bytes.saturating_add(ENTRY_OVERHEAD);
         self.log_bytes += u64::from(bytes);
         self.log.push_back((index, bytes));
     }
 
-    /// Whether the staged view has become useless just now. Earlier entries do not make it so: a
-    /// heartbeat may commit them while it comes, and the group stops if it cannot install it then.
+    /// Clears the staged snapshot and returns true if the applied index has reached it.
+    ///
+    /// Applying earlier entries must not discard it: a heartbeat may commit them during the
+    /// transfer, and the Raft group stops if the installation then fails.
     pub(crate) fn take_obsolete_snapshot(&mut self) -> bool {
         let applied = self.state.applied();
         self.staged.take_if(|index| *index <= applied).is_some()
     }
 
-    /// Whether a view is being sent.
+    /// Returns whether a snapshot is being sent.
     pub(crate) fn is_sending_snapshot(&mut self) -> bool {
         self.snapshot_pins.retain(|pin| pin.strong_count() > 0);
         !self.snapshot_pins.is_empty()
     }
 }
 
-/// Payloads of the newest entries.
+/// An in-memory cache of the payloads of the newest entries.
 #[derive(Debug, Default)]
 pub(crate) struct RecentEntries {
     entries: VecDeque<(u64, Bytes)>,

@@ -1,18 +1,27 @@
-//! How a shard's state lies in the node's state store, and as a view in what is sent to another node.
+//! The key layout of a shard's state in the state store and in snapshots.
 //!
-//! Keys in [`Space::Queue`], numbers big endian; a shard's state is that of its current generation:
+//! Keys in [`Space::Queue`], with big-endian numbers and sizes in bytes. Only the current
+//! generation is live.
+//!
 //! ```text
-//! shard (2) 'c'                         -> generation (4)
-//! shard (2) 'g' generation (4) 'p'      -> applied (8) position           as the shard's group gave it
-//! shard (2) 'g' generation (4) 's'      -> version (1) { node (8) incarnation (8) number (8) batch (8) }*
-//! shard (2) 'g' generation (4) 'r'      -> refusals, if there are any: from level 3 on
-//! shard (2) 'g' generation (4) 'q' queue (8) -> the queue's index
+//! shard (2) 'c'                    -> generation (4)
+//! shard (2) 'g' generation (4) 'p' -> applied (8) position (opaque, from the Raft group)
+//! shard (2) 'g' generation (4) 's' -> version (1) { node (8) incarnation (8) number (8) batch (8) }*
+//! shard (2) 'g' generation (4) 'r' -> refusals, if any (from feature level 3)
+//! shard (2) 'g' generation (4) 'q' queue (8) -> queue index
 //! ```
-//! in [`Space::Message`]: `shard (2) generation (4) queue (8) position (8) -> record [arrival]`. A
-//! view has the same without shard and generation: `'a' -> applied`, `'s'`, `'r'`, `'q' queue`,
-//! `'m' queue position`.
-//! Invariant: the current generation changes in the same write that completes a state: an
-//! interrupted transfer leaves nothing that is read.
+//!
+//! Keys in [`Space::Message`]:
+//!
+//! ```text
+//! shard (2) generation (4) queue (8) position (8) -> record [arrival]
+//! ```
+//!
+//! A snapshot has the same records without shard and generation: `'a' -> applied`, `'s'`, `'r'`,
+//! `'q' queue` and `'m' queue position`.
+//!
+//! Invariant: the write that completes a state also switches the current generation, so data from
+//! an interrupted transfer is never read.
 
 use crate::lanes::ShardReplica;
 use crate::lanes::stored_messages::StoredRanges;
@@ -28,15 +37,15 @@ const VERSION: u8 = 1;
 const CURRENT: u8 = b'c';
 const GENERATION: u8 = b'g';
 const POSITION: u8 = b'p';
-/// Sessions' last batches; also in a view.
+/// Key tag for the last batch number of each session. Also used in snapshots.
 pub(crate) const SESSIONS: u8 = b's';
-/// Publishes that full queues have refused; also in a view.
+/// Key tag for publishes that full queues refused. Also used in snapshots.
 pub(crate) const REFUSALS: u8 = b'r';
-/// A queue's index; also in a view.
+/// Key tag for a queue's index. Also used in snapshots.
 pub(crate) const QUEUE: u8 = b'q';
-/// A message of a view.
+/// Key tag for a message in a snapshot.
 pub(crate) const MESSAGE: u8 = b'm';
-/// The entry applied last, in a view.
+/// Key tag for a snapshot's applied index.
 pub(crate) const APPLIED: u8 = b'a';
 
 fn shard_key(shard: ShardId, kind: u8) -> Vec<u8> {
@@ -45,14 +54,14 @@ fn shard_key(shard: ShardId, kind: u8) -> Vec<u8> {
     key
 }
 
-/// First bytes of the keys of a generation.
+/// Returns the common prefix of a generation's keys.
 fn generation_key(shard: ShardId, generation: u32) -> Vec<u8> {
     let mut key = shard_key(shard, GENERATION);
     key.extend_from_slice(&generation.to_be_bytes());
     key
 }
 
-/// The key that follows all with this beginning.
+/// Returns the smallest key greater than all keys with the prefix `key`.
 fn prefix_end(mut key: Vec<u8>) -> Bytes {
     while let Some(last) = key.pop() {
         if last < u8::MAX {
@@ -81,7 +90,7 @@ fn messages_key(shard: ShardId, generation: u32) -> Vec<u8> {
     key
 }
 
-/// Key of a message in the store.
+/// Returns the key of a message in the state store.
 pub(crate) fn message_key(
     shard: ShardId,
     generation: u32,
@@ -94,7 +103,7 @@ pub(crate) fn message_key(
     key
 }
 
-/// Deletes a generation, or what there is of it.
+/// Returns the writes that delete a generation, complete or partial.
 pub(crate) fn delete_generation(shard: ShardId, generation: u32) -> Vec<(Space, Vec<Write>)> {
     let state = generation_key(shard, generation);
     let messages = messages_key(shard, generation);
@@ -113,7 +122,7 @@ pub(crate) fn delete_generation(shard: ShardId, generation: u32) -> Vec<(Space, 
     ]
 }
 
-/// Deletes all there is of a shard.
+/// Returns the writes that delete all data of a shard.
 pub(crate) fn delete_shard(shard: ShardId) -> Vec<(Space, Vec<Write>)> {
     let all = || {
         let key = shard.0.to_be_bytes().to_vec();
@@ -122,7 +131,7 @@ pub(crate) fn delete_shard(shard: ShardId) -> Vec<(Space, Vec<Write>)> {
     vec![(Space::Queue, all()), (Space::Message, all())]
 }
 
-/// Says which generation is the state, and of which position it is.
+/// Returns the writes that make `generation` current and record its log position.
 pub(crate) fn put_position(
     shard: ShardId,
     generation: u32,
@@ -161,7 +170,7 @@ pub(crate) fn delete_queue(shard: ShardId, generation: u32, queue: QueueId) -> W
     Write::Delete(queue_key(shard, generation, queue))
 }
 
-/// A record of a view, as a write of a generation. None if it is no record.
+/// Converts a snapshot record into a write to `generation`. Returns `None` if the key is invalid.
 pub(crate) fn staging_write(
     shard: ShardId,
     generation: u32,
@@ -190,7 +199,7 @@ pub(crate) fn staging_write(
     })
 }
 
-/// The entry that a staged view had applied last.
+/// Reads the applied index of a staged snapshot.
 pub(crate) fn staged_applied(
     store: &dyn StateStore,
     shard: ShardId,
@@ -200,7 +209,7 @@ pub(crate) fn staged_applied(
     let value = store.get(Space::Queue, &key)?;
     value
         .and_then(|value| Some(u64::from_be_bytes(value[..].try_into().ok()?)))
-        .ok_or_else(|| corrupt_record(&key, "the staged view does not say what it has applied"))
+        .ok_or_else(|| corrupt_record(&key, "staged snapshot has no applied index"))
 }
 
 pub(crate) fn encode_sessions(sessions: impl Iterator<Item = (SessionId, u64)>) -> Vec<u8> {
@@ -242,13 +251,13 @@ fn corrupt_record(key: &[u8], what: &str) -> StorageError {
     }
 }
 
-/// Whether a state was kept.
+/// Returns whether the shard has a checkpoint.
 pub(crate) fn has_checkpoint(store: &dyn StateStore, shard: ShardId) -> Result<bool, StorageError> {
     let current = store.get(Space::Queue, &shard_key(shard, CURRENT))?;
     Ok(current.is_some())
 }
 
-/// The state that was kept, and its position. None if nothing was.
+/// Loads the shard's checkpoint and its log position, or returns `None` if there is none.
 pub(crate) fn load(
     store: &dyn StateStore,
     shard: ShardId,
@@ -260,7 +269,7 @@ pub(crate) fn load(
     let generation = current[..]
         .try_into()
         .map(u32::from_be_bytes)
-        .map_err(|_| corrupt_record(&key, "no generation"))?;
+        .map_err(|_| corrupt_record(&key, "invalid generation"))?;
     let (mut queues, mut sessions, mut position) = (Vec::new(), Vec::new(), None);
     let mut refusals = Refusals::default();
     let prefix = generation_key(shard, generation);
@@ -272,31 +281,31 @@ pub(crate) fn load(
                 let id = id
                     .try_into()
                     .map(u64::from_be_bytes)
-                    .map_err(|_| corrupt_record(&key, "no queue id"))?;
+                    .map_err(|_| corrupt_record(&key, "invalid queue id"))?;
                 let index = QueueIndex::decode(&value)
-                    .ok_or_else(|| corrupt_record(&key, "no index of a queue"))?;
+                    .ok_or_else(|| corrupt_record(&key, "invalid queue index"))?;
                 queues.push((QueueId(id), index));
             }
             Some((&SESSIONS, [])) => {
                 sessions = decode_sessions(&value)
-                    .ok_or_else(|| corrupt_record(&key, "no list of sessions"))?;
+                    .ok_or_else(|| corrupt_record(&key, "invalid session list"))?;
             }
             Some((&REFUSALS, [])) => {
                 refusals = Refusals::decode(&value)
-                    .ok_or_else(|| corrupt_record(&key, "no list of refusals"))?;
+                    .ok_or_else(|| corrupt_record(&key, "invalid refusal list"))?;
             }
             Some((&POSITION, [])) => {
                 let (applied, rest) = value
                     .split_first_chunk::<8>()
-                    .ok_or_else(|| corrupt_record(&key, "no position"))?;
+                    .ok_or_else(|| corrupt_record(&key, "invalid log position"))?;
                 position = Some((u64::from_be_bytes(*applied), Bytes::copy_from_slice(rest)));
             }
             Some((&APPLIED, [])) => {}
-            Some(_) | None => return Err(corrupt_record(&key, "unknown record of a shard")),
+            Some(_) | None => return Err(corrupt_record(&key, "unknown shard record")),
         }
     }
     let (applied, position) =
-        position.ok_or_else(|| corrupt_record(&prefix, "the position is missing"))?;
+        position.ok_or_else(|| corrupt_record(&prefix, "missing log position"))?;
     let stored = queues
         .iter()
         .filter(|(_, index)| index.has_stored())

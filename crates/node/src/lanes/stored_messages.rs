@@ -1,8 +1,8 @@
-//! A shard's messages in the state store: they move there from the log, and are deleted there some
-//! time after they are gone.
+//! Moves a shard's long-lived messages from the Raft log to the state store, and lazily deletes
+//! them from the store after they leave their queue.
 //!
-//! Cost: a move reads each entry once. A message that stays keeps the space of at most
-//! [`SWEEP_FACTOR`] others.
+//! Cost: a move reads each log entry once. Each live message prevents the deletion of at most
+//! [`SWEEP_FACTOR`] removed ones.
 
 use super::{ShardReplica, state_keys};
 use crate::node::Node;
@@ -15,31 +15,32 @@ use warren_queue::index::{Extent, ExtentLocation, QueueIndex};
 use warren_queue::stored;
 use warren_storage::{Space, StorageError, StorageLocation, Write};
 
-/// The holes in an extent are deleted each time its messages have become fewer by this factor.
+/// Removed messages in an extent are deleted each time its live count shrinks by this factor.
 const SWEEP_FACTOR: u64 = 4;
-/// Fewer neighbours than these are deleted one by one: each deleted range slows the store's reads.
+/// Shorter runs are deleted key by key, because every range deletion slows down later reads.
 const RANGE_MIN: u64 = 64;
-/// Bytes that are gathered for one write.
+/// Bytes to accumulate per write batch.
 const WRITE_BYTES: usize = 4 << 20;
 
-/// The positions of one queue under which the store may have messages.
+/// The positions of one queue at which the state store may hold messages.
 #[derive(Debug, Default)]
 pub(crate) struct StoredRanges {
-    /// In order, without overlaps.
+    /// Sorted and disjoint.
     runs: Vec<Range<u64>>,
-    /// By an extent's first position: its messages when its holes were last deleted.
+    /// The live count of each extent at its last sweep, keyed by the extent's first position.
     swept: BTreeMap<u64, u64>,
 }
 
 impl StoredRanges {
-    /// Any position: an earlier process may have moved messages that no checkpoint tells of.
+    /// Covers every position, because a previous process may have moved messages that no checkpoint
+    /// records.
     pub(super) fn unbounded() -> Self {
         let mut occupied = Self::default();
         occupied.add(0..u64::MAX);
         occupied
     }
 
-    /// Messages move to the store, behind those that have before.
+    /// Records a run of moved messages. Runs must be added in ascending order.
     fn add(&mut self, run: Range<u64>) {
         match self.runs.last_mut() {
             Some(last) if last.end >= run.start => last.end = last.end.max(run.end),
@@ -47,7 +48,7 @@ impl StoredRanges {
         }
     }
 
-    /// The positions whose messages are gone and can be deleted now.
+    /// Removes and returns the ranges whose messages have left the queue and are due for deletion.
     pub(super) fn take_deletable(&mut self, index: &QueueIndex) -> Vec<Range<u64>> {
         let before = std::mem::take(self);
         let mut gone = Vec::new();
@@ -76,7 +77,7 @@ impl StoredRanges {
     }
 }
 
-/// The parts of some runs that none of the others covers. Both are in order.
+/// Returns the parts of `runs` that `others` do not cover. Both must be sorted.
 fn subtract(runs: &[Range<u64>], others: &[Range<u64>]) -> Vec<Range<u64>> {
     let mut left = Vec::new();
     for run in runs {
@@ -92,7 +93,7 @@ fn subtract(runs: &[Range<u64>], others: &[Range<u64>]) -> Vec<Range<u64>> {
     left
 }
 
-/// Adds the writes that delete a run of a queue's messages.
+/// Appends the writes that delete a run of a queue's messages.
 pub(super) fn delete(
     (shard, generation, queue): (ShardId, u32, QueueId),
     run: Range<u64>,
@@ -106,8 +107,8 @@ pub(super) fn delete(
     }
 }
 
-/// Copies the messages of entries up to `through` that are still there to the store. Returns the
-/// bytes of those entries.
+/// Copies the live messages of all entries up to `through` to the state store. Returns the total
+/// size of those entries.
 pub(super) fn move_to_store(
     node: &Node,
     shard: ShardId,
@@ -149,7 +150,11 @@ pub(super) fn move_to_store(
     for (_, index) in replica.state.queues_mut() {
         index.moved_to_store(through);
     }
-    tracing::debug!(shard = shard.0, through, "messages moved to the store");
+    tracing::debug!(
+        shard = shard.0,
+        through,
+        "moved messages to the state store"
+    );
     Ok(entry_bytes)
 }
 
@@ -157,7 +162,7 @@ pub(super) fn read_entry(node: &Node, shard: ShardId, index: u64) -> Result<Byte
     node.shards()
         .read(shard, index)?
         .ok_or_else(|| StorageError::Corrupt {
-            detail: "an entry that holds messages is missing".into(),
+            detail: "a log entry that holds messages is missing".into(),
             location: StorageLocation::LogEntry {
                 group: u64::from(shard.0) + 1,
                 index,
@@ -165,7 +170,7 @@ pub(super) fn read_entry(node: &Node, shard: ShardId, index: u64) -> Result<Byte
         })
 }
 
-/// Positions and stored values of an extent's messages that are still there.
+/// Returns the position and stored value of each live message in an extent.
 pub(super) fn records_of<'a>(
     extent: &'a Extent,
     payload: &'a Bytes,
@@ -206,10 +211,14 @@ mod tests {
         let mut occupied = StoredRanges::unbounded();
         assert_eq!(gone(&mut occupied, &index), [(0, 1), (12_001, u64::MAX)]);
         index.remove(2, 2000);
-        assert_eq!(gone(&mut occupied, &index), [], "not worth it yet");
+        assert_eq!(gone(&mut occupied, &index), [], "below the sweep threshold");
         index.remove(2, 8099);
         assert_eq!(gone(&mut occupied, &index), [(2, 4001), (4001, 8101)]);
-        assert_eq!(gone(&mut occupied, &index), [], "once only");
+        assert_eq!(
+            gone(&mut occupied, &index),
+            [],
+            "each range is returned once"
+        );
         index.remove(1, 1);
         assert_eq!(gone(&mut occupied, &index), [(1, 4001)]);
     }

@@ -1,4 +1,5 @@
-//! A view of a shard's state, for a replica that lacks what the log no longer has.
+//! A snapshot of a shard's state, for a replica that needs entries that the log no longer has. The
+//! Raft group iterates over its key-value records while sending them.
 
 use super::stored_messages::{read_entry, records_of};
 use super::{ShardReplica, state_keys};
@@ -10,24 +11,25 @@ use warren_model::{QueueId, ShardId, planted};
 use warren_queue::index::{Extent, ExtentLocation, QueueIndex};
 use warren_storage::{Space, StorageError, StorageLocation};
 
-/// A shard's state, read as it is sent.
+/// An iterator over a shard's state. Message records are read lazily.
 pub(super) struct ShardSnapshot {
     node: Arc<Node>,
     shard: ShardId,
     generation: u32,
     queues: VecDeque<(QueueId, QueueIndex)>,
-    /// Extents of the queue that is being read.
+    /// The remaining extents of the current queue.
     extents: VecDeque<Extent>,
     queue: QueueId,
     ready: VecDeque<Result<(Bytes, Bytes), StorageError>>,
-    /// The entry that was read last: a fanout leaves many extents of a queue in one.
+    /// The log entry read last, cached because a fanout can put many extents of a queue in one
+    /// entry.
     entry: Option<(u64, Bytes)>,
-    /// While it is there, nothing goes from log or store that the view refers to.
+    /// Prevents deletion of the log entries and stored messages that the snapshot refers to.
     _pin: Arc<()>,
 }
 
 impl ShardSnapshot {
-    /// The state as it is now.
+    /// Captures the replica's current state.
     pub(super) fn new(node: Arc<Node>, shard: ShardId, replica: &mut ShardReplica) -> Self {
         let pin = Arc::new(());
         replica.snapshot_pins.push(Arc::downgrade(&pin));

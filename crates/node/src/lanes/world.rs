@@ -1,4 +1,5 @@
-//! The routing table and the newest entries, as a leader sees them.
+//! Gives a leader, which performs no I/O, read access to the routing table, the newest log entries
+//! and peer liveness.
 
 use super::{QueueGroup, ShardReplica};
 use crate::node::Node;
@@ -7,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 use warren_model::{NodeId, QueueId, QueueSettings};
 use warren_queue::leader::{LeaderEnv, QueueDefinition};
 
-/// Most queues share these.
+/// The default settings, shared because most queues use them.
 static DEFAULT_SETTINGS: LazyLock<Arc<QueueSettings>> = LazyLock::new(Arc::default);
 
 pub(super) struct WorkerEnvironment<'a> {

@@ -1,4 +1,4 @@
-//! The exclusive queues of sessions that have ended.
+//! Deletes the exclusive queues of ended sessions.
 
 use super::{InFlightCounter, Node};
 use crate::node::COMMAND_TIMEOUT;
@@ -9,14 +9,18 @@ use warren_consensus::ProposeError;
 use warren_model::planted;
 use warren_model::{Command, SessionId};
 
-/// Queues deleted by one entry. Nobody routes while an entry is applied: this many take some milliseconds.
+/// Maximum queues deleted per log entry. Routing is blocked while an entry is applied, and this
+/// many take a few milliseconds.
 const DELETE_BATCH_MAX: usize = 512;
-/// Before it is tried again.
+/// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Node {
-    /// Deletes a session's exclusive queues, however long that takes; if this node dies before, its incarnation's end does it.
-    /// `proposals` is shared with the session's proposals that are still under way: what they declare must go, too.
+    /// Deletes a session's exclusive queues, retrying until it succeeds. If this node dies first,
+    /// the end of its incarnation deletes them.
+    ///
+    /// `proposals` counts the session's in-flight proposals, because the queues that they declare
+    /// must be deleted too.
     pub(crate) fn delete_exclusive(
         self: Arc<Self>,
         session: SessionId,
@@ -33,7 +37,7 @@ impl Node {
                 match deleted {
                     Ok(()) if !in_flight => return,
                     Ok(()) => {}
-                    Err(error) => tracing::warn!(%session, %error, "exclusive queues of a closed connection are not deleted yet"),
+                    Err(error) => tracing::warn!(%session, %error, "failed to delete the exclusive queues of a closed connection; retrying"),
                 }
                 if self.incarnation() != session.incarnation || self.is_stopping() {
                     return;
@@ -43,7 +47,8 @@ impl Node {
         })
     }
 
-    /// Deletes what is there of a session's exclusive queues: most of many by name, and the rest by the session's end.
+    /// Deletes a session's current exclusive queues: by name in batches while there are many, then
+    /// the rest with one command that ends the session.
     async fn delete_exclusive_in_batches(&self, session: SessionId) -> Result<(), ProposeError> {
         loop {
             let batch = self.next_deletion_batch(session);
@@ -57,7 +62,8 @@ impl Node {
         Ok(())
     }
 
-    /// Deletes the first of a session's exclusive queues, if they are too many to go at once.
+    /// Returns the next batch of deletions, which is empty if the remaining queues fit in one
+    /// entry.
     fn next_deletion_batch(&self, session: SessionId) -> Vec<Command> {
         let table = self.metadata().table().read();
         if table

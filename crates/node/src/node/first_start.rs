@@ -1,4 +1,5 @@
-//! The identity that a node reads from its storage, and its set-up at its first start.
+//! The node's persistent identity and incarnation, and the commands that create a new cluster's
+//! first user.
 
 use super::NodeError;
 use crate::access::credentials::{generate_salt, hash_password};
@@ -8,7 +9,8 @@ use warren_model::command::{PasswordHashing, Permission, User};
 use warren_model::{Command, Incarnation, NodeId};
 use warren_storage::{Space, Storage, StorageError, Write};
 
-/// The node's identity, made at its first start, and the incarnation of this start.
+/// Loads the node's id, generating it on the first start, and persists a new incarnation for this
+/// start.
 pub(super) fn load_identity(
     storage: &dyn Storage,
     random: &mut StdRng,

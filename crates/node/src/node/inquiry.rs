@@ -1,9 +1,10 @@
-//! Inquiries between nodes, mostly for operators. [`crate::admin::observe`] answers them.
+//! Requests between nodes, mostly on behalf of the admin API. [`crate::admin::observe`] handles
+//! them.
 //!
-//! Inquiries and answers are JSON in which everything has a default, so that nodes of neighbouring
-//! releases understand what both know. An inquiry lies in a frame's bulk; its empty head tells it
-//! from a request for counts. Nobody waits for a node beyond the deadline, nor for one from which
-//! nothing has come for some heartbeats.
+//! Requests and responses are JSON with a default for every field, so that nodes of adjacent
+//! releases understand the fields that both know. A request travels in the frame's bulk; the empty
+//! head distinguishes it from a request for queue counts. A request fails at its deadline, or
+//! earlier if nothing has arrived from the peer for several heartbeats.
 
 use crate::node::Node;
 use crate::sessions::alarms::watermarks::WatermarkUpdate;
@@ -18,10 +19,12 @@ use tokio::time::Instant;
 use warren_model::NodeId;
 use warren_transport::{Frame, TrafficClass};
 
-/// A node whose link brings nothing for so many looks at it, three heartbeats long, is dead or stands still.
+/// A peer is considered dead or paused after this many polls without traffic, which equals three
+/// heartbeats.
 const IDLE_POLLS_MAX: u32 = 12;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// A request to another node. Variant and field names are part of the wire format.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
 pub(crate) enum AdminRequest {
@@ -32,7 +35,7 @@ pub(crate) enum AdminRequest {
         detail: ConnectionDetail,
     },
     Node,
-    /// Publish counts of exchanges: of all that come after one, in order, or of one.
+    /// Publish counts of the exchanges that sort after `after`, or of the single exchange `only`.
     Exchanges {
         #[serde(default)]
         after: Option<(String, String)>,
@@ -44,86 +47,86 @@ pub(crate) enum AdminRequest {
         name: String,
         reason: String,
     },
-    /// The limits of its alarms are to change.
+    /// Changes the node's alarm watermarks.
     SetWatermarks {
         new: WatermarkUpdate,
     },
-    /// How many logins were tried.
+    /// The node's login counts.
     Logins,
-    /// Logins are to be counted anew.
+    /// Resets the node's login counts.
     ForgetLogins,
-    /// The stub of a ticket that the node has issued.
+    /// The stub of a ticket that the node issued.
     Ticket {
         id: TicketId,
         revoke: bool,
     },
-    /// The node's part of the history's next sample.
+    /// The node's contribution to the next history sample.
     Reading,
-    /// The lag of the replicas of a shard that the node leads.
+    /// The replication lag of a shard that the node leads.
     Lags {
         shard: u16,
     },
-    /// The totals of virtual hosts.
+    /// The node's totals per virtual host.
     Vhosts,
     /// The routing table's digest.
     Digest,
-    /// Sums over the parts of the routing table.
+    /// A checksum for each bucket of routing table records.
     Sums,
-    /// Hashes of the records of some parts.
+    /// The record hashes in the given buckets.
     Hashes {
         buckets: BTreeSet<u16>,
     },
-    /// Descriptions of records, by their hashes.
+    /// Descriptions of the records with the given hashes.
     Describe {
         hashes: BTreeSet<u64>,
     },
-    /// Which groups can do without a node.
+    /// Which Raft groups would keep a quorum without the given node.
     Without {
         node: u64,
     },
 }
 
-/// How much is told of connections.
+/// The level of detail in a connection listing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ConnectionDetail {
-    /// The connections alone.
+    /// Connections only.
     #[default]
     Connections,
-    /// Their channels, too.
+    /// Connections and their channels.
     Channels,
-    /// Their consumers, too, instead.
+    /// Connections and their consumers, without channels.
     Consumers,
 }
 
-/// A ticket's name among nodes. The key cannot be derived from it.
+/// Identifies a ticket between nodes. The ticket's key cannot be derived from it.
 pub(crate) type TicketId = [u8; 32];
 
-/// The answers of nodes, and the nodes that did not answer.
+/// The responses to a request that was sent to several nodes.
 #[derive(Clone, Debug)]
 pub struct NodeResponses<T> {
-    /// By node.
+    /// Each responding node with its response.
     pub responses: Vec<(NodeId, T)>,
-    /// They are up by the table, and did not answer in time.
+    /// Nodes that are up according to the routing table but did not respond in time.
     pub unresponsive: Vec<NodeId>,
 }
 
 impl<T> NodeResponses<T> {
-    /// A node's answer, if it gave one.
+    /// Returns a node's response, if it sent one.
     pub fn get(&self, node: NodeId) -> Option<&T> {
         let mut all = self.responses.iter();
         all.find(|(id, _)| *id == node)
             .map(|(_, response)| response)
     }
 
-    /// Whether a node has answered.
+    /// Returns whether a node responded.
     pub fn has_responded(&self, node: NodeId) -> bool {
         self.get(node).is_some()
     }
 }
 
 impl Node {
-    /// Asks all nodes that are up at once.
+    /// Runs `request` concurrently for this node and for every peer that is up.
     pub(crate) async fn request_all<T, F: Future<Output = Option<T>>>(
         &self,
         request: impl Fn(NodeId) -> F,
@@ -131,7 +134,7 @@ impl Node {
         let up: Vec<NodeId> = {
             let table = self.metadata().table().read();
             let others = table.nodes().filter(|n| n.up && n.id != self.id());
-            // A node knows of itself whatever the table says.
+            // Always include this node, even if the table marks it down.
             std::iter::once(self.id())
                 .chain(others.map(|n| n.id))
                 .collect()
@@ -150,6 +153,8 @@ impl Node {
         collected
     }
 
+    /// Sends a request to a node, which may be this one. Returns `None` on timeout or if the
+    /// response cannot be decoded.
     pub(crate) async fn admin_request<T: DeserializeOwned>(
         self: &Arc<Self>,
         node: NodeId,
@@ -165,11 +170,12 @@ impl Node {
             self.request_peer(node, frame, left).await?.bulk.to_vec()
         };
         serde_json::from_slice(&bytes)
-            .inspect_err(|error| tracing::warn!(%node, %error, "a node's answer for operators cannot be read"))
+            .inspect_err(|error| tracing::warn!(%node, %error, "failed to decode an admin response from a peer"))
             .ok()
     }
 
-    /// Asks another node, and waits as long as it lives: one that was killed or stands still is given up long before its link is.
+    /// Sends a request frame to a peer and waits while the peer shows signs of life. A killed or
+    /// paused peer is abandoned long before its link times out.
     pub(crate) async fn request_peer(
         &self,
         node: NodeId,
@@ -178,7 +184,8 @@ impl Node {
     ) -> Option<Frame> {
         let transport = self.transport()?;
         let unresponsive = async {
-            // Looks are counted, not time, so that it is not the other's silence if this process stood still.
+            // Count polls instead of elapsed time, so that a pause of this process is not blamed on
+            // the peer.
             let (mut received, mut idle_polls) = (transport.datagrams_received(node), 0);
             while idle_polls < IDLE_POLLS_MAX {
                 tokio::time::sleep(POLL_INTERVAL).await;

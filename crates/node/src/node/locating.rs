@@ -1,4 +1,4 @@
-//! The address that a message for a queue or a shard goes to now.
+//! Looks up the node and worker that currently serve a queue or a shard.
 
 use super::Node;
 use crate::node::directory::owners::{
@@ -12,7 +12,7 @@ use warren_model::{NodeId, QueueRef, ShardId};
 use warren_routing::Table;
 
 impl Node {
-    /// Owners that belong to `table`.
+    /// Returns the ring assignment for this version of `table`.
     pub(crate) fn assignment(&self, table: &Table) -> Arc<RingAssignment> {
         match self.assignment.get() {
             Some(cache) => cache.get(table),
@@ -24,7 +24,7 @@ impl Node {
         self.assignment(&self.metadata().table().read())
     }
 
-    /// The lane that serves a queue now, as far as is known here.
+    /// Returns the worker that currently serves a queue, as far as this node knows.
     pub(crate) fn worker_for_queue(&self, queue: QueueRef) -> Option<WorkerAddress> {
         match queue.location {
             QueueLocation::Shard(shard) => self.worker_for_shard(shard),
@@ -35,7 +35,7 @@ impl Node {
         }
     }
 
-    /// The lane that leads a shard.
+    /// Returns the worker that leads a shard.
     pub(crate) fn worker_for_shard(&self, shard: ShardId) -> Option<WorkerAddress> {
         Some(WorkerAddress {
             node: self.leaders.get(shard)?.node,
@@ -43,11 +43,11 @@ impl Node {
         })
     }
 
-    /// Whether a shard has lost its leader, and can have no other until a node is back, while the
-    /// cluster goes on.
+    /// Returns whether a shard has lost its leader and cannot elect another until a node returns,
+    /// while the cluster itself still has a majority.
     ///
-    /// A placement says where replicas are to be, not where they are. So nothing is said of a shard
-    /// whose leader is in reach: it may have a majority elsewhere.
+    /// A placement lists where replicas should be, not where they are. A shard with a reachable
+    /// leader may have a quorum on other nodes, so it is never reported as unavailable.
     pub(crate) fn is_shard_unavailable(&self, shard: ShardId) -> bool {
         let linked = self.linked_peers();
         let is_reachable = |node: NodeId| node == self.id() || linked.contains(&node);
@@ -65,7 +65,8 @@ impl Node {
         has_majority(&all) && placed.is_some_and(|placed| !has_majority(&placed.replicas))
     }
 
-    /// The owners of queues and shards by `table`, which the caller has locked for reading.
+    /// Returns the leaders of queues and shards for `table`, which the caller has locked for
+    /// reading.
     pub fn queue_leaders(&self, table: &Table) -> LeaderDirectory {
         let assignment = self.assignment(table);
         let leaders = (0..assignment.shards())
@@ -77,14 +78,14 @@ impl Node {
         }
     }
 
-    /// Where a queue lives if it is declared here and now, unless its connection's node keeps it;
-    /// none while no node is up that could take it.
+    /// Returns the location that a queue would get if declared on this node now, unless it is
+    /// pinned to its connection's node. Returns `None` while no eligible node is up.
     pub fn locate_new_queue(&self, table: &Table, queue: &DeclareQueue) -> Option<QueueLocation> {
         self.assignment(table)
             .locate_new_queue(table, self.id(), queue)
     }
 
-    /// The node that serves a place now.
+    /// Returns the node that currently serves the queues at `location`.
     pub(crate) fn leader_of(
         &self,
         assignment: &RingAssignment,
@@ -96,7 +97,7 @@ impl Node {
         }
     }
 
-    /// The group of a shard as this node sees it; none if it has no replica.
+    /// Returns the local status of a shard's Raft group, or `None` if this node has no replica.
     pub fn shard_status(&self, shard: ShardId) -> Option<ShardStatus> {
         self.shards().status(shard)
     }

@@ -1,4 +1,4 @@
-//! Changes of the routing table that clients and operators ask for.
+//! Proposes routing table changes on behalf of clients and operators, with auditing and metrics.
 
 use super::Node;
 use crate::access::audit::{Actor, PendingAudit};
@@ -8,11 +8,12 @@ use tokio::time::Instant;
 use warren_consensus::{ProposeError, Proposed};
 use warren_model::{Command, Definition};
 
-/// How long a change of the table may take.
+/// How long to wait for a routing table change to commit.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Node {
-    /// Proposes what somebody asks for, within the call, and records what came of it.
+    /// Proposes a command on behalf of `actor` and records the outcome in the audit log. The
+    /// command is submitted during this call, not when the future is first polled.
     pub fn propose_for(
         &self,
         actor: &dyn Fn() -> Actor,
@@ -40,7 +41,7 @@ impl Node {
     }
 }
 
-/// How many queues a command declares.
+/// Returns the number of queues that a command declares.
 fn declared_queue_count(command: &Command) -> u64 {
     if let Command::DeclareQueue(_) = command {
         return 1;

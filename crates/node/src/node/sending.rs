@@ -1,4 +1,5 @@
-//! Messages between a node's parts, here or on other nodes: to lanes, to sessions, to nodes as such.
+//! Sends messages to workers, sessions and nodes, either directly or over a peer link, and
+//! dispatches incoming node-level messages.
 
 use super::Node;
 use crate::lanes::ShardMessage;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use warren_model::{FeatureLevel, NodeId, SessionId, ShardId};
 use warren_transport::TrafficClass;
 
-/// The node that a lane is on cannot be reached now.
+/// The target worker's node is currently unreachable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Unreachable;
 
@@ -26,9 +27,9 @@ impl Node {
         self.metadata().table().level()
     }
 
-    /// Sends a message to the lane of a shard that this node has a replica of.
+    /// Sends a message to the local worker of a shard.
     pub(crate) fn send_to_shard(&self, shard: ShardId, message: ShardMessage) {
-        // Lanes live as long as the node.
+        // Workers live as long as the node.
         let _ = self.send_to_local_worker(
             worker_index_of_shard(shard),
             WorkerMessage::Shard(shard, message),
@@ -42,15 +43,15 @@ impl Node {
         match encode_to_node(&message, self.level()) {
             Ok(frame) => {
                 if let Some(transport) = self.transport.get() {
-                    // If the link is lost, what matters is said again when it is up.
+                    // If the link is down, any relevant state is resent when it comes back up.
                     let _ = transport.send(to, TrafficClass::Publish, frame);
                 }
             }
-            Err(error) => tracing::error!(%error, "a message to a node could not be encoded"),
+            Err(error) => tracing::error!(%error, "failed to encode a message to a peer"),
         }
     }
 
-    /// Sends a message to each node that is linked now.
+    /// Sends a message to every linked peer.
     pub(crate) fn send_to_linked(self: &Arc<Self>, message: &NodeMessage) {
         for peer in self.linked_peers() {
             self.send_to_node(peer, message.clone());
@@ -83,7 +84,8 @@ impl Node {
         }
     }
 
-    /// Sends a message to a lane, here or on another node. Fails at once if that node is not linked.
+    /// Sends a message to a local or remote worker. Fails immediately if the worker's node is not
+    /// linked.
     pub(crate) fn send_to_worker(
         &self,
         address: WorkerAddress,
@@ -93,7 +95,7 @@ impl Node {
             return self.send_to_local_worker(address.worker, WorkerMessage::Session(message));
         }
         let frame = encode_to_worker(address.worker, &message, self.level()).map_err(|error| {
-            tracing::error!(%error, "a message to a queue's owner could not be encoded");
+            tracing::error!(%error, "failed to encode a message to a queue leader");
             Unreachable
         })?;
         self.transport
@@ -115,7 +117,8 @@ impl Node {
             .map_err(|_| Unreachable)
     }
 
-    /// Sends a lane's events to a session, here or on another node. A session that is gone has told the lane so, or its node has.
+    /// Sends a worker's events to a local or remote session. Events for an ended session are
+    /// dropped; the worker learns of the end from the session or from its node.
     pub(crate) fn send_to_session(&self, session: SessionId, events: Vec<ToSession>) {
         if session.node == self.id {
             if session.incarnation == self.incarnation() {
@@ -130,7 +133,7 @@ impl Node {
                 }
             }
             Err(error) => {
-                tracing::error!(%error, %session, "events for a session could not be encoded")
+                tracing::error!(%error, %session, "failed to encode events for a session")
             }
         }
     }
@@ -138,14 +141,14 @@ impl Node {
     pub(super) fn send_to_local_session(&self, session: u64, events: Vec<ToSession>) {
         if let Some(inbox) = self.sessions.read().get(&session) {
             for event in events {
-                // The receiver goes when the session does.
+                // The receiver is dropped when the session ends.
                 let _ = inbox.send(InboxMessage::Queue(event));
             }
         }
     }
 
-    /// Answers an inquiry of this node's own.
-    // Boxed, or each crate that inquires compiles every answer once more.
+    /// Handles an admin request that this node addressed to itself.
+    // Boxed, because otherwise every calling crate would compile all the handlers again.
     pub(crate) fn handle_local_admin_request(
         self: &Arc<Self>,
         request: serde_json::Value,
@@ -159,7 +162,7 @@ impl Node {
         }
     }
 
-    /// Sends each lane of this node a message.
+    /// Sends a message to every local worker.
     pub(crate) fn broadcast_to_workers(&self, mut message: impl FnMut() -> WorkerMessage) {
         for worker in &self.workers {
             let _ = worker.send(message());

@@ -1,4 +1,5 @@
-//! The start of a node: its identity, the metadata group, lanes, links, and its standing tasks.
+//! Node startup: loads the identity, opens the metadata group, and starts the queue workers, peer
+//! links and background tasks.
 
 use super::first_start::{first_user_commands, load_identity, random_bytes};
 use super::wiring::NodeCallbacks;
@@ -32,14 +33,17 @@ use warren_model::command::PasswordHashing;
 use warren_storage::{Space, Storage};
 use warren_transport::{Hello, Network, Transport};
 
-/// Version of what nodes say to each other.
+/// Version of the peer protocol.
 const LINK_VERSION: u32 = 2;
 
 impl Node {
-    /// Starts a node. Links and consensus run on the calling runtime, which should have little else to do, so that heartbeats and leases are
-    /// kept under load; queues run on `work`, as should [`Node::serve`].
-    // Boxed, as is what starts and stops the parts of a node: else each crate that awaits it
-    // compiles all that it awaits once more, consensus and links included.
+    /// Starts a node.
+    ///
+    /// Peer links and consensus run on the calling runtime, which should be otherwise idle so that
+    /// heartbeats and leases stay on time under load. Queue workers run on `runtime`, and so should
+    /// [`Node::serve`].
+    // Boxed, like the other start and stop functions. Otherwise every crate that awaits this future
+    // would compile all of it again, including consensus and transport.
     pub fn start(
         config: Config,
         storage: Arc<dyn Storage>,
@@ -71,7 +75,8 @@ impl Node {
         );
         let hashing = config.settings.password_hashing;
         let first_commands = match &config.first_user {
-            // A node that has a table founds no cluster any more, so its start need not take the time for this.
+            // A node that already has a routing table will not bootstrap, so skip the expensive
+            // hash.
             Some(_)
                 if hashing == PasswordHashing::Argon2id
                     && storage.state().scan(Space::Table)?.next().is_some() =>
@@ -81,7 +86,7 @@ impl Node {
             Some((name, password)) => first_user_commands(name, password, hashing, &mut random),
             None => Vec::new(),
         };
-        // Apart from the node's own randomness: nothing that can be seen depends on it.
+        // Not taken from the node's seeded generator; no observable behaviour depends on this key.
         let login_key = random_bytes(&mut StdRng::from_os_rng());
         let node = Arc::new(Self {
             id,
@@ -144,11 +149,11 @@ impl Node {
             tracing::warn!(
                 shards,
                 configured = config.shards,
-                "the number of shards stays what the cluster was founded with"
+                "ignoring the configured shard count: it is fixed when the cluster is bootstrapped"
             );
         }
         if node.metadata.set(metadata.clone()).is_err() {
-            unreachable!("a node is started once");
+            unreachable!("metadata group opened twice");
         }
         for (index, inbox) in (0..).zip(inboxes) {
             node.runtime.spawn(Worker::run(node.clone(), index, inbox));

@@ -1,4 +1,5 @@
-//! Calls from the metadata group and the links to a node.
+//! Callbacks from the metadata group and the transport into the node. They turn routing table
+//! events, link changes and incoming frames into messages for workers and sessions.
 
 use super::Node;
 use crate::access::audit;
@@ -14,14 +15,14 @@ use warren_model::{NodeId, QueueId};
 use warren_routing::TableEvent;
 use warren_transport::{Frame, Handler, Hello, LinkId, ReplyTo, TrafficClass};
 
-/// The hooks that the metadata group and the links call. Holds the node weakly: the node holds
-/// them.
+/// Implements the callbacks of the metadata group and the transport. The reference is weak because
+/// the node owns both.
 pub(super) struct NodeCallbacks(pub(super) Weak<Node>);
 
 impl MetadataHooks for NodeCallbacks {
     fn applied(&self, _: u64, events: &[TableEvent]) {
         let Some(node) = self.0.upgrade() else { return };
-        // Before the node is put together, there is nobody to tell.
+        // During startup there are no workers or sessions to notify yet.
         if node.metadata.get().is_none() {
             return;
         }
@@ -56,7 +57,7 @@ impl MetadataHooks for NodeCallbacks {
                         QueueLocation::Node(node_id, _) => Some(node_id),
                     };
                     if queue_leader == Some(node.id) {
-                        // Lanes live as long as the node.
+                        // Workers live as long as the node.
                         let _ = node.send_to_local_worker(
                             worker_index_at(*id, *place),
                             WorkerMessage::Created(*id),
@@ -64,8 +65,8 @@ impl MetadataHooks for NodeCallbacks {
                     }
                 }
                 TableEvent::QueueSettingsChanged => settings_changed = true,
-                // A session's remembered permissions are checked anew at each use. As in RabbitMQ,
-                // consumers go on without the permission that they began with.
+                // Sessions revalidate cached permissions on each use. As in RabbitMQ, existing
+                // consumers continue after their permission is revoked.
                 TableEvent::UserChanged { .. } => {}
             }
         }
@@ -128,8 +129,8 @@ impl Handler for NodeCallbacks {
             node.metadata().on_link_up(peer);
             node.shards.on_link_up(peer.node);
             node.linked_peers.write().insert(peer.node);
-            // Messages lost with an earlier link are sent again: the shards led here, and to the
-            // peer's shards, what sessions are waiting for.
+            // Resend state that may have been lost with an earlier link. Announcing the shards led
+            // here also makes the peer's sessions resend their pending work.
             for (shard, term) in node.leaders.led_by(node.id) {
                 node.send_to_node(peer.node, NodeMessage::LeaderElected { shard, term });
             }
@@ -146,7 +147,8 @@ impl Handler for NodeCallbacks {
         node.linked_peers.write().remove(&peer.node);
         node.alarms().set_peer_alarms(peer.node, None);
         node.access.usage.set_peer_usage(peer.node, None);
-        // Nothing that was under way will be answered, and what the peer's sessions hold here goes back.
+        // In-flight requests to the peer will get no response, and its sessions' unacked messages
+        // must be requeued.
         node.broadcast_to_sessions(|| InboxMessage::NodeLost(peer.node));
         node.broadcast_to_workers(|| WorkerMessage::PeerGone(peer.node, None));
     }
@@ -178,7 +180,7 @@ impl Handler for NodeCallbacks {
             }),
         };
         if let Err(error) = result {
-            tracing::warn!(%from, ?class, %error, "a message of a peer was dropped");
+            tracing::warn!(%from, ?class, %error, "dropped an invalid message from a peer");
         }
     }
 
@@ -195,7 +197,7 @@ impl Handler for NodeCallbacks {
                 replies::handle_lookup(&node, &frame, reply)
             }
             TrafficClass::Publish => {
-                tracing::warn!(%from, "a peer asked where there is nothing to ask")
+                tracing::warn!(%from, "unexpected request on the publish stream")
             }
             TrafficClass::Delivery if frame.head.is_empty() => {
                 crate::operators::observe::handle_request(&node, frame, reply)
@@ -205,7 +207,7 @@ impl Handler for NodeCallbacks {
     }
 
     fn dial_refused(&self, peer_address: &str, reason: String) {
-        tracing::debug!(peer = peer_address, reason, "a peer refuses to be linked");
+        tracing::debug!(peer = peer_address, reason, "peer refused the link");
     }
 }
 
@@ -232,7 +234,7 @@ mod tests {
             let mut client = TestClient::open(&node).await;
             wiring.replaced(0);
             client.declare("q").await;
-            // A snapshot brings no events: the session must not hear of the deletion itself.
+            // A snapshot produces no events, so hide the deletion event from the session.
             let sessions = std::mem::take(&mut *node.sessions.write());
             let deleted = node.metadata().propose(deletion, COMMAND_TIMEOUT).await;
             deleted.unwrap();

@@ -1,4 +1,4 @@
-//! How many messages and consumers queues have, asked of their owners wherever they are: for listings.
+//! Collects message and consumer counts from queue leaders across the cluster, for queue listings.
 
 use crate::lanes::WorkerMessage;
 use crate::node::Node;
@@ -20,23 +20,25 @@ use warren_queue::MessageCounts;
 use warren_routing::Table;
 use warren_transport::{Frame, ReplyTo};
 
-/// How long a shard without a leader may hold up a listing. A hand-over takes less than a tenth of it.
+/// How long a listing waits for a shard without a leader. A leadership transfer takes less than a
+/// tenth of this.
 const LEADER_WAIT_MAX: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Owners' reports on their queues.
+/// Queue statistics collected from queue leaders.
 #[derive(Debug, Default)]
 pub struct QueueCounts {
-    /// By queue, as far as they have been in use.
+    /// Statistics of the queues that have been in use.
     pub queues: BTreeMap<QueueId, (MessageCounts, QueueStats)>,
-    /// Nodes that did not answer in time.
+    /// Nodes that did not respond in time.
     pub unresponsive: BTreeSet<NodeId>,
-    /// The node that answered as each shard's leader.
+    /// The node that responded as the leader of each shard.
     leaders: BTreeMap<ShardId, NodeId>,
 }
 
 impl QueueCounts {
-    /// The node that answered for a place's queues: those that it does not count are empty. None if nobody did.
+    /// Returns the node that reported on the queues at `location`, or `None` if no node did. Queues
+    /// missing from that node's report are empty.
     pub fn reporting_node(
         &self,
         location: QueueLocation,
@@ -63,7 +65,8 @@ impl QueueCounts {
             .extend(counted.map(|(id, counts, stats)| (id, (counts, stats))));
     }
 
-    /// Whether a shard is between two leaders: the last one that is known lives, and did not answer as such.
+    /// Returns whether a shard's leadership is changing: no node responded as its leader, and its
+    /// last known leader is not unresponsive.
     fn is_changing_leader(&self, shard: ShardId, last: Option<AnnouncedLeader>) -> bool {
         !self.leaders.contains_key(&shard)
             && last.is_none_or(|leader| !self.unresponsive.contains(&leader.node))
@@ -71,7 +74,7 @@ impl QueueCounts {
 }
 
 impl Admin<'_> {
-    /// This node's report on these queues; on all its queues that are in use if none are named.
+    /// Collects local statistics for the given queues, or for all queues in use if `ids` is `None`.
     pub(crate) async fn local_report(self, ids: Option<Vec<QueueId>>) -> QueueStatsReport {
         let mut replies = Vec::new();
         self.node.broadcast_to_workers(|| {
@@ -87,15 +90,18 @@ impl Admin<'_> {
         all
     }
 
-    /// Numbers of this node's own queues that are in use.
+    /// Returns the statistics of the queues in use that this node leads.
     pub async fn local_queue_counts(self) -> BTreeMap<QueueId, (MessageCounts, QueueStats)> {
         let mut counts = QueueCounts::default();
         counts.add(self.node.id(), Some(self.local_report(None).await));
         counts.queues
     }
 
-    /// Counts of these queues from their owners, or of all from every node, as far as they answer before the deadline. Shards that change hands meanwhile are
-    /// waited for, for a moment: neither leader would count what they hold.
+    /// Collects statistics for the given queues from their leaders, or for all queues from every
+    /// node. Nodes that do not respond within `timeout` are skipped.
+    ///
+    /// Waits briefly for shards whose leadership is changing, because neither leader would report
+    /// their queues.
     pub async fn queue_counts(self, ids: Option<Vec<QueueId>>, timeout: Duration) -> QueueCounts {
         let started = Instant::now();
         let leader_wait = timeout.min(LEADER_WAIT_MAX);
@@ -120,7 +126,7 @@ impl Admin<'_> {
         }
     }
 
-    /// The shards of these queues, or all that have replicas.
+    /// Returns the shards of the given queues, or all placed shards if `ids` is `None`.
     fn shards_of(self, ids: Option<&[QueueId]>) -> BTreeSet<ShardId> {
         let table = self.node.metadata().table().read();
         let Some(ids) = ids else {
@@ -186,8 +192,8 @@ impl Admin<'_> {
     }
 }
 
-/// The question for each node: of named queues each owner is asked for its own, so that nobody
-/// waits for a node that has none of them.
+/// Returns the queue ids to request from each node. Specific queues are requested only from their
+/// leaders, so that the query never waits for an unrelated node.
 fn requests_by_node(
     table: &Table,
     leader_of: impl Fn(QueueLocation) -> Option<NodeId>,
@@ -216,12 +222,12 @@ fn requests_by_node(
     requests
 }
 
-/// Answers another node's question.
+/// Handles a peer's request for queue statistics.
 pub(crate) fn handle_request(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
     let ids = match rkyv::from_bytes::<Option<Vec<u64>>, rancor::Error>(&frame.head) {
         Ok(ids) => ids.map(|ids| ids.into_iter().map(QueueId).collect()),
         Err(error) => {
-            tracing::warn!(%error, "a peer's question for counts was dropped");
+            tracing::warn!(%error, "dropped an invalid request for queue counts from a peer");
             return;
         }
     };

@@ -1,7 +1,7 @@
-//! Operators' questions.
+//! Admin queries and operations, used by the HTTP API.
 //!
-//! Flow: sessions and lanes count as they work ([`crate::node::counters`]); [`observe`] and
-//! [`counts`] ask all nodes when somebody looks, and [`history`] does so at a steady pace.
+//! Sessions and workers update [`crate::node::counters`] as they run. [`observe`] and [`counts`]
+//! collect data from all nodes on demand, and [`history`] does so periodically.
 
 pub(crate) mod counts;
 pub(crate) mod history;
@@ -14,7 +14,7 @@ pub(crate) mod vhosts;
 use crate::node::Node;
 use std::sync::Arc;
 
-/// A node's answers to operators, of itself and of its cluster.
+/// Handle for admin queries about a node and its cluster.
 #[derive(Clone, Copy)]
 pub struct Admin<'a> {
     pub(crate) node: &'a Arc<Node>,

@@ -1,4 +1,5 @@
-//! Connections, exchanges and processes of all nodes, and this node's answers to inquiries.
+//! Cluster-wide queries for connections, exchange statistics and node processes, and the handler
+//! for all incoming admin requests.
 
 use crate::access::audit::{self, Actor};
 use crate::node::Node;
@@ -19,26 +20,26 @@ use warren_model::{NodeId, ShardId};
 use warren_routing::Table;
 use warren_transport::{Frame, ReplyTo};
 
-/// Connections in one answer.
+/// Maximum connections per response.
 const CONNECTIONS_PER_PAGE: usize = 1000;
-/// Exchanges in one answer.
+/// Maximum exchanges per response.
 const EXCHANGES_PER_PAGE: usize = 10_000;
-/// How long a node's own connections may take to tell how they are.
+/// How long to wait for local connection tasks to report their status.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Serialize, Deserialize, Default)]
 #[serde(default)]
 struct ConnectionPage {
     items: Vec<ConnectionInfo>,
-    /// Ask again after this number.
+    /// If set, the connection number after which the next page starts.
     more: Option<u64>,
 }
 
-/// Messages of an exchange: virtual host, name, counts.
+/// An exchange's virtual host, name and statistics.
 type ExchangeStatsRow = (String, String, MessageStats);
 
 impl Admin<'_> {
-    /// The client connections of all nodes that answer before the deadline.
+    /// Lists the client connections of all nodes that respond within `timeout`.
     pub async fn connections(
         self,
         detail: ConnectionDetail,
@@ -62,7 +63,7 @@ impl Admin<'_> {
             .await
     }
 
-    /// The processes of all nodes that answer before the deadline.
+    /// Returns process information from all nodes that respond within `timeout`.
     pub async fn processes(self, timeout: Duration) -> NodeResponses<NodeInfo> {
         let until = Instant::now() + timeout;
         self.node
@@ -74,8 +75,9 @@ impl Admin<'_> {
             .await
     }
 
-    /// Publish counts of exchanges through all nodes that answer before the deadline, by virtual
-    /// host and name; of all, or of one. Exchanges that were never published to are left out.
+    /// Returns the publish counts of all exchanges, or of the exchange `only`, keyed by virtual
+    /// host and name, together with the nodes that did not respond within `timeout`. Exchanges that
+    /// were never published to are omitted.
     pub async fn exchange_stats(
         self,
         only: Option<(String, String)>,
@@ -108,7 +110,8 @@ impl Admin<'_> {
         (sums, responses.unresponsive)
     }
 
-    /// Closes a connection of a node for somebody. False if there is none of that number and name (any more); `None` if the node does not answer in time.
+    /// Closes a connection on `node` on behalf of `actor`. Returns false if no connection with that
+    /// number and name exists, or `None` on timeout.
     pub async fn close_connection(
         self,
         actor: &Actor,
@@ -138,7 +141,7 @@ impl Admin<'_> {
         closed
     }
 
-    /// This node's own client connections.
+    /// Lists this node's client connections.
     pub async fn local_connections(self, detail: ConnectionDetail) -> Vec<ConnectionInfo> {
         let registry = self.node.registry();
         registry
@@ -147,12 +150,12 @@ impl Admin<'_> {
     }
 }
 
-/// Answers another node's inquiry.
+/// Handles a peer's admin request.
 pub(crate) fn handle_request(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
     let request = match serde_json::from_slice(&frame.bulk) {
         Ok(request) => request,
         Err(error) => {
-            tracing::warn!(%error, "a peer's inquiry for operators was dropped");
+            tracing::warn!(%error, "dropped an invalid admin request from a peer");
             return;
         }
     };
@@ -164,7 +167,8 @@ pub(crate) fn handle_request(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
     });
 }
 
-/// The answer to an inquiry; none to one that a later release asks.
+/// Executes an admin request and returns the encoded response. Returns `None` for an unknown
+/// request from a later release.
 pub(crate) async fn execute_request(
     node: &Arc<Node>,
     request: serde_json::Value,
@@ -206,7 +210,7 @@ pub(crate) async fn execute_request(
                 tracing::info!(
                     connection = name,
                     reason,
-                    "closing a connection for an operator"
+                    "closing connection at an operator's request"
                 );
                 entry.close(&reason);
                 node.registry()
@@ -220,7 +224,7 @@ pub(crate) async fn execute_request(
         }
         AdminRequest::Logins => serde_json::to_vec(&node.access.login_counts.snapshot()).ok(),
         AdminRequest::ForgetLogins => {
-            tracing::info!("counts of logins begin anew for an operator");
+            tracing::info!("resetting login counts at an operator's request");
             node.access.login_counts.reset();
             serde_json::to_vec(&()).ok()
         }

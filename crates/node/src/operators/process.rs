@@ -1,4 +1,4 @@
-//! A node's process and its links, as operators see them.
+//! Information about a node's process and peer links, for the admin API.
 
 use crate::config::ProcessFiles;
 use crate::node::counters::meter::MessageStats;
@@ -9,106 +9,107 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use warren_transport::{ClassTraffic, Transport};
 
-/// A node's process.
+/// The state and resource usage of a node's process.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeInfo {
     /// Milliseconds since the node was started.
     pub uptime_ms: u64,
-    /// The process's id.
+    /// Operating system process id.
     pub os_pid: u32,
-    /// Processors that it may use.
+    /// Number of CPUs available to the process.
     pub processors: u64,
     /// Resident memory in bytes.
     pub memory_used: u64,
     /// File descriptors in use.
     pub fd_used: u64,
-    /// File descriptors that it may use.
+    /// File descriptor limit.
     pub fd_total: u64,
-    /// Publishers are blocked.
+    /// Whether the node's memory alarm is active.
     pub alarm: bool,
-    /// Too little disk space is free.
+    /// Whether the node's disk alarm is active.
     pub low_on_disk: bool,
-    /// Record bytes in its queues.
+    /// Message bytes held in memory.
     pub queued_bytes: u64,
-    /// So many raise the alarm.
+    /// The value of `queued_bytes` that raises the memory alarm.
     pub queued_bytes_limit: u64,
     /// Open client connections.
     pub connections: u64,
-    /// Churn since its start, by RabbitMQ's names.
+    /// Churn since startup, keyed by RabbitMQ's names.
     pub churn: MessageStats,
-    /// Bytes from its clients.
+    /// Bytes received from clients.
     pub received_bytes: u64,
-    /// Bytes to its clients.
+    /// Bytes sent to clients.
     pub sent_bytes: u64,
-    /// Messages of its clients.
+    /// Message statistics of the node's clients.
     pub stats: MessageStats,
-    /// Listeners beside those that the table shows: protocol and address.
+    /// Protocol and address of listeners other than those in the routing table.
     pub listeners: Vec<(String, String)>,
-    /// Whether it may route, so that it serves clients.
+    /// Whether the node can route and therefore serves clients.
     pub serves: bool,
-    /// How its storage has failed, if it has.
+    /// The storage failure, if one has occurred.
     pub storage_failure: Option<String>,
-    /// Shards of which it has a replica now; none until it knows those from before its start.
+    /// Number of shards with a replica on this node; `None` until the stored replicas have been
+    /// scanned after startup.
     #[serde(rename = "shards_held")]
     pub replicas: Option<u64>,
-    /// Shards that it leads now.
+    /// Number of shards that the node leads.
     pub shards_led: u64,
-    /// Replicas of these that are not yet where the ring wants them.
+    /// Replicas of those shards that are not yet where the ring places them.
     pub replica_moves: Vec<ReplicaMove>,
-    /// Its release.
+    /// Warren version.
     pub version: String,
-    /// Threads.
+    /// Number of threads.
     pub threads: u64,
-    /// Threads that its user may have, or the machine.
+    /// Thread limit of the process's user, or else of the host.
     pub threads_total: Option<u64>,
-    /// Tasks that wait for a thread of those that serve clients and queues.
+    /// Tasks waiting for a thread on the runtime that serves clients and queues.
     pub run_queue: u64,
-    /// Bytes that are free where its data lies, if that can be told.
+    /// Free bytes on the data volume, if known.
     pub disk_free: Option<u64>,
-    /// Fewer than so many raise the alarm.
+    /// The value of `disk_free` below which the disk alarm is raised.
     pub disk_free_limit: u64,
-    /// Its links to other nodes.
+    /// Traffic on each peer link.
     pub links: Vec<LinkTraffic>,
-    /// The files that it reads and writes.
+    /// Paths that the process reads and writes.
     pub files: ProcessFiles,
 }
 
-/// The traffic of a node's link to another one.
+/// Traffic on one peer link.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LinkTraffic {
-    /// The other node's name.
+    /// The peer's name.
     pub peer: String,
-    /// Bytes that came over it.
+    /// Bytes received from the peer.
     pub received_bytes: u64,
-    /// Bytes that went over it.
+    /// Bytes sent to the peer.
     pub sent_bytes: u64,
 }
 
-/// A link to another node.
+/// The status of one peer link.
 #[derive(Clone, Debug)]
 pub struct LinkStatus {
-    /// The other node's name.
+    /// The peer's name.
     pub peer: String,
-    /// Round trip.
+    /// Round-trip time.
     pub rtt: Duration,
-    /// How long it is up.
+    /// Time since the link was established.
     pub age: Duration,
-    /// Bytes that wait to be written.
+    /// Bytes waiting to be sent.
     pub queued_bytes: usize,
-    /// Bytes of datagrams that came over it.
+    /// Datagram bytes received.
     pub received_bytes: u64,
-    /// Bytes of datagrams that went over it.
+    /// Datagram bytes sent.
     pub sent_bytes: u64,
-    /// Packets that were lost and sent again.
+    /// Packets that were lost and retransmitted.
     pub lost_packets: u64,
-    /// Frames by class of traffic.
+    /// Frame counts per traffic class.
     pub classes: Vec<ClassTraffic>,
 }
 
 impl Admin<'_> {
-    /// The links to other nodes.
+    /// Returns the status of all peer links.
     pub fn links(self) -> Vec<LinkStatus> {
         let links = self
             .node
@@ -142,7 +143,7 @@ impl Admin<'_> {
         traffic.collect()
     }
 
-    /// This node's own process.
+    /// Returns information about this node's process.
     pub fn process(self) -> NodeInfo {
         let (received_bytes, sent_bytes) = self.node.registry().traffic();
         let unopened = *self.node.placer_inbox.unopened.lock();
@@ -185,7 +186,7 @@ impl Admin<'_> {
     }
 }
 
-/// Resident memory of this process.
+/// Returns the resident memory of this process in bytes.
 fn memory_used() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
@@ -193,20 +194,20 @@ fn memory_used() -> Option<u64> {
     Some(kibibytes * 1024)
 }
 
-/// Threads of this process.
+/// Returns the number of threads in this process.
 fn threads() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find(|line| line.starts_with("Threads:"))?;
     line.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// Threads that all processes of this machine may have.
+/// Returns the host-wide thread limit.
 fn host_thread_limit() -> Option<u64> {
     let most = std::fs::read_to_string("/proc/sys/kernel/threads-max").ok()?;
     most.trim().parse().ok()
 }
 
-/// This process's limit on a resource; none if it is unlimited.
+/// Returns this process's soft limit on a resource, or `None` if it is unlimited.
 fn resource_limit(resource: &str) -> Option<u64> {
     let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
     let line = limits

@@ -1,8 +1,8 @@
-//! Operators' work on a queue's messages, wherever the queue is led: looking at them, pausing the
-//! queue, and moving, returning or deleting messages.
+//! Admin operations on a queue, whichever node leads it: pausing the queue, and browsing, moving,
+//! unparking or deleting its messages.
 //!
-//! A message that is moved is first given to its target, and removed once that has it: after a
-//! failure it may be in both queues, never in none.
+//! A moved message is first published to its target, and removed only after the target has accepted
+//! it. After a failure it may be in both queues, but never in neither.
 
 use crate::access::audit::Actor;
 use crate::access::permissions::{Access, Permissions};
@@ -21,32 +21,34 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use warren_model::{FeatureLevel, QueueRef, Refusal, SessionId};
 
-/// Between tries to find a queue's leader.
+/// Delay between attempts to reach a queue's leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Why an operation was not done, or is not known to be.
+/// The reason why a queue operation failed or has an unknown outcome.
 #[derive(Debug, thiserror::Error)]
 pub enum QueueOperationError {
-    /// The cluster is being upgraded.
-    #[error("this takes a newer release on all nodes")]
+    /// The cluster's feature level is too low, because an upgrade is incomplete.
+    #[error("this operation requires a newer release on all nodes")]
     Unsupported,
-    /// The queue is gone.
-    #[error("the queue was deleted meanwhile")]
+    /// The queue no longer exists.
+    #[error("the queue was deleted during the operation")]
     Deleted,
-    /// Its leader has not answered.
-    #[error("the queue's owner did not answer in time; look whether it was done")]
+    /// The queue leader did not respond.
+    #[error("timed out waiting for the queue leader; the operation may have been applied")]
     TimedOut,
-    /// A target has not taken a message.
+    /// A target queue did not accept a message.
     #[error(
-        "a target queue is full or out of reach; the messages that it did not take stay where they were"
+        "a target queue is full or unreachable; the messages that it did not accept remain in the source queue"
     )]
     TargetRefused,
 }
 
-/// The queue of this name, for a user who may read from it, or configure it.
+/// Looks up a queue for a user, who needs configure permission if `configures` is set and read
+/// permission otherwise.
 ///
 /// # Errors
-/// 403 without that permission, 404 without the queue, 405 if it belongs to a connection.
+/// 403 if the permission is missing, 404 if the queue does not exist, 405 if it is exclusive to a
+/// connection.
 pub fn find(
     node: &Node,
     actor: &Actor,
@@ -68,7 +70,7 @@ pub fn find(
     })
 }
 
-/// Deliveries from a queue wait from now on, or go on.
+/// Pauses or resumes deliveries from a queue.
 ///
 /// # Errors
 /// See [`QueueOperationError`].
@@ -82,22 +84,22 @@ pub async fn pause(
         .map(drop)
 }
 
-/// The place that a [`QueueBrowser`] has come to, from which a later request can go on.
+/// The position of a [`QueueBrowser`], from which a later request can resume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Bookmark {
     after: Option<BrowseCursor>,
-    /// Messages from this position on came later.
+    /// Messages at or after this position arrived after browsing began.
     end: Option<u64>,
 }
 
 impl Bookmark {
-    /// Before the first message.
+    /// The position before the first message.
     pub const START: Self = Self {
         after: None,
         end: None,
     };
 
-    /// Reads the form that [`Bookmark::encode`] writes.
+    /// Parses the format produced by [`Bookmark::encode`].
     pub fn parse(text: &str) -> Option<Self> {
         let mut numbers = text.splitn(4, '_');
         let after = BrowseCursor {
@@ -111,14 +113,15 @@ impl Bookmark {
         })
     }
 
-    /// The form for a URL. None at the start.
+    /// Encodes the bookmark for use in a URL. Returns `None` for the start position.
     pub fn encode(&self) -> Option<String> {
         let (at, end) = self.after.zip(self.end)?;
         Some(format!("{}_{}_{}_{end}", at.rank, at.due_ms, at.position))
     }
 }
 
-/// A walk along the messages that were on a shelf as it began, in their order.
+/// Iterates, in queue order, over the ready or parked messages that a queue held when browsing
+/// began.
 pub struct QueueBrowser {
     node: Arc<Node>,
     queue: QueueRef,
@@ -127,7 +130,7 @@ pub struct QueueBrowser {
 }
 
 impl QueueBrowser {
-    /// A walk that goes on from a bookmark.
+    /// Creates a browser that resumes at the bookmark `at`.
     pub fn new(node: &Arc<Node>, queue: QueueRef, set: MessageSet, at: Bookmark) -> Self {
         Self {
             node: node.clone(),
@@ -137,12 +140,12 @@ impl QueueBrowser {
         }
     }
 
-    /// The place behind the messages that it has given so far.
+    /// Returns the position after the messages returned so far.
     pub fn bookmark(&self) -> Bookmark {
         self.at
     }
 
-    /// Copies of the next messages, `count` at most. None are left if it is empty.
+    /// Returns copies of the next `count` messages at most. An empty result marks the end.
     ///
     /// # Errors
     /// See [`QueueOperationError`].
@@ -164,7 +167,8 @@ impl QueueBrowser {
         Ok(messages)
     }
 
-    /// Deletes messages that are still on the shelf, and says how many that were.
+    /// Deletes those of the given messages that are still in the browsed set, and returns their
+    /// number.
     ///
     /// # Errors
     /// See [`QueueOperationError`].
@@ -176,7 +180,7 @@ impl QueueBrowser {
         .await
     }
 
-    /// Makes parked messages ready, and says how many that were.
+    /// Makes parked messages ready and returns their number.
     ///
     /// # Errors
     /// See [`QueueOperationError`].
@@ -185,8 +189,8 @@ impl QueueBrowser {
             .await
     }
 
-    /// Moves messages, each given by position, record and target. Adds those that their targets
-    /// have taken to `moved`, also if others are not.
+    /// Moves messages, each given as position, record and target queue. Adds the number that the
+    /// targets accepted to `moved`, even if others were refused.
     ///
     /// # Errors
     /// See [`QueueOperationError`].
@@ -231,7 +235,8 @@ impl QueueBrowser {
     }
 }
 
-/// Every operation may be done twice, so it is asked again whenever its answer may be lost.
+/// Executes an operation on the queue leader. All operations are idempotent, so they are retried
+/// whenever a response may have been lost.
 async fn execute(
     node: &Arc<Node>,
     queue: QueueRef,
@@ -254,7 +259,7 @@ async fn execute(
         .unwrap_or(Err(QueueOperationError::TimedOut))
 }
 
-/// A session for one question.
+/// A temporary session for one request, unregistered on drop.
 struct RequestSession<'a>(&'a Node, SessionId);
 
 impl Drop for RequestSession<'_> {

@@ -1,10 +1,16 @@
-//! Differences between the tables of nodes, for operators. There should be none: a difference is a
-//! bug, or a broken disk.
+//! Compares the routing tables of all nodes, for the admin API. Any difference indicates a bug or a
+//! faulty disk.
 //!
-//! Flow: nodes are asked for their tables' digests until they give them at one index. If those are equal, that is all. If not, each tells a sum and a count for
-//! each of [`BUCKETS`] parts of its records; of parts that differ, the hashes of their records; and of hashes that not all have, what those records say.
-//! Cost: equal tables cost nothing. Each of the three questions about unequal ones is a pass over the table under its lock, off the threads that serve.
-//! Bounds: answers have at most [`HASHES_MAX`] hashes, and at most [`DIFFERENCES_MAX`] differences are described.
+//! Nodes are polled for their table digests until all report the same applied index. Equal digests
+//! end the comparison. Otherwise three more requests narrow down the difference:
+//!
+//! 1. A sum and a count for each of [`BUCKETS`] buckets of records.
+//! 2. The record hashes in the buckets that differ.
+//! 3. Descriptions of the records that some nodes lack.
+//!
+//! Cost: equal tables need no scan. Each of the three requests scans the table under its lock, on a
+//! blocking thread. A response has about [`HASHES_MAX`] hashes at most, and at most
+//! [`DIFFERENCES_MAX`] differences are described.
 
 use crate::node::inquiry::AdminRequest;
 use crate::operators::Admin;
@@ -17,69 +23,69 @@ use tokio::time::Instant;
 use warren_model::NodeId;
 use warren_routing::{Table, describe_record};
 
-/// Parts into which records are divided by their hashes.
+/// Number of buckets into which records are divided by hash.
 const BUCKETS: usize = 4096;
-/// Hashes in one answer, about.
+/// Approximate maximum number of hashes per response.
 const HASHES_MAX: u64 = 20_000;
-/// Differences that are described.
+/// Maximum number of differences described.
 const DIFFERENCES_MAX: usize = 1000;
-/// How long nodes are asked for digests at one index.
+/// How long to poll for digests at a common applied index.
 const SAME_INDEX_TIMEOUT: Duration = Duration::from_millis(1500);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How long an inquiry about unequal tables may take in all: a large table takes a second a pass.
+/// Total time allowed for locating differences. One scan of a large table takes about a second.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A table's digest and the index that it belongs to.
+/// A routing table's digest at an applied index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TableDigest {
-    /// The index applied last.
+    /// The last applied log index.
     pub index: u64,
     /// Sum over the hashes of all records.
     pub digest: Vec<u8>,
-    /// The ring's epoch. An older release does not say.
+    /// The ring epoch. Older releases do not report it.
     pub ring_epoch: Option<u64>,
 }
 
-/// Something that some nodes' tables have, exactly so, and others do not.
+/// A record that is present on some nodes, and missing or different on others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     /// The record's content.
     pub record: DiffRecord,
-    /// Nodes that have it.
+    /// Nodes that have exactly this record.
     pub present_on: Vec<NodeId>,
-    /// Nodes that do not, or have it otherwise.
+    /// Nodes that lack the record or have a different version of it.
     pub absent_on: Vec<NodeId>,
 }
 
-/// A record in words.
+/// A human-readable description of a routing table record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DiffRecord {
-    /// Of its key and its value.
+    /// Hash of the record's key and value.
     pub hash: u64,
-    /// The kind of object that it defines.
+    /// The kind of object that the record defines.
     pub kind: String,
-    /// Its fields.
+    /// The record's fields by name.
     pub fields: BTreeMap<String, String>,
-    /// Raw entries of a field table, where it has arguments.
+    /// The object's arguments, if any, as raw field table entries.
     pub arguments: Option<Vec<u8>>,
 }
 
-/// How the nodes' tables compare.
+/// The result of comparing the routing tables of all nodes.
 #[derive(Clone, Debug)]
 pub struct TableDiff {
-    /// Each node's answer; none if it was silent.
+    /// Each node's digest, or `None` if it did not respond.
     pub nodes: BTreeMap<NodeId, Option<TableDigest>>,
-    /// Whether all tables are equal; none if that is not known.
+    /// Whether all tables are equal, or `None` if that could not be determined.
     pub equal: Option<bool>,
-    /// The differences between their tables.
+    /// The differences that were found.
     pub differences: Vec<Difference>,
-    /// There may be more differences.
+    /// Whether the list of differences may be incomplete.
     pub more: bool,
 }
 
-/// Sums and counts of a table's parts.
+/// The hash sum and record count of each bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BucketSums {
@@ -87,7 +93,7 @@ pub(crate) struct BucketSums {
     sums: Vec<(u64, u64)>,
 }
 
-/// Hashes of the records of some parts.
+/// The record hashes in selected buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BucketHashes {
@@ -120,7 +126,8 @@ impl Indexed for BucketHashes {
 type ByNode<T> = BTreeMap<NodeId, T>;
 
 impl Admin<'_> {
-    /// Compares the tables of all nodes. Nodes that are silent for the deadline are named as such.
+    /// Compares the routing tables of all nodes. Nodes that do not respond within `timeout` are
+    /// reported without a digest.
     pub async fn table_diff(self, timeout: Duration) -> TableDiff {
         let started = Instant::now();
         let mut diff = TableDiff {
@@ -165,7 +172,7 @@ impl Admin<'_> {
         diff
     }
 
-    /// The differences between these nodes' tables, and whether there may be more.
+    /// Returns the differences between these nodes' tables, and whether there may be more.
     async fn differences(self, nodes: &[NodeId]) -> (Vec<Difference>, bool) {
         let until = Instant::now() + DIFF_TIMEOUT;
         loop {
@@ -216,7 +223,7 @@ impl Admin<'_> {
         }
         let mut differences = Vec::new();
         for (hash, present_on) in found {
-            // One that has gone meanwhile cannot be told any more.
+            // The record was removed in the meantime and can no longer be described.
             let Some(record) = described.remove(&hash) else {
                 more = true;
                 continue;
@@ -251,7 +258,7 @@ impl Admin<'_> {
             .collect()
     }
 
-    /// Looks through the table where that holds up nobody.
+    /// Runs `scan` on the routing table on a blocking thread.
     pub(crate) async fn scan_table<T: Send + 'static>(
         self,
         scan: impl FnOnce(&Table) -> T + Send + 'static,
@@ -314,7 +321,8 @@ pub(crate) fn sums(table: &Table) -> BucketSums {
     BucketSums { index, sums }
 }
 
-/// The parts in which not all are equal, as many as an answer takes, and whether there are more.
+/// Returns the buckets that differ, limited to what fits in one response, and whether there are
+/// more.
 fn differing_buckets(all: &ByNode<BucketSums>) -> (BTreeSet<u16>, bool) {
     let (mut buckets, mut records) = (BTreeSet::new(), 0);
     for bucket in 0..BUCKETS {
@@ -345,7 +353,7 @@ pub(crate) fn hashes(table: &Table, buckets: &BTreeSet<u16>) -> BucketHashes {
     }
 }
 
-/// The nodes that have each of the records that not all have.
+/// For each record that some node lacks, returns the nodes that have it.
 fn holders(all: &ByNode<BucketHashes>) -> BTreeMap<u64, Vec<NodeId>> {
     let mut on: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
     for (node, reported) in all {

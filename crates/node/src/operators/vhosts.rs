@@ -1,5 +1,5 @@
-//! Totals of virtual hosts: each node adds up its own queues and connections, so that an answer is
-//! as long as there are virtual hosts, however many queues there are.
+//! Totals per virtual host. Each node sums its own queues and connections, so the size of a
+//! response depends on the number of virtual hosts and not on the number of queues.
 
 use crate::node::counters::meter::{CountAndRate, MessageStats, add_stats};
 use crate::node::counters::queue_rows::QueueStats;
@@ -14,22 +14,22 @@ use tokio::time::Instant;
 use warren_model::QueueId;
 use warren_queue::MessageCounts;
 
-/// Queues that are looked up in the table at a time.
+/// Number of queues looked up per acquisition of the routing table lock.
 const CHUNK: usize = 512;
 
 /// Sums over the queues and open connections of a virtual host.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VhostTotals {
-    /// Messages that wait for a consumer.
+    /// Messages ready for delivery.
     pub ready: u64,
-    /// Messages that consumers hold.
+    /// Messages delivered but not yet acknowledged.
     pub unacked: u64,
-    /// The traffic through its queues.
+    /// Message statistics of the virtual host's queues.
     pub stats: MessageStats,
-    /// Bytes from the clients that are connected.
+    /// Bytes received on open connections.
     pub received: CountAndRate,
-    /// Bytes to the clients that are connected.
+    /// Bytes sent on open connections.
     pub sent: CountAndRate,
 }
 
@@ -51,8 +51,8 @@ fn add(to: &mut CountAndRate, more: CountAndRate) {
 type Totals = BTreeMap<String, VhostTotals>;
 
 impl Admin<'_> {
-    /// Totals of virtual hosts, summed over the nodes that answer before the deadline, and which
-    /// those are. One with neither messages nor connections may be missing.
+    /// Returns the totals per virtual host, summed over the nodes that respond within `timeout`,
+    /// and which nodes responded. A virtual host without messages or connections may be omitted.
     pub async fn vhost_totals(
         self,
         timeout: Duration,
@@ -81,7 +81,7 @@ impl Admin<'_> {
         (sums, responders)
     }
 
-    /// This node's share of the virtual hosts' totals.
+    /// Returns this node's share of the totals per virtual host.
     pub(crate) async fn local_vhost_totals(self) -> Totals {
         let mut sums = Totals::new();
         let counted: Vec<_> = self.local_queue_counts().await.into_iter().collect();

@@ -1,12 +1,17 @@
-//! One client connection: reads, lets the session digest, writes; one task, no locks.
+//! The task that serves one client connection. It owns the socket and the AMQP session state, so it
+//! needs no locks.
 //!
-//! Flow of a turn: wait until there is something to read, write ([`output`]), or take from the
-//! inbox ([`inbox`]); let the session digest it; send what came of it to queue owners; write what
-//! is for the client. When all is said, the client gets the time to read it ([`part`]).
-//! Invariants: the connection is not read from while too much of what it published is under way,
-//! while the node may not take publishes, or while the client does not read what it asked for;
-//! nobody but its own deliveries waits for a client that does not read. Memory for a connection is
-//! bounded by its windows: consumers get another one only when their shard changes its leader.
+//! Each iteration waits until the socket is readable or writable ([`output`]), a message is in the
+//! [`inbox`], or a timer fires. It passes the input to the session, sends the resulting work to
+//! queue leaders, and writes the output to the client. After the session ends, [`lingering_close`]
+//! gives the client time to read the remaining output.
+//!
+//! Invariants:
+//! - Reading stops while too many published bytes are in flight, while the node cannot accept
+//!   publishes, or while the client does not read the responses to its requests.
+//! - A client that does not read delays only its own deliveries.
+//! - Memory per connection is bounded by its flow control windows. A consumer gets an additional
+//!   window only when its shard's leader changes.
 
 mod inbox;
 mod output;
@@ -41,23 +46,28 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, Sleep};
 use warren_session::{Host as _, MessageCounts, Phase, Session};
 
-/// Read buffers start at this size and grow while reads fill them.
+/// The initial read buffer size. It grows while reads fill the buffer.
 const READ_MIN: usize = 8 * 1024;
 const READ_MAX: usize = 256 * 1024;
-/// While so much waits to be written, the client does not read: its deliveries wait in the inbox.
+/// With this much pending output, the client is considered not to be reading, and its deliveries
+/// wait in the inbox.
 const WRITE_HIGH: usize = 512 * 1024;
-/// While so much waits to be written that the client's requests have led to, it is not read from.
+/// Reading stops while this much of the pending output consists of responses to the client's
+/// requests.
 const WRITE_MAX: usize = 8 * 1024 * 1024;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a closing connection waits for the client's close-ok, or for its last bytes to be taken.
+/// How long a closing connection waits for `connection.close-ok`, or for the client to read the
+/// remaining output.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a client's close may wait for what belonged to it to be gone: a little more than a command may take.
+/// How long a client's close may wait for its resources to be released. Slightly longer than the
+/// command timeout.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(12);
-/// How long publishes that have arrived in part may keep more than [`UNFINISHED_BYTES_MAX`] while publishes are held back because there is too little memory.
+/// How long a connection may hold more than [`UNFINISHED_BYTES_MAX`] of incomplete publishes while
+/// a resource alarm blocks it.
 const UNFINISHED_TIMEOUT: Duration = Duration::from_secs(15);
-/// Bytes of unfinished publishes that a connection may keep however long publishes are held back.
+/// Bytes of incomplete publishes that a blocked connection may hold indefinitely.
 const UNFINISHED_BYTES_MAX: u64 = 1 << 20;
-/// How soon a publish that is held back is offered again.
+/// Delay before a blocked publish is retried.
 const BLOCKED_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Serves one accepted connection until it ends.
@@ -66,15 +76,15 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     origin: ConnectionOrigin,
 ) {
-    // Nothing is left of the session by then: nobody waits for a client that takes its time to
-    // leave.
+    // The session is fully released before the lingering close, so a slow client delays nothing
+    // else.
     if let Some(stream) = run_session(node, stream, origin).await {
         lingering_close(stream, CLOSE_TIMEOUT).await;
     }
 }
 
-/// Serves the connection's session. Returns the stream if the client may still have to read the
-/// last of what was written to it.
+/// Runs the connection's session. Returns the stream if the client may still need to read the final
+/// output.
 async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
     node: Arc<Node>,
     stream: S,
@@ -149,36 +159,36 @@ struct Connection<S> {
     read: BytesMut,
     read_size: usize,
     output: Output,
-    /// A publish is held back, since then; try again soon.
+    /// When publishing became blocked. Blocked publishes are retried periodically.
     blocked_since: Option<Instant>,
-    /// The bytes of unfinished publishes that were reported to the node.
+    /// Bytes of incomplete publishes last reported for the memory alarm.
     unfinished: u64,
-    /// The client has closed its side.
+    /// Whether the client has closed its side of the socket.
     eof: bool,
-    /// Since when the client's part of the handshake is waited for.
+    /// When the wait for the client's side of the handshake began.
     handshake_since: Instant,
     last_read: Instant,
     last_write: Instant,
-    /// The phase in which the connection comes to its end, and since when.
+    /// The current closing phase, and when it began.
     closing: Option<(Phase, Instant)>,
     registered: bool,
-    /// The outcome of its login has been reported.
+    /// Whether the login result has been counted and logged.
     login_reported: bool,
     timer: Pin<Box<Sleep>>,
     traffic: Meter<SocketTraffic>,
-    /// The session's counts as reported to the node.
+    /// The session's message counts as last added to the node's counters.
     reported: MessageCounts,
     reported_traffic: SocketTraffic,
     origin: ConnectionOrigin,
     /// The sending end of the inbox.
     sender: mpsc::UnboundedSender<InboxMessage>,
-    /// Ends this connection at once.
+    /// Aborts this connection when notified.
     kill: Arc<Notify>,
-    /// The whole of it, where traces are exported.
+    /// The span of the whole connection, if traces are exported.
     span: tracing::Span,
 }
 
-/// Bytes and system calls of a connection.
+/// Byte and system call counts of a connection.
 #[derive(Clone, Copy, Default)]
 struct SocketTraffic {
     received: u64,
@@ -200,7 +210,7 @@ impl std::ops::Sub for SocketTraffic {
     }
 }
 
-/// The sources that a wait has found ready.
+/// The event sources that are ready.
 #[derive(Default)]
 struct Readiness {
     input: bool,
@@ -209,7 +219,7 @@ struct Readiness {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Returns why the connection ended.
+    /// Runs the event loop and returns the reason why the connection ended.
     async fn run(&mut self) -> String {
         let mut messages = Vec::new();
         loop {
@@ -240,7 +250,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             {
                 self.session.force_close(&reason, &mut self.client);
             } else if ready.timer {
-                // Batches that were given up hold no consumer back any more.
+                // Batches that timed out no longer prevent a consumer's cancellation.
                 self.client.cancel_unavailable_consumers(&mut self.session);
             }
             self.client.dispatch_outcomes(&mut self.session);
@@ -265,7 +275,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Tells the node what the session has counted.
+    /// Adds the session's new counts to the node's counters.
     fn report_counters(&mut self) {
         let new = self.traffic.total - self.reported_traffic;
         if new.received + new.sent > 0 {
@@ -297,7 +307,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// How the connection is, for operators.
+    /// Returns the connection's current status for the admin API.
     fn status(&mut self, detail: ConnectionDetail) -> ConnectionStatus {
         let now = Instant::now();
         self.tick(now);
@@ -358,7 +368,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Why publishes that have arrived in part must not be waited for any longer. They may be what there is too little memory for, and their clients dead.
+    /// Returns a close reason if the connection has held too many incomplete publishes during an
+    /// alarm. They may be the cause of the memory alarm, and their client may be dead.
     fn check_unfinished_publishes(&self) -> Option<String> {
         let since = self
             .blocked_since
@@ -367,7 +378,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             && self.session.unfinished_bytes() > UNFINISHED_BYTES_MAX;
         is_overdue.then(|| {
             format!(
-                "publishes that had not arrived whole or were not committed were held back for {} s, since this node is low on memory or disk space",
+                "incomplete or uncommitted publishes were blocked for {} s because this node is low on memory or disk space",
                 UNFINISHED_TIMEOUT.as_secs()
             )
         })
@@ -377,17 +388,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.output.pending(self.session.out())
     }
 
-    /// Whether the client takes what it is sent.
+    /// Returns whether the client is keeping up with its output.
     fn client_is_reading(&mut self) -> bool {
         self.pending_output() < WRITE_HIGH
     }
 
-    /// Whether the session is over, and the stream has taken the last of it.
+    /// Returns whether the session is closed and all output has been written.
     fn is_finished(&mut self) -> bool {
         self.session.phase() == Phase::Closed && self.pending_output() == 0
     }
 
-    /// While a publish is held back, reading goes on until the buffer is full: so the client's end is noticed.
+    /// Returns whether to read from the socket. While publishing is blocked, reading continues
+    /// until the buffer is full, so that a disconnect is noticed.
     fn wants_input(&mut self) -> bool {
         !self.eof
             && self.client.publisher().has_room()
@@ -395,7 +407,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             && self.read.len() < self.read_max()
     }
 
-    /// How much may lie in the read buffer undigested: a whole publish of one frame, and then some.
+    /// Returns the limit on unprocessed bytes in the read buffer: a complete single-frame publish
+    /// plus a margin.
     fn read_max(&self) -> usize {
         let frame_max = self.node.settings().limits.frame_max as usize;
         READ_MAX.max(if frame_max == 0 {
@@ -405,7 +418,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         })
     }
 
-    /// Writes, and waits for something to do.
+    /// Writes pending output and waits for the next event.
     async fn wait(&mut self, messages: &mut Vec<InboxMessage>) -> io::Result<Readiness> {
         let wants_input = self.wants_input();
         let is_reading = self.client_is_reading();
@@ -458,7 +471,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     fn handle_message(&mut self, message: InboxMessage) {
         if let InboxMessage::Describe(detail, reply) = message {
-            // The requester may have given up.
+            // The requester may have timed out.
             let _ = reply.send(self.status(detail));
             return;
         }
@@ -497,7 +510,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             InboxMessage::Reply { channel, id, reply } => session.reply(channel, id, reply, client),
             InboxMessage::DirectReply(reply) => {
                 let (before, head) = (session.out().len(), &reply.head);
-                // Other mail takes replies along, and no credit bounds them as it does deliveries.
+                // Other inbox messages flush waiting replies into the output, and unlike
+                // deliveries, replies are not bounded by credit.
                 if (self.output.pending(session.out()) as u64) < replies::WAITING_BYTES_MAX {
                     session.deliver_reply(
                         reply.consumer,
@@ -524,7 +538,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
             InboxMessage::Close(reason) => session.force_close(&reason, client),
-            // It is answered above.
+            // Handled above.
             InboxMessage::Describe(..) => {}
             InboxMessage::UserDeleted(user) => session.user_deleted(&user, client),
             InboxMessage::VhostDeleted(vhost) => session.vhost_deleted(&vhost, client),
@@ -532,7 +546,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Lets the session digest what has been read.
+    /// Passes buffered input to the session.
     fn process_input(&mut self) {
         if !self.read.is_empty() || self.blocked_since.is_some() {
             let before = self.read.len();
@@ -541,7 +555,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             let done = self.session.input(&self.read, &mut self.client);
             self.read.advance(done);
-            // Whole frames left over can only mean that the session waits for something that the timer or the inbox brings.
+            // If complete frames remain, the session is waiting for the timer or for an inbox
+            // message.
             let is_blocked =
                 !self.client.can_publish() && (before > done || self.session.has_backlog());
             self.blocked_since =
@@ -563,7 +578,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open => {
                 self.handshake_since + HANDSHAKE_TIMEOUT
             }
-            // It is the client that waits.
+            // The client is waiting for the server, so the handshake timeout does not run.
             Phase::Login => Instant::now() + HANDSHAKE_TIMEOUT,
             Phase::Ending => self.closing_since() + CLEANUP_TIMEOUT,
             Phase::Closing | Phase::Closed => self.closing_since() + CLOSE_TIMEOUT,
@@ -586,7 +601,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.closing.map_or_else(Instant::now, |(_, since)| since)
     }
 
-    /// Heartbeats and deadlines. Returns why the connection must end, if it must.
+    /// Sends heartbeats and enforces timeouts. Returns a reason if the connection must end.
     fn check_timeouts(&mut self) -> Option<String> {
         let now = Instant::now();
         match self.session.phase() {
@@ -595,7 +610,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             {
                 Some("handshake timed out".into())
             }
-            // Such a client is not read from, so that nobody would see it leave.
+            // A client that fills the read buffer during login is no longer read from, so its
+            // disconnect would go unnoticed.
             Phase::Login => (!self.wants_input()).then(|| "it did not wait for its login".into()),
             Phase::Ending => (now >= self.closing_since() + CLEANUP_TIMEOUT)
                 .then(|| "closed, but its queues did not answer in time".into()),
@@ -603,7 +619,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 .then(|| "the client did not answer connection.close in time".into()),
             Phase::Running if self.session.heartbeat_s() > 0 => {
                 let interval = Duration::from_secs(self.session.heartbeat_s().into());
-                // A client that is not read from cannot be blamed for its silence.
+                // Missed heartbeats do not count while the server is not reading from the client.
                 if now >= self.last_read + 2 * interval && self.wants_input() {
                     return Some(format!(
                         "missed heartbeats from client, timeout: {}s",
@@ -665,10 +681,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Reports the outcome of the login. Of a refused one its client learns no more than that the
-    /// log has the reason.
+    /// Counts and logs the login result. A refused client is told only that the reason is in the
+    /// log.
     fn report_login(&self, succeeded: bool) {
-        // The HTTP API has counted the login that its own sessions use again.
+        // Sessions opened by the HTTP API reuse a login that it has already counted.
         if self.origin.local.is_some() {
             self.node
                 .access()
@@ -677,11 +693,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if let Some(reason) = self.session.refused_login() {
             let actor = self.actor();
             audit::login_refused(&actor, reason);
-            tracing::info!(peer = %self.origin.peer, user = actor.user, reason, "an AMQP login was refused");
+            tracing::info!(peer = %self.origin.peer, user = actor.user, reason, "AMQP login refused");
         }
     }
 
-    /// The client's identity, for the audit log.
+    /// Returns the client's identity for the audit log.
     fn actor(&self) -> Actor {
         Actor {
             user: self.session.user().to_owned(),

@@ -1,7 +1,9 @@
-//! Clients' connections, from the socket to what they send to the owners of queues.
+//! Client connections, from the socket to the messages sent to queue leaders. A session is the
+//! state of one AMQP connection.
 //!
-//! Flow: [`connection`] reads and writes, [`client`] answers what the AMQP session asks, and
-//! [`publisher`] routes its messages and sees them to their outcome. [`alarms`] block publishers.
+//! [`connection`] performs the socket I/O, [`client`] serves the requests of the AMQP state
+//! machine, and [`publisher`] routes messages and tracks their outcomes. [`alarms`] block
+//! publishers when memory or disk is low.
 
 pub(crate) mod alarms;
 pub(crate) mod client;

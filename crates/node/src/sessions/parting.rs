@@ -1,18 +1,18 @@
-//! Sockets that are closed so that the client can read all that it was sent.
+//! Lingering close, which lets a client read all output before its socket closes.
 //!
-//! A socket that is closed while something in it is unread is reset, and with it goes what the
-//! client has not read yet: why it was closed, or that its own close was answered. So this side
-//! says first that it writes no more, and drops what still comes until the client closes, too.
+//! Closing a socket that has unread input resets the connection. The reset discards output that the
+//! client has not read yet, such as the close reason or `connection.close-ok`. The server therefore
+//! shuts down its write side first, and discards input until the client closes too.
 
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// Bytes that are dropped at once.
+/// Size of the buffer for discarded input.
 const DISCARD_BYTES: usize = 4096;
 
-/// Closes a stream, and waits for so long at most until the client has done so, too.
+/// Shuts down the write side of `stream` and waits up to `max_wait` for the client to close.
 pub(crate) async fn lingering_close<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     max_wait: Duration,
@@ -23,7 +23,7 @@ pub(crate) async fn lingering_close<S: AsyncRead + AsyncWrite + Unpin>(
         while stream.read(&mut dropped).await? > 0 {}
         io::Result::Ok(())
     };
-    // However it ends, there is nothing left to do.
+    // Errors and timeouts need no handling: the stream is dropped either way.
     let _ = timeout(max_wait, closed).await;
 }
 
@@ -48,7 +48,9 @@ mod tests {
         assert_eq!(read, b"bye");
         let leaves = Instant::now();
         drop(client);
-        let ended = timeout(TEST_TIMEOUT / 2, serving).await.expect("at once");
+        let ended = timeout(TEST_TIMEOUT / 2, serving)
+            .await
+            .expect("the close should finish promptly");
         assert!(ended.unwrap() >= leaves);
     }
 
@@ -60,7 +62,7 @@ mod tests {
             lingering_close(server, Duration::from_millis(10)),
         )
         .await;
-        closed.expect("it has had its time");
+        closed.expect("the close should time out");
         drop(client);
     }
 }

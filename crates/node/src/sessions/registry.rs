@@ -1,9 +1,9 @@
-//! The client connections of a node, as operators see them.
+//! The registry of a node's client connections, for the admin API.
 //!
-//! Fixed facts stand in the registry; changing ones are asked of the connection's own task, so that
-//! serving costs nothing for being looked at. A connection whose client does not read may not
-//! answer in time: then it is shown without numbers. It can be closed all the same
-//! ([`Registry::abort_after_grace`]).
+//! The registry stores only immutable facts. Changing state is requested from the connection's task
+//! on demand, so monitoring adds no cost to serving clients. A connection whose client does not
+//! read may fail to respond in time, and is then listed without statistics. It can still be closed
+//! with [`Registry::abort_after_grace`].
 
 use crate::node::counters::meter::{CountAndRate, MessageStats};
 use crate::node::inquiry::ConnectionDetail;
@@ -19,17 +19,18 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 use warren_session::Session;
 
-/// A closed connection that is still there after this is cut off. A little more than its client has to answer.
+/// Grace period before a closed connection is aborted. Slightly longer than the client's time to
+/// acknowledge the close.
 const KILL_AFTER: Duration = Duration::from_secs(6);
 
-/// Where a client's bytes come from.
+/// The endpoints and TLS details of a client connection.
 #[derive(Clone, Debug)]
 pub struct ConnectionOrigin {
     /// The client's address.
     pub peer: SocketAddr,
-    /// The address that it connected to; none for a session of the HTTP API's.
+    /// The local address that the client connected to; `None` for sessions opened by the HTTP API.
     pub local: Option<SocketAddr>,
-    /// The TLS details, where there is TLS.
+    /// TLS details, if the connection uses TLS.
     pub tls: Option<TlsPeer>,
 }
 
@@ -41,24 +42,24 @@ pub struct TlsPeer {
     pub protocol: String,
     /// Cipher suite.
     pub cipher: String,
-    /// The client certificate's subject, if it showed one that a trusted CA has signed.
+    /// Subject of the client certificate, if the client presented one signed by a trusted CA.
     pub subject: Option<String>,
     /// The certificate's issuer.
     pub issuer: Option<String>,
-    /// From when to when it is valid.
+    /// The certificate's validity period.
     pub validity: Option<String>,
-    /// The user that it may log in as with EXTERNAL.
+    /// The user that the client may log in as with the EXTERNAL mechanism.
     pub user: Option<String>,
 }
 
-/// A certificate that a node shows, for operators.
+/// A certificate that the node presents, as listed by the admin API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// Where it is used, and its file.
+    /// The certificate's purpose and file.
     pub description: String,
-    /// Its subject.
+    /// The certificate's subject.
     pub subject: String,
-    /// The last moment at which it is valid.
+    /// The end of the certificate's validity period.
     pub not_after: SystemTime,
 }
 
@@ -66,15 +67,15 @@ pub struct Certificate {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ConnectionInfo {
-    /// Its number at its node.
+    /// Connection number, unique on its node.
     pub number: u64,
-    /// RabbitMQ's name of it.
+    /// Connection name in RabbitMQ's format.
     pub name: String,
     /// The client's host and port.
     pub peer: Option<SocketAddr>,
-    /// The host and port that it connected to; none for a session of the HTTP API's.
+    /// The local address that the client connected to; `None` for sessions opened by the HTTP API.
     pub local: Option<SocketAddr>,
-    /// The TLS details, where there is TLS.
+    /// TLS details, if the connection uses TLS.
     pub tls: Option<TlsPeer>,
     /// User.
     pub user: String,
@@ -82,21 +83,21 @@ pub struct ConnectionInfo {
     pub vhost: String,
     /// SASL mechanism.
     pub mechanism: String,
-    /// Raw field table entries.
+    /// Client properties, as raw field table entries.
     pub client_properties: Vec<u8>,
-    /// Milliseconds since 1970.
+    /// Connection time in milliseconds since the Unix epoch.
     pub connected_at: u64,
-    /// How many channels may be open; 0: any number.
+    /// Maximum number of channels; 0 means unlimited.
     pub channel_max: u16,
-    /// Largest frame; 0: no limit.
+    /// Maximum frame size; 0 means unlimited.
     pub frame_max: u32,
-    /// Heartbeat in seconds; 0: none.
+    /// Heartbeat interval in seconds; 0 means disabled.
     pub heartbeat_s: u16,
-    /// The changing state; none if the connection did not answer in time.
+    /// Current status; `None` if the connection's task did not respond in time.
     pub live: Option<ConnectionStatus>,
 }
 
-/// The changing state of a connection.
+/// The current state and statistics of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ConnectionStatus {
@@ -104,89 +105,89 @@ pub struct ConnectionStatus {
     pub state: String,
     /// Open channels.
     pub channel_count: u64,
-    /// Bytes from the client.
+    /// Bytes received from the client.
     pub received: CountAndRate,
-    /// Bytes to the client.
+    /// Bytes sent to the client.
     pub sent: CountAndRate,
-    /// Reads and writes.
+    /// Number of socket reads.
     pub reads: u64,
-    /// Writes.
+    /// Number of socket writes.
     pub writes: u64,
-    /// Bytes that wait to be written.
+    /// Bytes waiting to be written.
     pub pending: u64,
-    /// Messages.
+    /// Message statistics.
     pub stats: MessageStats,
-    /// If asked for.
+    /// The connection's channels, if requested.
     pub channels: Vec<ChannelInfo>,
-    /// If asked for.
+    /// The connection's consumers, if requested.
     pub consumers: Vec<ConsumerInfo>,
 }
 
-/// A channel.
+/// The state and statistics of a channel.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ChannelInfo {
-    /// Number.
+    /// Channel number.
     pub number: u16,
-    /// Publishes are confirmed.
+    /// Whether the channel is in confirm mode.
     pub confirm: bool,
-    /// Publishes without an outcome.
+    /// Publishes not yet confirmed.
     pub unconfirmed: u64,
-    /// It is in tx mode.
+    /// Whether the channel is in transaction mode.
     pub transactional: bool,
-    /// Publishes that wait for a commit.
+    /// Publishes in the open transaction.
     pub uncommitted: u64,
-    /// Acks, nacks and rejects that wait for a commit, by message.
+    /// Messages acked, nacked or rejected in the open transaction.
     pub acks_uncommitted: u64,
-    /// Deliveries without an acknowledgement.
+    /// Deliveries not yet acknowledged.
     pub unacked: u64,
-    /// Consumers.
+    /// Number of consumers.
     pub consumers: u32,
-    /// Prefetch of consumers to come.
+    /// Prefetch limit for new consumers.
     pub prefetch: u32,
-    /// Prefetch that they share.
+    /// Prefetch limit shared by the channel's consumers.
     pub global_prefetch: u32,
-    /// It is being closed.
+    /// Whether the channel is closing.
     pub closing: bool,
-    /// Messages.
+    /// Message statistics.
     pub stats: MessageStats,
 }
 
-/// A consumer.
+/// The settings and state of a consumer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ConsumerInfo {
-    /// Its channel.
+    /// Channel number.
     pub channel: u16,
-    /// Its tag.
+    /// Consumer tag.
     pub tag: String,
-    /// Its queue's id.
+    /// Queue id.
     pub queue: u64,
-    /// It acknowledges.
+    /// Whether the consumer acknowledges messages.
     pub acks: bool,
-    /// It is the only one.
+    /// Whether the consumer is exclusive.
     pub exclusive: bool,
-    /// At most so many unacknowledged messages; 0: no limit.
+    /// Maximum number of unacked messages; 0 means unlimited.
     pub prefetch: u32,
-    /// Its arguments, unless they are large: raw entries of a field table.
+    /// Consumer arguments as raw field table entries, omitted if large.
     pub arguments: Vec<u8>,
-    /// Its queue's owner serves it now.
+    /// Whether the consumer is attached to its queue's leader.
     pub active: bool,
-    /// Whether it is the active one, if its queue has a single active consumer.
+    /// Whether this is the active consumer, if the queue uses single active consumer.
     pub single_active: Option<bool>,
-    /// How long it may hold a message, if it says so itself.
+    /// The acknowledgement timeout, if the consumer sets its own.
     pub timeout_ms: Option<u64>,
 }
 
-/// A connection in the registry.
+/// A registered connection.
 pub(crate) struct RegistryEntry {
     pub(crate) info: ConnectionInfo,
     inbox: mpsc::UnboundedSender<InboxMessage>,
-    /// Ends the connection whatever its client does.
+    /// Aborts the connection regardless of its client's behaviour.
     kill: Arc<Notify>,
 }
 
-/// All opened connections, by number.
+/// All open connections, keyed by number.
 #[derive(Default)]
 pub(crate) struct Registry {
     all: RwLock<BTreeMap<u64, Arc<RegistryEntry>>>,
@@ -195,7 +196,7 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// A connection is open.
+    /// Registers a connection that has completed its handshake.
     pub(crate) fn insert(
         &self,
         number: u64,
@@ -226,7 +227,7 @@ impl Registry {
         self.all.write().insert(number, Arc::new(entry));
     }
 
-    /// Returns whether it was open.
+    /// Removes a connection and returns whether it was registered.
     pub(crate) fn remove(&self, number: u64) -> bool {
         self.all.write().remove(&number).is_some()
     }
@@ -235,8 +236,8 @@ impl Registry {
         self.all.read().get(&number).cloned()
     }
 
-    /// Ends those connections that are still there when their clients have had the time to answer a
-    /// close: one that does not read what it is sent is never told of it.
+    /// Aborts the matching connections that are still open after a grace period. This is needed
+    /// because a client that does not read never sees `connection.close`.
     pub(crate) fn abort_after_grace(&self, filter: impl Fn(&ConnectionInfo) -> bool) {
         let kills: Vec<Arc<Notify>> = {
             let all = self.all.read();
@@ -252,13 +253,13 @@ impl Registry {
         });
     }
 
-    /// Bytes came from clients and went to them.
+    /// Adds to the totals of bytes received from and sent to clients.
     pub(crate) fn count_bytes(&self, received: u64, sent: u64) {
         self.received.fetch_add(received, Ordering::Relaxed);
         self.sent.fetch_add(sent, Ordering::Relaxed);
     }
 
-    /// Bytes from clients and to them since the node started.
+    /// Returns the bytes received from and sent to clients since startup.
     pub(crate) fn traffic(&self) -> (u64, u64) {
         let load = |n: &AtomicU64| n.load(Ordering::Relaxed);
         (load(&self.received), load(&self.sent))
@@ -268,7 +269,8 @@ impl Registry {
         self.all.read().len()
     }
 
-    /// Connections with numbers above `after`, at most so many, with what those say of themselves that answer in time.
+    /// Lists up to `limit` connections with numbers above `after`, including the status of those
+    /// that respond within `timeout`.
     pub(crate) async fn describe(
         &self,
         after: u64,
@@ -287,7 +289,7 @@ impl Registry {
         let until = Instant::now() + timeout;
         let request_status = |entry: &Arc<RegistryEntry>| {
             let (sender, receiver) = oneshot::channel();
-            // A connection that has just ended does not answer.
+            // A connection that has just ended does not respond.
             let _ = entry.inbox.send(InboxMessage::Describe(detail, sender));
             receiver
         };
@@ -305,13 +307,13 @@ impl Registry {
 }
 
 impl RegistryEntry {
-    /// Tells the connection's task to end it.
+    /// Requests a graceful close from the connection's task.
     pub(crate) fn close(&self, reason: &str) {
         let _ = self.inbox.send(InboxMessage::Close(reason.to_owned()));
     }
 }
 
-/// `127.0.0.1:40000 -> 127.0.0.1:5672`, as RabbitMQ has it.
+/// Formats a connection name like RabbitMQ: `127.0.0.1:40000 -> 127.0.0.1:5672`.
 fn name(number: u64, origin: &ConnectionOrigin) -> String {
     match origin.local {
         Some(local) => format!("{} -> {}", canonical(origin.peer), canonical(local)),
@@ -319,7 +321,7 @@ fn name(number: u64, origin: &ConnectionOrigin) -> String {
     }
 }
 
-/// An address as RabbitMQ writes it: IPv4 as such also where a socket for both has taken it.
+/// Converts an IPv4-mapped address from a dual-stack socket to plain IPv4, as RabbitMQ displays it.
 fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }

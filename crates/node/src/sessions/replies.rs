@@ -1,11 +1,16 @@
-//! Direct reply-to: addresses of consumers without a queue, and the way to them from any node.
+//! Direct reply-to: addresses of consumers that have no queue, and delivery to them from any node.
 //!
-//! An address names its node and has 128 random bits; that node alone knows whose it is, and only
-//! publishers of the same virtual host reach it. A reply goes straight to the consumer's session,
-//! over a link if need be: no log and no table knows of it, and it arrives at most once.
-//! Between nodes: a frame of the traffic class publish whose head is [`REPLY_TAG`] and an archive of
-//! [`ReplyHeader`], with the body as its bulk. The same frame as a request asks whether the address lives.
-//! Invariant: the replies that wait for a connection or a link are bounded; more are dropped.
+//! An address contains its node's id and 128 random bits. Only that node knows the consumer, and
+//! only publishers in the same virtual host can reach it. A reply goes directly to the consumer's
+//! session, over a peer link if necessary. It bypasses all logs and the routing table, and is
+//! delivered at most once.
+//!
+//! Between nodes, a reply is a frame of the publish traffic class. Its head is [`REPLY_TAG`]
+//! followed by an archived [`ReplyHeader`], and its bulk is the body. Sent as a request, the same
+//! frame checks whether the address exists.
+//!
+//! Invariant: the replies waiting for a connection or a link are bounded, and excess replies are
+//! dropped.
 
 use crate::node::Node;
 use crate::sessions::connection::InboxMessage;
@@ -22,18 +27,18 @@ use warren_model::{FeatureLevel, NodeId, Refusal, planted};
 use warren_session::REPLY_TO;
 use warren_transport::{Frame, ReplyTo, TrafficClass, Transport};
 
-/// The first byte of a head, where other frames have the number of a lane.
+/// First byte of a reply frame's head, where other frames have a worker index.
 const REPLY_TAG: u8 = 254;
-/// The answer's head if an address lives.
+/// The response head indicating that an address exists.
 const ADDRESS_EXISTS: &[u8] = &[1];
-/// A reply is dropped while so much waits for its connection, or for its link.
+/// Replies are dropped while this many bytes are waiting for their connection or link.
 pub(crate) const WAITING_BYTES_MAX: u64 = 64 << 20;
-/// The memory of a waiting reply besides its properties and body.
+/// Memory used by a waiting reply in addition to its properties and body.
 const REPLY_OVERHEAD: usize = 512;
-/// An address whose node does not answer within this time counts as gone.
+/// An address is treated as nonexistent if its node does not respond within this time.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A reply without its body.
+/// A reply's destination and properties.
 #[derive(Archive, Serialize, Deserialize, PartialEq, Eq, Debug)]
 pub(crate) struct ReplyHeader {
     pub(crate) vhost: String,
@@ -44,7 +49,7 @@ pub(crate) struct ReplyHeader {
 impl ReplyHeader {
     fn encode(&self) -> Option<Vec<u8>> {
         let archive = rkyv::to_bytes::<rancor::Error>(self)
-            .inspect_err(|error| tracing::error!(%error, "a direct reply could not be encoded"))
+            .inspect_err(|error| tracing::error!(%error, "failed to encode a direct reply"))
             .ok()?;
         Some([&[REPLY_TAG], &archive[..]].concat())
     }
@@ -55,16 +60,16 @@ impl ReplyHeader {
     }
 }
 
-/// The consumer behind an address.
+/// The consumer that a reply address refers to.
 pub(crate) struct Recipient {
     pub(crate) vhost: String,
     pub(crate) consumer: u32,
     pub(crate) inbox: mpsc::UnboundedSender<InboxMessage>,
-    /// Of all replies in that inbox.
+    /// Total size of the replies waiting in `inbox`.
     pub(crate) waiting_bytes: Arc<AtomicU64>,
 }
 
-/// A node's addresses.
+/// This node's reply addresses and their consumers.
 #[derive(Default)]
 pub(crate) struct Recipients(RwLock<HashMap<String, Arc<Recipient>>>);
 
@@ -77,7 +82,7 @@ impl Recipients {
     }
 }
 
-/// An address of this node, which lives until this is dropped.
+/// A local reply address, which is unregistered on drop.
 pub(crate) struct ReplyAddress {
     node: Arc<Node>,
     pub(crate) name: String,
@@ -106,7 +111,7 @@ impl Drop for ReplyAddress {
     }
 }
 
-/// A reply in its session's inbox. It counts as the node's memory until it is dropped.
+/// A reply in a session's inbox. It counts towards the memory alarm until dropped.
 #[derive(Debug)]
 pub(crate) struct DirectReply {
     pub(crate) consumer: u32,
@@ -126,7 +131,7 @@ impl Drop for DirectReply {
     }
 }
 
-/// The node and the address that a routing key names, if it is an address.
+/// Parses a routing key as a reply address, returning its node and the address.
 #[inline]
 pub(crate) fn parse(key: &[u8]) -> Option<(NodeId, &str)> {
     let rest = key.strip_prefix(REPLY_TO.as_bytes())?.strip_prefix(b".")?;
@@ -135,8 +140,8 @@ pub(crate) fn parse(key: &[u8]) -> Option<(NodeId, &str)> {
     Some((node, str::from_utf8(key).ok()?))
 }
 
-/// Sends a reply on its way. False if this node has dropped it for lack of room; a reply to nobody
-/// counts as sent.
+/// Sends a reply. Returns false if this node dropped it because a buffer is full. A reply to an
+/// unknown address counts as sent.
 pub(crate) fn send(node: &Arc<Node>, to: NodeId, head: ReplyHeader, body: &[u8]) -> bool {
     if to == node.id() {
         return deliver_locally(node, head, body);
@@ -147,7 +152,7 @@ pub(crate) fn send(node: &Arc<Node>, to: NodeId, head: ReplyHeader, body: &[u8])
     if transport.queued_bytes(to, TrafficClass::Publish) as u64 >= WAITING_BYTES_MAX {
         return false;
     }
-    // A node that is not linked has no callers that could be answered.
+    // If the node is not linked, its consumers cannot be reached, so the reply is discarded.
     let _ = transport.send(
         to,
         TrafficClass::Publish,
@@ -156,7 +161,7 @@ pub(crate) fn send(node: &Arc<Node>, to: NodeId, head: ReplyHeader, body: &[u8])
     true
 }
 
-/// Whether an address has its consumer, at whichever node.
+/// Returns whether an address has a consumer, querying its node if necessary.
 pub(crate) async fn address_exists(node: &Node, vhost: &str, address: &str) -> bool {
     let Some((at, _)) = parse(address.as_bytes()) else {
         return false;
@@ -183,12 +188,12 @@ pub(crate) async fn address_exists(node: &Node, vhost: &str, address: &str) -> b
         .is_ok_and(|response| response.head == ADDRESS_EXISTS)
 }
 
-/// Whether a peer's frame in the traffic class publish is for this module.
+/// Returns whether a frame of the publish traffic class belongs to direct reply-to.
 pub(crate) fn is_reply_frame(frame: &Frame) -> bool {
     frame.head.first() == Some(&REPLY_TAG)
 }
 
-/// A peer's [`send`].
+/// Handles a reply from a peer's [`send`].
 pub(crate) fn receive(node: &Arc<Node>, frame: &Frame) -> Result<(), MalformedFrame> {
     deliver_locally(node, ReplyHeader::decode(&frame.head)?, &frame.bulk);
     if planted!(RepliesDoubled) {
@@ -197,7 +202,7 @@ pub(crate) fn receive(node: &Arc<Node>, frame: &Frame) -> Result<(), MalformedFr
     Ok(())
 }
 
-/// A peer's [`address_exists`].
+/// Handles a peer's [`address_exists`] request.
 pub(crate) fn handle_lookup(node: &Node, frame: &Frame, to: ReplyTo) {
     let exists =
         ReplyHeader::decode(&frame.head).is_ok_and(|head| node.recipients().find(&head).is_some());
@@ -211,7 +216,7 @@ fn deliver_locally(node: &Arc<Node>, head: ReplyHeader, body: &[u8]) -> bool {
     if recipient.waiting_bytes.load(Ordering::Relaxed) >= WAITING_BYTES_MAX {
         tracing::debug!(
             vhost = head.vhost,
-            "a direct reply is dropped: its client does not read"
+            "dropped a direct reply: the client is not reading"
         );
         return false;
     }
@@ -221,13 +226,13 @@ fn deliver_locally(node: &Arc<Node>, head: ReplyHeader, body: &[u8]) -> bool {
     let reply = DirectReply {
         consumer: recipient.consumer,
         head,
-        // A part of a link's buffer would pin all of it.
+        // Copy, because a slice would keep the link's whole buffer alive.
         body: body.to_vec(),
         bytes,
         waiting_bytes: recipient.waiting_bytes.clone(),
         node: Arc::downgrade(node),
     };
-    // The session may have ended just now.
+    // The session may have just ended.
     let _ = recipient
         .inbox
         .send(InboxMessage::DirectReply(Box::new(reply)));

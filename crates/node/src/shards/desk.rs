@@ -1,4 +1,5 @@
-//! The notes that wait for the placer: other nodes' words, and what it has found out itself.
+//! The placer's inbox: requests from peers, and findings that the placer shares with the rest of
+//! the node.
 
 use crate::shards::older_data::RecoveryAction;
 use crate::wire::LastLogIndex;
@@ -10,25 +11,26 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use warren_model::{NodeId, ShardId};
 
-/// Leadership goes to a node that has asked for it within this time.
+/// Leadership is handed over only to a node that requested it within this time.
 const LEADERSHIP_REQUEST_TTL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct PlacerInbox {
     notify: Notify,
-    /// The node that wants to lead a shard which this node leads, and when it said so last.
+    /// For each shard that this node leads, the node that last requested its leadership, and when.
     leadership_requests: Mutex<BTreeMap<ShardId, (NodeId, Instant)>>,
-    /// Shards whose leaders have said that this node's replica is no member any more, with what its
-    /// log was then.
+    /// Shards whose leader confirmed the removal of this node's replica, with the replica's last
+    /// log index at the time of the query.
     removals: Mutex<BTreeMap<ShardId, LastLogIndex>>,
-    /// Replicas in the storage that are not open yet; none until the placer has looked.
+    /// Number of stored replicas that are not open yet; `None` until the placer has scanned the
+    /// storage.
     pub(crate) unopened: Mutex<Option<usize>>,
-    /// The remedy for data that is older than it was. A process has one.
+    /// The action required after a data rollback. It is set at most once per process.
     pub(crate) recovery_action: OnceLock<RecoveryAction>,
 }
 
 impl PlacerInbox {
-    /// Has the placer look around.
+    /// Wakes the placer.
     pub(crate) fn wake(&self) {
         self.notify.notify_one();
     }
@@ -44,7 +46,7 @@ impl PlacerInbox {
         self.wake();
     }
 
-    /// This node has just begun to lead a shard: earlier wants do not count.
+    /// Discards earlier leadership requests for a shard, when this node becomes its leader.
     pub(crate) fn clear_leadership_request(&self, shard: ShardId) {
         self.leadership_requests.lock().remove(&shard);
     }

@@ -1,4 +1,7 @@
-//! The orderly hand-over of a shard's leadership.
+//! Graceful transfer of shard leadership, used by the placer and during shutdown.
+//!
+//! The leader first logs which messages it has delivered, so that its successor marks only those as
+//! redelivered.
 
 use crate::lanes::ShardMessage;
 use crate::node::Node;
@@ -8,12 +11,12 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_model::{NodeId, ShardId};
 
-/// How long it may take to write down what was delivered.
+/// How long to wait for the delivery state to be written to the log.
 const PERSIST_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long an orderly hand-over may take in all.
+/// Total time allowed for transferring all shards during shutdown.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Hands a shard's leadership over in order: what was delivered is written down first.
+/// Transfers a shard's leadership to `to`, after persisting which messages were delivered.
 pub(super) async fn transfer_shard(
     node: &Node,
     shard: ShardId,
@@ -24,7 +27,7 @@ pub(super) async fn transfer_shard(
     };
     let (sender, written) = oneshot::channel();
     node.send_to_shard(shard, ShardMessage::HandingOver(sender));
-    // The lane answers when that is in the log, or no longer leads.
+    // The worker responds once the entry is in the log, or when it loses leadership.
     let _ = tokio::time::timeout(PERSIST_TIMEOUT, written).await;
     let result = node.shards().transfer(shard, to).await;
     if result.is_err() {
@@ -33,7 +36,8 @@ pub(super) async fn transfer_shard(
     result
 }
 
-/// Before this node stops: hands all shards over that it leads, each to a replica that has caught up.
+/// Transfers every shard that this node leads to a replica that has caught up. Called before
+/// shutdown.
 pub(crate) async fn transfer_all_shards(node: &Node) {
     let until = Instant::now() + HAND_OVER_TIMEOUT;
     for (shard, _) in node.leaders().led_by(node.id()) {
@@ -50,7 +54,7 @@ pub(crate) async fn transfer_all_shards(node: &Node) {
         match tokio::time::timeout_at(until, transfer_shard(node, shard, next)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::warn!(shard = shard.0, %error, "a shard's leadership was not handed over; another replica takes it over when this node is gone");
+                tracing::warn!(shard = shard.0, %error, "failed to transfer shard leadership; another replica will be elected after this node stops");
             }
             Err(_) => return,
         }

@@ -1,4 +1,4 @@
-//! The lag of a shard's replicas, which only its leader knows.
+//! Reports the replication lag of a shard's replicas, which only the shard leader knows.
 
 use crate::node::inquiry::AdminRequest;
 use crate::shards::PlacementView;
@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{FeatureLevel, ShardId};
 
-/// Entries of the leader's log that each replica lacks, by the name of its node.
+/// The number of log entries that each replica is missing, keyed by node name.
 type Lags = BTreeMap<String, u64>;
 
 impl PlacementView<'_> {
-    /// Asks a shard's leader for the entries that each replica lacks, by the name of its node.
-    /// None if no leader answers.
+    /// Queries a shard's leader for the number of entries that each replica is missing, keyed by
+    /// node name. Returns `None` if no leader responds.
     pub async fn lags(self, shard: ShardId, timeout: Duration) -> Option<Lags> {
         let leader = self.node.leaders().get(shard)?.node;
         if leader != self.node.id() && self.node.metadata().table().level() < FeatureLevel::HISTORY

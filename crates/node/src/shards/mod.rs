@@ -1,7 +1,8 @@
-//! The placement of shards: the way from where replicas and leaders are to where they should be.
+//! Shard placement: moves replicas and leadership to where the placement ring wants them.
 //!
-//! Flow: [`placer_inbox`] opens, closes and hands over groups to follow the ring, and takes the other
-//! nodes' word from its [`batcher`]. The other files answer how far that has come.
+//! The [`placer_inbox`] opens, closes and hands over Raft groups, and receives requests from peers
+//! through its inbox ([`batcher`]). The other modules report replication progress and whether a
+//! node can be stopped safely, and recover from a data rollback.
 
 pub(crate) mod desk;
 pub(crate) mod hand_over;
@@ -14,7 +15,7 @@ pub(crate) mod quorum_critical;
 use crate::node::Node;
 use std::sync::Arc;
 
-/// A node's view of where replicas are, and of who can be done without.
+/// Handle for queries about replica placement, and about which nodes the cluster can do without.
 #[derive(Clone, Copy)]
 pub struct PlacementView<'a> {
     pub(crate) node: &'a Arc<Node>,

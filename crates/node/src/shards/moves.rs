@@ -1,6 +1,8 @@
-//! Replicas that are not yet where the ring wants them: what somebody waits for before the next node is stopped.
+//! Reports replicas that are not yet where the ring places them. Operators wait for these moves to
+//! finish before stopping the next node.
 //!
-//! The ring changes at once, placements with it, and replicas follow at their pace. Only a shard's leader knows who votes by now and who has caught up.
+//! The ring and the placements change immediately, but replicas follow gradually. Only a shard's
+//! leader knows which replicas already vote and have caught up.
 
 use crate::shards::PlacementView;
 use crate::shards::placer::{has_caught_up, wanted_replicas};
@@ -8,20 +10,22 @@ use serde::{Deserialize, Serialize};
 use warren_consensus::ShardStatus;
 use warren_model::NodeId;
 
-/// A replica that is on its way.
+/// A replica that is being added or removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaMove {
-    /// Its shard.
+    /// The shard number.
     pub shard: u16,
-    /// The node that is to have it, or not to have it any more.
+    /// The node that is gaining or losing the replica.
     pub node: u64,
-    /// Whether the node is to have it: it has no vote yet, or lacks something.
+    /// True if the node is gaining the replica, and is not yet a voter or has not caught up. False
+    /// if it is losing the replica.
     pub arrives: bool,
 }
 
 impl PlacementView<'_> {
-    /// Those of the shards that this node leads. One on a node that is down is on no way: it waits for its node.
+    /// Returns the pending moves of the shards that this node leads. An incoming replica on a node
+    /// that is down is omitted, because it cannot make progress.
     pub(crate) fn replica_moves(self) -> Vec<ReplicaMove> {
         let table = self.node.metadata().table().read();
         let assignment = self.node.assignment(&table);
@@ -44,7 +48,8 @@ impl PlacementView<'_> {
     }
 }
 
-/// Nodes that are to have a shard's replica and whose vote does not count yet or that lack something; and those that have one still.
+/// Returns the wanted replicas that do not vote yet or have not caught up (`true`), and the members
+/// that are no longer wanted (`false`).
 fn moves<'a>(
     status: &'a ShardStatus,
     leader: NodeId,

@@ -1,10 +1,11 @@
-//! The handling of a node whose data is older than it was, since somebody has put a copy of it
-//! back. `warren_consensus::Editions` finds that out, and the node takes part in nothing.
+//! Recovery of a node whose data was rolled back by restoring a backup.
+//! `warren_consensus::Editions` detects the rollback and keeps the node from participating in Raft.
 //!
-//! Its data is set aside, and it is given everything anew, once all groups go on without it: until
-//! then the copy may be the best one that is left. Of two nodes, none ever goes on without the
-//! other. But the other one has everything that was ever confirmed, so there the node takes part
-//! with what it has.
+//! Once every Raft group has a quorum without the node, it quarantines its data and resyncs from
+//! its peers. Until then its data may be the best remaining copy.
+//!
+//! A two-node cluster never has a quorum without one of its nodes. There, however, the peer has
+//! everything that was ever confirmed, so the node rejoins with its older data.
 
 use crate::node::inquiry::{AdminRequest, NodeResponses};
 use crate::node::{Node, store_incarnation};
@@ -20,25 +21,26 @@ use warren_model::Incarnation;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// For so long the others must have needed this node: an election takes less.
+/// How long the peers must continuously need this node before it rejoins with older data. An
+/// election takes less.
 const NEEDED_FOR: Duration = Duration::from_secs(5);
 
-/// The action required of the program that runs a node with older data.
+/// The action that the program running a node must take after a data rollback.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum RecoveryAction {
-    /// The others have everything: set the data aside, and start without any.
+    /// The peers have all data: quarantine the local data and restart empty.
     Quarantine,
-    /// Start again with the same data.
+    /// Restart with the same data.
     Restart,
 }
 
-/// Waits until a node's data turns out to be older than it was, and then until something can be
-/// done about it.
+/// Waits until a data rollback is detected, then until a recovery action is safe, and publishes
+/// that action.
 pub(crate) async fn watch_for_rollback(
     node: Weak<Node>,
     mut statuses: watch::Receiver<RollbackStatus>,
 ) {
-    // The node may end before that.
+    // The node may stop without any rollback being detected.
     let older = statuses.wait_for(|status| matches!(status, RollbackStatus::RolledBack { .. }));
     let Ok(RollbackStatus::RolledBack { late }) = older.await.map(|status| *status) else {
         return;
@@ -48,14 +50,16 @@ pub(crate) async fn watch_for_rollback(
         node.placer_inbox.recovery_action.get_or_init(|| action);
     };
     if late {
-        tracing::error!("the others know of later data of this node than it has: it starts again");
+        tracing::error!(
+            "data rollback detected after startup: peers know a newer data generation of this node; restarting"
+        );
         if let Err(error) = node.metadata().revert_generations().await {
-            tracing::error!(%error, "that cannot be written down");
+            tracing::error!(%error, "failed to persist the data generation");
         }
         return set_action(RecoveryAction::Restart);
     }
     tracing::error!(
-        "this node's data is older than it was, as if a copy of it had been put back: it takes part in nothing, and is given everything anew once the others have all of it"
+        "data rollback detected (restored backup?); not voting; will resync once peers are up to date"
     );
     let mut needed_since = None;
     while !node.is_stopping() {
@@ -73,13 +77,13 @@ pub(crate) async fn watch_for_rollback(
     }
 }
 
-/// Whether other nodes need what this one has.
+/// Whether the other nodes depend on this node's data.
 enum Dependence {
-    /// No group does.
+    /// No Raft group needs it.
     None,
-    /// They may not once more of them are there, or have caught up.
+    /// They need it until more nodes are up or have caught up.
     Temporary,
-    /// They will for ever: there are two of them at most, with this one.
+    /// They will always need it, because there are at most two voters including this node.
     Permanent,
 }
 
@@ -89,7 +93,7 @@ impl PlacementView<'_> {
         let request = &AdminRequest::Without {
             node: self.node.id().0,
         };
-        // Every linked node is asked: this node's table is as old as the rest.
+        // Query every linked node, because the local routing table was rolled back too.
         let pending = self.node.linked_peers().into_iter().map(|node| async move {
             let report: Option<QuorumReport> = self.node.admin_request(node, request, until).await;
             Some((node, report?))
@@ -114,21 +118,21 @@ impl PlacementView<'_> {
         }
     }
 
-    /// Has this node take part with what it has from its next start on. False if that cannot be
-    /// written down.
+    /// Lets this node participate with its older data from its next start. Returns false if the
+    /// decision cannot be persisted.
     async fn accept_loss(self) -> bool {
         tracing::error!(
-            "the others cannot do without this node, and have all that was confirmed: it takes part again with the older data"
+            "rejoining with rolled-back data: the peers have no quorum without this node, and hold all confirmed data"
         );
         let accepted = async {
             let lost = self.node.metadata().accept_loss().await?;
-            // Later than any that there was.
+            // The next start must use an incarnation later than any used before.
             let last = self.node.incarnation().max(lost.unwrap_or(Incarnation(0)));
             store_incarnation(self.node.storage(), last)
         };
         let accepted = accepted.await;
         if let Err(error) = &accepted {
-            tracing::error!(%error, "that cannot be written down");
+            tracing::error!(%error, "failed to persist the decision to rejoin with rolled-back data");
         }
         accepted.is_ok()
     }

@@ -1,13 +1,18 @@
-//! Keeps the node's shards where the routing table wants them: opens and closes their groups, follows placements, brings leadership home.
+//! The placer, a background task that makes this node's shard replicas and leaderships follow the
+//! placements in the routing table.
 //!
-//! Flow: [`Placer::run`] wakes on changes of the table and now and then. The metadata group's
-//! leader places shards that have no place yet, and those whose place the ring has changed, or of
-//! which a queue asks for more replicas, or no queue does any more; every node opens the groups of
-//! its replicas; the leader of a shard makes the group's members those of its placement, and hands
-//! leadership to the preferred leader once that has caught up.
-//! Invariants: a shard is founded once, by the nodes of its first placement; a replica is deleted
-//! on the word of its shard's leader only; a node does one change at a time, so that moves are
-//! paced.
+//! [`Placer::run`] wakes when the table changes and also periodically. It has three roles:
+//!
+//! - The metadata leader places shards that have no placement yet, and updates a placement when the
+//!   ring or the replica count requested by queues changes.
+//! - Every node opens the Raft groups of its replicas and closes those that have moved away.
+//! - A shard's leader changes the group's membership to match the placement, and transfers
+//!   leadership to the preferred leader once that has caught up.
+//!
+//! Invariants:
+//! - A shard is bootstrapped once, by the nodes of its first placement.
+//! - A replica is deleted only after the shard leader confirms its removal.
+//! - A node runs one membership change at a time, which paces replica moves.
 
 use crate::lanes::{LEADER_LEASE, ShardMessage, open_replica, state_keys};
 use crate::node::Node;
@@ -25,37 +30,42 @@ use warren_model::{Command, NodeId, ShardId, planted};
 use warren_placement::REPLICAS;
 use warren_routing::Table;
 
-/// How often the placer looks around without being woken.
+/// How often the placer runs when it is not woken.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long the first placement waits for nodes of the configuration that have not come yet.
+/// How long the first placement waits for configured peers that have not joined yet.
 const BOOTSTRAP_WAIT: Duration = Duration::from_secs(2);
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A replica that lacks at most so many entries has caught up; or as many as come in a moment.
+/// A replica has caught up if it is missing at most this many entries, or only entries that were
+/// appended moments ago.
 const CAUGHT_UP_LAG_MAX: u64 = 64;
-/// How long a shard is left alone after a change that did not come about.
+/// How long a shard is skipped after a failed operation.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(2);
-/// How soon a shard is left again to a replica that has not kept it, by a node whose stored data is damaged.
+/// How long a node with corrupt data waits before transferring a shard again to a replica that did
+/// not keep the leadership.
 const EVACUATION_BACKOFF: Duration = Duration::from_secs(10);
 
-/// Does a node's part in keeping shards in their places.
+/// Performs this node's share of shard placement.
 pub(crate) struct Placer {
     node: Arc<Node>,
     bootstrap_seen: Option<Instant>,
-    /// Shards of which there is something in the storage since before this start. A replica that is placed elsewhere by now may still be needed: it goes
-    /// when the shard's leader says that it is no member.
+    /// Unopened shards with data from before this start. Even a replica that is now placed
+    /// elsewhere may still be needed, so it is deleted only when the shard leader confirms its
+    /// removal.
     left_over: Option<BTreeSet<ShardId>>,
-    /// Shards whose replicas have moved away from here: that this node was among the founders does not count any more.
+    /// Shards whose replica has moved off this node. They must not be bootstrapped again, even
+    /// though this node was a bootstrap member.
     moved_away: BTreeSet<ShardId>,
-    /// Shards that are left alone for a while.
+    /// Shards that are skipped until the given time.
     backoffs: BTreeMap<ShardId, Instant>,
-    /// To whom shards were left because stored data is damaged here, and when: theirs may be, too.
+    /// When each shard was transferred to each node because of local corruption. That node's data
+    /// may be corrupt too.
     evacuated_to: BTreeMap<(ShardId, NodeId), Instant>,
-    /// The one change of replicas that is under way. It may take long, and everything else goes on meanwhile: two nodes that each wait for the other to
-    /// open a group would wait for ever.
+    /// The membership change in flight. It runs in the background because it may take long, and
+    /// because two nodes that each waited for the other to open a group would deadlock.
     change: Option<ReplicaChange>,
 }
 
-/// A change of a shard's replicas.
+/// A change of a shard's Raft membership.
 struct ReplicaChange {
     shard: ShardId,
     placed: Vec<NodeId>,
@@ -83,7 +93,7 @@ impl Placer {
         }
     }
 
-    /// As the metadata group's leader: places shards where the ring wants them.
+    /// On the metadata leader, proposes the placements that the ring requires.
     async fn update_placements(&mut self) {
         let status = self.node.metadata().status();
         if status.leader != Some(self.node.id()) || !status.has_lease {
@@ -117,7 +127,7 @@ impl Placer {
         if placements.is_empty() {
             return;
         }
-        tracing::info!(shards = placements.len(), "shards are placed");
+        tracing::info!(shards = placements.len(), "placing shards");
         let command = Command::PlaceShards { placements };
         if let Err(error) = self
             .node
@@ -125,11 +135,11 @@ impl Placer {
             .propose(command, PLACEMENT_TIMEOUT)
             .await
         {
-            tracing::warn!(%error, "the placement of shards is not committed");
+            tracing::warn!(%error, "failed to commit shard placements; will retry");
         }
     }
 
-    /// Opens the groups of which this node is to hold replicas, and closes those that have moved away.
+    /// Opens the Raft groups that this node must host, and closes those that have moved away.
     async fn open_and_close(&mut self) {
         let me = self.node.id();
         let (mut to_open, mut to_close) = (Vec::new(), Vec::new());
@@ -159,7 +169,7 @@ impl Placer {
         }
         for (shard, bootstrap) in to_open {
             if let Err(error) = open_replica(&self.node, shard, bootstrap).await {
-                tracing::error!(shard = shard.0, %error, "this node's replica of a shard cannot be opened");
+                tracing::error!(shard = shard.0, %error, "failed to open the local shard replica; will retry");
                 self.back_off(shard);
                 continue;
             }
@@ -176,15 +186,23 @@ impl Placer {
         }
     }
 
-    /// Closes and deletes the replica of a shard that is placed elsewhere, once the shard's leader says that the group goes on without it: who is removed may
-    /// never be sent that, and what its own log says of it may be old. Until then it may be one of those that a majority needs, and asks.
+    /// Closes and deletes a replica that is placed elsewhere, once the shard leader has confirmed
+    /// its removal; until then, queries the leader.
+    ///
+    /// The replica cannot decide this itself: a removed member may never receive the entry that
+    /// removes it, and its own log may be stale. Until the confirmation, a quorum may still need
+    /// it.
     async fn close_if_removed(&mut self, shard: ShardId, removal: Option<LastLogIndex>) {
         let Some(status) = self.node.shards().status(shard) else {
             return;
         };
-        // The word counts for what the replica was when it asked: one that is sent entries again is a member again.
+        // The confirmation is valid only if the log has not grown since the query. A replica that
+        // receives entries again has been re-added.
         if removal == Some(LastLogIndex(status.last_log)) && status.leading.is_none() {
-            tracing::info!(shard = shard.0, "the shard's replica has moved away");
+            tracing::info!(
+                shard = shard.0,
+                "shard replica moved to another node; closing the local replica"
+            );
             self.node.shards().close(shard).await;
             self.node.send_to_shard(shard, ShardMessage::Closed);
             self.moved_away.insert(shard);
@@ -201,7 +219,8 @@ impl Placer {
         }
     }
 
-    /// See the field. Empty until the cluster is known.
+    /// Returns the unopened shards that have local data, scanning the storage on first use. Empty
+    /// until the shard count is known.
     fn left_over(&mut self, shards: u16) -> BTreeSet<ShardId> {
         if shards > 0 && self.left_over.is_none() {
             let store = self.node.storage().state();
@@ -209,7 +228,7 @@ impl Placer {
                 state_keys::has_checkpoint(&*store, *shard)
                     .and_then(|kept| Ok(kept || self.node.shards().has_entries(*shard)?))
                     .unwrap_or_else(|error| {
-                        tracing::error!(shard = shard.0, %error, "it cannot be read what there is of a shard");
+                        tracing::error!(shard = shard.0, %error, "failed to read local shard state");
                         false
                     })
             };
@@ -218,7 +237,8 @@ impl Placer {
         self.left_over.clone().unwrap_or_default()
     }
 
-    /// Of the shards that this node leads: members as placed, leadership to whom it belongs.
+    /// For each shard that this node leads, aligns the membership with the placement and transfers
+    /// leadership to the preferred leader.
     async fn reconcile_led_shards(&mut self) {
         self.poll_change().await;
         let is_corrupt = self.node.storage_corruption().is_some();
@@ -251,8 +271,8 @@ impl Placer {
                 if !self.has_majority(&placed) {
                     continue;
                 }
-                // A node that is to have no replica lets another one make the change: a leader that
-                // removes itself leaves the shard without one for an election.
+                // If this node is being removed, let another replica make the change. A leader that
+                // removes itself leaves the shard without a leader until the next election.
                 match self.successor(&status, &placed, preferred) {
                     Some(to) => {
                         self.transfer_leadership(shard, to).await;
@@ -267,7 +287,8 @@ impl Placer {
             } else {
                 preferred
             };
-            // While this node is marked down, which it will not be for long, others are preferred that are not meant to be.
+            // Skip this while the node is briefly marked down, because the preferred leader is then
+            // only a stand-in.
             if let Some(to) = next
                 && is_up
                 && to != self.node.id()
@@ -275,21 +296,22 @@ impl Placer {
                 && (wanders || self.node.placer_inbox.is_leadership_requested_by(shard, to))
                 && let Err(error) = hand_over::transfer_shard(&self.node, shard, to).await
             {
-                tracing::info!(shard = shard.0, %to, %error, "leadership is not handed over yet");
+                tracing::info!(shard = shard.0, %to, %error, "failed to transfer leadership to the preferred leader; will retry");
                 self.back_off(shard);
             }
         }
     }
 
-    /// Whether a majority of these nodes is here: a shard that moved to others would stand still.
+    /// Returns whether a majority of `placed` is reachable. Moving a shard to unreachable nodes
+    /// would stall it.
     fn has_majority(&self, placed: &[NodeId]) -> bool {
         let linked = self.node.linked_peers();
         let is_reachable = |node: &&NodeId| **node == self.node.id() || linked.contains(node);
         placed.iter().filter(is_reachable).count() > placed.len() / 2
     }
 
-    /// The next leader of a shard when this node is to have no replica of it: the preferred leader,
-    /// or another one that votes already.
+    /// If this node is being removed from a shard, returns its successor: the preferred leader, or
+    /// another placed replica that is already a voter.
     fn successor(
         &self,
         status: &ShardStatus,
@@ -305,7 +327,8 @@ impl Placer {
         others.find(is_eligible)
     }
 
-    /// Leaves a shard to a replica that may have what is damaged here, if there is one: what cannot be read holds up its queue. False if this node leads on.
+    /// Transfers a shard away from this node's corrupt data, because an unreadable message blocks
+    /// its queue. Returns false if no replica is eligible to take over.
     async fn evacuate(&mut self, shard: ShardId, status: &ShardStatus) -> bool {
         let linked = self.node.linked_peers();
         let is_eligible = |node: &NodeId| {
@@ -317,30 +340,30 @@ impl Placer {
         let Some(to) = status.voters.iter().copied().find(is_eligible) else {
             return false;
         };
-        tracing::warn!(shard = shard.0, %to, "stored data is damaged here: another replica leads the shard");
+        tracing::warn!(shard = shard.0, %to, "local data is corrupt; transferring shard leadership to another replica");
         if self.transfer_leadership(shard, to).await {
             self.evacuated_to.insert((shard, to), Instant::now());
         }
         true
     }
 
-    /// Whether another node leads now.
+    /// Transfers a shard's leadership and returns whether that succeeded.
     async fn transfer_leadership(&mut self, shard: ShardId, to: NodeId) -> bool {
         let result = hand_over::transfer_shard(&self.node, shard, to).await;
         if let Err(error) = &result {
-            tracing::info!(shard = shard.0, %to, %error, "leadership is not given up yet");
+            tracing::info!(shard = shard.0, %to, %error, "failed to transfer shard leadership; will retry");
             self.back_off(shard);
         }
         result.is_ok()
     }
 
-    /// Changes a shard's replicas, unless another change is under way.
+    /// Starts a membership change, unless one is in flight that this one does not supersede.
     fn begin_change(&mut self, shard: ShardId, placed: Vec<NodeId>) {
         let is_new = |change: &ReplicaChange| change.shard == shard && change.placed != placed;
         if self.change.is_some() && !self.change.as_ref().is_some_and(is_new) {
             return;
         }
-        // A change to an earlier placement ends when the next one begins.
+        // Starting a change ends any change of this shard to an earlier placement.
         let (shards, to) = (self.node.shards().clone(), placed.clone());
         let task = tokio::spawn(async move { shards.set_replicas(shard, to).await });
         self.change = Some(ReplicaChange {
@@ -350,7 +373,8 @@ impl Placer {
         });
     }
 
-    /// Takes note of a change's end. One that waits for a node that is not linked is given up: others may go on.
+    /// Collects the result of a finished membership change. Aborts a change that waits for an
+    /// unlinked node, so that other changes can proceed.
     async fn poll_change(&mut self) {
         let Some(change) = &self.change else { return };
         if !change.task.is_finished() {
@@ -367,17 +391,19 @@ impl Placer {
         match task.await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::info!(shard = shard.0, %error, "the shard's replicas are not changed yet");
+                tracing::info!(shard = shard.0, %error, "failed to change shard membership; will retry");
                 self.back_off(shard);
             }
-            // The runtime is going.
+            // The runtime is shutting down.
             Err(_) => {}
         }
     }
 
-    /// Tells the leaders of shards that this node should lead, once it is linked with every node that is up: sooner, it would not hear from all of them
-    /// what their consumers hold. While stored data is damaged here, or may be older than it was,
-    /// the others lead.
+    /// Requests leadership of the shards for which this node is the preferred leader.
+    ///
+    /// Waits until this node is linked to every node that is up, because otherwise it could not
+    /// learn about all unacked messages. No request is made while local data is corrupt or may have
+    /// been rolled back.
     fn request_preferred_shards(&self) {
         if self.node.storage_corruption().is_some()
             || self.node.metadata().rollback_status() != RollbackStatus::Participating
@@ -420,7 +446,8 @@ impl Placer {
     }
 }
 
-/// Where the ring wants a shard's replicas now, the preferred leader first. Its placement follows.
+/// Returns the nodes on which the ring currently places a shard's replicas, preferred leader first.
+/// The stored placement follows later.
 pub(crate) fn wanted_replicas(
     table: &Table,
     assignment: &RingAssignment,
@@ -453,7 +480,8 @@ pub(crate) fn has_caught_up(status: &ShardStatus, node: NodeId) -> bool {
     status.voters.contains(&node) && matched.is_some_and(|at| at >= enough)
 }
 
-/// Whether this node leads a shard of which another node is no member (any more), and should not become one.
+/// Returns whether the local node `leader` leads the shard, and `node` is neither a member nor
+/// placed to become one.
 pub(crate) fn has_removed(leader: &Node, shard: ShardId, node: NodeId) -> bool {
     let table = leader.metadata().table().read();
     let is_placed = table
@@ -467,6 +495,6 @@ pub(crate) fn has_removed(leader: &Node, shard: ShardId, node: NodeId) -> bool {
                     && !status.voters.contains(&node)
                     && !status.learners.contains(&node)
             })
-            // A later leader may have made it a member again.
+            // Require a valid leader lease: a later leader may have added the node again.
             && leader.shards().has_leader_lease(shard, LEADER_LEASE)
 }

@@ -1,10 +1,15 @@
-//! Whether the cluster can do without a node: asked before the node sets its damaged data aside to be given everything anew, and by operators who want to stop it.
+//! Determines whether the cluster can do without a node. A node checks this before it quarantines
+//! corrupt data and resyncs, and operators check it before stopping a node.
 //!
-//! Its stored data counts no more from then on. So a majority of each shard's voters must have
-//! caught up without it, which the shard's leader knows: the table says where replicas are to be,
-//! and they follow at their pace. And a majority of the metadata group's must route without it,
-//! which only those may that have applied everything. A node that does not answer, or is of a
-//! release that does not know the question, is waited for.
+//! The node's data must no longer be needed, which requires two conditions:
+//!
+//! - In each shard, a majority of voters has caught up without the node. Only the shard leader
+//!   knows this, because replicas follow their placement gradually.
+//! - A majority of the metadata group's voters can route without the node. Routing implies that
+//!   they have applied all entries.
+//!
+//! A node that does not respond, or whose release does not support the request, counts as not
+//! ready.
 
 use crate::lanes::LEADER_LEASE;
 use crate::node::inquiry::{AdminRequest, NodeResponses};
@@ -18,31 +23,31 @@ use warren_consensus::ShardStatus;
 use warren_model::{NodeId, ShardId};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a shard may have no leader without anybody's hearing of it: an election takes less.
+/// How long to wait before reporting a shard as leaderless. An election takes less.
 const LEADER_WAIT: Duration = Duration::from_millis(700);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A node's view of whether the others can do without a certain one.
+/// One node's report on whether the cluster can do without a given node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct QuorumReport {
-    /// Shards that the answering node leads, and that go on without that one.
+    /// Shards that the reporting node leads and that keep a quorum without the given node.
     shards: BTreeSet<u16>,
-    /// All shards that the answering node leads.
+    /// All shards that the reporting node leads.
     led: BTreeSet<u16>,
-    /// Whether the answering node routes.
+    /// Whether the reporting node can route.
     pub(crate) routes: bool,
-    /// How many nodes vote in the metadata group, as the answering node knows it. An older release
-    /// does not say: none.
+    /// Number of metadata group voters known to the reporting node. Older releases omit it, which
+    /// reads as 0.
     pub(crate) voters: usize,
 }
 
-/// Shards that are not well without a certain node.
+/// The shards that would be unavailable without a given node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CriticalShards {
-    /// They have a leader, and would have no majority that has everything.
+    /// Shards that have a leader but would lack an up-to-date majority.
     pub losing_quorum: BTreeSet<ShardId>,
-    /// Nobody leads them, with that node or without it.
+    /// Shards that have no leader, even with the node.
     pub without_leader: BTreeSet<ShardId>,
 }
 
@@ -53,7 +58,8 @@ impl CriticalShards {
 }
 
 impl PlacementView<'_> {
-    /// Whether all other nodes are up and linked, and every group has a majority without this one that has everything. False where that cannot be known.
+    /// Returns whether all other nodes are up and linked, and every Raft group has an up-to-date
+    /// majority without this node. Returns false if that cannot be determined.
     pub async fn has_quorum_without_self(self) -> bool {
         let linked = self.node.linked_peers();
         {
@@ -75,13 +81,14 @@ impl PlacementView<'_> {
         critical.is_empty() && routing.count() > voters.count() / 2
     }
 
-    /// Shards that could not do without a node, by their leaders' word. One that changes hands is waited for.
+    /// Returns the shards that depend on `node`, according to their leaders. Waits briefly for
+    /// shards whose leadership is changing.
     pub async fn shards_depending_on(self, node: NodeId) -> CriticalShards {
         let until = Instant::now() + LEADER_WAIT;
         loop {
             let reports = self.collect_quorum_reports(node).await;
             let found = self.critical_shards(&reports);
-            // A node that does not answer has been waited for already.
+            // Do not retry for an unresponsive node, which has already used up its timeout.
             let is_final = found.without_leader.is_empty() || !reports.unresponsive.is_empty();
             if is_final || Instant::now() >= until {
                 return found;
@@ -90,7 +97,7 @@ impl PlacementView<'_> {
         }
     }
 
-    /// All nodes' views of whether the cluster can do without one.
+    /// Collects every node's report on whether the cluster can do without `gone`.
     async fn collect_quorum_reports(self, gone: NodeId) -> NodeResponses<QuorumReport> {
         let until = Instant::now() + RESPONSE_TIMEOUT;
         let request = &AdminRequest::Without { node: gone.0 };
@@ -122,7 +129,7 @@ impl PlacementView<'_> {
         }
     }
 
-    /// This node's view of whether the cluster can do without `gone`.
+    /// Returns this node's report on whether the cluster can do without `gone`.
     pub(crate) fn local_quorum_report(self, gone: NodeId) -> QuorumReport {
         let linked = self.node.linked_peers();
         let is_reachable = |node: NodeId| node == self.node.id() || linked.contains(&node);
@@ -151,7 +158,8 @@ impl PlacementView<'_> {
     }
 }
 
-/// Whether a shard has a majority that is here and has caught up without one of its replicas, by its leader's status.
+/// Returns whether, according to its leader's status, a shard has a reachable and up-to-date
+/// majority without `gone`.
 fn has_quorum_without(
     status: &ShardStatus,
     leader: NodeId,
@@ -172,7 +180,7 @@ pub(crate) mod tests {
     use super::*;
     use warren_consensus::ReplicaStatus;
 
-    /// A shard that node 1 leads, with the last entries that the others have.
+    /// Builds the status of a shard led by node 1, given the match index of each other replica.
     pub(crate) fn status(last_log: u64, matched: &[(u64, Option<u64>)]) -> ShardStatus {
         let replicas = matched.iter().map(|(node, matched)| ReplicaStatus {
             node: NodeId(*node),
@@ -211,14 +219,14 @@ pub(crate) mod tests {
                 .all(|gone| keeps_quorum(&all, gone))
         );
         assert!(!has_quorum_without(&all, NodeId(1), NodeId(2), |node| node != NodeId(3)));
-        // The third one was just started again.
+        // Node 3 has just restarted.
         for behind in [None, Some(100)] {
             let status = status(9_000, &[(2, Some(9_000)), (3, behind)]);
             assert!(
                 keeps_quorum(&status, 3) && !keeps_quorum(&status, 2) && !keeps_quorum(&status, 1)
             );
         }
-        // The second one is new: as long as that is not committed, the other two are needed.
+        // Node 2 is joining. Until the joint configuration commits, both other nodes are needed.
         let joining = ShardStatus {
             voter_sets: vec![vec![NodeId(1), NodeId(3)], all.voters.clone()],
             ..all
@@ -227,7 +235,7 @@ pub(crate) mod tests {
             keeps_quorum(&joining, 2) && !keeps_quorum(&joining, 3) && keeps_quorum(&joining, 7)
         );
         let two = status(10, &[(2, Some(10))]);
-        assert!(!keeps_quorum(&two, 2), "one of two is no majority");
+        assert!(!keeps_quorum(&two, 2), "one of two is not a majority");
         let five = [(2, Some(10)), (3, Some(10)), (4, None), (5, Some(10))];
         let five = status(9_000, &five.map(|(node, at)| (node, at.map(|at| at * 900))));
         assert!(keeps_quorum(&five, 5) && keeps_quorum(&five, 4));

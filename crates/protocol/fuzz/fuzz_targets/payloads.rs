@@ -1,4 +1,4 @@
-//! Each decoder behind the frame, with any bytes. The first byte chooses.
+//! Fuzzes the payload decoders. The first byte of the input selects the decoder.
 #![no_main]
 
 #[path = "../../tests/wire/exercise.rs"]

@@ -1,4 +1,4 @@
-//! A receive buffer of any bytes, as a connection's reader would take it apart.
+//! Fuzzes frame parsing and decoding, treating the input as a connection's receive buffer.
 #![no_main]
 
 #[path = "../../tests/wire/exercise.rs"]

@@ -19,15 +19,15 @@ arguments! {
     BasicConsume<'a> skip(u16) {
         /// The queue; empty for the last one that this channel declared.
         queue: ShortStr<'a>,
-        /// The consumer's tag; empty for one of the server's choice.
+        /// The consumer tag; if empty, the server generates one.
         consumer_tag: ShortStr<'a>,
-        /// Not the connection's own messages.
+        /// Do not deliver messages that this connection published.
         no_local: bool,
         /// Deliveries count as acknowledged.
         no_ack: bool,
-        /// The only consumer of the queue.
+        /// Request to be the queue's only consumer.
         exclusive: bool,
-        /// Send no answer.
+        /// Do not send a reply method.
         no_wait: bool,
         /// The consumer's arguments.
         arguments: Table<'a>,
@@ -39,11 +39,11 @@ arguments! {
         consumer_tag: ShortStr<'a>,
     }
 
-    /// `basic.cancel`; also sent by the server, when a queue goes away.
+    /// `basic.cancel`; also sent by the server, for example when the queue is deleted.
     BasicCancel<'a> {
         /// The consumer's tag.
         consumer_tag: ShortStr<'a>,
-        /// Send no answer.
+        /// Do not send a reply method.
         no_wait: bool,
     }
 
@@ -59,21 +59,22 @@ arguments! {
         exchange: ShortStr<'a>,
         /// The routing key.
         routing_key: ShortStr<'a>,
-        /// Return it if it reaches no queue.
+        /// Return the message if it is routed to no queue.
         mandatory: bool,
-        /// Return it if it reaches no consumer at once; not implemented by RabbitMQ.
+        /// Return the message if it cannot be delivered to a consumer immediately. RabbitMQ does
+        /// not implement this.
         immediate: bool,
     }
 
     /// `basic.return`; content follows.
     BasicReturn<'a> {
-        /// Why, as a number.
+        /// The reply code.
         reply_code: u16,
-        /// Why, as text.
+        /// The reply text.
         reply_text: ShortStr<'a>,
-        /// The exchange it was published to.
+        /// The exchange that the message was published to.
         exchange: ShortStr<'a>,
-        /// Its routing key.
+        /// The message's routing key.
         routing_key: ShortStr<'a>,
     }
 
@@ -83,11 +84,11 @@ arguments! {
         consumer_tag: ShortStr<'a>,
         /// The delivery's number on this channel.
         delivery_tag: u64,
-        /// It may have been delivered before.
+        /// Whether the message may have been delivered before.
         redelivered: bool,
-        /// The exchange it was published to.
+        /// The exchange that the message was published to.
         exchange: ShortStr<'a>,
-        /// Its routing key.
+        /// The message's routing key.
         routing_key: ShortStr<'a>,
     }
 
@@ -103,11 +104,11 @@ arguments! {
     BasicGetOk<'a> {
         /// The delivery's number on this channel.
         delivery_tag: u64,
-        /// It may have been delivered before.
+        /// Whether the message may have been delivered before.
         redelivered: bool,
-        /// The exchange it was published to.
+        /// The exchange that the message was published to.
         exchange: ShortStr<'a>,
-        /// Its routing key.
+        /// The message's routing key.
         routing_key: ShortStr<'a>,
         /// Messages left in the queue.
         message_count: u32,
@@ -115,45 +116,45 @@ arguments! {
 
     /// `basic.ack`; from the server it confirms publishes.
     BasicAck {
-        /// The delivery or the publish.
+        /// The tag of the delivery or the publish.
         delivery_tag: u64,
-        /// And all before it.
+        /// Also acknowledge all earlier tags.
         multiple: bool,
     }
 
     /// `basic.reject`
     BasicReject {
-        /// The delivery.
+        /// The tag of the delivery.
         delivery_tag: u64,
-        /// Back to the queue rather than dropped or dead-lettered.
+        /// Requeue the message instead of dropping or dead-lettering it.
         requeue: bool,
     }
 
     /// `basic.recover-async`
     BasicRecoverAsync {
-        /// Back to the queue rather than to the same consumer.
+        /// Requeue the messages instead of redelivering them to their original consumer.
         requeue: bool,
     }
 
     /// `basic.recover`
     BasicRecover {
-        /// Back to the queue rather than to the same consumer.
+        /// Requeue the messages instead of redelivering them to their original consumer.
         requeue: bool,
     }
 
-    /// `basic.nack` (RabbitMQ); from the server it says that a publish was not taken.
+    /// `basic.nack` (RabbitMQ); from the server it reports that a publish was not accepted.
     BasicNack {
-        /// The delivery or the publish.
+        /// The tag of the delivery or the publish.
         delivery_tag: u64,
-        /// And all before it.
+        /// Also reject all earlier tags.
         multiple: bool,
-        /// Back to the queue rather than dropped or dead-lettered.
+        /// Requeue the messages instead of dropping or dead-lettering them.
         requeue: bool,
     }
 
     /// `confirm.select` (RabbitMQ)
     ConfirmSelect {
-        /// Send no answer.
+        /// Do not send a reply method.
         no_wait: bool,
     }
 }

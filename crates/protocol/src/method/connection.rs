@@ -37,7 +37,7 @@ arguments! {
         challenge: &'a [u8],
     }
 
-    /// `connection.secure-ok`: the answer to a SASL challenge.
+    /// `connection.secure-ok`: the response to a SASL challenge.
     ConnectionSecureOk<'a> {
         /// The response.
         response: &'a [u8],
@@ -71,9 +71,9 @@ arguments! {
 
     /// `connection.close`: either side ends the connection.
     ConnectionClose<'a> {
-        /// Why, as a number.
+        /// The reply code.
         reply_code: u16,
-        /// Why, as text.
+        /// The reply text.
         reply_text: ShortStr<'a>,
         /// Class of the method at fault, or 0.
         class_id: u16,
@@ -81,9 +81,9 @@ arguments! {
         method_id: u16,
     }
 
-    /// `connection.blocked` (RabbitMQ): the server holds publishes back.
+    /// `connection.blocked` (RabbitMQ): the server has stopped accepting publishes.
     ConnectionBlocked<'a> {
-        /// The alarm.
+        /// The reason, which names the alarm.
         reason: ShortStr<'a>,
     }
 
@@ -91,17 +91,17 @@ arguments! {
     ConnectionUpdateSecret<'a> {
         /// The new secret.
         new_secret: &'a [u8],
-        /// For the log.
+        /// The reason for the update, for logging.
         reason: ShortStr<'a>,
     }
 
-    /// `channel.flow`: asks the peer to stop or to go on sending content.
+    /// `channel.flow`: requests that the peer pause or resume sending content.
     ChannelFlow {
-        /// Go on (true) or stop (false).
+        /// Resume (true) or pause (false).
         active: bool,
     }
 
-    /// `channel.flow-ok`: the answer to `channel.flow`.
+    /// `channel.flow-ok`: the reply to `channel.flow`.
     ChannelFlowOk {
         /// The flow state now in force.
         active: bool,
@@ -109,9 +109,9 @@ arguments! {
 
     /// `channel.close`: either side ends the channel.
     ChannelClose<'a> {
-        /// Why, as a number.
+        /// The reply code.
         reply_code: u16,
-        /// Why, as text.
+        /// The reply text.
         reply_text: ShortStr<'a>,
         /// Class of the method at fault, or 0.
         class_id: u16,
@@ -135,9 +135,9 @@ arguments! {
         read: bool,
     }
 
-    /// `access.request-ok`: the answer to `access.request`.
+    /// `access.request-ok`: the reply to `access.request`.
     AccessRequestOk {
-        /// A number that later methods carry and nobody reads.
+        /// An access ticket. Later methods carry it in a reserved field, which is ignored.
         ticket: u16,
     }
 }

@@ -1,4 +1,5 @@
-//! How a method's arguments become bytes: one trait for field types, one for argument lists, one macro that writes both from a struct.
+//! Encoding and decoding of method arguments: a trait for field types, a trait for argument lists,
+//! and a macro that derives the latter from a struct definition.
 
 use crate::error::DecodeError;
 use crate::shortstr::ShortStr;
@@ -85,8 +86,8 @@ impl<'a> Field<'a> for Table<'a> {
     }
 }
 
-/// Declares argument structs with their fields in wire order. `skip(…)` before or after the fields names the types of reserved fields:
-/// read and forgotten, written as zero.
+/// Declares argument structs, with their fields in wire order. `skip(…)` before or after the fields
+/// lists the types of reserved fields, which are ignored when read and written as zero.
 macro_rules! arguments {
     ($(
         $(#[$meta:meta])*
@@ -108,7 +109,7 @@ macro_rules! arguments {
                 ) -> Result<Self, $crate::error::DecodeError> {
                     use $crate::method::fields::Field;
                     $($(<$before as Field>::read(reader, concat!(stringify!($name), ": reserved"))?;)+)?
-                    // Struct fields are evaluated in the order written: the wire's.
+                    // Struct fields are evaluated in source order, which must match the wire order.
                     let arguments = Self {
                         $($field: Field::read(
                             reader,

@@ -1,7 +1,8 @@
-//! Every method of AMQP 0-9-1 and of RabbitMQ's extensions.
+//! All methods of AMQP 0-9-1 and of RabbitMQ's extensions.
 //!
-//! One struct per method that has arguments, in the module of its class; one enum over all. Reserved fields are not represented.
-//! Decoding is strict, as RabbitMQ's is: all fields, and nothing after them.
+//! Each method with arguments has a struct in the module of its class, and [`Method`] is the enum
+//! of all methods. Reserved fields are not represented. As in RabbitMQ, decoding is strict: every
+//! field must be present, and trailing bytes are an error.
 
 mod basic;
 mod connection;
@@ -19,7 +20,7 @@ use crate::frame::{FRAME_END, FrameKind, put_frame_head};
 use crate::shortstr::ShortStr;
 use crate::wire::{Reader, Writer, length_u32};
 
-/// Writes the enum and everything that goes over all methods from one list.
+/// Generates the `Method` enum and all code that matches on every method, from one list.
 macro_rules! methods {
     (
         arguments {
@@ -183,12 +184,14 @@ const BASIC_PUBLISH: u16 = 40;
 const BASIC_ACK: u16 = 80;
 
 impl<'a> Method<'a> {
-    /// Reads a method frame's payload.
+    /// Decodes a method frame's payload.
     ///
-    /// The two methods that make up nearly all traffic are tried first and are decoded inline in the caller.
+    /// basic.publish and basic.ack make up nearly all traffic, so they are tried first and their
+    /// decoders are inlined into the caller.
     ///
     /// # Errors
-    /// See [`DecodeError`]; its [`reply_code`](DecodeError::reply_code) closes the connection.
+    /// See [`DecodeError`]. The caller should close the connection with its
+    /// [`reply_code`](DecodeError::reply_code).
     #[inline]
     pub fn decode(payload: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(payload);

@@ -11,15 +11,15 @@ arguments! {
         exchange: ShortStr<'a>,
         /// The exchange's type (`type` on the wire).
         kind: ShortStr<'a>,
-        /// Only ask whether it exists.
+        /// Only check that the exchange exists.
         passive: bool,
         /// Survives a restart.
         durable: bool,
-        /// Goes with its last binding (RabbitMQ; reserved in 0-9-1).
+        /// Delete the exchange when its last binding is removed (RabbitMQ; reserved in 0-9-1).
         auto_delete: bool,
-        /// Takes messages from exchanges only (RabbitMQ; reserved in 0-9-1).
+        /// Accept messages only from other exchanges (RabbitMQ; reserved in 0-9-1).
         internal: bool,
-        /// Send no answer.
+        /// Do not send a reply method.
         no_wait: bool,
         /// Arguments of the exchange's type.
         arguments: Table<'a>,
@@ -29,9 +29,9 @@ arguments! {
     ExchangeDelete<'a> skip(u16) {
         /// The exchange's name.
         exchange: ShortStr<'a>,
-        /// Only if nothing is bound to it.
+        /// Delete the exchange only if it has no bindings.
         if_unused: bool,
-        /// Send no answer.
+        /// Do not send a reply method.
         no_wait: bool,
     }
 
@@ -43,7 +43,7 @@ arguments! {
         source: ShortStr<'a>,
         /// The binding key.
         routing_key: ShortStr<'a>,
-        /// Send no answer.
+        /// Do not send a reply method.
         no_wait: bool,
         /// The binding's arguments.
         arguments: Table<'a>,
@@ -57,7 +57,7 @@ arguments! {
         source: ShortStr<'a>,
         /// The binding key.
         routing_key: ShortStr<'a>,
-        /// Send no answer.
+        /// Do not send a reply method.
         no_wait: bool,
         /// The binding's arguments.
         arguments: Table<'a>,
@@ -65,17 +65,17 @@ arguments! {
 
     /// `queue.declare`
     QueueDeclare<'a> skip(u16) {
-        /// The queue's name; empty for a name of the server's choice.
+        /// The queue's name; if empty, the server generates one.
         queue: ShortStr<'a>,
-        /// Only ask whether it exists.
+        /// Only check that the queue exists.
         passive: bool,
         /// Survives a restart.
         durable: bool,
-        /// Belongs to this connection.
+        /// Restrict the queue to this connection.
         exclusive: bool,
-        /// Goes with its last consumer.
+        /// Delete the queue when its last consumer is cancelled.
         auto_delete: bool,
-        /// Send no answer.
+        /// Do not send a reply method.
         no_wait: bool,
         /// The queue's arguments (`x-…`).
         arguments: Table<'a>,
@@ -99,7 +99,7 @@ arguments! {
         exchange: ShortStr<'a>,
         /// The binding key.
         routing_key: ShortStr<'a>,
-        /// Send no answer.
+        /// Do not send a reply method.
         no_wait: bool,
         /// The binding's arguments.
         arguments: Table<'a>,
@@ -121,7 +121,7 @@ arguments! {
     QueuePurge<'a> skip(u16) {
         /// The queue; empty for the last one that this channel declared.
         queue: ShortStr<'a>,
-        /// Send no answer.
+        /// Do not send a reply method.
         no_wait: bool,
     }
 
@@ -135,11 +135,11 @@ arguments! {
     QueueDelete<'a> skip(u16) {
         /// The queue; empty for the last one that this channel declared.
         queue: ShortStr<'a>,
-        /// Only if it has no consumers.
+        /// Delete the queue only if it has no consumers.
         if_unused: bool,
-        /// Only if it has no messages.
+        /// Delete the queue only if it has no messages.
         if_empty: bool,
-        /// Send no answer.
+        /// Do not send a reply method.
         no_wait: bool,
     }
 

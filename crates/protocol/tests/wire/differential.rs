@@ -1,7 +1,9 @@
-//! Beside an independent codec: what we write it must read as the same fields, and the reverse, for every method, table and property.
+//! Differential tests against the independent `amq-protocol` codec. For every method, table and
+//! property, each codec must decode the other's output to identical fields.
 //!
-//! The other codec keeps tables as sorted maps of text keys, knows no `L`, and writes 0 or 1 where it drops a field
-//! (`prefetch-size`, `ticket`), so the samples stay within that.
+//! That codec stores tables as sorted maps with text keys, does not support type `L`, and writes 0
+//! or 1 for the fields that it omits (`prefetch-size`, `ticket`). The samples stay within those
+//! limits.
 
 #![allow(
     clippy::wildcard_enum_match_arm,
@@ -63,7 +65,7 @@ fn their_value(value: Value<'_>) -> AMQPValue {
     }
 }
 
-/// The same method in the other codec's types, field by field.
+/// Converts a method field by field to the other codec's types.
 fn their_method(method: &Method<'_>) -> AMQPClass {
     match *method {
         Method::ConnectionStart(_)
@@ -392,7 +394,7 @@ fn parse(bytes: &[u8]) -> AMQPFrame {
     frame
 }
 
-/// Values that both codecs can hold.
+/// Generates values that both codecs can represent.
 fn common_value() -> BoxedStrategy<OwnedValue> {
     let leaf = prop_oneof![
         any::<bool>().prop_map(OwnedValue::Bool),

@@ -1,8 +1,10 @@
-//! Does with arbitrary bytes all that a server would do, and asserts what must hold of whatever is accepted.
+//! Runs arbitrary bytes through every decoder that a server uses, and asserts invariants on the
+//! accepted input. Shared by the tests and the fuzz targets.
 
 use warren_protocol::*;
 
-/// A receive buffer: frames until there is no more, each looked at according to its kind. Returns how many were accepted.
+/// Parses a receive buffer and exercises each frame according to its kind. Returns the number of
+/// frames accepted.
 pub fn stream(mut buf: &[u8], limit: u32) -> usize {
     let mut frames = 0;
     while let Ok(Some(frame)) = parse_frame(buf, limit) {
@@ -21,7 +23,7 @@ pub fn stream(mut buf: &[u8], limit: u32) -> usize {
     frames
 }
 
-/// A method payload. An accepted payload encodes to something that decodes to the same.
+/// Exercises a method payload. An accepted method must survive a round trip.
 pub fn method(payload: &[u8]) {
     let id = method_id(payload);
     match Method::decode(payload) {
@@ -47,7 +49,7 @@ pub fn header(payload: &[u8]) {
     }
 }
 
-/// A property list. The cheap look agrees with the full one.
+/// Exercises a property list. The partial decoders must agree with the full parser.
 pub fn properties(raw: &[u8]) {
     let cheap = delivery_mode(raw);
     match Properties::parse(raw) {
@@ -67,7 +69,7 @@ pub fn properties(raw: &[u8]) {
     }
 }
 
-/// A table's entries. An accepted table can be walked to the last byte.
+/// Exercises a table's entries. An accepted table must be iterable to its last byte.
 pub fn table(entries: &[u8]) {
     let Ok(table) = Table::parse(entries) else {
         return;
@@ -87,7 +89,7 @@ pub fn table(entries: &[u8]) {
     assert!(Table::parse(&owned).is_ok());
 }
 
-/// Rebuilding keeps every byte, but that a boolean of 2 to 255 becomes 1.
+/// Asserts that rebuilding preserved every byte, except that booleans from 2 to 255 become 1.
 fn assert_equal_except_booleans(original: &[u8], rebuilt: &[u8]) {
     assert_eq!(original.len(), rebuilt.len());
     for (before, after) in original.iter().zip(rebuilt) {

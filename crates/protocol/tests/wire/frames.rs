@@ -1,4 +1,4 @@
-//! Frames and contents, byte by byte.
+//! Byte-exact tests for frames and content.
 
 use proptest::prelude::*;
 use warren_protocol::*;

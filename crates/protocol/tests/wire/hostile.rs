@@ -1,6 +1,8 @@
-//! Mutated traffic: no input may panic, and what is accepted must hold together.
+//! Mutation tests: no input may cause a panic, and accepted input must satisfy the invariants in
+//! `exercise`.
 //!
-//! Deterministic: one seed, a fixed number of rounds. The fuzz targets beside the crate run the same checks without end.
+//! The tests are deterministic, with one seed and a fixed number of rounds. The crate's fuzz
+//! targets run these checks indefinitely.
 
 use warren_protocol::*;
 
@@ -29,7 +31,7 @@ impl Random {
 
     #[expect(clippy::cast_possible_truncation, reason = "one byte is wanted")]
     fn byte(&mut self) -> u8 {
-        // Lengths, type octets and edges are worth more than other bytes.
+        // Favour lengths, type octets and boundary values, which reach more code than other bytes.
         const HOT: &[u8] = b"\0\x01\x7f\x80\xfe\xfftbBsuIilLfdDSATFVx\xce";
         match self.below(3) {
             0 => self.next() as u8,
@@ -99,7 +101,7 @@ fn mutate(bytes: &mut Vec<u8>, random: &mut Random) {
     }
 }
 
-/// Makes the first frame's size and end fit again, so that mutations reach the decoders behind it.
+/// Repairs the first frame's size and end octet, so that mutations reach the payload decoders.
 fn repair_framing(bytes: &mut [u8]) {
     if let Some(size) = bytes.len().checked_sub(FRAME_OVERHEAD) {
         bytes[3..7].copy_from_slice(&u32::try_from(size).unwrap().to_be_bytes());
@@ -127,7 +129,7 @@ fn mutated_frames_never_panic() {
         exercise::properties(&bytes[at..]);
         exercise::table(&bytes[at..]);
     }
-    // If nearly all were refused at the first byte, nothing was tested.
+    // If almost all input were refused at the first byte, the test would cover nothing.
     assert!(
         accepted > ROUNDS / 2,
         "only {accepted} frames were accepted"

@@ -1,4 +1,5 @@
-//! The wire format from outside: bytes written by hand, round trips, an independent codec beside ours, and hostile input.
+//! Tests of the wire format through the public API: literal bytes, round trips, comparison with an
+//! independent codec, and malformed input.
 
 #![allow(clippy::unwrap_used)]
 

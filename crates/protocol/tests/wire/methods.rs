@@ -1,11 +1,11 @@
-//! Methods: hand-written bytes, round trips of every one, truncation of every one.
+//! Tests for methods: literal bytes, and round trips and truncation of every method.
 
 use proptest::prelude::*;
 use warren_protocol::*;
 
 use crate::samples::{Parts, encoded, every_method, parts};
 
-/// Decodes, compares, and encodes back to the same bytes.
+/// Asserts that `bytes` decodes to `method` and that `method` encodes to `bytes`.
 fn assert_encoding(bytes: &[u8], method: Method<'_>) {
     assert_eq!(Method::decode(bytes), Ok(method));
     assert_eq!(encoded(&method), bytes);
@@ -99,7 +99,7 @@ fn decode_errors_name_field_and_reply_code() {
     let short = Method::decode(b"\x00\x3c\x00\x28\0\0\x05abc").unwrap_err();
     assert_eq!(
         short.to_string(),
-        "cannot decode BasicPublish: exchange: the payload ends inside it"
+        "failed to decode BasicPublish: exchange: payload is truncated"
     );
     let tag = Method::decode(b"\x00\x32\x00\x0a\0\0\x01q\x00\0\0\0\x04\x01k?\x01").unwrap_err();
     assert_eq!(tag, DecodeError::UnknownFieldType { tag: b'?' });
@@ -120,7 +120,7 @@ fn names_and_ids_are_one_to_one() {
         assert_eq!(method_name(class, id), Some(method.name()));
         assert_eq!(method_id(&encoded(method)), Some((class, id)));
     }
-    // Every id that decodes at all is among the samples.
+    // The samples must cover every known method id.
     for class in 0..=100 {
         for id in 0..=200 {
             let known = method_name(class, id).is_some();

@@ -1,4 +1,5 @@
-//! Basic properties: all, none, each alone, and flag words that say more than this dialect knows.
+//! Tests for basic properties: all, none, each one alone, and flags that announce unknown
+//! properties.
 
 use proptest::prelude::*;
 use warren_protocol::*;
@@ -6,7 +7,7 @@ use warren_protocol::*;
 use crate::exercise;
 use crate::samples::{owned_table, parts};
 
-/// All fourteen, each value different, written by hand.
+/// A property list with all fourteen properties, each with a distinct value.
 const ALL: &[u8] = b"\xff\xfc\
     \x02ct\x02ce\0\0\0\x03\x01kV\x02\x09\x02ci\x02rt\x0560000\x02mi\0\0\0\0\0\0\0\x07\x02ty\x02us\x02ap\x02cl";
 
@@ -82,7 +83,10 @@ fn each_property_sets_only_its_flag() {
         }
         assert_eq!(delivery_mode(&raw).is_some(), bit == 0x1000);
         raw.push(0);
-        assert!(validate_properties(&raw).is_err(), "a byte too many");
+        assert!(
+            validate_properties(&raw).is_err(),
+            "a trailing byte is refused"
+        );
     }
 }
 
@@ -108,7 +112,7 @@ fn extra_flags_words_and_unknown_properties_are_skipped() {
     );
     assert!(
         Properties::parse(&[0xff; 100]).is_err(),
-        "flag words without end"
+        "the flags words never end"
     );
     let spare_bit = b"\x10\x02\x02\x07";
     assert_eq!(Properties::parse(spare_bit).unwrap().delivery_mode, Some(2));

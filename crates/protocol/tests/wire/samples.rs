@@ -1,11 +1,11 @@
-//! Raw material: one set of parts makes one of every method.
+//! Test samples: builds one instance of every method from a set of field values.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 use warren_protocol::*;
 
-/// The parts that methods are made of. Each part is used in several fields, in a different order
-/// per method, so that swapped fields show.
+/// The field values from which sample methods are built. Each value is used in several fields, in a
+/// different order per method, so that swapped fields are detected.
 #[derive(Clone, Debug)]
 pub struct Parts {
     pub shorts: [Vec<u8>; 3],
@@ -16,7 +16,7 @@ pub struct Parts {
 }
 
 impl Parts {
-    /// Parts whose every byte is told apart from its neighbours.
+    /// Returns fixed values that are all distinguishable from each other.
     pub fn fixed() -> Self {
         let mut inner = OwnedTable::new();
         inner.put("flag", true).put("n", -1i32);
@@ -73,7 +73,7 @@ pub fn owned_value(
     .boxed()
 }
 
-/// Any table: keys of any bytes, duplicates included.
+/// Generates arbitrary tables, including non-UTF-8 and duplicate keys.
 pub fn owned_table() -> BoxedStrategy<OwnedTable> {
     let keys = vec(any::<u8>(), 0..12);
     vec((keys.clone(), owned_value(keys)), 0..6)
@@ -100,7 +100,7 @@ pub fn parts() -> impl Strategy<Value = Parts> {
         })
 }
 
-/// One of every method there is.
+/// Returns one instance of every method.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "any number will do in a narrower field"

@@ -1,4 +1,4 @@
-//! Field tables: every type of the dialect, byte-exact, and the bounds on nesting.
+//! Tests for field tables: the exact encoding of every type, and the nesting limit.
 
 use proptest::prelude::*;
 use warren_protocol::*;
@@ -6,7 +6,7 @@ use warren_protocol::*;
 use crate::exercise;
 use crate::samples::{encoded, owned_table};
 
-/// Every type with its extremes: type octet, value bytes, what it reads as.
+/// Returns every type with its boundary values, as pairs of encoded bytes and decoded value.
 fn every_type() -> Vec<(&'static [u8], Value<'static>)> {
     vec![
         (b"t\0", Value::Bool(false)),
@@ -46,7 +46,8 @@ fn every_type() -> Vec<(&'static [u8], Value<'static>)> {
     ]
 }
 
-/// A table with all of them, with keys that repeat and differ in case only, nested five deep at the end.
+/// Returns a table with every type, with duplicate keys and keys that differ only in case. Its last
+/// entry is nested five deep.
 fn full_table() -> Vec<u8> {
     let mut table = Vec::new();
     for (index, (bytes, _)) in every_type().iter().enumerate() {
@@ -68,7 +69,7 @@ fn full_table() -> Vec<u8> {
         outer.extend_from_slice(&u32::try_from(nested.len()).unwrap().to_be_bytes());
         outer.extend_from_slice(&nested);
         if level % 2 == 0 {
-            // The array's next container is a table: give it a key.
+            // The array will be wrapped in a table, so it needs a key.
             outer.splice(0..0, b"\x02in".iter().copied());
         }
         nested = outer;
@@ -225,7 +226,7 @@ fn nesting_is_bounded() {
 fn nested_length_cannot_exceed_container() {
     // The inner table claims one byte more than the outer one has.
     assert!(Table::parse(b"\x01kF\0\0\0\x03\x01at\x01").is_err());
-    // The inner one ends inside its value, though the outer one has the bytes.
+    // The inner table ends in the middle of its value, although the outer table has enough bytes.
     assert!(Table::parse(b"\x01kF\0\0\0\x03\x01at\x01\x01bV").is_err());
     assert!(Table::parse(b"\x01kS\xff\xff\xff\xffabc").is_err());
     assert!(Table::parse(b"\x01kA\xff\xff\xff\xff").is_err());

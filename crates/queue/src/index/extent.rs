@@ -1,60 +1,65 @@
-//! An extent: messages of one queue with neighbouring positions that lie in one place.
+//! Extents, the building blocks of a queue's index. An extent covers consecutive positions whose
+//! records are all in one log entry, or all in the state store, and tracks which are still live.
 
 use smallvec::SmallVec;
 use std::ops::Range;
 
-/// Positions that an extent in the state store may span, as neighbouring ones are made one. Some more for one that came in one entry.
+/// Maximum positions that merging may put into one stored extent. An extent that came from a single
+/// entry may be larger.
 const STORED_MAX: u64 = 4096;
 
-/// Where an extent's messages lie.
+/// Where the records of an extent are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExtentLocation {
-    /// In an entry of the log.
+    /// In an entry of the shard's log.
     Entry {
-        /// Index of the entry.
+        /// The entry's log index.
         index: u64,
-        /// Where the item of the extent's first message starts in it, see [`crate::entry`].
+        /// Offset in the entry of the first message's item; see [`crate::entry`].
         items_at: u32,
-        /// Where their block starts.
+        /// Offset in the entry of the record block.
         block_at: u32,
     },
-    /// In the state store, under their positions.
+    /// In the state store, keyed by position.
     Stored,
 }
 
-/// A run of messages with neighbouring positions.
+/// A run of messages with consecutive positions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Extent {
-    /// Position of the first.
+    /// The position of the first message.
     pub first: u64,
-    /// How many there were at the beginning.
+    /// The number of positions, including removed messages.
     pub count: u32,
-    /// Where they lie.
+    /// Where the records are stored.
     pub location: ExtentLocation,
-    /// The facts that a leader needs of them without reading them.
+    /// Metadata that the leader needs without reading the records.
     pub summary: ExtentSummary,
-    /// Record bytes of all of them.
+    /// Record bytes of the live messages.
     pub(super) bytes: u64,
     pub(super) live: u32,
-    /// How many at the beginning are gone.
+    /// The number of leading messages that have been removed.
     pub(super) prefix: u32,
-    /// Which of the others are gone; empty if none.
+    /// Bitmap of the other removed messages; empty if there are none.
     pub(super) removed: Vec<u64>,
 }
 
-/// Facts about an extent's messages that are known without their records. None, before level 3.
+/// Metadata of an extent's messages that is available without reading their records. It is empty
+/// for messages that arrived before feature level 3.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ExtentSummary {
-    /// When the first one arrived. In an entry all did then; in the store each has its own time.
+    /// Arrival time of the first message. All messages of a log entry share it; in the state store
+    /// each message carries its own.
     pub arrived_ms: u64,
-    /// Body bytes of all that there were at the beginning.
+    /// Total body bytes, including removed messages.
     pub body_bytes: u64,
-    /// Their property `priority`. The last one listed stands for all behind it.
+    /// The `priority` property of each message. The last element also applies to all later
+    /// messages.
     pub(super) priorities: SmallVec<[Option<u8>; 4]>,
 }
 
 impl ExtentSummary {
-    /// Messages that arrive at this time.
+    /// Creates a summary for messages that arrive at `arrived_ms`.
     pub fn at(arrived_ms: u64) -> Self {
         Self {
             arrived_ms,
@@ -62,14 +67,14 @@ impl ExtentSummary {
         }
     }
 
-    /// The priority of the `n`th message.
+    /// Returns the priority of the `n`th message.
     #[inline]
     pub fn priority(&self, n: u32) -> Option<u8> {
         let listed = self.priorities.get(n as usize);
         *listed.or(self.priorities.last())?
     }
 
-    /// The `n`th message, which is behind all that were noted, has this priority.
+    /// Records the priority of the `n`th message. Calls must be in increasing order of `n`.
     #[inline]
     pub fn record_priority(&mut self, n: u32, priority: Option<u8>) {
         let before = self.priority(n);
@@ -94,7 +99,7 @@ impl Extent {
         }
     }
 
-    /// Calls `each` with the positions that are still there and their priority, in order.
+    /// Calls `each` with every run of live positions and its priority, in order.
     pub fn for_each_run(&self, mut each: impl FnMut(Range<u64>, Option<u8>)) {
         if self.removed.is_empty() && self.summary.priorities.len() <= 1 {
             return each(self.span(), self.summary.priority(0));
@@ -105,8 +110,8 @@ impl Extent {
         }
     }
 
-    /// Body bytes of so many of its messages, by their average; record bytes where only those are
-    /// known.
+    /// Estimates the body bytes of `messages` messages from the extent's average. Falls back to
+    /// record bytes if body sizes are unknown.
     pub fn body_bytes_of(&self, messages: u64) -> u64 {
         match self.summary.arrived_ms {
             0 => self.record_bytes_of(messages),
@@ -114,27 +119,27 @@ impl Extent {
         }
     }
 
-    /// Record bytes of so many of its messages, by their average.
+    /// Estimates the record bytes of `messages` messages from the extent's average.
     pub(crate) fn record_bytes_of(&self, messages: u64) -> u64 {
         self.bytes * messages / u64::from(self.live.max(1))
     }
 
-    /// Position behind the last.
+    /// Returns the position after the last message.
     pub fn end(&self) -> u64 {
         self.first + u64::from(self.count)
     }
 
-    /// Its positions, from the first message that is still there on.
+    /// Returns the positions from the first live message to the end.
     pub fn span(&self) -> Range<u64> {
         self.first + u64::from(self.prefix)..self.end()
     }
 
-    /// Messages that are still there.
+    /// Returns the number of live messages.
     pub fn live(&self) -> u32 {
         self.live
     }
 
-    /// Whether the `n`th message is still there.
+    /// Whether the `n`th message is live.
     #[inline]
     pub fn is_live(&self, n: u32) -> bool {
         n < self.count
@@ -145,7 +150,8 @@ impl Extent {
                 .is_none_or(|word| word >> (n % 64) & 1 == 0)
     }
 
-    /// Whether the next extent can become a part of this one: in the store, each message lies under its own position.
+    /// Whether `next` can be merged into this extent. Only stored extents can merge, because the
+    /// store keys each message by its position.
     pub(super) fn can_merge(&self, next: &Extent) -> bool {
         let stored =
             self.location == ExtentLocation::Stored && next.location == ExtentLocation::Stored;
@@ -153,14 +159,14 @@ impl Extent {
         stored && alike && next.end() - self.first <= STORED_MAX
     }
 
-    /// Takes in the next extent. Positions between the two are gone.
+    /// Merges `next` into this extent. Positions between the two count as removed.
     pub(super) fn append(&mut self, next: &Extent) {
         let at = (next.first - self.first) as u32;
         let before = self.count;
         self.count = at + next.count;
         self.live += next.live;
         self.bytes += next.bytes;
-        // The gap counts with messages like the next ones, so that the average holds.
+        // Count the gap as messages of `next`'s average size, to preserve the average.
         self.summary.body_bytes +=
             next.summary.body_bytes * u64::from(self.count - before) / u64::from(next.count);
         for n in 0..next.summary.priorities.len().max(1) as u32 {
@@ -178,7 +184,7 @@ impl Extent {
         }
     }
 
-    /// Removes messages `from..until`; returns how many were there.
+    /// Removes the messages at offsets `from..until` and returns how many were live.
     pub(super) fn remove(&mut self, from: u32, until: u32) -> u32 {
         let before = self.live;
         if from <= self.prefix {
@@ -197,7 +203,7 @@ impl Extent {
                 }
             }
         }
-        // Messages gone right behind the prefix belong to it.
+        // Extend the prefix over removed messages that directly follow it.
         while !self.removed.is_empty() && self.prefix < self.count && !self.is_live(self.prefix) {
             self.prefix += 1;
         }

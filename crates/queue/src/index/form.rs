@@ -1,18 +1,20 @@
-//! The stored form of an index. Numbers are little endian.
+//! The stored format of a queue's index, used in checkpoints and snapshots. Integers are little
+//! endian, and field sizes in bytes are given in parentheses.
 //!
 //! ```text
-//! version 1   1 next (8) delivered (8) marks (4) { position (8) returns (4) }* extent*
-//! version 2   2 next (8) delivered (8) marks (4) { position (8) mark (18) }*
-//!               expiring (8) paused (1) has active (1) [consumer (28)] { extent traits }*
-//! version 3   3 unused (8), then as version 2 from `next` on; only while `unused` is not 0
-//! version 4   4, then as version 3 with pages (see `marks/form.rs`) for the marks and their number;
-//!               from level 5 on, while there are marks
+//! version 1   1 next (8) delivered (8) states (4) { position (8) returns (4) }* extent*
+//! version 2   2 next (8) delivered (8) states (4) { position (8) delivery state (18) }*
+//!               expiring (8) paused (1) has active (1) [consumer (28)] { extent summary }*
+//! version 3   3 unused (8), then as version 2 from `next` on; used only if `unused` is not 0
+//! version 4   4, then as version 3, with the state count and list replaced by the pages of a
+//!               `DeliveryStateMap`; used from feature level 5 if there are delivery states
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
-//!               has gaps (1) [bits of those that are gone]
-//! traits      arrived (8) body bytes (8) priorities (4) { is set (1) priority (1) }*
+//!               has gaps (1) [bitmap of removed messages]
+//! summary     arrived (8) body bytes (8) priorities (4) { is set (1) priority (1) }*
 //! ```
-//! An index stays at version 1 until an entry of level 3 has changed it: so long, a node of an
-//! earlier release may be sent it, or be started on it.
+//!
+//! An index stays at version 1 until an operation of feature level 3 changes it. Until then, a node
+//! of an earlier release may receive it or be started on it.
 
 use super::{Extent, ExtentLocation, ExtentSummary, QueueIndex};
 use crate::codec::{ByteReader, put_consumer, put_u32, put_u64};
@@ -20,11 +22,11 @@ use crate::mark::DeliveryState;
 use crate::marks::DeliveryStateMap;
 use warren_model::FeatureLevel;
 
-/// The entry of an extent that lies in the state store. No entry has this index.
+/// The entry index that denotes an extent in the state store. No real entry has this index.
 const STORED: u64 = u64::MAX;
 
 impl QueueIndex {
-    /// The index as bytes, to be stored in a cluster of this level.
+    /// Encodes the index in a format that a cluster at `level` can read.
     pub fn encode(&self, level: FeatureLevel) -> Vec<u8> {
         let is_paged = level >= FeatureLevel::PAGED_DELIVERY_STATES
             && self.needs_v2
@@ -57,7 +59,7 @@ impl QueueIndex {
         out
     }
 
-    /// Reads back what [`Index::encode`] made. None if it is damaged.
+    /// Decodes the output of [`QueueIndex::encode`]. Returns `None` if it is corrupt.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut read = ByteReader(bytes);
         let [version] = read.take()?;

@@ -1,12 +1,15 @@
-//! One replicated queue's messages by position: where each lies in the shard's log, and which are still there. No contents.
+//! The index of one replicated queue: which positions are live, and where their records are stored.
+//! It holds no message contents. Every replica updates it as log entries are applied.
 //!
-//! Every replica keeps it. Neighbouring messages that came in one entry are one extent, and so are
-//! some thousands in the state store, so that cost and memory follow entries while messages are in
-//! the log, which is bounded, and hardly anything behind it.
-//! Invariants: extents are in order and do not overlap; the first one has a message left; positions
-//! grow by one with each arrival and are never used again.
-//! Cost: O(1) amortised for an arrival's run and for settling in order, O(log extents) for settling
-//! anywhere.
+//! Consecutive messages from one entry form one *extent*. Once they have moved to the state store,
+//! a few thousand messages share an extent. Memory use is therefore proportional to the number of
+//! entries in the log, which is bounded, and is negligible for stored messages.
+//!
+//! Invariants: extents are sorted and do not overlap; the first extent has a live message;
+//! positions increase by one per message and are never reused.
+//!
+//! Cost: amortised O(1) to append a run or to remove messages in order, and O(log extents) to
+//! remove them anywhere else.
 
 mod extent;
 mod form;
@@ -18,16 +21,17 @@ use crate::marks::DeliveryStateMap;
 use std::collections::VecDeque;
 use warren_model::ConsumerId;
 
-/// Positions of a queue start here: 0 is no position.
+/// The first position of a queue. Position 0 is never used.
 pub(crate) const FIRST_POSITION: u64 = 1;
-/// The position that says of a queue that all of it, now and later, may have been delivered.
+/// The `delivered_to` value of a queue that has had a consumer: any current or future message may
+/// have been delivered.
 pub const USED_BY_CONSUMERS: u64 = u64::MAX;
-/// The same of a queue that has had gets, and no consumer.
+/// Like [`USED_BY_CONSUMERS`], for a queue that has served only `basic.get`.
 pub const USED_BY_GETS: u64 = u64::MAX - 1;
-/// Extents that may be dead in the middle before they are cleared away.
+/// The number of empty extents tolerated in the middle of the index before it may be compacted.
 const EMPTY_EXTENTS_MAX: usize = 64;
 
-/// A queue's index.
+/// The replicated index of one queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QueueIndex {
     extents: VecDeque<Extent>,
@@ -41,9 +45,10 @@ pub struct QueueIndex {
     paused: bool,
     active: Option<ConsumerId>,
     unused_ms: u64,
-    /// An entry of level 3 has changed it.
+    /// Whether an operation from feature level 3 or later has changed the index, so that it needs
+    /// format version 2 or later.
     needs_v2: bool,
-    /// Changed since this was last taken by [`Index::take_dirty`].
+    /// Whether the index has changed since the last call to [`QueueIndex::take_dirty`].
     dirty: bool,
 }
 
@@ -68,47 +73,50 @@ impl Default for QueueIndex {
 }
 
 impl QueueIndex {
-    /// Messages that are there, whoever holds them.
+    /// Returns the number of live messages, including unacked ones.
     pub fn live(&self) -> u64 {
         self.live
     }
 
-    /// Their record bytes; approximately, while an extent is partly gone.
+    /// Returns the record bytes of the live messages. This is an estimate while an extent is partly
+    /// removed.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The position that the next message will get.
+    /// Returns the position that the next message will get.
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// Position of the first message that may be there.
+    /// Returns the lowest position that may be live.
     pub fn first(&self) -> u64 {
         self.extents.front().map_or(self.next, |e| e.span().start)
     }
 
-    /// Messages before this position may have been delivered before; [`USED_BY_CONSUMERS`] and [`USED_BY_GETS`]: any.
+    /// Returns the position before which messages may have been delivered. [`USED_BY_CONSUMERS`]
+    /// and [`USED_BY_GETS`] cover all messages.
     pub fn delivered_to(&self) -> u64 {
         self.delivered_to
     }
 
-    /// Whether its leader may deliver without saying so first: the log says that messages may have been delivered.
+    /// Whether the log already records that any message may have been delivered, so that the leader
+    /// can deliver without writing an entry first.
     pub fn is_in_use(&self) -> bool {
         self.delivered_to >= USED_BY_GETS
     }
 
-    /// How often the message at `position` was put back.
+    /// Returns how often the message at `position` was requeued.
     pub fn returns(&self, position: u64) -> u32 {
         self.states.get(position).map_or(0, |state| state.returns)
     }
 
-    /// The marks of messages that have one, by position.
+    /// Returns the delivery states of the messages that have one.
     pub fn states(&self) -> &DeliveryStateMap {
         &self.states
     }
 
-    /// Messages from this position on have no expiration of their own.
+    /// Returns the position from which no message has a per-message TTL.
     pub fn expiring_to(&self) -> u64 {
         self.expiring_to
     }
@@ -118,27 +126,27 @@ impl QueueIndex {
         self.paused
     }
 
-    /// The single active consumer that was chosen last.
+    /// Returns the most recently elected single active consumer.
     pub fn active(&self) -> Option<ConsumerId> {
         self.active
     }
 
-    /// For how long leaders have seen the queue unused, at least.
+    /// Returns a lower bound of the time for which the queue has been unused.
     pub fn unused_ms(&self) -> u64 {
         self.unused_ms
     }
 
-    /// Oldest entry of the log that a message lies in.
+    /// Returns the index of the oldest log entry that holds a live message.
     pub fn oldest_entry(&self) -> Option<u64> {
         self.in_log(u64::MAX).next().map(|(entry, _)| entry)
     }
 
-    /// Whether it has changed since this was last asked.
+    /// Returns whether the index has changed since the last call.
     pub fn take_dirty(&mut self) -> bool {
         std::mem::take(&mut self.dirty)
     }
 
-    /// A run of messages arrives; returns the first one's position.
+    /// Appends a run of messages and returns the position of the first.
     #[inline]
     pub fn append(&mut self, count: u32, bytes: u64, location: ExtentLocation) -> u64 {
         let first = self.next;
@@ -151,7 +159,8 @@ impl QueueIndex {
         first
     }
 
-    /// Describes the run that has just arrived. `expiring`: one of it has an expiration.
+    /// Sets the summary of the run that was just appended. `expiring` is true if any of its
+    /// messages has a per-message TTL.
     pub fn summarize_last_run(&mut self, summary: ExtentSummary, expiring: bool) {
         self.needs_v2 = true;
         if expiring {
@@ -162,7 +171,7 @@ impl QueueIndex {
         }
     }
 
-    /// Removes the messages of `position..position + count` that are there, and counts them.
+    /// Removes the live messages in `position..position + count` and returns their number.
     pub fn remove(&mut self, position: u64, count: u32) -> u32 {
         let end = position.saturating_add(u64::from(count));
         let mut at = self.extents.partition_point(|e| e.end() <= position);
@@ -175,7 +184,8 @@ impl QueueIndex {
             let live = extent.live;
             let removed_here = extent.remove(from, until);
             if removed_here > 0 {
-                // Shares of what is left, so that nothing is left with the last message.
+                // Subtract a share of the remaining bytes, so that the last message takes the count
+                // to zero.
                 let share = extent.bytes * u64::from(removed_here) / u64::from(live);
                 extent.bytes -= share;
                 self.bytes -= share;
@@ -204,7 +214,7 @@ impl QueueIndex {
         }
     }
 
-    /// A message was put back. One that is not there is passed over.
+    /// Records that a message was requeued. Does nothing if the message is not live.
     pub fn record_requeue(&mut self, position: u64) {
         if self.find(position).is_some() {
             let mut state = self.states.get(position).unwrap_or_default();
@@ -214,7 +224,7 @@ impl QueueIndex {
         }
     }
 
-    /// Gives the messages of `position..position + count` that are there this mark.
+    /// Sets the delivery state of the live messages in `position..position + count`.
     pub fn set_state(&mut self, position: u64, count: u32, state: DeliveryState) {
         (self.dirty, self.needs_v2) = (true, true);
         let end = position.saturating_add(u64::from(count)).min(self.next);
@@ -225,28 +235,28 @@ impl QueueIndex {
         }
     }
 
-    /// An operator pauses the queue, or lets it go on.
+    /// Records that an operator paused or resumed the queue.
     pub fn set_paused(&mut self, paused: bool) {
         (self.dirty, self.needs_v2, self.paused) = (true, true, paused);
     }
 
-    /// The queue has another single active consumer.
+    /// Records the new single active consumer.
     pub fn set_active(&mut self, consumer: ConsumerId) {
         (self.dirty, self.needs_v2, self.active) = (true, true, Some(consumer));
     }
 
-    /// The queue has been unused for so long.
+    /// Records how long the queue has been unused.
     pub fn set_unused_ms(&mut self, unused_ms: u64) {
         (self.dirty, self.needs_v2, self.unused_ms) = (true, true, unused_ms);
     }
 
-    /// Messages before `position` may have been delivered.
+    /// Records that messages before `position` may have been delivered.
     pub fn set_delivered_to(&mut self, position: u64) {
         self.dirty |= self.delivered_to != position;
         self.delivered_to = position;
     }
 
-    /// The extent and number within it of a message that is there.
+    /// Returns the extent of a live message and the message's offset within it.
     pub fn find(&self, position: u64) -> Option<(&Extent, u32)> {
         let at = self.extents.partition_point(|e| e.end() <= position);
         let extent = self.extents.get(at)?;
@@ -254,13 +264,13 @@ impl QueueIndex {
         extent.is_live(n).then_some((extent, n))
     }
 
-    /// Extents that have positions from `position` on, in order.
+    /// Returns the non-empty extents that contain or follow `position`, in order.
     pub fn extents_from(&self, position: u64) -> impl Iterator<Item = &Extent> {
         let at = self.extents.partition_point(|e| e.end() <= position);
         self.extents.range(at..).filter(|e| e.live > 0)
     }
 
-    /// How many messages are there from `position` on.
+    /// Counts the live messages at or after `position`.
     #[cfg(test)]
     fn live_from(&self, position: u64) -> u64 {
         if position >= self.next {
@@ -276,7 +286,8 @@ impl QueueIndex {
         self.extents_from(position).map(live).sum()
     }
 
-    /// The extents that lie in entries up to `through`, each with its entry.
+    /// Returns the extents stored in log entries up to index `through`, each with its entry's
+    /// index.
     pub fn in_log(&self, through: u64) -> impl Iterator<Item = (u64, &Extent)> {
         let located = self.extents_from(0).filter_map(|e| match e.location {
             ExtentLocation::Entry { index, .. } => Some((index, e)),
@@ -285,7 +296,7 @@ impl QueueIndex {
         located.take_while(move |(entry, _)| *entry <= through)
     }
 
-    /// The messages of [`Index::in_log`] lie in the state store from now on.
+    /// Records that the messages returned by [`QueueIndex::in_log`] have moved to the state store.
     pub fn moved_to_store(&mut self, through: u64) {
         let Some(end) = self.in_log(through).last().map(|(_, last)| last.end()) else {
             return;
@@ -297,7 +308,8 @@ impl QueueIndex {
         self.merge_stored();
     }
 
-    /// Makes neighbouring extents in the store one: a long queue that was published message by message has no extent for each.
+    /// Merges adjacent stored extents, so that a long queue published one message at a time does
+    /// not keep an extent per message.
     fn merge_stored(&mut self) {
         let mut merged: VecDeque<Extent> = VecDeque::new();
         for extent in self.extents.drain(..).filter(|e| e.live > 0) {
@@ -310,14 +322,14 @@ impl QueueIndex {
         self.extents = merged;
     }
 
-    /// Whether a message lies in the state store.
+    /// Whether any live message is in the state store.
     pub fn has_stored(&self) -> bool {
         self.extents
             .iter()
             .any(|e| e.live > 0 && e.location == ExtentLocation::Stored)
     }
 
-    /// The index as a replica has it that keeps all messages in its state store.
+    /// Returns a copy of the index for a replica that keeps all messages in its state store.
     pub fn all_stored(&self) -> Self {
         let mut index = self.clone();
         for extent in &mut index.extents {
@@ -342,7 +354,7 @@ mod tests {
         }
     }
 
-    /// The positions present, as a plain set.
+    /// Returns the live positions as a plain set.
     fn positions(index: &QueueIndex) -> BTreeSet<u64> {
         let mut positions = BTreeSet::new();
         for extent in index.extents_from(0) {
@@ -380,7 +392,7 @@ mod tests {
                         assert!(expected.iter().all(|position| model.remove(position)));
                     }
                     3 => {
-                        // The model stays the same, whichever entries are moved and however often.
+                        // Moving entries to the store must not change the set of positions.
                         let through = next(entry + 1);
                         index.moved_to_store(through);
                     }

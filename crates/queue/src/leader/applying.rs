@@ -1,4 +1,5 @@
-//! Committed entries on the leader: they give messages to their queues, and answer sessions.
+//! Handles applied log entries on the leader: passes new messages to their queues, confirms
+//! publishes, and runs the actions that were waiting for the entry.
 
 use super::proposals::DeferredAction;
 use super::{QueueLeader, StepContext};
@@ -11,8 +12,8 @@ use std::time::Duration;
 use warren_model::QueueId;
 
 impl QueueLeader {
-    /// The shard's state has applied an entry of this term, with these effects. Returns how long
-    /// the entry was under way, if this leader proposed it.
+    /// Processes the effects of an entry that the shard state has just applied. Returns how long
+    /// the entry was in flight, if this leader proposed it.
     pub fn handle_applied(
         &mut self,
         (term, payload): (u64, &Bytes),
@@ -83,7 +84,7 @@ impl QueueLeader {
         });
     }
 
-    /// These queues have been given all their records of a block.
+    /// Notifies the queues that they have received all their records from `block`.
     pub(super) fn finish_block(&mut self, mut queues: Vec<QueueId>, block: &Bytes) {
         queues.sort_unstable();
         queues.dedup();
@@ -94,7 +95,8 @@ impl QueueLeader {
         }
     }
 
-    /// Does something when the log has all that was gathered so far; at once if there is no log.
+    /// Runs `action` once all changes so far have been applied, or immediately for unreplicated
+    /// queues.
     pub(super) fn defer_until_applied(
         &mut self,
         action: DeferredAction,

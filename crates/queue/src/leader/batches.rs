@@ -1,8 +1,9 @@
-//! Publishes and settlements of sessions, which for a shard become entries of its log.
+//! Handles batches of publishes and settlements from sessions. Unreplicated queues process them
+//! immediately. For a shard they become part of the next log entry.
 //!
-//! Invariant: a session's batches are taken in the order of their numbers, without a gap, each
-//! once, and none once its incarnation has ended. The log takes just the same ones: else a queue
-//! would wait for messages that never come.
+//! Invariant: each batch of a session is accepted once, in sequence and without gaps, and none is
+//! accepted after the session's incarnation has ended. Applying the log must accept exactly the
+//! same batches, or a queue would wait for admitted messages that never arrive.
 
 use super::{QueueLeader, StepContext};
 use crate::calls::{PublishBatch, PublishItem, SettlementItem, ShardBatch, ToSession};
@@ -14,37 +15,38 @@ use warren_model::{
     ConsumerId, FeatureLevel, Incarnation, NodeId, QueueId, SessionId, Settlement, planted,
 };
 
-/// A shard leader's record of its sessions' batches.
+/// A shard leader's bookkeeping for the batches of its sessions.
 #[derive(Debug, Default)]
 pub(super) struct BatchIntake {
-    /// The last batch of each session that was taken in this term.
+    /// The number of each session's last batch accepted in this term.
     accepted: BTreeMap<SessionId, u64>,
-    /// The last incarnation of each node that has ended. The log has nothing of its sessions any
-    /// more to count their batches by, and passes them over.
+    /// The latest ended incarnation of each node. The shard state no longer has sequence numbers
+    /// for its sessions, so their batches would be skipped.
     ended: BTreeMap<NodeId, Incarnation>,
-    /// Sessions whose end is on its way through the log, which passes over batches behind that.
+    /// Sessions whose end has been proposed but not yet applied. Later batches would be skipped.
     ending: BTreeSet<SessionId>,
-    /// Batches that cannot be decided yet, and those of the same sessions behind them, in order.
+    /// Batches that cannot be admitted yet, and later batches of the same sessions, in order.
     waiting: Vec<ShardBatch>,
-    /// The event that they wait for may have happened.
+    /// Set when a waiting batch may have become admissible.
     pub(super) may_resume: bool,
-    /// Refused items of batches that are under way.
+    /// The refused items of in-flight batches.
     refused: BTreeMap<(SessionId, u64), Vec<u32>>,
 }
 
-/// The queues' verdict on a batch's items, by their numbers.
+/// The result of admitting a batch. Items are identified by their index in the batch.
 #[derive(Default)]
 struct BatchAdmission {
     refused: Vec<u32>,
-    /// Those of them that the log does not get.
+    /// The refused items that are not written to the log.
     omitted: Vec<u32>,
-    /// A later leader could not tell from the routing table that they were refused.
+    /// Whether a length limit caused a refusal. A later leader could not infer that from the
+    /// routing table, so it must be logged.
     hit_length_limit: bool,
-    /// Marks of the items that die as they arrive. The log has them behind the batch.
+    /// State changes of items that are dead-lettered on arrival. They follow the batch in the log.
     state_changes: Vec<(QueueId, QueueChange)>,
 }
 
-/// Runs of items of one queue, each item with its number.
+/// Groups consecutive items by queue, and pairs each item with its index in the batch.
 fn runs(
     items: &[PublishItem],
 ) -> impl Iterator<Item = (QueueId, impl Iterator<Item = (u32, &PublishItem)> + Clone)> {
@@ -57,7 +59,7 @@ fn runs(
 }
 
 impl QueueLeader {
-    /// Publishes to queues that are not replicated.
+    /// Handles publishes to unreplicated queues.
     pub fn publish(&mut self, batch: &PublishBatch, step: &mut StepContext<'_>) {
         let (mut refused, mut receivers) = (Vec::new(), Vec::new());
         preload((batch.items.iter()).map(|item| (&batch.block[..], item.offset)));
@@ -84,7 +86,7 @@ impl QueueLeader {
         self.send_outcome(batch.session, batch.number, refused, step);
     }
 
-    /// A session settles messages.
+    /// Handles a session's settlements.
     pub fn settle(
         &mut self,
         session: SessionId,
@@ -109,14 +111,13 @@ impl QueueLeader {
         }
     }
 
-    /// A batch for the shard becomes part of the next entry, unless the log has it already or an
-    /// earlier one is missing.
+    /// Adds a batch to the next log entry, unless it is a duplicate or an earlier batch is missing.
     pub fn handle_shard_batch(&mut self, batch: ShardBatch, step: &mut StepContext<'_>) {
         self.offer_batch(batch, true, step);
     }
 
-    /// Offers the batches that wait once more; or those of a session that is gone, for the last
-    /// time.
+    /// Retries the waiting batches. If `ended` names a session, only its batches are retried, and
+    /// they may not wait again.
     pub(super) fn resume_batches(&mut self, ended: Option<SessionId>, step: &mut StepContext<'_>) {
         let Some(term) = &mut self.term else { return };
         if ended.is_some() || std::mem::take(&mut term.intake.may_resume) {
@@ -154,7 +155,8 @@ impl QueueLeader {
             .unwrap_or(0)
             .max(applied);
         if batch.number != last + 1 && !planted!(GapAccepted) {
-            // It is under way, or the one before was lost with a link and comes again with this.
+            // Either the batch is already in flight, or its predecessor was lost with a link and
+            // the session will resend both.
             return;
         }
         let must_wait = self.must_wait(&batch, step) && may_wait;
@@ -164,9 +166,9 @@ impl QueueLeader {
         }
     }
 
-    /// Opens a batch's queues, and says whether one cannot decide yet. Only the end of a deletion
-    /// says whether a publish is refused; and a queue's length is not known before all consumers
-    /// have said what they hold.
+    /// Opens the batch's queues and returns whether any of them cannot decide on admission yet. A
+    /// pending deletion must finish first, and a queue's length is unknown until all consumers have
+    /// reported their unacked messages.
     fn must_wait(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) -> bool {
         let (delivers, mut waits) = (self.can_deliver(), false);
         let is_undecided = |served: &super::ServedQueue| {
@@ -259,7 +261,7 @@ impl QueueLeader {
         admitted
     }
 
-    /// A batch is applied.
+    /// Confirms a batch that has been applied.
     pub(super) fn confirm(&mut self, session: SessionId, number: u64, step: &mut StepContext<'_>) {
         let refused = self
             .term
@@ -268,7 +270,8 @@ impl QueueLeader {
         self.send_outcome(session, number, refused.unwrap_or_default(), step);
     }
 
-    /// A batch that the log has comes again. No message of a queue that is gone is said to be kept.
+    /// Repeats the outcome of a resent batch that was already applied. Items for queues that have
+    /// since been deleted are reported as refused.
     fn repeat_outcome(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) {
         let (refusals, mut refused) = (step.state.refusals(), Vec::new());
         for (id, run) in runs(&batch.items) {
@@ -300,7 +303,7 @@ impl QueueLeader {
         );
     }
 
-    /// A session is over: the log need not count its batches any more.
+    /// Proposes to drop the batch sequence number of a session that has ended.
     pub(super) fn propose_session_end(&mut self, session: SessionId, step: &StepContext<'_>) {
         if let Some(term) = &mut self.term
             && (term.intake.accepted.remove(&session).is_some()
@@ -311,14 +314,15 @@ impl QueueLeader {
         }
     }
 
-    /// The log has applied that.
+    /// Called when the end of a session has been applied.
     pub(super) fn session_end_applied(&mut self, session: SessionId) {
         if let Some(term) = &mut self.term {
             term.intake.ending.remove(&session);
         }
     }
 
-    /// All sessions of a node's incarnations up to this one are over.
+    /// Stops accepting batches from this and earlier incarnations of a node, and proposes to drop
+    /// their sequence numbers.
     pub(super) fn propose_incarnation_end(
         &mut self,
         node: NodeId,

@@ -1,49 +1,51 @@
-//! Deletions that a queue's leader sees to: those that sessions ask for, those of auto-delete
-//! queues that have lost their last consumer, and those of queues that have expired.
+//! Queue deletions driven by the queue's leader: `queue.delete`, auto-delete after the last
+//! consumer has gone, and `x-expires`.
 //!
-//! Flow: the queue is closed to publishes, the conditions are checked, and the caller proposes the
-//! [`QueueDeletion`]. When that is applied, the leader hears of it with everybody else
-//! ([`Leader::queue_deleted`]). If it comes to nothing, the queue is opened again
-//! ([`Leader::deletion_failed`]).
-//! Invariant: a closed queue has a deletion under way that opens it or ends it, whoever asked for
-//! it and may be gone by now.
+//! The leader closes the queue to publishes, checks the conditions and emits a [`QueueDeletion`],
+//! which the queue worker proposes to the metadata log. If it is applied, the leader learns of it
+//! from the routing table, as every node does ([`QueueLeader::queue_deleted`]). If it fails, the
+//! queue is reopened ([`QueueLeader::deletion_failed`]).
+//!
+//! Invariant: a closed queue always has a deletion in flight that will reopen or remove it, even if
+//! the requesting session has ended.
 
 use super::surroundings::QueueContext;
 use super::{QueueDefinition, QueueLeader, ServedQueue, StepContext};
 use crate::calls::{QueueRequest, QueueRequestKind, QueueResponse};
 use warren_model::{QueueId, SessionId};
 
-/// A deletion to propose to the routing table's log.
+/// A queue deletion to propose to the metadata log.
 #[derive(Debug)]
 pub struct QueueDeletion {
-    /// The queue.
+    /// The queue to delete.
     pub queue: QueueId,
-    /// Its names.
+    /// The queue's definition, which supplies its vhost and name.
     pub definition: QueueDefinition,
-    /// Why it goes.
+    /// Why the queue is deleted.
     pub reason: DeletionReason,
-    /// The question, by session and id, that is answered with its end.
+    /// The session and id of the request that awaits the result, if any.
     pub awaited: Option<(SessionId, u64)>,
 }
 
 /// Why a queue is deleted.
 #[derive(Debug)]
 pub enum DeletionReason {
-    /// It has expired or lost its last consumer: with this session, whose next fence waits for it.
+    /// The queue expired or lost its last consumer. If a session is given, its next fence waits for
+    /// the deletion.
     Unused(Option<SessionId>),
-    /// A client asks for it.
+    /// A client requested the deletion.
     Requested {
-        /// Its user.
+        /// The client's user name.
         user: String,
-        /// Its address.
+        /// The client's address.
         peer: String,
-        /// The ready messages that go with the queue.
+        /// The number of ready messages deleted with the queue.
         messages: u64,
     },
 }
 
 impl QueueLeader {
-    /// A queue is gone from the table.
+    /// Handles the removal of a queue from the routing table.
     pub fn queue_deleted(&mut self, id: QueueId, step: &mut StepContext<'_>) {
         if self.deleted_queues.contains_key(&id) {
             return;
@@ -67,7 +69,8 @@ impl QueueLeader {
         self.flush_dead_letters(id, step);
     }
 
-    /// A deleted queue's messages stay on disk until it has sent the dead letters that it owes.
+    /// Sends a deleted queue's remaining dead letters, then drops its index. The messages must stay
+    /// on disk until then.
     pub(super) fn flush_dead_letters(&mut self, id: QueueId, step: &mut StepContext<'_>) {
         let Some(mut served) = self.deleted_queues.remove(&id) else {
             return;
@@ -94,8 +97,8 @@ impl QueueLeader {
         }
     }
 
-    /// A deletion has come to nothing. `try_again`: it was that of an unused queue, and lacked only
-    /// a majority. Nobody else would.
+    /// Reopens a queue whose deletion failed. Set `try_again` if the deletion of an unused queue
+    /// failed only for lack of a quorum, because no client will retry it.
     pub fn deletion_failed(&mut self, id: QueueId, try_again: bool, step: &mut StepContext<'_>) {
         self.reopen(id, step);
         if try_again {
@@ -112,7 +115,7 @@ impl QueueLeader {
         }
     }
 
-    /// Deletes a queue that was closed for this question, if it may be.
+    /// Proposes to delete a queue that was closed for `request`, if the conditions hold.
     pub(super) fn delete_requested(&mut self, request: QueueRequest, step: &mut StepContext<'_>) {
         let QueueRequest {
             session,
@@ -130,13 +133,14 @@ impl QueueLeader {
             Some(served),
         ) = (kind, self.queues.get(&queue))
         else {
-            // Deleted meanwhile, and other nodes may route to it yet: the session asks the log.
+            // The queue is already deleted, but other nodes may still route to it, so the session
+            // must go through the metadata log.
             return step
                 .out
                 .outbox
                 .respond(session, id, QueueResponse::NotLeader);
         };
-        // Messages that consumers hold do not count, as in RabbitMQ.
+        // Unacked messages do not count, as in RabbitMQ.
         let messages = served.queue.counts().ready;
         if if_unused && served.has_consumers() {
             step.out
@@ -147,7 +151,8 @@ impl QueueLeader {
                 .outbox
                 .respond(session, id, served.refusal(406, "not empty"));
         } else {
-            // This node may be lost before it can answer: nobody else will know what was there.
+            // Send the counts now: if this node fails before the final response, no other node
+            // knows them.
             step.out
                 .outbox
                 .respond(session, id, served.counts_response());
@@ -165,7 +170,7 @@ impl QueueLeader {
         self.reopen(queue, step);
     }
 
-    /// A queue that has had consumers goes, if it is an auto-delete queue and has none now.
+    /// Deletes an auto-delete queue that has had consumers, if it has none now.
     pub(super) fn delete_if_unused(&mut self, id: QueueId, step: &mut StepContext<'_>) {
         if step.env.definition(id).is_some_and(|d| d.auto_delete)
             && self.open(id, step)
@@ -175,7 +180,8 @@ impl QueueLeader {
         }
     }
 
-    /// A queue has lost its last consumer, `with` a session or by a cancel that is `awaited`.
+    /// Handles the loss of a queue's last consumer, caused by the session `closing_session` or by
+    /// the cancel request `awaited`.
     pub(super) fn delete_unused(
         &mut self,
         id: QueueId,
@@ -196,7 +202,8 @@ impl QueueLeader {
                     step,
                 );
             }
-            // Its consumers may be on their way back to this leader, or with another one by now.
+            // The consumers may still be reattaching to this leader, or may have moved to a newer
+            // one.
             if let Some(term) = &mut self.term {
                 term.auto_delete_candidates.insert(id);
             }

@@ -1,22 +1,23 @@
-//! A new leader's wait for the nodes' sessions to say what their consumers hold.
+//! Consumer recovery: before it delivers, a new shard leader waits for every node to reattach its
+//! consumers and report their unacked messages.
 //!
-//! Giving up on a node that lives delivers its consumers' messages twice, and waiting for a dead
-//! one holds all deliveries up. So the more signs of life a node gives, the longer it is waited
-//! for.
+//! Timing out a live node redelivers its consumers' messages, while waiting for a dead node stalls
+//! all deliveries. The timeout is therefore longer for nodes that show more signs of life.
 
 use super::LeaderEnv;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_model::{NodeId, planted};
 
-/// For the earlier leader, while its link brings nothing: its silence has led to the election.
+/// Timeout for the previous leader if nothing arrives on its link. Its unresponsiveness caused the
+/// election, so it is probably down.
 const PREVIOUS_LEADER_TIMEOUT: Duration = Duration::from_millis(400);
-/// For nodes that are not linked: links that were cut for a moment need a while to carry again.
+/// Timeout for nodes without a link. A link that was briefly interrupted needs time to recover.
 const UNLINKED_TIMEOUT: Duration = Duration::from_secs(2);
-/// For nodes that are linked. A node that hangs loses its links before.
+/// Timeout for linked nodes. A node that hangs loses its links before this expires.
 const LINKED_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The nodes that a leader waits for.
+/// Tracks the nodes that have not yet reattached their consumers to a new leader.
 #[derive(Debug)]
 pub struct ConsumerRecovery {
     missing: BTreeSet<NodeId>,
@@ -25,8 +26,9 @@ pub struct ConsumerRecovery {
 }
 
 impl ConsumerRecovery {
-    /// `earlier`: the node that led before, with [`LeaderEnv::peer_activity`] of it now. None if it is not
-    /// linked, since then it may be this node that was cut off.
+    /// Starts waiting for the `missing` nodes. `previous_leader` holds that node and its current
+    /// [`LeaderEnv::peer_activity`]. Pass `None` if it is not linked, since this node may be the
+    /// one that was partitioned.
     pub fn new(
         mut missing: BTreeSet<NodeId>,
         previous_leader: Option<(NodeId, u64)>,
@@ -60,7 +62,7 @@ impl ConsumerRecovery {
         (!self.is_complete()).then(|| deadlines.find(|at| *at > now))?
     }
 
-    /// Gives up on the nodes that have had their time.
+    /// Stops waiting for the nodes whose timeout has expired.
     pub(super) fn expire(&mut self, now: Duration, env: &dyn LeaderEnv) {
         let waited = now.saturating_sub(self.started_at);
         if waited < PREVIOUS_LEADER_TIMEOUT || self.is_complete() {

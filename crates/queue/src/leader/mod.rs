@@ -1,20 +1,22 @@
-//! The leader of a shard's queues, or of a lane's queues that are not replicated.
+//! The leader of a shard's queues, or of one queue worker's unreplicated queues. It is a pure state
+//! machine that never blocks; the queue worker drives it and performs all I/O.
 //!
-//! In go what sessions say, committed entries and changes of the routing table, each with a
-//! [`StepContext`] that has the time. Out come events for sessions, dead letters and deletions
-//! ([`Output`]), entries to propose ([`Leader::next_entry`]), reads to perform
-//! ([`Leader::next_read`]), and the next moment at which the leader wants a turn
-//! ([`Leader::end_iteration`]). It never waits.
+//! Its inputs are messages from sessions, committed entries and routing table changes. Each comes
+//! with a [`StepContext`] that carries the time. Its outputs are:
 //!
-//! Flow of a publish to a shard: `batches` adds it to the entry that `proposals` gathers. When
-//! that is committed, `applying` gives it to its queue and answers the session. `questions` answers
-//! gets, consumers and operators; `sessions` follows who is there; `serving` says when a leader
-//! may deliver; `unused` counts for `x-expires`; `deleting` ends queues.
+//! - events for sessions, dead letters and queue deletions ([`LeaderOutput`])
+//! - log entries to propose ([`QueueLeader::next_entry`])
+//! - disk reads to perform ([`QueueLeader::next_read`])
+//! - the delay until it must be called again ([`QueueLeader::end_iteration`])
+//!
+//! A publish to a shard is admitted and added to the pending log entry. When that entry has been
+//! committed and applied, the leader passes the message to its queue and confirms the publish.
 //!
 //! Invariants:
-//! - A message is removed from an index by an applied entry only.
-//! - A queue's first delivery under any leader comes after an applied entry says that it is in
-//!   use, so that a later leader knows that messages may have been delivered, and flags them.
+//!
+//! - Only an applied entry removes a message from an index.
+//! - A queue delivers only after an applied entry has recorded that it is in use. A later leader
+//!   therefore knows which messages may have been delivered, and flags them as redelivered.
 
 mod applying;
 mod batches;
@@ -50,49 +52,49 @@ use std::time::Duration;
 use surroundings::QueueContext;
 use warren_model::{QueueId, SessionId};
 
-/// Queues whose time has come that are tended in one turn.
+/// Maximum queue timers that fire in one iteration.
 const TIMERS_PER_ITERATION_MAX: usize = 256;
 
-/// A leader. The default one is that of queues that are not replicated.
+/// Serves a group of queues. The default value serves unreplicated queues.
 #[derive(Debug, Default)]
 pub struct QueueLeader {
-    /// Of a shard.
+    /// The state of the current Raft term, or `None` for unreplicated queues.
     term: Option<ShardTerm>,
     queues: BTreeMap<QueueId, Box<ServedQueue>>,
-    /// Deleted queues whose last dead letters await their records.
+    /// Deleted queues whose remaining dead letters are waiting for a disk read.
     deleted_queues: BTreeMap<QueueId, Box<ServedQueue>>,
     reads: ReadScheduler,
-    /// Queues that a session consumes or got from.
+    /// The queues in which each session has a consumer or getter.
     sessions: BTreeMap<SessionId, BTreeSet<QueueId>>,
-    /// Queues that something has happened to in this turn.
+    /// Queues modified in this iteration.
     dirty: Vec<QueueId>,
-    /// When queues want to be tended, by the wall clock.
+    /// The next wake-up of each queue, in Unix milliseconds.
     timers: BTreeSet<(u64, QueueId)>,
     memory_bytes: u64,
 }
 
 impl QueueLeader {
-    /// The term in which it leads its shard; 0 if it has none.
+    /// Returns the Raft term, or 0 for unreplicated queues.
     pub fn term(&self) -> u64 {
         self.term.as_ref().map_or(0, |term| term.number)
     }
 
-    /// Record bytes that its queues had in memory at the end of the last turn.
+    /// Returns the record bytes that the queues had in memory at the end of the last iteration.
     pub fn memory_bytes(&self) -> u64 {
         self.memory_bytes
     }
 
-    /// Whether it has begun to serve a queue.
+    /// Whether the queue is open.
     pub fn serves(&self, queue: QueueId) -> bool {
         self.queues.contains_key(&queue)
     }
 
-    /// The queues that it has begun to serve.
+    /// Returns the open queues.
     pub fn queues(&self) -> Vec<QueueId> {
         self.queues.keys().copied().collect()
     }
 
-    /// Begins to serve a queue, unless it does already. False if the table does not have it.
+    /// Opens a queue unless it is already open. Returns false if it is not in the routing table.
     #[inline]
     fn open(&mut self, id: QueueId, step: &mut StepContext<'_>) -> bool {
         if !self.serves(id) {
@@ -106,7 +108,7 @@ impl QueueLeader {
         true
     }
 
-    /// Lets a queue that is served do something, and has the log say what came of it.
+    /// Runs `act` on an open queue, adds its changes to the next log entry and marks it dirty.
     #[inline]
     fn with_queue<R>(
         &mut self,
@@ -134,8 +136,8 @@ impl QueueLeader {
         Some(result)
     }
 
-    /// The table has a new queue of this leader's, or other rules for one. A queue is served before
-    /// anybody asks for it if time may do something to it.
+    /// Handles a new queue or changed settings in the routing table. The queue is opened before any
+    /// request arrives if a timer may affect it.
     pub fn refresh_queue(&mut self, id: QueueId, step: &mut StepContext<'_>) {
         let Some(QueueDefinition { settings, .. }) = step.env.definition(id) else {
             return;
@@ -156,7 +158,7 @@ impl QueueLeader {
         }
     }
 
-    /// Dead letters of a queue have come to the end of their way.
+    /// Reports the outcomes of a queue's dead letters, by position.
     pub fn complete_dead_letters(
         &mut self,
         queue: QueueId,
@@ -173,7 +175,8 @@ impl QueueLeader {
         });
     }
 
-    /// A queue's numbers, if it is served. One that is not is empty.
+    /// Returns a queue's counts and statistics, or `None` if it is not open, in which case it is
+    /// empty.
     pub fn queue_stats(
         &mut self,
         id: QueueId,
@@ -185,7 +188,8 @@ impl QueueLeader {
         })
     }
 
-    /// Does what the turn and the time have made due. Returns after how long more will be.
+    /// Ends an event-loop iteration: ticks the dirty queues and those whose timers are due. Returns
+    /// the delay until the next call is needed.
     pub fn end_iteration(&mut self, step: &mut StepContext<'_>) -> Option<Duration> {
         let now = step.now;
         self.expire_recovery(step);
@@ -241,7 +245,8 @@ impl QueueLeader {
         let bytes = served.queue.counts().bytes;
         self.memory_bytes += bytes;
         self.memory_bytes -= std::mem::replace(&mut served.memory_bytes, bytes);
-        // A wake that comes too early costs less than moving it with each message.
+        // Only ever move the timer to an earlier time: a spurious wake-up is cheaper than
+        // rescheduling for each message.
         if let Some(wake_ms) =
             wake_ms.filter(|at| served.wake_ms.is_none_or(|scheduled| *at < scheduled))
         {

@@ -1,15 +1,17 @@
-//! One turn's events for sessions, gathered so that each session gets its own in one piece.
+//! Buffers the events that leaders produce in one iteration, so that the queue worker can send each
+//! session a single message.
 
 use crate::calls::{Deliveries, DeliveryItem, QueueResponse, ToSession};
 use crate::queue::Delivery;
 use std::collections::BTreeMap;
 use warren_model::{ConsumerId, SessionId};
 
-/// Outgoing events by session, each in order.
+/// Outgoing events, grouped by session and kept in order.
 #[derive(Debug, Default)]
 pub struct Outbox {
     sessions: BTreeMap<SessionId, Vec<ToSession>>,
-    /// The session of the latest event, and its events: deliveries come in long runs for one.
+    /// The most recently used session and its events. This avoids a map lookup per delivery, since
+    /// deliveries come in long runs for one session.
     current: Option<(SessionId, Vec<ToSession>)>,
 }
 
@@ -27,12 +29,12 @@ impl Outbox {
         self.events(session).push(event);
     }
 
-    /// Answers a session's question.
+    /// Queues the response to a session's request.
     pub fn respond(&mut self, session: SessionId, id: u64, response: QueueResponse) {
         self.push(session, ToSession::Response { id, response });
     }
 
-    /// A delivery by the leader of this term.
+    /// Queues a delivery made by the leader of `term`.
     #[inline]
     pub(super) fn deliver(&mut self, term: u64, to: ConsumerId, delivery: &Delivery<'_>) {
         let events = self.events(to.session);
@@ -44,7 +46,7 @@ impl Outbox {
         }
     }
 
-    /// Takes everything, by session.
+    /// Removes and returns all events, grouped by session.
     pub fn take(&mut self) -> BTreeMap<SessionId, Vec<ToSession>> {
         let mut all = std::mem::take(&mut self.sessions);
         all.extend(self.current.take());
@@ -62,7 +64,7 @@ impl Deliveries {
 
     #[inline]
     pub(super) fn push(&mut self, consumer: u32, delivery: &Delivery<'_>) {
-        // One reference to a block for a run of messages from it, not one a message.
+        // Consecutive messages from one block share a single reference to it.
         let last = self.blocks.last();
         if last.is_none_or(|last| last.as_ptr_range() != delivery.block.as_ptr_range()) {
             self.blocks.push(delivery.block.clone());

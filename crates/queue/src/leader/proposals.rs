@@ -1,4 +1,8 @@
-//! The entries of a term: the one that is being gathered, those that wait, and those under way.
+//! Batches a shard leader's changes into log entries, and limits how many are in flight.
+//!
+//! Changes are added to a pending entry. It is proposed immediately if it contains an urgent
+//! change, and otherwise after a short delay. Actions can be deferred until all earlier changes
+//! have been applied.
 
 use crate::calls::{QueueRequest, QueueResponse};
 use crate::entry::{EntryBuilder, MessageSpan};
@@ -10,54 +14,55 @@ use std::ops::Range;
 use std::time::Duration;
 use warren_model::{FeatureLevel, QueueId, SessionId};
 
-/// Entries under way at once: a few, so that the disk and the followers never wait, and what comes
-/// meanwhile makes the next one larger.
+/// Maximum entries in flight. A few keep the disk and the followers busy, and changes that arrive
+/// meanwhile make the next entry larger.
 const IN_FLIGHT_MAX: usize = 4;
-/// An entry of so many bytes is complete. One batch more may be in it: some MiB that followers get
-/// and store within their deadlines, however many publish at once.
+/// The size at which an entry is closed; it may overshoot by one batch. Followers can receive and
+/// store a few MiB within their timeouts, however many clients publish at once.
 const ENTRY_BYTES: usize = 8 << 20;
-/// How long settlements wait for publishes to share an entry with.
+/// How long non-urgent changes, such as settlements, wait to share an entry with publishes.
 pub(super) const LAZY_DELAY: Duration = Duration::from_millis(5);
 
-/// Something that is due when everything that was gathered before it is applied.
+/// An action that runs once all earlier changes have been applied.
 #[derive(Debug)]
 pub(super) enum DeferredAction {
-    /// A session gets this answer.
+    /// Sends a response to a session.
     Respond(SessionId, u64, QueueResponse),
-    /// The hand-over of the shard's leadership goes on.
+    /// Lets the leadership handover proceed.
     HandOver,
-    /// A closed queue is deleted, if it may be by now.
+    /// Deletes a closed queue if the request's conditions hold.
     Delete(QueueRequest),
-    /// A queue answers again: the log has that it is used.
+    /// Lets a queue respond again, now that the reset of its idle time is in the log.
     IdleTimerReset(QueueId),
 }
 
+/// The pending, queued and in-flight entries of one term.
 #[derive(Debug, Default)]
 pub(super) struct EntryPipeline {
-    /// The next entry.
+    /// The entry being built.
     pending: EntryBuilder,
     deferred: Vec<DeferredAction>,
-    /// When it is proposed at the latest.
+    /// The latest time at which the pending entry is proposed.
     deadline: Option<Duration>,
-    /// Complete entries that wait until fewer are under way.
+    /// Closed entries that wait for an in-flight slot.
     complete: VecDeque<(Bytes, Vec<DeferredAction>)>,
-    /// Since when each is.
+    /// The proposal time and deferred actions of each in-flight entry.
     in_flight: VecDeque<(Duration, Vec<DeferredAction>)>,
 }
 
 impl EntryPipeline {
-    /// The next entry, for something that may wait a little.
+    /// Returns the pending entry, for a change that can wait briefly.
     pub(super) fn lazily(&mut self) -> &mut EntryBuilder {
         &mut self.pending
     }
 
-    /// The next entry, for something that somebody waits for.
+    /// Returns the pending entry and makes it due immediately, for a change that is being awaited.
     pub(super) fn urgently(&mut self) -> &mut EntryBuilder {
         self.deadline = Some(Duration::ZERO);
         &mut self.pending
     }
 
-    /// A change of a queue, as a cluster of this level reads it.
+    /// Adds a queue's change in the encoding that a cluster at `level` can read.
     pub(super) fn add_change(&mut self, queue: QueueId, change: QueueChange, level: FeatureLevel) {
         if let QueueChange::Removed(_, cause) | QueueChange::StateSet(_, _, cause) = change
             && level >= FeatureLevel::CAUSES
@@ -68,7 +73,8 @@ impl EntryPipeline {
             QueueChange::Removed(run, _) => {
                 spans(queue, run).for_each(|span| self.lazily().removed(&span))
             }
-            // Only a cluster that has marks leads to any other state.
+            // Before delivery states exist, a requeue is the only state change; other phases cannot
+            // occur.
             QueueChange::StateSet(run, state, _)
                 if level < FeatureLevel::QUEUE_SETTINGS && state.phase == DeliveryPhase::Ready =>
             {
@@ -88,7 +94,7 @@ impl EntryPipeline {
         }
     }
 
-    /// Something is due when all that was gathered so far is applied. Given back if that is so now.
+    /// Defers `action` until all changes so far have been applied. Returns it if they already are.
     pub(super) fn defer_until_applied(&mut self, action: DeferredAction) -> Option<DeferredAction> {
         if !self.pending.is_empty() {
             self.urgently();
@@ -103,7 +109,7 @@ impl EntryPipeline {
         None
     }
 
-    /// Closes the next entry if it is large.
+    /// Closes the pending entry if it has reached the size limit.
     pub(super) fn complete_if_large(&mut self) {
         if self.pending.len() >= ENTRY_BYTES {
             let entry = self.take_pending();
@@ -116,14 +122,15 @@ impl EntryPipeline {
         (self.pending.take(), std::mem::take(&mut self.deferred))
     }
 
-    /// When the next entry has waited for long enough, if that is still to come.
+    /// Returns the deadline of the pending entry if it is in the future. Starts the delay if
+    /// necessary.
     pub(super) fn next_deadline(&mut self, now: Duration) -> Option<Duration> {
         let waits = !self.pending.is_empty();
         let deadline = waits.then(|| *self.deadline.get_or_insert(now + LAZY_DELAY));
         deadline.filter(|deadline| *deadline > now)
     }
 
-    /// The next entry to propose, if one need not wait and few enough are under way.
+    /// Returns the next entry to propose, if one is due and an in-flight slot is free.
     pub(super) fn next_entry(&mut self, now: Duration) -> Option<Bytes> {
         if self.in_flight.len() >= IN_FLIGHT_MAX {
             return None;
@@ -135,7 +142,7 @@ impl EntryPipeline {
         Some(payload)
     }
 
-    /// The oldest entry under way is applied: since when it was, and what is due now.
+    /// Completes the oldest in-flight entry. Returns its proposal time and its deferred actions.
     pub(super) fn pop_applied(&mut self) -> Option<(Duration, Vec<DeferredAction>)> {
         self.in_flight.pop_front()
     }

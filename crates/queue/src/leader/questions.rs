@@ -1,9 +1,13 @@
-//! Questions of sessions: gets, consumers, counts, purges, deletions, and operators' operations.
+//! Handles requests from sessions: gets, consumer changes, counts, purges, deletions and
+//! administrative operations.
 //!
-//! Invariants: a change of a queue is answered when it is applied, since another leader may come
-//! before that. An answer that depends on consumers waits until the leader delivers: until all
-//! sessions have come back it knows only some of them, and while no majority backs it, another
-//! leader may know better.
+//! Invariants:
+//!
+//! - A request that changes a queue gets its response only after the change is applied, because the
+//!   leader may be replaced before that.
+//! - A response that depends on consumers waits until the leader may deliver. During consumer
+//!   recovery the leader knows only some of them, and without a valid lease it may have been
+//!   replaced.
 
 use super::proposals::DeferredAction;
 use super::served::ServedQueue;
@@ -17,27 +21,28 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 use warren_model::{ConsumerId, QueueId, SessionId, Subscription, planted};
 
-/// How long a question may wait for its queue: a little less than its session waits.
+/// How long a request may wait for its queue; slightly less than the session's own timeout.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
-/// How long a question other than a get waits for a queue to deal with messages that are to die.
+/// How long a request other than a get waits for the queue to expire or drop overdue messages.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// When a question is answered.
+/// When the response to a request is sent.
 enum Disposition {
     Now(QueueResponse),
-    /// The outbox has the answer, or there is none.
+    /// The response is already in the outbox, or the request has none.
     Handled,
     WhenApplied(QueueResponse),
-    /// It has cancelled the last consumer: when the queue is gone, if it goes with that.
+    /// The request cancelled the last consumer. For an auto-delete queue, respond after the
+    /// deletion.
     WhenUnused,
-    /// By the deletion that it asks for.
+    /// The requested deletion sends the response.
     WhenDeleted,
-    /// It is asked again when its queue is tended.
+    /// Retry the request on the queue's next tick.
     Later,
 }
 
 impl QueueLeader {
-    /// A question about one of this leader's queues.
+    /// Handles a request for one of this leader's queues.
     pub fn handle_request(&mut self, request: QueueRequest, step: &mut StepContext<'_>) {
         let (session, id) = (request.session, request.queue);
         if !self.open(id, step) {
@@ -87,16 +92,18 @@ impl QueueLeader {
         self.process_request(step.now.monotonic, request, step);
     }
 
-    /// A stalled link may bring a question late that was meant for an earlier term of this node, and
-    /// that another leader has answered meanwhile: a purge would take what was published since.
-    /// None can come behind its node's report to this term, and a session that still waits for its
-    /// answer asks again. This guards for as long as the report is waited for.
+    /// Whether the request may have been meant for an earlier term of this node.
+    ///
+    /// A stalled link can deliver a request that another leader has already handled; a late purge
+    /// would then remove newer messages. No such request can arrive after its node has reported to
+    /// this term, so the check applies only while that report is awaited. A session that still
+    /// needs the response retries.
     fn may_be_stale(&self, request: &QueueRequest) -> bool {
         let is_early = |term: &ShardTerm| term.recovery.awaits(request.session.node);
         request.kind.is_harmful_if_late() && self.term.as_ref().is_some_and(is_early)
     }
 
-    /// Asks a queue again what has had to wait.
+    /// Retries the requests that are waiting for a queue.
     pub(super) fn retry_requests(&mut self, id: QueueId, step: &mut StepContext<'_>) {
         let is_served =
             |served: &&mut Box<ServedQueue>| served.queue.mode() != ServiceMode::Suspended;
@@ -104,7 +111,8 @@ impl QueueLeader {
             return;
         };
         for (since, request) in std::mem::take(&mut served.waiting) {
-            // Else its session has refused it, or is about to: it must not take effect now.
+            // The session has failed a timed-out request or is about to, so it must not take
+            // effect.
             if !request.kind.can_time_out() || step.now.monotonic < since + REQUEST_TIMEOUT {
                 self.process_request(since, request, step);
             }
@@ -136,7 +144,7 @@ impl QueueLeader {
                 self.defer_until_applied(DeferredAction::Respond(session, id, response), step)
             }
             Disposition::WhenUnused => self.delete_unused(queue, None, Some((session, id)), step),
-            // Messages on their way through the log count, too.
+            // Messages that are still in flight in the log also count for `if-empty`.
             Disposition::WhenDeleted => {
                 self.defer_until_applied(DeferredAction::Delete(request), step)
             }
@@ -144,9 +152,11 @@ impl QueueLeader {
     }
 }
 
-/// Whether a question makes one void that still waits. A session that is not sure whether it was
-/// heard asks again. And a getter's next get shows that another leader has answered its last, whose
-/// message would go back to be overtaken.
+/// Whether `request` makes the waiting request `earlier` obsolete.
+///
+/// A session resends a request if it cannot be sure that it arrived. Also, a getter's next get
+/// shows that another leader served the previous one. Serving that again would take a message that
+/// is then requeued and overtaken.
 fn supersedes(request: &QueueRequest, earlier: &QueueRequest) -> bool {
     let is_next_get = matches!(
         (&request.kind, &earlier.kind),
@@ -157,8 +167,9 @@ fn supersedes(request: &QueueRequest, earlier: &QueueRequest) -> bool {
 }
 
 impl ServedQueue {
-    /// Around a change of leader a session may ask a get twice. The first answer is on its way, and
-    /// a second message would go back, to be overtaken by the next get.
+    /// Whether `request` repeats a get that was already served, as can happen around a leader
+    /// change. The first response is in flight, and a second message would be requeued and
+    /// overtaken by the next get.
     fn is_duplicate_get(&self, request: &QueueRequest) -> bool {
         let (
             session,
@@ -187,7 +198,7 @@ impl ServedQueue {
         if !kind.depends_on_consumers(self.definition.auto_delete) {
             return true;
         }
-        // A use that was answered now would not keep the queue.
+        // Responding now would imply that the queue stays, which is not yet certain.
         if self.idle.is_resetting || (self.deletions > 0 && kind.resets_idle_timer()) {
             return false;
         }
@@ -278,7 +289,7 @@ impl ServedQueue {
         }
     }
 
-    /// A consumer comes, or comes back with the messages that it `holds`.
+    /// Attaches a new consumer, or reattaches one with its `unacked` messages.
     fn attach(
         &mut self,
         request: &QueueRequest,
@@ -288,9 +299,10 @@ impl ServedQueue {
         context: &mut QueueContext<'_>,
     ) -> Disposition {
         let options = self.consumer_options.remove(&consumer).unwrap_or_default();
-        // A message whose answer is still on its way goes back now, and is to be got again.
+        // A message whose get response is still in flight is requeued now, so allow that get to be
+        // repeated.
         self.last_gets.remove(&consumer);
-        // The answer goes before the first delivery.
+        // Reserve the response's slot, because it must precede the first delivery.
         context
             .outbox()
             .respond(consumer.session, request.id, QueueResponse::Done);
@@ -320,7 +332,7 @@ impl ServedQueue {
         Disposition::Handled
     }
 
-    /// Answers once more those who have claimed messages in vain.
+    /// Ends claim resolution, and sends a second response to consumers whose claims were rejected.
     pub(super) fn close_claims(&mut self, context: &mut QueueContext<'_>) {
         let reattaches = std::mem::take(&mut self.reattaches);
         for (consumer, lost) in self.queue.close_claims() {
@@ -386,7 +398,8 @@ impl ServedQueue {
         })
     }
 
-    /// These consumers and getters are gone, or will ask anew: nothing is done for them later.
+    /// Discards the waiting requests and per-consumer state of consumers and getters that have gone
+    /// or will send their requests again.
     pub(super) fn discard_requests(&mut self, consumers: RangeInclusive<ConsumerId>) {
         self.consumer_options
             .retain(|id, _| !consumers.contains(id));
@@ -401,7 +414,7 @@ impl ServedQueue {
             });
     }
 
-    /// Whether a session has a consumer or getter here, or is about to.
+    /// Whether the session has a consumer, getter or waiting request in this queue.
     pub(super) fn has_session(&self, session: SessionId) -> bool {
         self.queue.has_session(session)
             || self.waiting.iter().any(|(_, q)| q.session == session)

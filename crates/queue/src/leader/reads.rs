@@ -1,9 +1,12 @@
-//! Reads that a leader wants, and their contents.
+//! Schedules disk reads for queues that need records that are not in memory.
 //!
-//! Flow: [`Leader::next_read`] gathers what queues want, in the order in which they began to wait.
-//! The caller performs the [`Read`] where the disk holds up nobody, and gives its [`DiskReadResult`] to
-//! [`Leader::complete_read`]. One read is under way at a time.
-//! Messages may go, or move to the store, meanwhile: each is looked up anew when it is taken.
+//! [`QueueLeader::next_read`] combines the records that queues need, in the order in which the
+//! queues started waiting. The queue worker performs the [`DiskRead`] on a blocking thread and
+//! passes the [`DiskReadResult`] to [`QueueLeader::complete_read`]. Only one read is in flight at a
+//! time.
+//!
+//! Messages may be removed or moved to the state store during a read, so each is looked up again
+//! when the result arrives.
 
 use super::surroundings::{QueueContext, live_positions};
 use super::{QueueLeader, ServedQueue, StepContext};
@@ -13,55 +16,58 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use warren_model::QueueId;
 
-/// The cost of a read from the log or the store beside its bytes.
+/// The fixed cost of one lookup in the log or the store, expressed in bytes.
 const LOOKUP_COST: usize = 512;
-/// A read ends once it has cost so much.
+/// The cost at which a read stops.
 const BYTES_MAX: usize = 8 << 20;
-/// Queues of one read, at most.
+/// Maximum queues served by one read.
 const QUEUES_MAX: usize = 256;
-/// Entries were read for nothing if they have so many times the bytes that are taken of them.
+/// Entry reads count as wasted if they are at least this many times larger than the records used.
 const WASTE_FACTOR: u64 = 16;
-/// Smaller entries cost no more to read than a message in the store.
+/// Smaller entries never count as wasted, because they cost no more than a read from the store.
 const WASTE_MIN: usize = 32 << 10;
 
-/// Where records lie on disk.
+/// A location of records on disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum RecordSource {
     /// The payload of an applied entry of the shard's log.
     Entry(u64),
-    /// The value of a queue's position in the state store, see [`crate::stored`].
+    /// The value for a queue's position in the state store; see [`crate::stored`].
     Stored(QueueId, u64),
 }
 
-/// A read that a leader wants.
+/// A batch of disk lookups requested by a leader.
 #[derive(Debug)]
 pub struct DiskRead {
     queues: Vec<QueueReads>,
 }
 
+/// One queue's share of a read.
 #[derive(Debug, Default)]
 struct QueueReads {
     queue: QueueId,
-    /// All of these are read, so that none of the queue's work keeps another waiting.
+    /// Sources that are always read together, so that none of the queue's activities starves
+    /// another.
     awaited: Vec<RecordSource>,
+    /// Sources that are read ahead while the budget lasts.
     ahead: Vec<RecordSource>,
 }
 
-/// The outcome of a [`Read`].
+/// The result of a [`DiskRead`].
 #[derive(Debug, Default)]
 pub struct DiskReadResult {
-    /// Nothing, where the disk had nothing.
+    /// The bytes of each source, or `None` if it could not be read.
     read: BTreeMap<RecordSource, Option<Bytes>>,
     served: Vec<QueueId>,
-    /// Queues behind the read's end.
+    /// Queues that did not fit into the read's budget.
     deferred: Vec<QueueId>,
 }
 
-/// A leader's queues that await records.
+/// The queues that are waiting for records.
 #[derive(Debug, Default)]
 pub(super) struct ReadScheduler {
     waiting: VecDeque<QueueId>,
-    /// Those in line, and those of the read that is under way.
+    /// The queues in `waiting` and those in the in-flight read.
     listed: BTreeSet<QueueId>,
     is_in_flight: bool,
 }
@@ -75,11 +81,11 @@ impl ReadScheduler {
 }
 
 impl DiskRead {
-    /// Reads from a `disk`, which may block.
+    /// Performs the lookups by calling `disk`, which may block.
     pub fn perform(self, disk: impl Fn(RecordSource) -> Option<Bytes>) -> DiskReadResult {
         let (mut result, mut cost) = (DiskReadResult::default(), 0);
         for part in self.queues {
-            // A fanout's queues want the same entries, which are read once.
+            // Queues behind a fanout need the same entries, which are read only once.
             let is_read = |source| result.read.contains_key(source);
             if cost >= BYTES_MAX && !part.awaited.iter().all(is_read) {
                 result.deferred.push(part.queue);
@@ -108,7 +114,8 @@ impl DiskReadResult {
         self.read.get(&source).is_some_and(Option::is_none)
     }
 
-    /// Bytes of entries that were read for nothing, if queues took so many.
+    /// Returns the bytes of large entries that were read, if queues used (`taken`) only a small
+    /// part of them, and otherwise 0.
     fn wasted_bytes(&self, taken: u64) -> u64 {
         let entries = self.read.range(..=RecordSource::Entry(u64::MAX));
         let sizes = entries.filter_map(|(_, read)| read.as_ref().map(Bytes::len));
@@ -122,7 +129,7 @@ impl DiskReadResult {
 }
 
 impl QueueLeader {
-    /// The next read to perform. Ask after each [`Leader::end_iteration`].
+    /// Returns the next read to perform. Call this after each [`QueueLeader::end_iteration`].
     pub fn next_read(&mut self, step: &StepContext<'_>) -> Option<DiskRead> {
         if self.reads.is_in_flight || self.reads.waiting.is_empty() {
             return None;
@@ -152,7 +159,7 @@ impl QueueLeader {
         Some(DiskRead { queues })
     }
 
-    /// The read that is under way has brought these contents.
+    /// Passes the result of the in-flight read to the queues.
     pub fn complete_read(&mut self, result: &DiskReadResult, step: &mut StepContext<'_>) {
         self.reads.is_in_flight = false;
         for id in result.deferred.iter().rev() {
@@ -174,7 +181,8 @@ impl QueueLeader {
             taken += served
                 .queue
                 .complete_read(|at| failed(at).is_some(), context);
-            // It goes on when it is tended, or now if it is deleted.
+            // Mark the queue dirty so that its next tick resumes the work. A deleted queue resumes
+            // now.
             self.with_queue(id, step, |_, _| ());
             self.flush_dead_letters(id, step);
         }
@@ -194,7 +202,7 @@ fn source_of((id, index): (QueueId, &QueueIndex), position: u64) -> Option<Recor
     })
 }
 
-/// Adds the sources of wanted records. Returns about what it costs to read those.
+/// Appends the sources of the wanted records and returns the estimated cost of reading them.
 fn locate(
     (id, index): (QueueId, &QueueIndex),
     want: &WantedRecords,

@@ -1,4 +1,4 @@
-//! A queue with what its leader knows beside it.
+//! An open queue together with its leader's bookkeeping: waiting requests, timers and statistics.
 
 use super::questions::CATCH_UP_TIMEOUT;
 use super::serving::ShardTerm;
@@ -18,28 +18,28 @@ use warren_model::{ConsumerId, ConsumerOptions, QueueId, QueueSettings};
 pub(super) struct ServedQueue {
     pub(super) queue: Queue,
     pub(super) definition: QueueDefinition,
-    /// Deletions under way: while there are any, the queue is closed to publishes.
+    /// Deletions in flight. The queue is closed to publishes while there are any.
     pub(super) deletions: u32,
-    /// Questions that wait until the queue may answer them, and since when.
+    /// Requests that wait until the queue can respond, each with its arrival time.
     pub(super) waiting: Vec<(Duration, QueueRequest)>,
-    /// Of consumers that are about to be attached.
+    /// Options of consumers that are about to be attached.
     pub(super) consumer_options: BTreeMap<ConsumerId, ConsumerOptions>,
-    /// While claims are open: the question by which each consumer was attached again.
+    /// The id of each consumer's reattach request, kept while claims are unresolved.
     pub(super) reattaches: BTreeMap<ConsumerId, u64>,
-    /// The question of each getter that was answered last.
+    /// The id of each getter's last served request.
     pub(super) last_gets: BTreeMap<ConsumerId, u64>,
-    /// This leader was asked for its messages.
+    /// Whether a consumer or getter has requested messages from this leader.
     pub(super) was_consumed_from: bool,
     pub(super) idle: IdleTimer,
     had_consumers: bool,
-    /// When its flow last grew, and to what.
+    /// The time of the last activity, and the total of the flow counters at that time.
     last_activity: (u64, u64),
     pub(super) meter: FlowMeter,
-    /// It is listed among the leader's stirred queues.
+    /// Whether the queue is in the leader's dirty list.
     pub(super) is_dirty: bool,
-    /// It is listed among the leader's wakes, under this time.
+    /// The time under which the queue is registered in the leader's timers.
     pub(super) wake_ms: Option<u64>,
-    /// Its part of the leader's.
+    /// The queue's share of the leader's `memory_bytes`.
     pub(super) memory_bytes: u64,
 }
 
@@ -95,7 +95,8 @@ impl ServedQueue {
         self.queue.counts().consumers > 0
     }
 
-    /// Returns when it wants to be tended again, and whether its last consumer has timed out.
+    /// Runs the queue's due work. Returns the time of its next tick, and whether its last consumer
+    /// has timed out.
     pub(super) fn tick(&mut self, context: &mut QueueContext<'_>) -> (Option<u64>, bool) {
         let (now_ms, had_consumers) = (context.now_ms(), self.has_consumers());
         let was_busy = self.queue.is_busy() && !self.waiting.is_empty();
@@ -110,7 +111,7 @@ impl ServedQueue {
             self.last_activity = (now_ms, moved);
         }
         let can_respond = was_busy && !self.queue.is_busy();
-        // Questions do not wait for a disk that takes long.
+        // Wake up in time to respond to waiting requests even if the disk is slow.
         let is_awaited = self.queue.is_behind() && !self.waiting.is_empty();
         let timeout_ms = is_awaited.then(|| now_ms + CATCH_UP_TIMEOUT.as_millis() as u64);
         let wake_ms = wake_ms.into_iter().chain(timeout_ms).min();
@@ -141,13 +142,13 @@ impl ServedQueue {
         (counts, self.meter.stats(now, self.queue.flow, details))
     }
 
-    /// The queue as RabbitMQ's texts name it.
+    /// Describes the queue as RabbitMQ's reply texts do.
     pub(super) fn description(&self) -> String {
         let QueueDefinition { vhost, name, .. } = &self.definition;
         format!("queue '{name}' in vhost '{vhost}'")
     }
 
-    /// A refusal that says that the queue is so.
+    /// Builds a refusal whose text is the queue's description followed by `condition`.
     pub(super) fn refusal(&self, code: u16, condition: &str) -> QueueResponse {
         let text = format!("{} {condition}", self.description());
         QueueResponse::Refused { code, text }

@@ -1,8 +1,9 @@
-//! A shard's leader in its term, and when its queues may deliver.
+//! A shard leader's state for one Raft term, and the conditions under which its queues may deliver.
 //!
-//! A leader first gathers: it waits for every node's sessions to attach their consumers with the
-//! messages that they hold. It delivers only while a majority has backed it of late, since no other
-//! can have been elected then. Before it hands over, it says what was delivered.
+//! A new leader first runs consumer recovery: it waits for every node's sessions to reattach their
+//! consumers with their unacked messages. It then delivers only while its lease is valid, meaning
+//! that a quorum acknowledged it so recently that no other leader can have been elected. Before a
+//! handover it logs which messages it has delivered.
 
 use super::batches::BatchIntake;
 use super::proposals::{DeferredAction, EntryPipeline};
@@ -15,9 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use warren_model::{NodeId, QueueId, ShardId, planted};
 
-/// How soon a leader that no majority backs wants to hear again whether one does.
+/// How often a leader without a valid lease checks it again.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The state that a shard leader keeps for the duration of one Raft term.
 #[derive(Debug)]
 pub(super) struct ShardTerm {
     pub(super) shard: ShardId,
@@ -25,9 +27,10 @@ pub(super) struct ShardTerm {
     pub(super) proposals: EntryPipeline,
     pub(super) intake: BatchIntake,
     pub(super) recovery: ConsumerRecovery,
-    /// By queue: messages before this position may have been delivered by an earlier leader.
+    /// For each queue, the position before which an earlier leader may have delivered messages.
     inherited: BTreeMap<QueueId, u64>,
-    /// Queues that have had consumers, of which it is not known yet whether they have one now.
+    /// Queues that have had consumers and may have none now. They are checked for auto-delete once
+    /// the leader can deliver.
     pub(super) auto_delete_candidates: BTreeSet<QueueId>,
     has_lease: bool,
     is_handing_over: bool,
@@ -50,7 +53,8 @@ impl ShardTerm {
 }
 
 impl QueueLeader {
-    /// The leader of a shard in a new term. Call [`Leader::refresh_queue`] for the shard's queues next.
+    /// Creates the leader of a shard for a new term. Call [`QueueLeader::refresh_queue`] for each
+    /// of the shard's queues next.
     pub fn for_shard(
         (shard, number): (ShardId, u64),
         state: &ShardState,
@@ -80,12 +84,14 @@ impl QueueLeader {
         }
     }
 
-    /// The next entry to propose. Ask after each [`Leader::end_iteration`] until there is none.
+    /// Returns the next entry to propose. After each [`QueueLeader::end_iteration`], call this
+    /// until it returns `None`.
     pub fn next_entry(&mut self, now: Duration) -> Option<Bytes> {
         self.term.as_mut()?.proposals.next_entry(now)
     }
 
-    /// Whether it knows all consumers, and no other leader can know better.
+    /// Whether the leader may deliver: consumer recovery is complete, its lease is valid and no
+    /// handover is in progress.
     pub fn can_deliver(&self) -> bool {
         self.term.as_ref().is_none_or(|term| {
             term.recovery.is_complete()
@@ -94,13 +100,14 @@ impl QueueLeader {
         })
     }
 
-    /// Whether a majority has backed this leader of late. Say so before each turn: a leader that
-    /// was starved of processor time, or cut off, must neither deliver nor call a queue empty.
+    /// Sets whether a quorum has acknowledged this leader recently. Call this before each
+    /// iteration: a leader that was starved of CPU or partitioned must neither deliver nor report a
+    /// queue as empty.
     pub fn set_lease_valid(&mut self, has_lease: bool, step: &mut StepContext<'_>) {
         self.update_term(step, |term| term.has_lease = has_lease);
     }
 
-    /// All sessions of a node have attached their consumers.
+    /// Records that all sessions of `node` have reattached their consumers.
     pub fn node_reattached(&mut self, node: NodeId, step: &mut StepContext<'_>) {
         self.finish_reattach(node, step);
         self.update_term(step, |term| term.recovery.node_reported(node));
@@ -111,15 +118,15 @@ impl QueueLeader {
         self.update_term(step, |term| term.recovery.expire(now, env));
     }
 
-    /// Leadership is about to be handed over: says of each queue what was delivered, so that the
-    /// next leader flags no more than that. See [`super::Output::may_hand_over`].
+    /// Prepares a leadership handover. Logs how far each queue has delivered, so that the next
+    /// leader flags only those messages as redelivered. See [`super::LeaderOutput::may_hand_over`].
     pub fn hand_over(&mut self, step: &mut StepContext<'_>) {
         self.update_term(step, |term| term.is_handing_over = true);
         self.log_delivered_to(|served| served.queue.delivered_to());
         self.defer_until_applied(DeferredAction::HandOver, step);
     }
 
-    /// The hand-over came to nothing: queues are in use again.
+    /// Resumes service after a failed handover, and logs that the queues are in use again.
     pub fn resume(&mut self, step: &mut StepContext<'_>) {
         self.log_delivered_to(|served| {
             if served.has_consumers() {
@@ -164,7 +171,7 @@ impl QueueLeader {
         }
     }
 
-    /// Lets a queue act as far as it may now.
+    /// Sets a queue's service mode from the leader's current state.
     pub(super) fn update_service_mode(&mut self, id: QueueId, step: &mut StepContext<'_>) {
         let is_in_use =
             self.term.is_none() || step.state.queue(id).is_some_and(QueueIndex::is_in_use);

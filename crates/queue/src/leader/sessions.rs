@@ -1,4 +1,5 @@
-//! Sessions end, lose their link, and come back over another one.
+//! Handles consumer flow control and the life cycle of sessions: a session ends, loses its peer
+//! link, or reattaches over a new link.
 
 use super::served::ServedQueue;
 use super::surroundings::QueueContext;
@@ -8,11 +9,11 @@ use crate::cause::ChangeCause;
 use crate::queue::consumers_of;
 use warren_model::{Credit, Incarnation, NodeId, QueueId, SessionId};
 
-/// A session's list of queues is not searched for deleted ones while it is no longer than this.
+/// Slack in a session's queue list before deleted queues are pruned from it.
 const PRUNE_SLACK: usize = 64;
 
 impl QueueLeader {
-    /// Something about a consumer that needs no answer.
+    /// Handles a flow-control or release message for a consumer.
     pub fn handle_control(&mut self, call: &ConsumerControl, step: &mut StepContext<'_>) {
         let id = call.consumer;
         let was_last = self.with_queue(call.queue, step, |served, context| {
@@ -38,8 +39,8 @@ impl QueueLeader {
         }
     }
 
-    /// A session has a consumer or getter at a queue. Deleted queues leave its list when they are
-    /// most of it: a deletion does not know whose lists it is on.
+    /// Records that a session has a consumer or getter in a queue. A deletion does not know which
+    /// sessions used the queue, so deleted queues are pruned here once they dominate the list.
     pub(super) fn track_session_queue(&mut self, session: SessionId, queue: QueueId) {
         let used = self.sessions.entry(session).or_default();
         if used.insert(queue) && used.len() > 2 * self.queues.len() + PRUNE_SLACK {
@@ -47,14 +48,14 @@ impl QueueLeader {
         }
     }
 
-    /// A session is over.
+    /// Handles the end of a session.
     pub fn session_gone(&mut self, session: SessionId, step: &mut StepContext<'_>) {
         self.resume_batches(Some(session), step);
         self.remove_session(session, ChangeCause::ChannelLost, step);
         self.propose_session_end(session, step);
     }
 
-    /// A node's incarnations up to this one have ended, and their sessions with them.
+    /// Handles the end of this and all earlier incarnations of a node, which ends their sessions.
     pub fn incarnation_ended(
         &mut self,
         node: NodeId,
@@ -69,8 +70,8 @@ impl QueueLeader {
         self.propose_incarnation_end(node, incarnation, step);
     }
 
-    /// The link to a node broke. Its sessions come back to a shard's queues and say what they hold;
-    /// from other queues they are gone.
+    /// Handles the failure of the link to a node. Its sessions will reattach to a shard's queues
+    /// and report their unacked messages. They are removed from unreplicated queues.
     pub fn link_lost(&mut self, node: NodeId, step: &mut StepContext<'_>) {
         for session in self.sessions_of(node) {
             if self.term.is_none() {
@@ -84,13 +85,14 @@ impl QueueLeader {
         }
     }
 
-    /// All sessions of a node have attached their consumers: those that are still away are gone.
+    /// Removes the consumers that a node's sessions did not reattach, once that node has finished
+    /// reattaching.
     pub(super) fn finish_reattach(&mut self, node: NodeId, step: &mut StepContext<'_>) {
         for session in self.sessions_of(node) {
             self.for_session_queues(session, step, |served, context| {
                 served.queue.session_reconnected(session, context)
             });
-            // It may have ended while it could not say so.
+            // The session may have ended while the link was down.
             let queues = self.sessions.entry(session).or_default();
             queues.retain(|id| {
                 self.queues
@@ -124,7 +126,8 @@ impl QueueLeader {
             .collect()
     }
 
-    /// `act` says whether a queue has lost its last consumer.
+    /// Runs `act` on each queue of the session. `act` returns true if the queue lost its last
+    /// consumer.
     fn for_session_queues(
         &mut self,
         session: SessionId,

@@ -1,5 +1,7 @@
-//! A leader's turn as one of its queues sees it: the outbox for its deliveries, and the newest
-//! entries and the contents of a read for its records.
+//! Connects one queue to its leader's environment for the duration of a call.
+//!
+//! `QueueContext` sends the queue's events to the outbox. It supplies records from recent log
+//! entries in memory and from a completed disk read, and never accesses the disk itself.
 
 use super::reads::{DiskReadResult, RecordSource};
 use super::served::ServedQueue;
@@ -17,6 +19,7 @@ use std::ops::Range;
 use warren_model::head::RecordMetadata;
 use warren_model::{ConsumerId, QueueId};
 
+/// A queue's access to the time, its records and the leader's output.
 pub(super) struct QueueContext<'a> {
     queue: QueueId,
     term: u64,
@@ -26,7 +29,7 @@ pub(super) struct QueueContext<'a> {
     read_result: Option<&'a DiskReadResult>,
     out: &'a mut LeaderOutput,
     dead_letters: Vec<DeadLetter>,
-    /// While a get is answered: takes the delivery.
+    /// Captures the delivery while a get is being served.
     captured: Option<Deliveries>,
 }
 
@@ -46,7 +49,7 @@ impl<'a> QueueContext<'a> {
         }
     }
 
-    /// The same with records from the disk.
+    /// Makes the records of a completed disk read available to the queue.
     pub(super) fn with_read_result(self, read_result: &'a DiskReadResult) -> Self {
         let read_result = Some(read_result);
         Self {
@@ -55,7 +58,7 @@ impl<'a> QueueContext<'a> {
         }
     }
 
-    /// Passes the queue's dead letters on.
+    /// Moves the queue's dead letters to the leader's output.
     #[inline]
     pub(super) fn finish(self, served: &ServedQueue) {
         if !self.dead_letters.is_empty() {
@@ -71,7 +74,8 @@ impl<'a> QueueContext<'a> {
         &mut self.out.outbox
     }
 
-    /// The delivery that `get` makes, if it says that it has made one.
+    /// Runs `get` and returns its delivery instead of sending it. Returns `None` if `get` returns
+    /// false.
     pub(super) fn capture_delivery(
         &mut self,
         get: impl FnOnce(&mut Self) -> bool,
@@ -86,7 +90,7 @@ impl<'a> QueueContext<'a> {
         self.env.recent_entry(index).or_else(read)
     }
 
-    /// Adds an extent's wanted records. False if no more are to follow.
+    /// Appends the wanted records of a stored extent. Returns false if reading must stop.
     fn read_store(
         &self,
         extent: &Extent,
@@ -125,8 +129,8 @@ impl<'a> QueueContext<'a> {
     }
 }
 
-/// Adds the wanted records of an extent that lies in this entry. False if no more are to follow.
-/// An entry has to be read whole, so more of it is taken than was asked for.
+/// Appends the wanted records of an extent in a log entry. Returns false if reading must stop. An
+/// entry is always read whole, so this takes up to four times the requested bytes.
 fn read_entry(
     extent: &Extent,
     (block, items_at, block_at): (&Bytes, u32, u32),
@@ -147,7 +151,7 @@ fn read_entry(
     })
 }
 
-/// Position and number of an extent's messages that are still there, among these positions.
+/// Returns the position and offset of each live message of `extent` within `positions`.
 pub(super) fn live_positions(
     extent: &Extent,
     positions: &Range<u64>,

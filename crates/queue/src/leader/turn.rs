@@ -1,4 +1,5 @@
-//! Everything that a leader is given beside a call's own arguments, and what it gives back.
+//! The interface between a leader and the queue worker that drives it: the context passed to each
+//! call, and the output that the worker must process afterwards.
 
 use super::{Outbox, QueueDeletion, RecordSource};
 use crate::queue::DeadLetter;
@@ -8,85 +9,88 @@ use std::sync::Arc;
 use std::time::Duration;
 use warren_model::{FeatureLevel, NodeId, QueueId, QueueSettings};
 
-/// One call's view of the world.
+/// The inputs and output buffer for one call into a leader.
 pub struct StepContext<'a> {
-    /// The time.
+    /// The current time and cluster state.
     pub now: StepTime,
-    /// The shard's replicated state; an empty one for queues that are not replicated.
+    /// The shard's replicated state; empty for unreplicated queues.
     pub state: &'a ShardState,
-    /// The routing table and the newest entries.
+    /// Access to the routing table and to recent log entries.
     pub env: &'a dyn LeaderEnv,
-    /// Takes what comes of the call.
+    /// Receives the output of the call.
     pub out: &'a mut LeaderOutput,
 }
 
-/// The time, and how the cluster is at that time.
+/// The current time, and the cluster state at that time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StepTime {
-    /// Since some start, never set back: for the leader's own waits.
+    /// Monotonic time since an arbitrary start, used for the leader's own timeouts.
     pub monotonic: Duration,
-    /// Milliseconds since the Unix epoch: for the times that the log has, and other leaders read.
+    /// Milliseconds since the Unix epoch, used for times that are logged and read by other leaders.
     pub wall_ms: u64,
-    /// The cluster's level, which says what entries may have.
+    /// The cluster's feature level, which determines the operations that entries may contain.
     pub level: FeatureLevel,
-    /// This node's table is known to be the newest.
+    /// Whether this node's routing table is known to be up to date.
     pub table_is_current: bool,
 }
 
 impl StepTime {
-    /// Whether queues have rules, and entries times and marks.
+    /// Whether the feature level enables queue settings, and with them arrival times and delivery
+    /// states in the log.
     pub(super) fn settings_enabled(&self) -> bool {
         self.level >= FeatureLevel::QUEUE_SETTINGS
     }
 }
 
-/// Answers a leader's questions at once, from memory.
+/// In-memory lookups that the queue worker provides to a leader. They must not block.
 pub trait LeaderEnv {
-    /// A queue of this leader's, as the routing table has it.
+    /// Returns the definition of one of this leader's queues from the routing table.
     fn definition(&self, queue: QueueId) -> Option<QueueDefinition>;
-    /// The payload of an applied entry of the shard's log, if it is one of the newest.
+    /// Returns the payload of an applied log entry, if it is recent enough to be cached.
     fn recent_entry(&self, index: u64) -> Option<&Bytes>;
-    /// A count that grows while a linked node lives. None if it is neither linked nor this one.
+    /// Returns a counter that grows while a linked node is alive, or `None` if `node` is neither
+    /// linked nor this node.
     fn peer_activity(&self, node: NodeId) -> Option<u64>;
 }
 
-/// A queue as the routing table has it.
+/// A queue's definition in the routing table.
 #[derive(Clone, Debug)]
 pub struct QueueDefinition {
-    /// Its virtual host.
+    /// The virtual host.
     pub vhost: Arc<str>,
-    /// Its name.
+    /// The queue's name.
     pub name: Arc<str>,
-    /// It is deleted when its last consumer goes.
+    /// Whether the queue is deleted when its last consumer is removed.
     pub auto_delete: bool,
-    /// Its rules.
+    /// The effective settings, merged from arguments and policies.
     pub settings: Arc<QueueSettings>,
 }
 
-/// The work that leaders ask of the caller.
+/// Work that leaders produce for the queue worker.
 #[derive(Debug, Default)]
 pub struct LeaderOutput {
     /// Events to send to sessions.
     pub outbox: Outbox,
-    /// Messages to carry to dead-letter exchanges; see [`super::Leader::complete_dead_letters`].
+    /// Messages to publish to dead-letter exchanges; see
+    /// [`super::QueueLeader::complete_dead_letters`].
     pub dead_letters: Vec<DeadLetterBatch>,
-    /// Deletions to propose; see [`super::Leader::deletion_failed`].
+    /// Deletions to propose; see [`super::QueueLeader::deletion_failed`].
     pub deletions: Vec<QueueDeletion>,
-    /// The log has all that was to be said before a hand-over.
+    /// Set once all entries needed before a handover have been applied.
     pub may_hand_over: bool,
-    /// Bytes of entries that were read for a small part of their messages. Where these add up, the
-    /// messages had better lie in the store.
+    /// Bytes of log entries that were read for only a small part of their messages. If this grows,
+    /// the messages should be moved to the state store.
     pub wasted_bytes: u64,
-    /// The disk did not have these, though messages lie there.
+    /// Sources of live messages that could not be read from disk.
     pub unreadable: Vec<RecordSource>,
 }
 
 /// Dead letters of one queue, in order.
 #[derive(Debug)]
 pub struct DeadLetterBatch {
-    /// The queue.
+    /// The source queue.
     pub queue: QueueId,
-    /// Its name and its rules, which say where they go.
+    /// The queue's name and settings, which determine the dead-letter target.
     pub definition: QueueDefinition,
     /// The messages.
     pub letters: Vec<DeadLetter>,

@@ -1,30 +1,33 @@
-//! The time for which a queue has been unused, and its end by `x-expires`.
+//! Tracks how long a queue has been unused, and deletes it when `x-expires` is reached.
 //!
-//! A shard's leader writes that time into the log now and then, and the next one counts on from
-//! there. Time without a leader that a majority backs does not count: no client could have used
-//! the queue.
-//! Invariant: a use is answered only when the log has the time at 0, so no queue expires early.
+//! A shard leader periodically logs the idle time, and the next leader continues from that value.
+//! Time during which the leader cannot serve requests does not count, because no client could have
+//! used the queue.
+//!
+//! Invariant: a request that uses the queue gets its response only once the logged idle time is 0,
+//! so a queue never expires early.
 
 use super::proposals::DeferredAction;
 use super::{DeletionReason, QueueLeader, StepContext};
 use crate::mark::deadline_after;
 use warren_model::{FeatureLevel, QueueId, planted};
 
-/// How soon an expired queue looks again whether its rules are known to be the newest.
+/// How long an expired queue waits before checking again whether its settings are current.
 const STALE_SETTINGS_RETRY_MS: u64 = 500;
-/// The log is told so many times on a queue's way to its end, and once a second at most.
+/// How many times the idle time is logged before a queue expires, but at most once per second.
 const LOG_INTERVALS: u64 = 16;
 const LOG_INTERVAL_MIN_MS: u64 = 1000;
 
+/// Measures a queue's idle time for `x-expires`.
 #[derive(Debug)]
 pub(super) struct IdleTimer {
-    /// The last consumer, get or declare.
+    /// The time of the last use by a consumer, get or declare.
     pub(super) since_ms: u64,
-    /// Since when the leader has not been able to answer, if so.
+    /// When the timer was stopped, if the leader currently cannot serve requests.
     stopped_ms: Option<u64>,
-    /// The time that was proposed last.
+    /// The idle time that was last proposed.
     logged_ms: u64,
-    /// A time of 0 is on its way through the log.
+    /// Whether a reset of the idle time to 0 is in flight.
     pub(super) is_resetting: bool,
 }
 
@@ -38,7 +41,7 @@ impl IdleTimer {
         }
     }
 
-    /// The time runs while the leader can answer.
+    /// Starts or stops the timer. It runs only while the leader can serve requests.
     pub(super) fn set_running(&mut self, runs: bool, now_ms: u64) {
         if !runs {
             self.stopped_ms.get_or_insert(now_ms);
@@ -53,7 +56,7 @@ impl IdleTimer {
 }
 
 impl QueueLeader {
-    /// A queue is used now.
+    /// Restarts a queue's idle timer, and logs the reset if an idle time was logged.
     pub(super) fn reset_idle_timer(&mut self, id: QueueId, step: &mut StepContext<'_>) {
         let Some(served) = self.queues.get_mut(&id) else {
             return;
@@ -72,8 +75,8 @@ impl QueueLeader {
         self.with_queue(id, step, |served, _| served.idle.is_resetting = false);
     }
 
-    /// Deletes a queue that has been unused for as long as its rules allow, once its dead letters
-    /// have arrived and nothing is parked. Returns when to look again.
+    /// Deletes a queue whose idle time has reached `x-expires`, once its dead letters are confirmed
+    /// and no message is parked. Returns the time of the next check.
     pub(super) fn delete_if_expired(
         &mut self,
         id: QueueId,
@@ -104,13 +107,13 @@ impl QueueLeader {
         if !step.now.table_is_current {
             return Some(now_ms + STALE_SETTINGS_RETRY_MS);
         }
-        // A deletion that fails is not tried again at once.
+        // Restart the timer so that a failed deletion is not retried immediately.
         self.queues.get_mut(&id)?.idle.since_ms = now_ms;
         self.propose_deletion(id, DeletionReason::Unused(None), None, step);
         None
     }
 
-    /// Tells the log if another step has passed. Returns when the next one will have.
+    /// Logs the idle time if it has grown by `interval_ms`. Returns when it must be logged next.
     fn log_idle_time(
         &mut self,
         id: QueueId,

@@ -1,11 +1,13 @@
-//! The stored form of marks. Numbers are little endian.
+//! The stored format of a `DeliveryStateMap`. Integers are little endian, and field sizes in bytes
+//! are given in parentheses.
 //!
 //! ```text
-//! marks   pages (4) { number (8) marked (8) { 0 mark (18)* | 1 earliest (8) later by (4)* } }*
+//! pages (4) { number (8) occupied (8) { 0 state (18)* | 1 earliest (8) offset (4)* } }*
 //! ```
-//! A page takes the second way if it has only delays of publishes, which end within 49 days of each
-//! other. Each checkpoint writes all marks of a queue as one value, so their size counts for a
-//! node's memory and its start.
+//!
+//! A page uses the compact second encoding if it contains only publish delays that end within 49
+//! days of each other. Each checkpoint writes all states of a queue as one value, so their size
+//! affects a node's memory use and startup time.
 
 use super::{DeliveryStateMap, PAGE_LEN, Page};
 use crate::codec::{ByteReader, put_u32, put_u64};
@@ -20,7 +22,7 @@ impl DeliveryStateMap {
         }
     }
 
-    /// None if they are damaged.
+    /// Returns `None` if the input is corrupt.
     pub(crate) fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
         let pages = (0..read.u32()?).map(|_| {
             let number = read.u64().filter(|number| *number <= u64::MAX / PAGE_LEN)?;

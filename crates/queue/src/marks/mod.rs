@@ -1,8 +1,11 @@
-//! The marks of a queue's messages, by position.
+//! A compact map from message positions to delivery states, used by the replicated index and by the
+//! leader's queue.
 //!
-//! Neighbours share a page, so that a million delayed messages take 9 bytes each here.
+//! Adjacent positions share a page, so a million delayed messages take about 9 bytes each.
+//!
 //! Invariant: no page is empty.
-//! Cost: O(log pages), and a move within one page.
+//!
+//! Cost: O(log pages), plus shifting elements within one page.
 
 mod form;
 
@@ -10,23 +13,24 @@ use crate::mark::{DeliveryPhase, DeliveryState};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Positions of a page.
+/// Positions per page.
 const PAGE_LEN: u64 = u64::BITS as u64;
 
-/// A map from positions to marks.
+/// A map from positions to delivery states.
 #[derive(Clone, Debug, Default)]
 pub struct DeliveryStateMap {
-    /// By position divided by [`PAGE_LEN`].
+    /// Keyed by position divided by [`PAGE_LEN`].
     pages: BTreeMap<u64, Page>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Page {
-    /// A bit for each position that has a mark.
+    /// One bit for each position that has a state.
     occupied: u64,
-    /// [`DeliveryState::at`] of each.
+    /// [`DeliveryState::at`] of each state, in position order.
     times: Vec<u64>,
-    /// The rest of each. Empty while all are [`StateFields::INITIAL_DELAY`].
+    /// The other fields of each state. Empty while all of them equal
+    /// [`StateFields::INITIAL_DELAY`].
     fields: Vec<StateFields>,
 }
 
@@ -38,7 +42,7 @@ struct StateFields {
 }
 
 impl StateFields {
-    /// Of a message that was published with a delay, and has not come back since.
+    /// The fields of a message that was published with a delay and has never been requeued.
     const INITIAL_DELAY: Self = Self {
         phase: DeliveryPhase::Delayed,
         returns: 0,
@@ -47,25 +51,25 @@ impl StateFields {
 }
 
 impl DeliveryStateMap {
-    /// Whether no message has a mark.
+    /// Whether no message has a delivery state.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.pages.is_empty()
     }
 
-    /// The number of marks. It costs a look at each page.
+    /// Returns the number of states. Takes O(pages).
     pub(crate) fn count(&self) -> usize {
         self.pages.values().map(|page| page.times.len()).sum()
     }
 
-    /// The mark of a message, if it has one.
+    /// Returns a message's delivery state, if it has one.
     #[inline]
     pub fn get(&self, position: u64) -> Option<DeliveryState> {
         let page = self.pages.get(&(position / PAGE_LEN))?;
         page.find(position).ok().map(|slot| page.state(slot))
     }
 
-    /// Positions and marks, in order.
+    /// Returns positions and states in position order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, DeliveryState)> {
         self.pages.iter().flat_map(|(number, page)| {
             let mut remaining = page.occupied;
@@ -77,16 +81,16 @@ impl DeliveryStateMap {
         })
     }
 
-    /// Gives a message a mark, or another one.
+    /// Sets or replaces a message's delivery state.
     pub(crate) fn insert(&mut self, position: u64, state: DeliveryState) {
         let page = self.pages.entry(position / PAGE_LEN).or_default();
         page.insert(position, state);
     }
 
-    /// Takes away the marks of these positions.
+    /// Removes the states of these positions.
     #[inline]
     pub(crate) fn remove(&mut self, positions: Range<u64>) {
-        // Most queues have none, and pay only for this look.
+        // Fast path: most queues have no delivery states.
         if !self.is_empty() && !positions.is_empty() {
             self.remove_from_pages(positions);
         }
@@ -112,7 +116,7 @@ impl PartialEq for DeliveryStateMap {
 impl Eq for DeliveryStateMap {}
 
 impl Page {
-    /// The slot of a position's mark, or else the slot that it would get.
+    /// Returns the slot of a position's state, or else the slot at which it would be inserted.
     #[inline]
     fn find(&self, position: u64) -> Result<usize, usize> {
         let slot = self.count(bits_below(position % PAGE_LEN));
@@ -158,7 +162,7 @@ impl Page {
         }
     }
 
-    /// Takes away the marks between two ends, each given by the bits below it.
+    /// Removes the states in a range. Each bound is given as a mask of the bits below it.
     fn remove(&mut self, start: u64, end: u64) {
         let slots = self.count(start)..self.count(end);
         self.occupied &= start | !end;
@@ -166,7 +170,7 @@ impl Page {
             self.fields.drain(slots.clone());
         }
         self.times.drain(slots);
-        // One long delay among short ones must not keep the room of all its neighbours.
+        // One long delay among short ones must not keep the whole page's capacity allocated.
         if self.occupied != 0 && self.times.len() * 8 < self.times.capacity() {
             self.times.shrink_to_fit();
             self.fields.shrink_to_fit();
@@ -174,7 +178,7 @@ impl Page {
     }
 }
 
-/// The lowest `count` bits; all from 64 on.
+/// Returns a mask of the lowest `count` bits, saturating at 64.
 #[inline]
 fn bits_below(count: u64) -> u64 {
     if count >= PAGE_LEN {

@@ -1,7 +1,7 @@
-//! Messages come in, as far as the queue's length limits let them.
+//! Admits published messages to a queue and enforces its length limits.
 //!
-//! A replicated queue admits a message before the log has it, and is given it afterwards. Between
-//! the two the message is *promised*, and counts for the limits.
+//! A replicated queue admits a message before it is written to the log, and receives it once the
+//! entry has been applied. In between the message is *in flight* and counts towards the limits.
 
 use super::reading::LookupMiss;
 use super::{MessageInfo, Queue, QueueEnv, Record, ServiceMode};
@@ -11,23 +11,23 @@ use warren_model::head::{RecordFlags, RecordMetadata};
 use warren_model::planted;
 use warren_model::rules::{DeadLetterStrategy, Overflow};
 
-/// Messages by which a queue may grow while time and limits wait for the disk.
+/// How many messages a queue may grow by while expiry and limits are waiting for the disk.
 const GROWTH_MAX: u64 = 8192;
 
-/// A queue's answer to a publish.
+/// A queue's decision on a publish.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Admission {
     Accepted,
     Refused,
-    /// Refused, and taken in all the same: to die.
+    /// Refused to the publisher, but stored so that it can be dead-lettered.
     RefusedAndDeadLettered,
-    /// A dead letter that is taken in to die again. If it were refused, its sender would try for
-    /// ever, and each try would leave a copy.
+    /// A dead letter that is confirmed and immediately dead-lettered again. If it were refused, its
+    /// sender would retry forever and each attempt would leave a copy.
     Forwarded,
 }
 
 impl Admission {
-    /// Whether the sender is told that the queue has the message.
+    /// Whether the publisher receives an ack.
     #[inline]
     pub(crate) fn is_confirmed(self) -> bool {
         matches!(self, Self::Accepted | Self::Forwarded)
@@ -35,8 +35,8 @@ impl Admission {
 }
 
 impl Queue {
-    /// Decides about a publish. Unless it is refused, it is the next to be given to
-    /// [`Queue::enqueue`] of those that are not yet.
+    /// Decides whether to accept a publish. Unless they are `Refused`, messages must be passed to
+    /// [`Queue::enqueue`] in the order of their admission.
     #[inline]
     pub(crate) fn admit(&mut self, record: &[u8]) -> Admission {
         if !self.settings.rejects_publishes() {
@@ -77,15 +77,15 @@ impl Queue {
         }
     }
 
-    /// Whether publishes have to wait for the disk: it cannot tell whether they fit, or they come
-    /// faster than it can read those that are to die.
+    /// Whether publishes must wait for the disk, because the queue's size is not yet known, or
+    /// because they arrive faster than the messages to drop can be read.
     #[inline]
     pub(crate) fn blocks_publishes(&self) -> bool {
         (self.is_recounting() && self.settings.rejects_publishes())
             || (self.min_len_while_behind).is_some_and(|len| self.ready.len() > len + GROWTH_MAX)
     }
 
-    /// Whether messages are on their way to it through the log.
+    /// Whether admitted messages are still in flight in the log.
     pub(crate) fn expects_messages(&self) -> bool {
         self.replicated.as_ref().is_some_and(|r| r.in_flight > 0)
     }
@@ -102,13 +102,13 @@ impl Queue {
             let bytes = self.ready.bytes + self.delayed_bytes + incoming_bytes * staying / incoming;
             !self.settings.exceeds_limits(queued + staying, bytes)
         };
-        // Messages that consumers take as they arrive are never ready. Delayed ones stay.
+        // Messages that consumers take on arrival never become ready, but delayed ones always stay.
         let delayed = u64::from(is_delayed) + in_flight.map_or(0, |r| r.in_flight_delayed);
         let staying = || incoming.saturating_sub(self.consumers.capacity(record_bytes));
         fits(incoming) || (self.can_deliver() && fits(staying().max(delayed)))
     }
 
-    /// A publish to a queue that is not replicated. False if it is refused.
+    /// Publishes to an unreplicated queue. Returns false if the message is refused.
     #[inline]
     pub(crate) fn publish(
         &mut self,
@@ -137,7 +137,7 @@ impl Queue {
         admission.is_confirmed()
     }
 
-    /// A message arrives. Call [`Queue::finish_block`] when all of its block's are in.
+    /// Adds an admitted message. Call [`Queue::finish_block`] after the last message of each block.
     #[inline]
     pub(crate) fn enqueue(
         &mut self,
@@ -146,7 +146,7 @@ impl Queue {
         context: &mut impl QueueEnv,
     ) {
         if position < self.next {
-            // The queue was built from an index that had it.
+            // The queue was restored from an index that already contained the message.
             return;
         }
         let info = MessageInfo::from_record(position, record);
@@ -156,7 +156,8 @@ impl Queue {
             return;
         }
         self.flow.publish += 1;
-        // Before level 3 no replica notes expirations or delays, so the leader does not either.
+        // Before feature level 3, replicas do not track TTLs or delays, so the leader ignores them
+        // too.
         let is_timed = record.arrived_ms > 0;
         if info.metadata.ttl_ms.is_some() && is_timed {
             self.expiry.message_ttl_end = self.next;
@@ -187,12 +188,14 @@ impl Queue {
             self.consumers.request_permits(context);
         }
         if self.has_priorities {
-            // The head that goes is that of now, not the most urgent of the whole batch.
+            // Drop the current head now, rather than the highest-priority message of the whole
+            // batch.
             self.drop_heads(context);
         }
     }
 
-    /// A promised message has arrived. False if it is dying already.
+    /// Releases the reservation of an in-flight message that has arrived. Returns false if the
+    /// message is already being dead-lettered.
     #[inline]
     fn release_reservation(&mut self, info: &MessageInfo) -> bool {
         let Some(replicated) = &mut self.replicated else {
@@ -212,12 +215,12 @@ impl Queue {
         true
     }
 
-    /// All records of `block` for this queue are in.
+    /// Signals that all of this queue's records from `block` have been added.
     pub(crate) fn finish_block(&mut self, block: &Bytes) {
         self.records.finish_block(block);
     }
 
-    /// Lets messages at the head die until the queue is within its limits.
+    /// Drops or dead-letters messages from the head until the queue is within its limits.
     pub(super) fn drop_heads(&mut self, context: &mut impl QueueEnv) {
         while self
             .settings

@@ -1,10 +1,12 @@
-//! Who gets a message that several consumers tell a new leader they hold.
+//! Resolves conflicts in which several consumers claim the same unacked message after a leader
+//! change.
 //!
-//! An earlier leader may have given up on a node, and delivered its consumers' messages again. If
-//! that node is back at the next election, both claim them, in any order. The later delivery
-//! counts, which is taken to be the one with the lesser age; the other consumer is told so.
-//! Invariant: claims are kept only while the queue is suspended. A node that is later than that has
-//! been given up on by this leader, too.
+//! An earlier leader may have timed out a node and redelivered its consumers' messages. If that
+//! node is back at the next election, both consumers claim them, in either order. The most recent
+//! delivery, identified by the smallest unacked age, wins, and the other consumer is notified.
+//!
+//! Invariant: claims are kept only while the queue is suspended. A node that reports later has been
+//! timed out by this leader as well.
 
 use super::holdings::UnackedMessage;
 use super::{Queue, QueueEnv, ServiceMode};
@@ -12,20 +14,21 @@ use crate::calls::UnackedAge;
 use std::collections::BTreeMap;
 use warren_model::{ConsumerId, ConsumerOptions};
 
-/// By position.
+/// Unresolved claims, by position.
 pub(super) type Claims = BTreeMap<u64, Claim>;
 
 #[derive(Debug)]
 pub(super) struct Claim {
     holder: ConsumerId,
-    /// All who say that they hold it.
+    /// All consumers that claim the message.
     claimants: BTreeMap<ConsumerId, ConsumerOptions>,
-    /// The latest delivery that one of them has told of.
+    /// The most recent delivery time that any claimant has reported.
     since_ms: Option<u64>,
 }
 
 impl Queue {
-    /// A consumer says that it holds a message. False if it surely does not.
+    /// Registers a consumer's claim to a message. Returns false if the claim is definitely
+    /// rejected.
     pub(super) fn register_claim(
         &mut self,
         (id, holder, options): (ConsumerId, u32, ConsumerOptions),
@@ -48,7 +51,8 @@ impl Queue {
         true
     }
 
-    /// Gives a consumer the messages that it has held for a shorter time than their other claimants.
+    /// Transfers to a consumer the messages that were delivered to it more recently than to the
+    /// other claimants.
     pub(crate) fn resolve_claims(
         &mut self,
         id: ConsumerId,
@@ -73,7 +77,7 @@ impl Queue {
         }
     }
 
-    /// The suspension ends. Returns the positions that consumers have claimed in vain.
+    /// Ends claim resolution when the queue resumes. Returns each consumer's rejected positions.
     pub(crate) fn close_claims(&mut self) -> BTreeMap<ConsumerId, Vec<u64>> {
         let mut lost: BTreeMap<ConsumerId, Vec<u64>> = BTreeMap::new();
         for (position, claim) in std::mem::take(&mut self.claims) {
@@ -84,12 +88,12 @@ impl Queue {
         lost
     }
 
-    /// Whether it matters yet who has claimed what.
+    /// Whether any claims are unresolved.
     pub(crate) fn has_claims(&self) -> bool {
         !self.claims.is_empty()
     }
 
-    /// Takes a message from the consumer that has it by a claim.
+    /// Detaches a message from the consumer that currently holds it through a claim.
     pub(super) fn take_claimed(&mut self, position: u64) -> Option<UnackedMessage> {
         let holder = self
             .consumers
@@ -106,7 +110,8 @@ impl Queue {
         context: &mut impl QueueEnv,
     ) {
         let taken = self.take_claimed(position);
-        // One that held nothing else has been forgotten.
+        // A getter or cancelled consumer without other unacked messages has been removed, so
+        // re-create it.
         let holder = self.consumers.index_or_insert(to);
         if let Some(consumer) = self.consumers.get_mut(holder) {
             consumer.options = options;
@@ -121,7 +126,7 @@ impl Queue {
                 self.unacked += 1;
                 self.unacked_bytes += u64::from(unacked.body_bytes);
             }
-            // The other has let go of it meanwhile.
+            // The previous holder has released the message in the meantime.
             None => drop(self.claim(holder, position, context)),
         }
         self.consumers.refresh(holder);

@@ -1,9 +1,12 @@
-//! A queue's consumers: who may take the next message.
+//! The consumers of one queue, and the choice of which one receives the next message.
 //!
-//! Flow: `able` is the round of consumers that can take a message, by priority and then in turn; a
-//! consumer leaves the round when it runs out of credit, prefetch or leave, and comes back when it
-//! gets more.
-//! Invariant: `Consumer::in_rotation` says whether it stands in `able`.
+//! `rotation` lists the consumers that can take a message, by priority and then round-robin. A
+//! consumer drops out when it runs out of byte credit, prefetch or permits, and rejoins when it
+//! gets more. *Permits* implement a channel-wide prefetch limit: the queue must request them from
+//! the consumer's session. A *getter* is an unsubscribed entry that holds the unacked messages of
+//! `basic.get`.
+//!
+//! Invariant: `Consumer::in_rotation` is true exactly if the consumer is in `rotation`.
 
 use super::holdings::UnackedSet;
 use super::{ConsumeError, EventSink};
@@ -12,33 +15,36 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use warren_model::{ConsumerId, ConsumerOptions, Credit, SessionId, Subscription, planted};
 
-/// All ids that consumers and getters of a session can have.
+/// Returns the range of all possible consumer and getter ids of a session.
 pub(crate) fn consumers_of(session: SessionId) -> RangeInclusive<ConsumerId> {
     let id = |number| ConsumerId { session, number };
     id(0)..=id(u32::MAX)
 }
 
-/// A consumer and what it may take.
+/// A consumer or getter, with its flow-control state.
 #[derive(Debug)]
 pub(super) struct Consumer {
     pub(super) id: ConsumerId,
     pub(super) subscription: Subscription,
     pub(super) options: ConsumerOptions,
     pub(super) unacked: UnackedSet,
-    /// Counts the queue's consumers: the lower, the longer it is there.
+    /// Attach order: lower values were attached earlier.
     arrival: u64,
-    /// It waits for its turn as the single active consumer.
+    /// Whether the consumer is waiting to become the single active consumer.
     standby: bool,
-    /// Its session was told that it is the single active consumer, or that it is not.
+    /// The single-active-consumer status that was last sent to the session.
     reported_active: Option<bool>,
-    /// May go below zero by one message: a message larger than the window must pass, too.
+    /// Remaining byte credit. It may go negative by one message, so that a message larger than the
+    /// window can still be delivered.
     credit: i64,
     permits: u32,
     permits_requested: bool,
     in_rotation: bool,
-    /// Still subscribed; a cancelled consumer and a getter stay listed while they hold messages.
+    /// False for getters and cancelled consumers, which stay listed while they have unacked
+    /// messages.
     subscribed: bool,
-    /// Its session's link is broken. It takes nothing until it is attached again: what it was given before it says what it holds, it would be given twice.
+    /// Whether the session's peer link is down. The consumer receives nothing until it reattaches,
+    /// because a message sent before it reports its unacked messages would be delivered twice.
     disconnected: bool,
 }
 
@@ -72,24 +78,26 @@ impl Consumer {
 
 #[derive(Debug, Default)]
 pub(super) struct Consumers {
-    /// By index; freed indexes are used again.
+    /// Slab of consumers; free indexes are reused.
     list: Vec<Option<Consumer>>,
     free: Vec<u32>,
     index: BTreeMap<ConsumerId, u32>,
-    /// Priority and index, the highest priority first.
+    /// Priority and index of the consumers that may be able to receive, highest priority first.
     rotation: VecDeque<(i32, u32)>,
     subscribed: u32,
+    /// The number of subscribed consumers that need permits.
     permit_consumers: u32,
     exclusive: bool,
     arrivals: u64,
-    /// The single active consumer, which may be gone by now.
+    /// The last elected single active consumer, which may no longer exist.
     pub(super) active: Option<ConsumerId>,
-    /// Consumers have come or gone since it was chosen, or a better one waits.
+    /// Whether consumers have changed since the last election, or one of higher priority is
+    /// waiting.
     election_due: bool,
 }
 
 impl Consumers {
-    /// Subscribed consumers.
+    /// Returns the number of subscribed consumers.
     pub(super) fn len(&self) -> u32 {
         self.subscribed
     }
@@ -97,7 +105,7 @@ impl Consumers {
     pub(super) fn get(&self, index: u32) -> &Consumer {
         match &self.list[index as usize] {
             Some(consumer) => consumer,
-            None => unreachable!("index {index} comes from the round of listed consumers"),
+            None => unreachable!("no consumer at index {index}"),
         }
     }
 
@@ -145,12 +153,12 @@ impl Consumers {
         Ok(())
     }
 
-    /// Consumers and getters, whether they are subscribed or only hold messages.
+    /// Returns all consumers and getters, subscribed or not.
     pub(super) fn holders(&mut self) -> impl Iterator<Item = &mut Consumer> {
         self.list.iter_mut().flatten()
     }
 
-    /// How many messages of `len` record bytes consumers would take at once.
+    /// Returns how many messages of `len` record bytes the consumers could take immediately.
     pub(super) fn capacity(&self, len: u32) -> u64 {
         let candidates = self.rotation.iter().map(|(_, index)| self.get(*index));
         let capacity = |consumer: &Consumer| {
@@ -166,8 +174,8 @@ impl Consumers {
             .sum()
     }
 
-    /// Sees to it that one consumer is active, and returns it if it is a new one. `preemptive`:
-    /// a consumer of a higher priority takes over, once the active one holds nothing.
+    /// Elects the single active consumer and returns it if it has changed. If `preemptive`, a
+    /// consumer of higher priority takes over once the active one has no unacked messages.
     pub(super) fn elect(
         &mut self,
         preemptive: bool,
@@ -179,7 +187,8 @@ impl Consumers {
         let best = self
             .iter()
             .max_by_key(|c| (c.options.priority, Reverse(c.arrival)))?;
-        // A leader may have delivered to a consumer and died before the log had its name.
+        // Prefer a consumer with unacked messages: a leader may have delivered to it and failed
+        // before logging its election.
         let incumbent = (self
             .iter()
             .filter(|c| c.unacked.len() > 0 || Some(c.id) == self.active))
@@ -207,7 +216,7 @@ impl Consumers {
         (self.active.replace(chosen) != Some(chosen)).then_some(chosen)
     }
 
-    /// The consumer, or what stands for its gets.
+    /// Returns the index of a consumer, creating a getter if the id is unknown.
     pub(super) fn index_or_insert(&mut self, id: ConsumerId) -> u32 {
         match self.index_of(id) {
             Some(index) => index,
@@ -255,7 +264,7 @@ impl Consumers {
         index
     }
 
-    /// Takes a consumer out of service; true if it was in service.
+    /// Unsubscribes a consumer. Returns true if it was subscribed.
     pub(super) fn cancel(&mut self, id: ConsumerId) -> bool {
         let Some(index) = self.index_of(id) else {
             return false;
@@ -305,7 +314,7 @@ impl Consumers {
         }
     }
 
-    /// Whether its session's link is broken, and it has not come back.
+    /// Whether the consumer's peer link failed and it has not reattached.
     pub(super) fn is_disconnected(&self, id: ConsumerId) -> bool {
         let index = self.index_of(id);
         index.is_some_and(|index| self.get(index).disconnected)
@@ -318,7 +327,8 @@ impl Consumers {
             .collect()
     }
 
-    /// Removes a consumer or getter and returns its messages, which the caller puts back at once.
+    /// Removes a consumer or getter and returns its unacked messages, which the caller must requeue
+    /// immediately.
     pub(super) fn remove(&mut self, id: ConsumerId) -> Option<UnackedSet> {
         self.cancel(id);
         let index = self.index_of(id)?;
@@ -327,7 +337,7 @@ impl Consumers {
         Some(unacked)
     }
 
-    /// The consumer whose turn it is.
+    /// Returns the consumer that should receive the next message.
     #[inline]
     pub(super) fn next_receiver(&mut self) -> Option<u32> {
         loop {
@@ -342,7 +352,8 @@ impl Consumers {
         }
     }
 
-    /// The consumer whose turn it was has got a message of `len` record bytes.
+    /// Charges the consumer at the front of the rotation for a record of `len` bytes, and advances
+    /// the rotation.
     #[inline]
     pub(super) fn charge(&mut self, index: u32, len: u32) {
         if let Some(consumer) = self.get_mut(index) {
@@ -367,7 +378,7 @@ impl Consumers {
         }
     }
 
-    /// Puts a consumer behind those of its priority.
+    /// Inserts a consumer into the rotation after all others of its priority.
     #[inline]
     fn insert_by_priority(&mut self, priority: i32, index: u32) {
         if self
@@ -384,7 +395,7 @@ impl Consumers {
         self.rotation.insert(at, (priority, index));
     }
 
-    /// True if the consumer can now take messages, or could ask for leave.
+    /// Adds byte credit, up to the window. Returns false if the consumer does not exist.
     pub(super) fn add_credit(&mut self, id: ConsumerId, credit: Credit) -> bool {
         let Some(index) = self.index_of(id) else {
             return false;
@@ -397,7 +408,8 @@ impl Consumers {
         true
     }
 
-    /// False if there is no such consumer, so that the leave must go back.
+    /// Adds prefetch permits. Returns false if the consumer cannot use them, in which case the
+    /// caller must return them.
     pub(super) fn grant_permits(&mut self, id: ConsumerId, count: u32) -> bool {
         let Some(index) = self.index_of(id) else {
             return false;
@@ -414,7 +426,8 @@ impl Consumers {
         true
     }
 
-    /// Gives back leave that could not be used at once, so that another consumer of the channel may have it.
+    /// Returns permits that could not be used immediately, so that other consumers of the channel
+    /// can have them.
     pub(super) fn return_unused_permits(&mut self, id: ConsumerId, sink: &mut impl EventSink) {
         if let Some(consumer) = self.index_of(id).and_then(|i| self.get_mut(i)) {
             let unused = std::mem::take(&mut consumer.permits);
@@ -428,7 +441,7 @@ impl Consumers {
         self.permit_consumers > 0
     }
 
-    /// Asks for leave for every consumer that could use some and has not asked yet.
+    /// Requests permits for each consumer that could use them and has no request pending.
     pub(super) fn request_permits(&mut self, sink: &mut impl EventSink) {
         for consumer in self.list.iter_mut().flatten() {
             if consumer.should_request_permits() {
@@ -459,7 +472,8 @@ impl Consumers {
         self.join_rotation(index);
     }
 
-    /// The holder may hold fewer messages than before.
+    /// Updates a consumer after messages were taken from it: it rejoins the rotation, or is removed
+    /// if it is unsubscribed and empty.
     pub(super) fn refresh(&mut self, index: u32) {
         self.join_rotation(index);
         self.remove_if_idle(index);

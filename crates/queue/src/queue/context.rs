@@ -1,4 +1,5 @@
-//! A queue's surroundings: where its deliveries go, and where it finds the time and its records.
+//! The traits through which a queue emits events and obtains the time and its records. The leader
+//! implements them, which keeps the queue free of I/O.
 
 use super::{DeadLetter, RecordBuffer, WantedRecords};
 use crate::cause::ChangeCause;
@@ -8,56 +9,59 @@ use std::ops::Range;
 use warren_model::ConsumerId;
 use warren_model::head::RecordMetadata;
 
-/// Takes what comes of a call, in order.
+/// Receives a queue's events, in order.
 pub(crate) trait EventSink {
-    /// A message goes to a consumer (or answers a get).
+    /// Delivers a message to a consumer, or in response to a get.
     fn deliver(&mut self, to: ConsumerId, delivery: &Delivery<'_>);
-    /// A consumer that needs leave for each message (its channel has a shared prefetch limit) has
-    /// messages waiting: answer with [`super::Queue::grant_permits`].
+    /// Requests permits for a consumer whose channel has a shared prefetch limit, because messages
+    /// are ready. They are granted through [`super::Queue::grant_permits`].
     fn request_permits(&mut self, to: ConsumerId);
-    /// Leave that was granted and not used goes back.
+    /// Returns unused prefetch permits to the channel.
     fn return_permits(&mut self, to: ConsumerId, unused: u32);
-    /// The queue is gone and the consumer with it.
+    /// Reports that a consumer was cancelled because the queue was deleted.
     fn cancelled(&mut self, to: ConsumerId);
-    /// A consumer is the single active one from now on, or waits.
+    /// Reports that a consumer has become the single active consumer, or is on standby.
     fn activity(&mut self, to: ConsumerId, active: bool);
-    /// A consumer has held these messages for longer than `timeout_ms`: it is cancelled, and they
-    /// are back in the queue.
+    /// Reports that a consumer was cancelled because these messages were unacked for longer than
+    /// `timeout_ms`. They have been requeued.
     fn timed_out(&mut self, to: ConsumerId, positions: Vec<u64>, timeout_ms: u64);
-    /// A message goes to the dead-letter exchange: answer with [`super::Queue::complete_dead_letter`].
+    /// Emits a message for the dead-letter exchange. Report the outcome through
+    /// [`super::Queue::complete_dead_letter`].
     fn dead_letter(&mut self, letter: DeadLetter);
 }
 
-/// A sink that also answers a queue's questions.
+/// An event sink that also supplies the time and the queue's stored data.
 pub(crate) trait QueueEnv: EventSink {
-    /// Milliseconds since the Unix epoch.
+    /// Returns the milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
-    /// Whether the queue's rules are known to be the newest. Nothing is dropped by others.
+    /// Whether the queue's settings are known to be up to date. No message is dropped under
+    /// settings that may be stale.
     fn settings_are_current(&self) -> bool;
-    /// Records of a replicated queue, as far as they can be had without the disk.
+    /// Returns those of the wanted records that are available without disk access.
     fn read(&mut self, want: &WantedRecords) -> RecordBuffer;
-    /// A message's head and arrival as the index of a replicated queue suggests them: its priority,
-    /// its neighbours' average size, and the arrival of the first of those. None if it is gone.
+    /// Estimates a message's metadata and arrival time from the replicated index: its exact
+    /// priority, its extent's average size, and the arrival time of that extent's first message.
+    /// Returns `None` if the message has been removed.
     fn estimate_from_index(&self, position: u64) -> Option<(RecordMetadata, u64)>;
-    /// Body bytes of messages of a replicated queue, if they are known without reading them, and
-    /// the position up to which that answer holds.
+    /// Returns the body bytes of a prefix of `positions`, if the index knows them exactly, and the
+    /// end of that prefix.
     fn body_bytes(&self, positions: Range<u64>) -> (Option<u64>, u64);
 }
 
-/// One message on its way to a consumer.
+/// A message being delivered to a consumer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Delivery<'a> {
-    /// The position that the consumer's session settles it by.
+    /// The position by which the session settles the message.
     pub(crate) position: u64,
-    /// It may have been delivered before.
+    /// Whether the message may have been delivered before.
     pub(crate) redelivered: bool,
-    /// The block that holds its record (see [`warren_model::message`]).
+    /// The block that contains the record (see [`warren_model::message`]).
     pub(crate) block: &'a Bytes,
     pub(crate) offset: u32,
     pub(crate) len: u32,
 }
 
-/// A change that the log of a replicated queue is to have.
+/// A change that a replicated queue needs to have written to the shard's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum QueueChange {
     Removed(Range<u64>, ChangeCause),

@@ -1,36 +1,38 @@
-//! The exact body bytes of a replicated queue's ready messages, where its rules limit them.
+//! Recounts the exact body bytes of a replicated queue's ready messages when the queue has a byte
+//! limit and its total has become an estimate, for example after a leader change.
 //!
-//! The index knows the bytes of whole extents; messages of the others have to be read. Meanwhile
-//! the queue delivers nothing, so that the count comes to an end, and drops nothing, and
-//! publishes that it might refuse wait. Only those in one batch with a settlement that begins the
-//! count are judged by the estimate.
+//! The index knows the size of complete extents; messages in other extents must be read. During a
+//! recount the queue does not deliver, so that the recount terminates, and does not drop messages.
+//! Publishes that it might refuse wait. Only those in the same batch as a settlement that triggers
+//! the recount are admitted on the estimate.
 
 use super::reading::LookupMiss;
 use super::{Queue, QueueEnv};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+/// The progress of a recount.
 #[derive(Debug, Default)]
 pub(super) struct ByteRecount {
-    /// Messages that were counted with an estimate, and that.
+    /// Position and estimated size of each message that was counted with an estimate.
     estimated: Vec<(u64, u32)>,
-    /// Correcting those is not enough.
+    /// Whether all ready messages must be recounted, rather than only those in `estimated`.
     is_full: bool,
-    /// Body bytes of the messages that were read for it, by position.
+    /// Body bytes of the messages read so far, by position.
     sizes: BTreeMap<u64, u32>,
-    /// Runs that are still to be read, the last one first.
+    /// Runs that remain to be read, in reverse order.
     unread: Vec<Range<u64>>,
 }
 
 impl Queue {
-    /// The bytes of the ready messages may be an estimate from now on.
+    /// Schedules a full recount, because the total of ready bytes may have become an estimate.
     pub(super) fn schedule_recount(&mut self) {
         if self.needs_exact_bytes() {
             self.recount.get_or_insert_default().is_full = true;
         }
     }
 
-    /// A message has become ready with an estimate of its bytes.
+    /// Schedules a correction for one message that became ready with an estimated size.
     pub(super) fn schedule_recount_of(&mut self, position: u64, estimate: u32) {
         if self.needs_exact_bytes() {
             let recount = self.recount.get_or_insert_default();
@@ -42,13 +44,13 @@ impl Queue {
         self.replicated.is_some() && self.settings.bytes_max.is_some() && self.ready.len() > 0
     }
 
-    /// Whether it has a limit of bytes, and does not know yet how many it has.
+    /// Whether a recount is in progress.
     #[inline]
     pub(crate) fn is_recounting(&self) -> bool {
         self.recount.is_some()
     }
 
-    /// Counts, as far as that is possible without the disk.
+    /// Advances the recount as far as possible without disk access.
     pub(super) fn advance_recount(&mut self, context: &mut impl QueueEnv) {
         let Some(mut recount) = self.recount.take() else {
             return;
@@ -66,7 +68,7 @@ impl Queue {
         self.recount = Some(recount);
     }
 
-    /// Puts sizes in the place of estimates. False if a record is awaited.
+    /// Replaces estimates with exact sizes. Returns false if a record must be read first.
     fn correct_estimates(
         &mut self,
         recount: &mut ByteRecount,
@@ -92,7 +94,7 @@ impl Queue {
         true
     }
 
-    /// False if a record is awaited.
+    /// Records the sizes of the unread messages. Returns false if a record must be read first.
     fn read_sizes(&mut self, recount: &mut ByteRecount, context: &mut impl QueueEnv) -> bool {
         while let Some(run) = recount.unread.last_mut() {
             let position = run.start;
@@ -114,7 +116,7 @@ impl Queue {
 }
 
 impl ByteRecount {
-    /// The bytes of these messages. It lacks those that are unread afterwards.
+    /// Sums the body bytes of `runs`. Messages of unknown size are left out and added to `unread`.
     fn sum(&mut self, runs: Vec<Range<u64>>, context: &impl QueueEnv) -> u64 {
         let mut bytes = 0;
         for mut run in runs {

@@ -1,4 +1,4 @@
-//! Consumers come and go, and ready messages go out to them.
+//! Attaches and cancels consumers, dispatches ready messages to them, and serves `basic.get`.
 
 use super::holdings::UnackedMessage;
 use super::reading::{LookupMiss, SizeAccuracy};
@@ -12,8 +12,8 @@ use crate::mark::{DeathReason, DeliveryState};
 use warren_model::message::extension;
 use warren_model::{ConsumerId, ConsumerOptions, Credit, Subscription};
 
-/// Gives a message to the sink as a consumer is to see it; returns the bytes that its session will
-/// give credit for.
+/// Passes a message to the sink, with its headers rewritten for the consumer. Returns the number of
+/// bytes for which the session will return credit.
 #[inline]
 fn send(
     to: ConsumerId,
@@ -40,7 +40,7 @@ fn send(
 }
 
 impl Queue {
-    /// A consumer comes.
+    /// Adds a consumer and dispatches ready messages.
     pub(crate) fn consume(
         &mut self,
         id: ConsumerId,
@@ -56,20 +56,21 @@ impl Queue {
         Ok(())
     }
 
-    /// A session that asks again after its link broke, instead of saying what it holds, has had no
-    /// answer: the messages that it was given lie in their places again.
+    /// Discards the old state of a disconnected consumer or getter that repeats its request instead
+    /// of reattaching. Its session never received the response, so its messages are requeued.
     pub(crate) fn reset_if_disconnected(&mut self, id: ConsumerId, context: &mut impl QueueEnv) {
         if self.consumers.is_disconnected(id) {
             self.remove_consumer(id, ChangeCause::LinkLost, context);
         }
     }
 
-    /// A consumer goes; its messages stay with it until it settles them. True if it was the last.
+    /// Cancels a consumer, which keeps its unacked messages until it settles them. Returns true if
+    /// it was the last consumer.
     pub(crate) fn cancel(&mut self, id: ConsumerId) -> bool {
         self.consumers.cancel(id) && self.consumers.len() == 0
     }
 
-    /// A consumer's session has written out deliveries and can take as many more.
+    /// Restores a consumer's byte credit after its session has written deliveries to the socket.
     pub(crate) fn add_credit(
         &mut self,
         id: ConsumerId,
@@ -81,7 +82,7 @@ impl Queue {
         }
     }
 
-    /// Leave for `count` messages, asked for through [`EventSink::request_permits`].
+    /// Grants `count` permits that were requested through [`EventSink::request_permits`].
     pub(crate) fn grant_permits(
         &mut self,
         id: ConsumerId,
@@ -96,7 +97,8 @@ impl Queue {
         self.dispatch(context);
     }
 
-    /// Changes whether a consumer needs leave (basic.qos with global set or lifted on its channel).
+    /// Sets whether a consumer needs permits, after a global `basic.qos` limit was set or lifted on
+    /// its channel.
     pub(crate) fn set_needs_permits(
         &mut self,
         id: ConsumerId,
@@ -107,9 +109,9 @@ impl Queue {
         self.dispatch(context);
     }
 
-    /// Takes the next ready message without a subscription. `id` holds it until it settles it,
-    /// unless `no_ack`. Of a replicated queue it does even then: a message that was taken for good
-    /// here would be lost with this leader.
+    /// Serves a `basic.get` and returns false if no message is available. The message stays unacked
+    /// by `id` unless `no_ack` is set. In a replicated queue it stays unacked even then, because a
+    /// message removed here would be lost if this leader failed.
     pub(crate) fn get(
         &mut self,
         id: ConsumerId,
@@ -137,7 +139,7 @@ impl Queue {
         true
     }
 
-    /// Whether a get has to wait for the record of the next message.
+    /// Whether a get must wait for the next message's record to be read.
     pub(crate) fn awaits_head(&mut self, context: &mut impl QueueEnv) -> bool {
         let head = self.ready.first().filter(|_| self.can_deliver());
         head.is_some_and(|head| {
@@ -153,7 +155,7 @@ impl Queue {
         self.mode == ServiceMode::Full && !self.paused
     }
 
-    /// Hands ready messages to consumers, in turn, until one of the two runs out.
+    /// Delivers ready messages round-robin until no message or no consumer capacity is left.
     pub(super) fn dispatch(&mut self, context: &mut impl QueueEnv) {
         if self.settings.single_active_consumer
             && self.mode != ServiceMode::Suspended
@@ -171,7 +173,8 @@ impl Queue {
             self.records.preload_after(info.position);
             self.deliver_detached(index, &info, context);
         }
-        // Leave for a message that is still on disk would only be given back.
+        // Do not request permits for a message that is still on disk, since they would only be
+        // returned.
         if self.consumers.any_needs_permits()
             && (self.ready.first()).is_some_and(|head| !self.awaited().contains(&head))
         {
@@ -179,7 +182,7 @@ impl Queue {
         }
     }
 
-    /// Delivers a message that is in no state, and whose record is in memory.
+    /// Delivers a detached message whose record is in memory.
     #[inline]
     pub(super) fn deliver_detached(
         &mut self,
@@ -193,8 +196,9 @@ impl Queue {
         }
     }
 
-    /// Delivers a message as it arrives, if somebody can take it, whatever its time to live. It
-    /// touches the queue's memory only if it may come back and `stays_in_memory` says so.
+    /// Delivers an arriving message directly, regardless of its TTL. Returns false if no consumer
+    /// can take it. The record is kept only if the message may be requeued and `stays_in_memory` is
+    /// set.
     #[inline]
     pub(super) fn deliver_on_arrival(
         &mut self,
@@ -223,7 +227,7 @@ impl Queue {
         true
     }
 
-    /// Takes the first ready message that has not expired. Its record is in memory.
+    /// Detaches the first ready message that has not expired. Its record is in memory afterwards.
     #[inline(always)]
     fn take_next(&mut self, context: &mut impl QueueEnv) -> Option<MessageInfo> {
         loop {
@@ -259,7 +263,8 @@ impl Queue {
         })
     }
 
-    /// Keeps the books of a delivery. True if the consumer holds the message now.
+    /// Updates counters and flow control for a delivery. Returns true if the message is now
+    /// unacked.
     #[inline]
     fn record_delivery(&mut self, index: u32, info: &MessageInfo, len: u32, now_ms: u64) -> bool {
         let consumer = self.consumers.get(index);
@@ -274,7 +279,7 @@ impl Queue {
         stays_unacked
     }
 
-    /// A message that is in no other state is with this consumer.
+    /// Adds a detached message to a consumer's unacked messages.
     #[inline]
     pub(super) fn add_unacked(
         &mut self,

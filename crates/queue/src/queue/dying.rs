@@ -1,8 +1,11 @@
-//! Messages die: they are dropped, go to the dead-letter exchange, or are parked.
+//! Handles messages that are rejected, expire or exceed a limit: they are dropped, dead-lettered or
+//! parked. A *parked* message stays in the queue, hidden from consumers, until an operator handles
+//! it.
 //!
-//! Flow: [`Queue::dead_letter`] marks a message as dying. Once the log has that, no leader delivers it any
-//! more, and it is sent on. It leaves the queue when its targets have it ([`Queue::complete_dead_letter`]). A
-//! new leader sends again what it finds dying, so a dead letter arrives at least once.
+//! [`Queue::dead_letter`] marks a message as dead-lettering. Once that is in the log, no leader
+//! will deliver it again, and it is emitted for publishing. It leaves the queue when its targets
+//! have confirmed it ([`Queue::complete_dead_letter`]). A new leader resends all messages that are
+//! still dead-lettering, so each arrives at least once.
 
 use super::reading::LookupMiss;
 use super::{Queue, QueueEnv};
@@ -14,36 +17,36 @@ use std::ops::Range;
 use warren_model::planted;
 use warren_model::rules::DeadLetterStrategy;
 
-/// Parked messages of one queue at most; then the oldest is dropped.
+/// Maximum parked messages per queue. Beyond this, the oldest is dropped.
 pub const PARKED_MAX: usize = 100_000;
-/// Their record bytes at most, in a queue that is not replicated and so has them in memory.
+/// Maximum record bytes of parked messages in an unreplicated queue, which keeps them in memory.
 const PARKED_BYTES_MAX: u64 = 16 << 20;
-/// Record bytes of one queue's dead letters that are under way at once.
+/// Maximum record bytes of in-flight dead letters per queue.
 const WINDOW_BYTES: u64 = 2 << 20;
-/// The same as the queue is deleted, and cannot send the rest later.
+/// The larger window for a deleted queue, which cannot send the remainder later.
 const FINAL_WINDOW_BYTES: u64 = 64 << 20;
-/// A dead letter's cost beside its record.
+/// Bytes charged to the window for each dead letter, in addition to its record.
 const DEAD_LETTER_OVERHEAD: u32 = 256;
 
-/// A message for the dead-letter exchange, as it lay in its queue.
+/// A message to publish to the dead-letter exchange, as it was stored in its queue.
 #[derive(Clone, Debug)]
 pub struct DeadLetter {
-    /// Its position.
+    /// The message's position in its queue.
     pub position: u64,
-    /// Why it died.
+    /// Why the message is dead-lettered.
     pub reason: DeathReason,
-    /// Its record.
+    /// The unmodified record.
     pub record: Bytes,
 }
 
-/// The fate of a dead letter.
+/// The result of publishing a dead letter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DeadLetterOutcome {
-    /// Its targets have it.
+    /// All target queues confirmed the message.
     Confirmed,
-    /// It goes nowhere, as the cycle rule or the strategy at-most-once has it.
+    /// The message was discarded by cycle detection or by the at-most-once strategy.
     Dropped,
-    /// The exchange is missing, or leads nowhere.
+    /// The exchange does not exist or routed the message to no queue.
     Unroutable,
 }
 
@@ -55,18 +58,19 @@ pub(super) struct ParkedMessage {
     bytes: u32,
 }
 
-/// A queue's dying and parked messages.
+/// The dead-lettering and parked messages of a queue.
 #[derive(Debug, Default)]
 pub(super) struct DeadLetterState {
-    /// Dying messages, whether the log has that yet or not.
+    /// The number of dead-lettering messages, including those not yet logged as such.
     dead_lettering: u64,
-    /// Number and position of the latest death. Neighbours share a number, and an entry's bytes.
+    /// Sequence number and position of the latest dead letter. Consecutive positions share a
+    /// number, so that one log operation covers them.
     latest: (u64, u64),
-    /// Position, number and reason of deaths that the log does not have yet, in order.
+    /// Position, sequence number and reason of dead letters that are not yet in the log, in order.
     unlogged: VecDeque<(u64, u64, DeathReason)>,
-    /// Runs that are to be sent, by number and end: start and reason.
+    /// Runs waiting to be sent. Maps sequence number and end position to start position and reason.
     unsent: BTreeMap<(u64, u64), (u64, DeathReason)>,
-    /// Reason and cost, by position.
+    /// Reason and window cost of each in-flight dead letter, by position.
     in_flight: BTreeMap<u64, (DeathReason, u32)>,
     in_flight_bytes: u64,
     pub(super) parked: BTreeMap<u64, ParkedMessage>,
@@ -118,7 +122,7 @@ impl DeadLetterState {
         }
     }
 
-    /// False if the message is not parked.
+    /// Removes a message from the parked set. Returns false if it is not parked.
     pub(super) fn unpark(&mut self, position: u64) -> bool {
         let parked = self.parked.remove(&position);
         self.parked_bytes -= parked.map_or(0, |parked| u64::from(parked.bytes));
@@ -131,15 +135,16 @@ impl Queue {
         self.dead_letters.get_or_insert_default()
     }
 
-    /// Messages on their way to the dead-letter exchange.
+    /// Returns the number of messages that are being dead-lettered.
     pub(crate) fn dead_lettering(&self) -> u64 {
         self.dead_letters
             .as_ref()
             .map_or(0, |dead| dead.dead_lettering)
     }
 
-    /// A message that is in no other state dies. Unless the rules are known to be the newest, it
-    /// is kept until they are: they may name a dead-letter exchange by now.
+    /// Dead-letters a detached message, or drops it if the queue has no dead-letter exchange. If
+    /// the settings may be stale, the message is kept until they are current, because they may name
+    /// an exchange by now.
     pub(super) fn dead_letter(
         &mut self,
         position: u64,
@@ -174,7 +179,7 @@ impl Queue {
         self.remove(position, cause);
     }
 
-    /// The log has applied a mark that this queue gave.
+    /// Handles an applied state change. Dead letters can be sent once their state is in the log.
     pub(crate) fn state_applied(&mut self, positions: Range<u64>, state: DeliveryState) {
         if let DeliveryPhase::DeadLettering(reason) = state.phase {
             let dead = self.dead_letter_state();
@@ -189,7 +194,7 @@ impl Queue {
         self.send_within(WINDOW_BYTES, context);
     }
 
-    /// False if it has to stop for a record that is awaited.
+    /// Sends dead letters until the window is full. Returns false if a record must be read first.
     fn send_within(&mut self, window_bytes: u64, context: &mut impl QueueEnv) -> bool {
         while let Some(dead) = self
             .dead_letters
@@ -231,7 +236,7 @@ impl Queue {
         true
     }
 
-    /// A dead letter has come to the end of its way.
+    /// Handles the outcome of an in-flight dead letter.
     pub(crate) fn complete_dead_letter(
         &mut self,
         position: u64,
@@ -253,7 +258,7 @@ impl Queue {
         self.park_or_discard(position, reason, parks, now_ms);
     }
 
-    /// A dying message has nowhere to go.
+    /// Parks or drops a dead letter that has no target.
     fn park_or_discard(&mut self, position: u64, reason: DeathReason, parks: bool, since_ms: u64) {
         self.dead_letter_state().dead_lettering -= 1;
         if !parks || planted!(ParkedDropped) {
@@ -285,14 +290,14 @@ impl Queue {
         }
     }
 
-    /// The queue is deleted: tells its consumers. Call [`Queue::flush_dead_letters`] next.
-    /// Returns the number of ready messages that go with it.
+    /// Cancels all consumers because the queue is deleted, and returns the number of ready
+    /// messages. Call [`Queue::flush_dead_letters`] next.
     pub(crate) fn delete(&mut self, context: &mut impl QueueEnv) -> u64 {
         for id in self.consumers.ids() {
             context.cancelled(id);
         }
         if let Some(dead) = &mut self.dead_letters {
-            // No leader will deliver them now, so they need not wait for the log.
+            // No leader can deliver these messages any more, so they need not wait for the log.
             let unlogged = std::mem::take(&mut dead.unlogged).into_iter();
             for (position, number, reason) in unlogged.filter(|(at, ..)| *at < self.next) {
                 dead.queue_for_sending(position..position + 1, number, reason);
@@ -301,7 +306,7 @@ impl Queue {
         self.ready.len()
     }
 
-    /// Sends the dead letters that a deleted queue still owes. False if some await their records.
+    /// Sends a deleted queue's remaining dead letters. Returns false if records must be read first.
     pub(crate) fn flush_dead_letters(&mut self, context: &mut impl QueueEnv) -> bool {
         self.send_within(FINAL_WINDOW_BYTES, context)
     }

@@ -1,8 +1,9 @@
-//! Time in a queue: messages expire, delays end, and consumers time out.
+//! A queue's timers: message TTLs, delivery delays and consumer timeouts.
 //!
-//! A message's deadline follows from its arrival time, which the log has, and the rules of now.
-//! Cost: a queue looks at its head only, unless it asks for exact expiry. Then it keeps 16 bytes
-//! for each ready message, which a new leader gathers by reading them bit by bit.
+//! A message's deadline is computed from its logged arrival time and the current settings.
+//!
+//! Cost: by default only the head of the queue is checked. With exact expiry the queue keeps 16
+//! bytes per ready message, which a new leader rebuilds by reading the messages incrementally.
 
 use super::reading::{LookupMiss, UNREADABLE_RETRY_MS};
 use super::{MessageInfo, Queue, QueueEnv, TICK_BUDGET};
@@ -14,25 +15,25 @@ use std::collections::BinaryHeap;
 use std::ops::Range;
 use warren_model::{ConsumerId, ConsumerOptions, QueueSettings, planted};
 
-/// The deadline of a message that has none.
+/// The deadline of a message that never expires.
 const NEVER: u64 = u64::MAX;
-/// Deadlines of messages that have left, which are never worth clearing away.
+/// The number of stale deadlines that is always tolerated before the heap is compacted.
 const STALE_MIN: u64 = 1024;
-/// Consumer timeouts are looked for this often at most: each look costs what consumers hold.
+/// The minimum interval between scans for consumer timeouts. Each scan visits all unacked messages.
 const TIMEOUT_SCAN_INTERVAL_MS: u64 = 100;
-/// The least time to live while a consumer needs its channel's leave for each message: it could
-/// take none at once, and a time to live of 0 would end them all.
+/// The minimum TTL while any consumer needs prefetch permits. Such a consumer cannot take a message
+/// immediately, so a TTL of 0 would expire every message.
 const PERMIT_TTL_MIN_MS: u64 = 50;
 
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
-    /// Messages from this position on have no expiration of their own.
+    /// The position from which no message has a per-message TTL.
     pub(super) message_ttl_end: u64,
-    /// For exact expiry: deadline and position of messages that are ready, or were.
+    /// For exact expiry: deadline and position of messages that are or were ready.
     deadlines: BinaryHeap<Reverse<(u64, u64)>>,
-    /// Runs of messages whose deadlines are not among those yet, the last one first.
+    /// Runs whose deadlines have not been loaded yet, in reverse order.
     unread: Vec<Range<u64>>,
-    /// No consumer times out before this.
+    /// The earliest time at which a consumer may time out.
     pub(super) timeout_ms: Option<u64>,
 }
 
@@ -44,7 +45,7 @@ fn timeout_ms(options: &ConsumerOptions, settings: &QueueSettings) -> Option<u64
 }
 
 impl Expiry {
-    /// The positions of the first messages whose deadlines have passed.
+    /// Returns the positions of up to `count` messages whose deadlines have passed, earliest first.
     fn expired(&mut self, now_ms: u64, count: usize) -> Vec<u64> {
         let first: Vec<_> = std::iter::from_fn(|| self.deadlines.pop())
             .take(count)
@@ -54,7 +55,7 @@ impl Expiry {
         expired.map(|Reverse((_, position))| *position).collect()
     }
 
-    /// A consumer has held a message since then.
+    /// Schedules the consumer timeout for a message that has been unacked since `since_ms`.
     #[inline]
     pub(super) fn schedule_consumer_timeout(
         &mut self,
@@ -70,7 +71,7 @@ impl Expiry {
 }
 
 impl Queue {
-    /// Since when a message counts as waiting in the queue.
+    /// Returns the time from which a message's TTL and age are measured.
     pub(super) fn waiting_since_ms(&self, info: &MessageInfo) -> u64 {
         let arrived_ms = match (info.arrived_ms, &self.replicated) {
             (0, Some(replicated)) => replicated.since_ms,
@@ -79,7 +80,7 @@ impl Queue {
         arrived_ms.max(self.unparked_ms(info.position))
     }
 
-    /// When an operator returned a parked message; 0 for others.
+    /// Returns when an operator unparked the message, or 0 if that never happened.
     pub(super) fn unparked_ms(&self, position: u64) -> u64 {
         let state = self.states.get(position);
         state
@@ -87,7 +88,7 @@ impl Queue {
             .map_or(0, |state| state.at)
     }
 
-    /// When a message expires.
+    /// Returns when a message expires.
     #[inline]
     pub(super) fn deadline_ms(&self, info: &MessageInfo) -> u64 {
         let message_ttl = info.metadata.ttl_ms.filter(|_| info.arrived_ms > 0);
@@ -113,7 +114,7 @@ impl Queue {
         self.expiry.message_ttl_end > 0 && self.ready.len() > 0
     }
 
-    /// A message has become ready.
+    /// Tracks the deadline of a message that has become ready, if exact expiry is enabled.
     #[inline]
     pub(super) fn track_deadline(&mut self, info: &MessageInfo) {
         if self.settings.exact_expiry
@@ -126,7 +127,7 @@ impl Queue {
         }
     }
 
-    /// The same for one whose record may be on disk only.
+    /// Like `track_deadline`, for a message whose record may not be in memory.
     pub(super) fn track_deadline_at(&mut self, position: u64) {
         if !self.settings.exact_expiry {
             return;
@@ -137,7 +138,7 @@ impl Queue {
         }
     }
 
-    /// The rules are new, and every deadline with them.
+    /// Discards all cached deadlines after the settings have changed.
     pub(super) fn reset_deadlines(&mut self) {
         self.ready.clear_cached_heads();
         self.expiry = Expiry {
@@ -151,7 +152,7 @@ impl Queue {
         }
     }
 
-    /// Lets messages die whose time is over. Returns when the next one's is.
+    /// Expires overdue messages and returns the next deadline.
     pub(super) fn expire(&mut self, context: &mut impl QueueEnv) -> Option<u64> {
         let mut next_ms = NEVER;
         if self.settings.exact_expiry {
@@ -169,7 +170,8 @@ impl Queue {
         (next_ms != NEVER).then_some(next_ms)
     }
 
-    /// Returns the deadline of the head that is left, if one is.
+    /// Expires messages at the head of one rank. Returns the deadline of the remaining head, or
+    /// `None` if the rank is empty.
     fn expire_heads(&mut self, rank_index: usize, context: &mut impl QueueEnv) -> Option<u64> {
         let now_ms = context.now_ms();
         loop {
@@ -201,7 +203,7 @@ impl Queue {
         }
     }
 
-    /// Returns the next deadline.
+    /// Expires overdue messages anywhere in the queue and returns the next deadline.
     fn expire_anywhere(&mut self, context: &mut impl QueueEnv) -> u64 {
         let now_ms = context.now_ms();
         let has_more = self.read_deadlines(context);
@@ -221,7 +223,8 @@ impl Queue {
                     self.take_ready(&info);
                     self.dead_letter(position, DeathReason::Expired, true);
                 }
-                // Its deadline has moved, as by a consumer that needs leave.
+                // The deadline has moved, for example because a consumer that needs permits was
+                // attached.
                 Ok(info) => self.track_deadline(&info),
                 Err(LookupMiss::Unavailable | LookupMiss::Awaited) => {}
             }
@@ -241,8 +244,9 @@ impl Queue {
         next.map_or(NEVER, |Reverse((deadline_ms, _))| *deadline_ms)
     }
 
-    /// Gathers some more deadlines; true if it could go on at once. It takes none of the queue's
-    /// steps, since gets would wait for those, and a delivery looks at its own deadline anyway.
+    /// Loads more deadlines, and returns true if it can continue immediately. This does not use the
+    /// queue's work budget, because gets would then have to wait, and each delivery checks its own
+    /// deadline anyway.
     fn read_deadlines(&mut self, context: &mut impl QueueEnv) -> bool {
         for _ in 0..TICK_BUDGET {
             let Some(position) = self.expiry.unread.last().map(|run| run.start) else {
@@ -264,7 +268,7 @@ impl Queue {
         !self.expiry.unread.is_empty()
     }
 
-    /// Looks at a message if it is ready.
+    /// Looks up a ready message. Fails with `Unavailable` if it is not ready.
     pub(super) fn lookup_ready(
         &mut self,
         position: u64,
@@ -276,7 +280,7 @@ impl Queue {
         self.lookup(position, context)
     }
 
-    /// A message that is in no other state waits until the time in its mark.
+    /// Delays a detached message until the time in `state`.
     pub(super) fn delay(&mut self, position: u64, state: DeliveryState, body_bytes: u32) {
         self.states.insert(position, state);
         self.delayed_bytes += u64::from(body_bytes);
@@ -284,14 +288,14 @@ impl Queue {
         self.evict_record(position);
     }
 
-    /// A message, given by the end of its delay and its position, is delayed no longer.
+    /// Removes a message, identified by due time and position, from the delayed set.
     pub(super) fn remove_delayed(&mut self, key: (u64, u64), body_bytes: u32) {
         self.delayed.remove(&key);
         let left = self.delayed_bytes.saturating_sub(body_bytes.into());
         self.delayed_bytes = if self.delayed.is_empty() { 0 } else { left };
     }
 
-    /// Makes messages ready whose delay is over.
+    /// Makes messages ready whose delay has ended.
     pub(super) fn end_delays(&mut self, context: &mut impl QueueEnv) {
         let now_ms = context.now_ms();
         while let Some(&(due_ms, position)) = self.delayed.first()
@@ -315,7 +319,8 @@ impl Queue {
                 }
             };
             self.remove_delayed((due_ms, position), info.metadata.body_bytes);
-            // With a time to live of 0 this is its one chance, as its arrival is for others.
+            // With a TTL of 0 this is the message's only chance of delivery, as arrival is for
+            // undelayed ones.
             if self.deadline_ms(&info) == due_ms
                 && state.returns == 0
                 && self.ready.len() == 0
@@ -331,7 +336,8 @@ impl Queue {
         }
     }
 
-    /// A consumer has held messages since before it was attached to this leader.
+    /// Applies the unacked ages that a reattached consumer reports, so that its timeout continues
+    /// across a leader change.
     pub(crate) fn backdate(&mut self, id: ConsumerId, ages: &[UnackedAge], now_ms: u64) {
         let index = self.consumers.index_of(id);
         let Some(consumer) = index.and_then(|index| self.consumers.get_mut(index)) else {
@@ -350,7 +356,7 @@ impl Queue {
         }
     }
 
-    /// Cancels consumers that have held a message for too long, and takes such messages back.
+    /// Cancels consumers that have exceeded their timeout and requeues the overdue messages.
     pub(super) fn enforce_consumer_timeouts(&mut self, context: &mut impl QueueEnv) {
         let now_ms = context.now_ms();
         if self.expiry.timeout_ms.take_if(|at| *at <= now_ms).is_none() {

@@ -1,28 +1,28 @@
-//! The messages that one consumer holds, by position.
+//! The unacked messages of one consumer, by position.
 //!
-//! Cost: O(1) for messages that are delivered and settled in the order of their positions,
-//! O(log n) for any other.
+//! Cost: O(1) for messages that are delivered and settled in position order, otherwise O(log n).
 
 use super::reading::SizeAccuracy;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Settled messages in the middle that are never worth clearing away.
+/// The number of settled entries that is always tolerated before the deque is compacted.
 const GAPS_MIN: usize = 1024;
 
-/// A message that a consumer holds.
+/// A message that has been delivered but not settled.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnackedMessage {
     pub(super) position: u64,
     pub(super) since_ms: u64,
     pub(super) body_bytes: u32,
-    /// Of the bytes.
+    /// Whether `body_bytes` is exact.
     pub(super) accuracy: SizeAccuracy,
     pub(super) priority: i16,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct UnackedSet {
-    /// Messages that came behind all before them, and whether each is still held. The first one is.
+    /// Messages delivered in increasing position order, each with a flag that is cleared when it is
+    /// settled. The first entry is always unacked.
     ordered: VecDeque<(UnackedMessage, bool)>,
     gaps: usize,
     out_of_order: BTreeMap<u64, UnackedMessage>,
@@ -74,13 +74,13 @@ impl UnackedSet {
             self.ordered.retain(|(_, is_unacked)| *is_unacked);
             self.gaps = 0;
         }
-        // A burst must not pin its peak for ever.
+        // Release the capacity left over from a burst.
         if self.ordered.is_empty() && self.ordered.capacity() > 64 * GAPS_MIN {
             self.ordered = VecDeque::new();
         }
     }
 
-    /// All of them, in no order.
+    /// Returns all messages in unspecified order.
     pub(super) fn iter(&self) -> impl Iterator<Item = UnackedMessage> {
         let ordered = self.ordered.iter().filter(|(_, is_unacked)| *is_unacked);
         ordered

@@ -1,14 +1,19 @@
-//! One queue as its leader serves it.
+//! The leader's state machine for one queue: it admits, delivers and settles messages and enforces
+//! the queue's settings.
 //!
-//! Flow: messages come in through `arriving`, go out through `delivering`, and come back or leave
-//! through `settling`. After any call the leader calls [`Queue::tick`], which does what time and
-//! limits ask for (`expiring`, `dying`) and says when it wants to be called again. Nothing here
-//! waits for the disk (`reading`).
-//! Invariants: a message is ready, held by one consumer, delayed, dying, parked, or gone. Positions
-//! only grow, and a message that comes back keeps its position, so that it is delivered again
-//! before all that came after it.
-//! Cost: O(1) a message for arrival, delivery and settlement. A replicated queue takes no memory
-//! for a message that waits in its place.
+//! After any call, the leader calls [`Queue::tick`], which handles expiry, length limits and
+//! dead-lettering and returns the time of the next tick. No method waits for the disk. Work that
+//! lacks a record stops, and resumes once the leader has had it read.
+//!
+//! Invariants:
+//!
+//! - A message is ready, unacked by one consumer, delayed, dead-lettering, parked or removed.
+//!   Between two of these states, within one call, it is *detached*.
+//! - Positions only increase. A requeued message keeps its position, so it is redelivered before
+//!   later messages.
+//!
+//! Cost: O(1) per message for arrival, delivery and settlement. A replicated queue needs no
+//! per-message memory for messages that simply wait in order.
 
 mod arriving;
 mod claims;
@@ -54,37 +59,37 @@ use std::sync::Arc;
 use warren_model::QueueSettings;
 use warren_model::head::RecordMetadata;
 
-/// Messages that time and limits deal with between two calls of [`Queue::tick`]: a million that
-/// expire at once hold up nobody for more than a few milliseconds. As many more as have arrived
-/// meanwhile, so that they keep up with any publisher.
+/// Maximum messages that timers and limits process between two calls of [`Queue::tick`], so that a
+/// mass expiry blocks the worker for only a few milliseconds. The budget grows by the number of new
+/// arrivals, so that it keeps up with any publisher.
 const TICK_BUDGET: u64 = 2048;
-/// How soon a queue looks again whether its rules are known to be the newest.
+/// How long a queue waits before checking again whether its settings are current.
 const STALE_SETTINGS_RETRY_MS: u64 = 100;
 
-/// A consumer was refused.
+/// Why a consumer was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum ConsumeError {
-    /// It wants to be alone, or somebody else is.
+    /// The new consumer or an existing one requires exclusive access.
     #[error("the queue is in exclusive use")]
     ExclusiveUse,
-    /// The same id consumes already.
-    #[error("this consumer exists already")]
+    /// A consumer with this id already exists.
+    #[error("the consumer already exists")]
     Duplicate,
 }
 
-/// How far the leader lets a queue act.
+/// How much work the leader allows a queue to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum ServiceMode {
-    /// It is not known who holds what, or another leader may know better: nothing is delivered,
-    /// and nothing dies by itself.
+    /// Consumer recovery is incomplete, or the leader may have been replaced. No message is
+    /// delivered, expired or dropped.
     Suspended,
-    /// The log does not say yet that the queue is in use: nothing is delivered.
+    /// The log does not yet record that the queue is in use. No message is delivered.
     NotInUse,
     #[default]
     Full,
 }
 
-/// A message as far as the queue has looked at it.
+/// A message's position, metadata and arrival time, without its contents.
 #[derive(Clone, Copy, Debug)]
 struct MessageInfo {
     position: u64,
@@ -96,7 +101,7 @@ struct MessageInfo {
 pub(crate) struct Queue {
     settings: Arc<QueueSettings>,
     mode: ServiceMode,
-    /// By an operator.
+    /// Whether an operator has paused deliveries.
     paused: bool,
     /// The position of the next message.
     next: u64,
@@ -106,31 +111,33 @@ pub(crate) struct Queue {
     unacked: u64,
     unacked_bytes: u64,
     claims: Claims,
-    /// Of messages that are ready, held or delayed.
+    /// Delivery states of ready, unacked and delayed messages.
     states: DeliveryStateMap,
-    /// End of the delay, and position.
+    /// Delayed messages, as due time and position.
     delayed: BTreeSet<(u64, u64)>,
-    /// Body bytes; an estimate for messages that an earlier leader delayed.
+    /// Body bytes of the delayed messages; an estimate for those delayed by an earlier leader.
     delayed_bytes: u64,
     dead_letters: Option<Box<DeadLetterState>>,
     expiry: Expiry,
     replicated: Option<ReplicatedState>,
     recount: Option<Box<ByteRecount>>,
-    /// Time or a limit may have changed the ready messages, which an awaited record will tell.
+    /// Whether the ready messages may be out of date, because a timer or limit is waiting for a
+    /// record from disk.
     is_behind: bool,
-    /// The fewest ready messages since it was last up to date, unless it is.
+    /// The smallest number of ready messages since the queue fell behind, or `None` if it is up to
+    /// date.
     min_len_while_behind: Option<u64>,
-    /// A message has had another priority than the usual one.
+    /// Whether any message has had a non-default priority.
     has_priorities: bool,
-    /// See [`TICK_BUDGET`].
+    /// The remaining work budget; see [`TICK_BUDGET`].
     budget: u64,
-    /// `next`, as the queue was last tended.
+    /// The value of `next` at the last tick.
     next_at_last_tick: u64,
     pub(crate) flow: Flow,
 }
 
 impl Queue {
-    /// An empty queue that is not replicated.
+    /// Creates an empty unreplicated queue.
     pub(crate) fn new(settings: Arc<QueueSettings>) -> Self {
         Self {
             settings,
@@ -144,7 +151,7 @@ impl Queue {
         &self.settings
     }
 
-    /// Other rules hold from now on, also for the messages that are there.
+    /// Replaces the settings. They also apply to existing messages.
     pub(crate) fn set_settings(&mut self, settings: Arc<QueueSettings>) {
         let before = std::mem::replace(&mut self.settings, settings);
         self.reset_deadlines();
@@ -155,7 +162,7 @@ impl Queue {
         }
     }
 
-    /// The position that the next message will get.
+    /// Returns the position that the next message will get.
     pub(crate) fn next(&self) -> u64 {
         self.next
     }
@@ -168,7 +175,7 @@ impl Queue {
         self.mode = mode;
     }
 
-    /// Numbers to show; the bytes are those in memory.
+    /// Returns the queue's counts. `bytes` covers only the records in memory.
     pub(crate) fn counts(&self) -> MessageCounts {
         MessageCounts {
             ready: self.ready.len(),
@@ -178,7 +185,7 @@ impl Queue {
         }
     }
 
-    /// Does what is due. Returns when more will be, which may be now.
+    /// Runs due timers and enforces limits. Returns the time of the next tick, which may be now.
     pub(crate) fn tick(&mut self, context: &mut impl QueueEnv) -> Option<u64> {
         if self.mode == ServiceMode::Suspended {
             return None;
@@ -204,21 +211,22 @@ impl Queue {
         next.into_iter().flatten().min()
     }
 
-    /// Brings the ready messages up to date for a question. Records that have just been read stay
-    /// for it: consumers that take all that the disk brings would keep it waiting for ever.
+    /// Brings the ready messages up to date before a request is served. Records that were just read
+    /// are not passed to consumers first, because a consumer that drains every read would starve
+    /// the request.
     pub(crate) fn prepare_response(&mut self, context: &mut impl QueueEnv) {
         if !self.is_busy() {
             self.catch_up(!self.is_fresh(), context);
         }
     }
 
-    /// Brings the ready messages up to date, as far as steps are left and records are there.
-    /// Returns when the rules will next end a message.
+    /// Brings the ready messages up to date, as far as the budget and the records in memory allow.
+    /// Returns the time of the next expiry check.
     fn catch_up(&mut self, may_dispatch: bool, context: &mut impl QueueEnv) -> Option<u64> {
         self.advance_recount(context);
         self.is_behind = self.is_recounting();
         self.end_delays(context);
-        // Nothing is dropped that a consumer can take.
+        // Deliver first, so that a length limit never drops a message that a consumer could take.
         if may_dispatch
             || self
                 .settings
@@ -237,30 +245,31 @@ impl Queue {
         deadline_ms
     }
 
-    /// Whether more is due than one call of [`Queue::tick`] could do.
+    /// Whether more work is due than one call of [`Queue::tick`] could do.
     pub(crate) fn is_busy(&self) -> bool {
         self.budget == 0
     }
 
-    /// Whether its ready messages will be up to date only when awaited records are there.
+    /// Whether the ready messages cannot be brought up to date until a disk read completes.
     pub(crate) fn is_behind(&self) -> bool {
         self.is_behind
     }
 
-    /// Counts one more step; false if it has to wait for the next call of [`Queue::tick`].
+    /// Consumes one unit of the work budget. Returns false if the work must wait for the next
+    /// [`Queue::tick`].
     fn spend_budget(&mut self) -> bool {
         let has_budget = !self.is_busy();
         self.budget -= u64::from(has_budget);
         has_budget
     }
 
-    /// The end of a message's delay, if it has or had one.
+    /// Returns the end of a message's delay, if it has or had one.
     #[inline]
     fn due_ms(&self, position: u64) -> Option<u64> {
         self.states.get(position)?.due_ms()
     }
 
-    /// A message's priority in this queue.
+    /// Maps a `priority` property to this queue's priority, and enables priorities on first use.
     #[inline]
     fn priority(&mut self, property: Option<u8>) -> i16 {
         let priority = self.settings.priority(property);
@@ -270,7 +279,8 @@ impl Queue {
         priority
     }
 
-    /// Messages that came back have been in front by their positions alone.
+    /// Enables priorities. Until now requeued messages were first by position alone, so a quorum
+    /// queue must move them to the top rank.
     #[cold]
     fn enable_priorities(&mut self) {
         self.has_priorities = true;
@@ -280,8 +290,9 @@ impl Queue {
         }
     }
 
-    /// Where a message with this mark lines up. Without priorities its position puts a message
-    /// that came back in front already, and in order with those that a lost leader delivered.
+    /// Returns the rank of a message in this state. Without priorities a requeued message keeps its
+    /// rank: its position already puts it first, and in order with the deliveries of a failed
+    /// leader.
     fn rank(&self, priority: i16, state: &DeliveryState) -> Rank {
         if self.settings.quorum && self.has_priorities && state.returns > 0 {
             REQUEUED_RANK
@@ -290,7 +301,7 @@ impl Queue {
         }
     }
 
-    /// Takes a message out of the ready ones. False if it is none of them.
+    /// Detaches a ready message. Returns false if it is not ready.
     #[inline]
     fn take_ready(&mut self, info: &MessageInfo) -> bool {
         let due_ms = self.due_ms(info.position);
@@ -298,7 +309,7 @@ impl Queue {
             .remove(info.position, due_ms, info.metadata.body_bytes)
     }
 
-    /// A message that is in no state any more is gone for good.
+    /// Permanently removes a detached message.
     #[inline]
     fn remove(&mut self, position: u64, cause: ChangeCause) {
         self.records.release(position);

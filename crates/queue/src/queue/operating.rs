@@ -1,4 +1,5 @@
-//! Operators' actions on a queue: look into it, pause it, purge it, and deal with parked messages.
+//! Administrative operations on a queue: statistics, browsing, pausing, purging, and removing or
+//! unparking messages.
 
 use super::reading::{LookupMiss, SizeAccuracy};
 use super::ready::ReadyMessages;
@@ -8,14 +9,14 @@ use crate::cause::ChangeCause;
 use crate::mark::{DeliveryPhase, DeliveryState};
 use crate::numbers::QueueGauges;
 
-/// Record bytes that one look returns at most, beside its last message.
+/// The record bytes after which a browse stops. The last message may exceed the limit.
 const BROWSE_BYTES_MAX: usize = 1 << 20;
-/// Messages that it returns at most.
+/// Maximum messages returned by one browse.
 const BROWSE_MESSAGES_MAX: u32 = 2048;
 
 impl Queue {
-    /// Numbers for operators. `arrived_ms`: a message's arrival, where that is known without its
-    /// record.
+    /// Returns the queue's gauges. `arrived_ms` supplies a message's arrival time if it is known
+    /// without reading the record.
     pub(crate) fn gauges(
         &mut self,
         arrived_ms: impl Fn(u64) -> Option<u64>,
@@ -48,8 +49,9 @@ impl Queue {
         }
     }
 
-    /// Reads the message only once, however often an idle queue is listed. Until its record is
-    /// there, the first of its neighbours stands for it.
+    /// Returns since when a rank's oldest message has been waiting. The result is cached, so that
+    /// listing an idle queue reads the message only once. Until then, the arrival time of its
+    /// extent is used.
     fn oldest_since_ms(
         &mut self,
         rank_index: usize,
@@ -66,7 +68,7 @@ impl Queue {
         Some(since_ms.max(self.unparked_ms(position)))
     }
 
-    /// Remembers the age of each line's oldest message, if its record is in memory now.
+    /// Caches the age of each rank's oldest message if its record is in memory.
     pub(super) fn cache_oldest(&mut self) {
         for rank_index in 0..self.ready.ranks.len() {
             if let [_, Some((_, position))] = self.ready.ranks[rank_index].oldest()
@@ -87,18 +89,18 @@ impl Queue {
         (self.dead_letters.as_ref()).is_some_and(|dead| !dead.parked.is_empty())
     }
 
-    /// Whether it has no message that is ready, delayed or parked.
+    /// Whether the queue has no ready, delayed or parked messages.
     pub(crate) fn is_empty(&self) -> bool {
         self.ready.len() == 0 && self.delayed.is_empty() && !self.has_parked()
     }
 
-    /// Deliveries wait from now on, or go on.
+    /// Pauses or resumes deliveries.
     pub(crate) fn set_paused(&mut self, paused: bool) {
         self.paused = paused;
         self.log(QueueChange::Paused(paused));
     }
 
-    /// Drops all ready and delayed messages and says how many there were.
+    /// Removes all ready and delayed messages and returns their number.
     pub(crate) fn purge(&mut self) -> u64 {
         let (ready, delayed): (ReadyMessages, _) = (
             std::mem::take(&mut self.ready),
@@ -118,8 +120,8 @@ impl Queue {
         ready.len() + delayed.len() as u64
     }
 
-    /// Copies of the messages on a shelf behind a cursor and before a position, in their order.
-    /// None if the first one's record is awaited.
+    /// Copies the messages of `set` that follow the cursor `after` and precede the position
+    /// `before`, in order. Returns `None` if the first record must be read from disk.
     pub(crate) fn browse(
         &mut self,
         set: MessageSet,
@@ -185,7 +187,7 @@ impl Queue {
         })
     }
 
-    /// Removes those of these messages that are on the shelf, and says how many that were.
+    /// Removes those of `positions` that are in `set` and returns their number.
     pub(crate) fn remove_from(
         &mut self,
         set: MessageSet,
@@ -219,8 +221,8 @@ impl Queue {
         self.take_ready(&info)
     }
 
-    /// Makes those of these messages that are parked ready again, with their time to live and
-    /// their delivery limit anew. Says how many that were.
+    /// Makes those of `positions` that are parked ready again, resetting their TTL and failure
+    /// count. Returns their number.
     pub(crate) fn unpark(&mut self, positions: &[u64], context: &mut impl QueueEnv) -> u64 {
         let returned = DeliveryState {
             returns: 1,

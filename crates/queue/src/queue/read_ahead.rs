@@ -1,26 +1,26 @@
-//! How much a replicated queue reads when it lacks a record.
+//! Chooses how much to read ahead when a replicated queue needs a record from disk.
 //!
-//! A queue goes through its messages in several places at once: it delivers, lets heads expire and
-//! sends dead letters. Each such stream reads more the longer it lasts. A miss that continues none,
-//! as with delays or deadlines in any order, reads its one record, and those that its work
-//! names as the next.
+//! A queue scans its messages at several positions at once, for delivery, expiry and
+//! dead-lettering. Each scan is a *stream* whose read size doubles while it stays sequential. A
+//! miss that continues no stream, as with out-of-order delays or deadlines, reads only its own
+//! record and those that the caller names as needed next.
 
 use std::ops::Range;
 
-/// Record bytes that a stream reads at once.
+/// The range of record bytes that a stream reads at once.
 const READ_BYTES: Range<usize> = 16 << 10..1 << 20;
 const STREAMS_MAX: usize = 4;
-/// Positions that a stream may skip: those that are gone, or have another priority.
+/// How many positions a stream may skip, because they were removed or have another priority.
 const GAP_MAX: u64 = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct ReadAhead {
-    /// The position behind each stream's last read and the bytes asked for, the latest stream last.
+    /// End position and requested size of each stream's last read, most recent stream last.
     streams: Vec<(u64, usize)>,
 }
 
 impl ReadAhead {
-    /// The bytes to read at a position; 0 for its record alone.
+    /// Returns the bytes to read at `position`, or 0 to read only that record.
     pub(super) fn bytes_at(&self, position: u64) -> usize {
         let stream = self.continued_by(position);
         stream.map_or(0, |at| {
@@ -28,7 +28,7 @@ impl ReadAhead {
         })
     }
 
-    /// A read of so many bytes has brought the records of these positions.
+    /// Records that a read of `bytes` returned the records at `positions`.
     pub(super) fn record_read(&mut self, positions: Range<u64>, bytes: usize) {
         let oldest = (self.streams.len() == STREAMS_MAX).then_some(0);
         if let Some(at) = self.continued_by(positions.start).or(oldest) {
@@ -37,7 +37,8 @@ impl ReadAhead {
         self.streams.push((positions.end, bytes));
     }
 
-    /// The record before `end` has come along with a read, whose stream it may continue.
+    /// Advances a stream to `end` if the record before `end`, fetched as part of another read,
+    /// continues it.
     pub(super) fn extend_to(&mut self, end: u64) {
         if let Some(at) = self.continued_by(end - 1) {
             self.streams[at].0 = end;

@@ -1,9 +1,10 @@
-//! How a replicated queue comes by the records that it does not have in memory.
+//! Fetches the records of a replicated queue that are not in its memory.
 //!
-//! Flow: [`Queue::lookup`] takes a record from the newest entries, which its replica has in memory, or
-//! notes that it is wanted. The work that needs it stops there. The leader has the disk read, calls
-//! [`Queue::complete_read`], and tends the queue, which goes on where it stopped.
-//! Work that cannot stop, such as a settlement, makes do with [`Queue::estimate`].
+//! [`Queue::lookup`] takes a record from the replica's cache of recent log entries, or registers it
+//! as awaited, and the work that needs it stops. The leader then has it read from disk, calls
+//! [`Queue::complete_read`] and ticks the queue, which resumes the work.
+//!
+//! Work that cannot wait, such as a settlement, uses [`Queue::estimate`] instead.
 
 use super::read_ahead::ReadAhead;
 use super::{MessageInfo, Queue, QueueEnv, Record, RecordBuffer};
@@ -11,45 +12,46 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use warren_model::head::RecordMetadata;
 
-/// Record bytes that a queue keeps in memory for consumers that do not take them yet.
+/// Record bytes that a queue keeps in memory for consumers that cannot take them yet.
 pub(super) const CACHE_BYTES: u64 = 8 << 20;
 /// How long a queue without consumers keeps the records that it has read.
 const CACHE_IDLE_MS: u64 = 1000;
-/// How soon a message that could not be read is tried again.
+/// The delay before an unreadable message is tried again.
 pub(super) const UNREADABLE_RETRY_MS: u64 = 1000;
-/// Records out of order that are read along with a wanted one, at most.
+/// Maximum non-sequential records read together with an awaited one.
 const HINTS_MAX: usize = 256;
 
-/// Why a message cannot be looked at.
+/// Why a message lookup failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LookupMiss {
-    /// Its record is wanted from the disk; the queue is tended when that is there.
+    /// The record must be read from disk. The queue is ticked when the read completes.
     Awaited,
-    /// It is gone, or the disk has failed to bring it.
+    /// The message has been removed, or its record could not be read.
     Unavailable,
 }
 
-/// Records that a queue wants: about `bytes` of them, and the first at least.
+/// Records that a queue needs: about `bytes` of them, and at least the first.
 #[derive(Clone, Debug)]
 pub(crate) struct WantedRecords {
     pub(crate) positions: Range<u64>,
     pub(crate) bytes: usize,
 }
 
+/// The state of a queue's disk reads.
 #[derive(Debug, Default)]
 pub(super) struct ReadState {
     ahead: ReadAhead,
-    /// Records that some work has stopped at.
+    /// Positions at which work is waiting for a record.
     awaited: Vec<u64>,
-    /// Records out of order that this work will need next.
+    /// Non-sequential positions that the waiting work will need next.
     hints: Vec<u64>,
-    /// How many of those there may be. It grows with each read that continues no stream.
+    /// The current limit of `hints`. It grows with each read that continues no stream.
     hints_max: usize,
     unreadable: BTreeSet<u64>,
-    /// When those are tried again.
+    /// When the `unreadable` positions are tried again.
     retry_ms: u64,
     read_ms: u64,
-    /// Records have come from the disk, and the queue has not been tended since.
+    /// Whether records have arrived from disk since the last tick.
     is_fresh: bool,
 }
 
@@ -65,14 +67,14 @@ impl MessageInfo {
 }
 
 impl Queue {
-    /// Looks at a message if its record is in memory.
+    /// Looks up a message if its record is in memory.
     #[inline(always)]
     pub(super) fn lookup_in_memory(&mut self, position: u64) -> Option<MessageInfo> {
         let record = self.records.get(position)?;
         Some(MessageInfo::from_record(position, &record))
     }
 
-    /// Looks at a message, whose record is in memory afterwards.
+    /// Looks up a message. On success its record is in memory; otherwise a read may be scheduled.
     #[inline]
     pub(super) fn lookup(
         &mut self,
@@ -84,7 +86,8 @@ impl Queue {
             .ok_or_else(|| self.request_record(position, context))
     }
 
-    /// Looks at a ready message, for work that goes on with those behind it.
+    /// Looks up a ready message for work that proceeds in delivery order. On a miss, the following
+    /// messages are read too.
     #[inline(always)]
     pub(super) fn lookup_in_order(
         &mut self,
@@ -111,8 +114,8 @@ impl Queue {
         })
     }
 
-    /// Looks at a message without waiting. If its record is on disk only, its size is an estimate,
-    /// and its times are unknown.
+    /// Looks up a message without waiting. If its record is only on disk, its size is an estimate
+    /// and its TTL and delay are unknown.
     pub(super) fn estimate(
         &mut self,
         position: u64,
@@ -169,7 +172,8 @@ impl Queue {
         LookupMiss::Awaited
     }
 
-    /// Work has stopped at a record, and `next` names so many that it will need after that one.
+    /// Adds read hints for work that is waiting at `awaited`. `next` returns up to the given number
+    /// of positions that the work will need afterwards.
     pub(super) fn hint_next(
         &mut self,
         awaited: u64,
@@ -207,7 +211,7 @@ impl Queue {
         })
     }
 
-    /// The positions at which some of its work waits for the disk.
+    /// Returns the positions at which work is waiting for the disk.
     #[inline]
     pub(crate) fn awaited(&self) -> &[u64] {
         self.read_state().map_or(&[], |reading| &reading.awaited)
@@ -217,7 +221,7 @@ impl Queue {
         self.read_state().is_some_and(|reading| reading.is_fresh)
     }
 
-    /// The records to read for it.
+    /// Returns the records that the next read should fetch for this queue.
     pub(crate) fn wants(&self) -> impl Iterator<Item = WantedRecords> {
         self.read_state().into_iter().flat_map(|reading| {
             let awaited = reading.awaited.iter().filter_map(|at| self.want_at(*at));
@@ -225,8 +229,8 @@ impl Queue {
         })
     }
 
-    /// The context has records from the disk now. Returns the bytes that the queue took of them.
-    /// Whatever it still lacks, it wants again when it is tended.
+    /// Takes the records of a completed read from `context` and returns the bytes used. Records
+    /// that are still missing are requested again on the next tick.
     pub(crate) fn complete_read(
         &mut self,
         has_failed: impl Fn(u64) -> bool,
@@ -290,8 +294,8 @@ impl Queue {
         }
     }
 
-    /// Ends a call of [`Queue::tick`]: lets go of records that nobody wants. Returns when it will,
-    /// if it has not.
+    /// Evicts cached records that are no longer needed, at the end of [`Queue::tick`]. Returns when
+    /// to try again if it is too early.
     pub(super) fn evict_idle_records(&mut self, now_ms: u64) -> Option<u64> {
         let reading = &mut self.replicated.as_mut()?.reading;
         let read_ms = reading.as_mut().map_or(0, |reading| {
@@ -311,7 +315,8 @@ impl Queue {
         None
     }
 
-    /// The log has applied that these messages are gone. A read may have brought them back in.
+    /// Releases the records of messages whose removal has been applied, since a read may have
+    /// reloaded them.
     pub(crate) fn removal_applied(&mut self, positions: Range<u64>) {
         if self.read_state().is_some() {
             self.records.release_run(positions);
@@ -319,7 +324,7 @@ impl Queue {
     }
 }
 
-/// Whether a message's size is that of its record, or the average of its neighbours.
+/// Whether a message's size comes from its record or from its extent's average.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SizeAccuracy {
     Exact,

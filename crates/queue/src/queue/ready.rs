@@ -1,27 +1,28 @@
-//! The ready messages of a queue, in the order in which they are delivered. Positions only.
+//! The positions of a queue's ready messages, in delivery order.
 //!
-//! A higher rank comes first. Within a rank, messages whose delay is over come first, by its end;
-//! then all others by position.
+//! Higher ranks come first. Within a rank, messages whose delay has ended come first, ordered by
+//! due time. All others follow in position order.
 
 use super::runs::PositionSet;
 use crate::calls::BrowseCursor;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// A priority, or [`REQUEUED_RANK`].
+/// A message priority, or [`REQUEUED_RANK`].
 pub(super) type Rank = i16;
-/// The rank above all priorities, of messages that came back to a quorum queue.
+/// The rank of requeued messages in a quorum queue, above all priorities.
 pub(super) const REQUEUED_RANK: Rank = 256;
 
+/// The ready messages of one rank.
 #[derive(Debug, Default)]
 pub(super) struct RankQueue {
     pub(super) rank: Rank,
-    /// End of the delay, and position.
+    /// Messages whose delay has ended, as due time and position.
     due: BTreeSet<(u64, u64)>,
     runs: PositionSet,
-    /// Position and deadline of the head that was last looked at, which need not be read again.
+    /// Position and deadline of the last checked head, cached to avoid reading it again.
     pub(super) cached_head: Option<(u64, u64)>,
-    /// Position of the message whose age was last asked for, and since when it waits.
+    /// Position of the message whose age was last requested, and since when it has been waiting.
     pub(super) cached_oldest: Option<(u64, u64)>,
 }
 
@@ -32,13 +33,15 @@ impl RankQueue {
         due.or_else(|| self.runs.first())
     }
 
-    /// The first message that had a delay and the first that had none, as the next has them.
+    /// Returns the first formerly delayed message and the first undelayed one, as keys in the
+    /// format of `starting_at`.
     pub(super) fn oldest(&self) -> [Option<(u64, u64)>; 2] {
         let undelayed = self.runs.first().map(|position| (u64::MAX, position));
         [self.due.first().copied(), undelayed]
     }
 
-    /// End of the delay (`u64::MAX`: there was none) and position of messages, from such a pair on.
+    /// Returns the keys from `from` onwards. A key is the due time (`u64::MAX` if undelayed) and
+    /// the position.
     fn starting_at(&self, from: (u64, u64)) -> impl Iterator<Item = (u64, u64)> {
         let position = if from.0 == u64::MAX { from.1 } else { 0 };
         let undelayed = self.runs.starting_at(position).flatten();
@@ -48,11 +51,11 @@ impl RankQueue {
 
 #[derive(Debug, Default)]
 pub(super) struct ReadyMessages {
-    /// One for each rank that was ever used, the highest first.
+    /// One queue for each rank that has ever been used, highest rank first.
     pub(super) ranks: Vec<RankQueue>,
     len: u64,
-    /// Body bytes. Of messages that an earlier leader took in, they are an estimate, unless the
-    /// queue limits them.
+    /// Total body bytes. Messages admitted by an earlier leader are estimated, unless the queue has
+    /// a byte limit.
     pub(super) bytes: u64,
 }
 
@@ -71,7 +74,7 @@ impl ReadyMessages {
     fn rank_mut(&mut self, rank: Rank) -> &mut RankQueue {
         let at = self.ranks.partition_point(|queue| queue.rank > rank);
         if self.ranks.get(at).is_none_or(|queue| queue.rank != rank) {
-            // Most queues never have a second one.
+            // Most queues only ever have one rank.
             self.ranks.reserve_exact(1);
             self.ranks.insert(
                 at,
@@ -98,7 +101,8 @@ impl ReadyMessages {
         self.rank_mut(rank).due.insert((due_ms, position));
     }
 
-    /// False if the message was not there. `due_ms`: the end of its delay, if it had one.
+    /// Removes a message and returns whether it was present. `due_ms` is the end of its delay, if
+    /// it had one.
     #[inline]
     pub(super) fn remove(&mut self, position: u64, due_ms: Option<u64>, bytes: u32) -> bool {
         let found = self.ranks.iter_mut().any(|queue| match due_ms {
@@ -113,7 +117,7 @@ impl ReadyMessages {
         found
     }
 
-    /// Gives a message another rank, if it is there.
+    /// Moves a message to another rank, if it is present.
     pub(super) fn rerank(&mut self, rank: Rank, position: u64, due_ms: Option<u64>) {
         let bytes = self.bytes;
         if self.remove(position, due_ms, 0) {
@@ -130,7 +134,8 @@ impl ReadyMessages {
         (self.ranks.iter()).any(|queue| queue.starting_at(key).next() == Some(key))
     }
 
-    /// The messages behind a cursor and before a position, in the order of their delivery.
+    /// Returns the messages that follow `cursor` and precede the position `before`, in delivery
+    /// order.
     pub(super) fn iter_after(
         &self,
         cursor: Option<BrowseCursor>,
@@ -153,7 +158,7 @@ impl ReadyMessages {
         })
     }
 
-    /// All positions as runs, in their order.
+    /// Returns all positions as sorted runs.
     pub(super) fn runs(&self) -> Vec<Range<u64>> {
         let mut runs = Vec::new();
         for queue in &self.ranks {
@@ -176,7 +181,7 @@ impl ReadyMessages {
         runs
     }
 
-    /// Deadlines have changed.
+    /// Invalidates the cached head deadlines.
     pub(super) fn clear_cached_heads(&mut self) {
         for queue in &mut self.ranks {
             queue.cached_head = None;

@@ -1,9 +1,10 @@
-//! The records that a queue has in memory, by position: all of a queue that is not replicated,
-//! and those of a replicated one that are wanted soon.
+//! The records that a queue keeps in memory, by position: all records of an unreplicated queue, and
+//! those of a replicated queue that will be needed soon.
 //!
-//! Records stay in the block that they came in, without a reference count of their own. A block
-//! is copied out of only where a queue would pin much more memory than it uses.
-//! Invariant: chunks are in order and do not overlap.
+//! Records stay in the block in which they arrived and have no reference count of their own. They
+//! are copied out only if the queue would otherwise pin much more memory than it uses.
+//!
+//! Invariant: chunks are sorted and do not overlap.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -11,34 +12,34 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use warren_model::message::preload;
 
-/// A block is copied out of when the queue keeps less than one part in so many of it.
+/// Records are copied out of a block if it is more than this many times larger than they are.
 const WASTE_FACTOR: usize = 4;
-/// Smaller blocks are never worth copying out of.
+/// Records are never copied out of blocks smaller than this.
 const COPY_MIN: usize = 8 * 1024;
-/// Positions in a chunk: a message that stays pins no more slots than these.
+/// Maximum positions per chunk, which bounds the slots that one remaining message can pin.
 const CHUNK_MAX: usize = 4096;
 /// See [`RecordBuffer::is_fragmented`].
 const CHUNKS_MAX: usize = 16_384;
-/// Empty chunks in the middle that are never worth clearing away.
+/// The number of empty chunks that is always tolerated before the deque is compacted.
 const EMPTY_MIN: usize = 64;
-/// Records that are preloaded together: about as many as a core can wait for at once.
+/// Records preloaded together: about the number of cache misses that a core can overlap.
 const PRELOADED: usize = 16;
 
-/// A message's record, where it lies.
+/// A reference to a message's record within a block.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record<'a> {
-    /// The block that holds it (see [`warren_model::message`]).
+    /// The block that contains the record (see [`warren_model::message`]).
     pub(crate) block: &'a Bytes,
-    /// Where in the block it starts.
+    /// The record's offset in the block.
     pub(crate) offset: u32,
-    /// Its bytes.
+    /// The record's length in bytes.
     pub(crate) len: u32,
-    /// When it arrived in the queue; 0 if that was before level 3.
+    /// Arrival time in Unix milliseconds, or 0 if the message arrived before feature level 3.
     pub(crate) arrived_ms: u64,
 }
 
 impl<'a> Record<'a> {
-    /// The record alone.
+    /// Returns the record's bytes.
     #[inline]
     pub(crate) fn bytes(&self) -> &'a [u8] {
         &self.block[self.offset as usize..][..self.len as usize]
@@ -47,7 +48,7 @@ impl<'a> Record<'a> {
 
 #[derive(Clone, Copy, Debug)]
 struct Slot {
-    /// [`Slot::EMPTY`]'s, where there is no record.
+    /// Offset in the chunk's block; equal to that of [`Slot::EMPTY`] if there is no record.
     offset: u32,
     len: u32,
     arrived_ms: u64,
@@ -66,7 +67,7 @@ impl Slot {
     }
 }
 
-/// Records of neighbouring positions in one block.
+/// Records with nearby positions that share one block.
 #[derive(Debug)]
 struct Chunk {
     first: u64,
@@ -100,34 +101,34 @@ impl Chunk {
     }
 }
 
-/// Records by position.
+/// In-memory records, by position.
 #[derive(Debug, Default)]
 pub(crate) struct RecordBuffer {
     chunks: VecDeque<Chunk>,
-    /// Chunks without a record; they have no slots either.
+    /// The number of chunks without records. Their slots have been freed.
     empty: usize,
     bytes: u64,
-    /// The chunk that was found last, and is likely to be wanted next.
+    /// The index of the last chunk found, which is likely to be needed next.
     hint: usize,
 }
 
 impl RecordBuffer {
-    /// Bytes of all records.
+    /// Returns the total bytes of all records.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether a read in their middle would have to shift too many of them.
+    /// Whether inserting a read in the middle would shift too many chunks.
     pub(super) fn is_fragmented(&self) -> bool {
         self.chunks.len() > CHUNKS_MAX
     }
 
-    /// The position behind the last record.
+    /// Returns the position after the last record.
     pub(super) fn end(&self) -> Option<u64> {
         self.chunks.back().map(Chunk::end)
     }
 
-    /// Slots in use, for tests of memory.
+    /// Returns the number of allocated slots, for tests of memory use.
     #[cfg(test)]
     pub(super) fn span(&self) -> usize {
         self.chunks
@@ -136,7 +137,7 @@ impl RecordBuffer {
             .sum()
     }
 
-    /// Adds a record behind all that are there.
+    /// Appends a record. `position` must be greater than all existing ones.
     #[inline]
     pub(crate) fn push(&mut self, position: u64, record: &Record<'_>) {
         let slot = Slot {
@@ -165,7 +166,8 @@ impl RecordBuffer {
         });
     }
 
-    /// All records of `block` are in: lets go of it if they are a small part of it.
+    /// Signals that all records from `block` have been added. Copies them out, releasing the block,
+    /// if they are only a small part of it.
     pub(crate) fn finish_block(&mut self, block: &Bytes) {
         if block.len() < COPY_MIN {
             return;
@@ -182,7 +184,7 @@ impl RecordBuffer {
         }
     }
 
-    /// The chunk that has a slot for the position.
+    /// Returns the index of the chunk that covers `position`.
     #[inline]
     fn find(&mut self, position: u64) -> Option<usize> {
         let spans = |chunk: &Chunk| (chunk.first..chunk.end()).contains(&position);
@@ -207,7 +209,8 @@ impl RecordBuffer {
         })
     }
 
-    /// The records behind this one are wanted next. Called for each, it preloads them in groups.
+    /// Preloads the records after `position` into the CPU cache. Call it for each record; it acts
+    /// once per group.
     #[inline]
     pub(super) fn preload_after(&mut self, position: u64) {
         if position.is_multiple_of(PRELOADED as u64)
@@ -219,14 +222,15 @@ impl RecordBuffer {
         }
     }
 
-    /// Where the first chunk with records begins behind a position.
+    /// Returns the start of the first non-empty chunk after `position`, or `u64::MAX`.
     pub(super) fn next_chunk(&self, position: u64) -> u64 {
         let at = self.chunks.partition_point(|chunk| chunk.first <= position);
         let next = self.chunks.range(at..).find(|chunk| chunk.filled > 0);
         next.map_or(u64::MAX, |chunk| chunk.first)
     }
 
-    /// Takes in records that were read. Chunks that are in their way go: they can be read again.
+    /// Inserts records that were read. Overlapping chunks are evicted, since they can be read
+    /// again.
     pub(super) fn merge(&mut self, read: Self) {
         let (Some(first), Some(last)) = (read.chunks.front(), read.chunks.back()) else {
             return;
@@ -243,7 +247,7 @@ impl RecordBuffer {
         }
     }
 
-    /// Lets go of a record, if it is here.
+    /// Releases a record if it is present.
     #[inline]
     pub(super) fn release(&mut self, position: u64) {
         let Some(at) = self.find(position) else {
@@ -260,7 +264,8 @@ impl RecordBuffer {
         }
     }
 
-    /// Lets go of these records, at the cost of those that are here.
+    /// Releases the records in `run`. The cost depends on how many are present, not on the run's
+    /// length.
     pub(super) fn release_run(&mut self, mut run: Range<u64>) {
         while !run.is_empty() {
             if self.find(run.start).is_some() {
@@ -284,7 +289,7 @@ impl RecordBuffer {
             self.chunks.retain(|chunk| chunk.filled > 0);
             self.empty = 0;
         }
-        // A burst must not pin its peak for ever.
+        // Release the capacity left over from a burst.
         if self.chunks.capacity() > CHUNK_MAX && self.chunks.len() < self.chunks.capacity() / 8 {
             self.chunks.shrink_to(self.chunks.len() * 2);
         }

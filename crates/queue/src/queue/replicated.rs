@@ -1,5 +1,5 @@
-//! The part of a queue that only a replicated one has: it is built from its index, and gathers the
-//! changes that the log is to have.
+//! The parts of a queue that are specific to replication: restoring it from its index when a leader
+//! opens it, and collecting the changes to write to the shard's log.
 
 use super::reading::{CACHE_BYTES, ReadState};
 use super::{Queue, QueueChange, QueueEnv, ServiceMode};
@@ -14,25 +14,26 @@ use warren_model::{QueueSettings, planted};
 pub(super) struct ReplicatedState {
     /// Messages before this position may have been delivered by an earlier leader.
     pub(super) inherited: u64,
-    /// Messages from this position on were not delivered by this leader.
+    /// This leader has not delivered any message at or after this position.
     pub(super) delivered_to: u64,
-    /// Stands for the arrival of messages that came before level 3.
+    /// The assumed arrival time of messages that arrived before feature level 3.
     pub(super) since_ms: u64,
-    /// Messages that are on their way through the log, and their body bytes where those count.
+    /// Admitted messages that are in flight in the log. Their body bytes are tracked only if the
+    /// queue rejects publishes when full.
     pub(super) in_flight: u64,
     pub(super) in_flight_bytes: u64,
-    /// So many of them have a delay, where that counts.
+    /// How many in-flight messages have a delay, if the queue rejects publishes when full.
     pub(super) in_flight_delayed: u64,
-    /// The positions of those among them that die as they arrive.
+    /// Positions of the in-flight messages that are dead-lettered on arrival.
     pub(super) rejected: BTreeSet<u64>,
     changes: Vec<QueueChange>,
-    /// From its first read on.
+    /// Allocated on the first read.
     pub(super) reading: Option<Box<ReadState>>,
 }
 
 impl Queue {
-    /// A replicated queue as its index has it. Messages that consumers hold count as ready until
-    /// those come back and say so.
+    /// Restores a replicated queue from its index. Unacked messages count as ready until their
+    /// consumers reattach and claim them.
     pub(crate) fn restore(
         settings: Arc<QueueSettings>,
         index: &QueueIndex,
@@ -70,13 +71,13 @@ impl Queue {
                 }
             });
         }
-        // Sorted at once they take less time, and fill the tree's nodes.
+        // Building the set from a sorted vector is faster and packs the tree's nodes.
         let mut delayed = Vec::new();
         queue.states = index.states().clone();
         let mut extents = index.extents_from(0).peekable();
         for (position, state) in index.states().iter() {
             while extents.next_if(|extent| extent.end() <= position).is_some() {}
-            // Only messages that are there have marks.
+            // Only live messages have delivery states.
             if let Some(extent) = extents.peek().filter(|extent| extent.first <= position) {
                 let n = (position - extent.first) as u32;
                 queue.restore_with_state((extent, n), state, &mut delayed);
@@ -127,10 +128,10 @@ impl Queue {
         }
     }
 
-    /// Whether the record of a message that arrives now stays in memory.
+    /// Whether the record of a message that arrives now should stay in memory.
     #[inline]
     pub(super) fn arrival_stays_in_memory(&mut self) -> bool {
-        // Behind messages that are not in memory it would wait for too long.
+        // A record queued after messages that are not in memory would not be needed soon.
         self.replicated.is_none()
             || (self.consumers.len() > 0
                 && self.records.bytes() <= CACHE_BYTES
@@ -138,14 +139,14 @@ impl Queue {
                 && (self.ready.len() == 0 || self.records.get(self.next - 1).is_some()))
     }
 
-    /// A message's record is not wanted soon.
+    /// Evicts a record that will not be needed soon, if it can be read back from disk.
     pub(super) fn evict_record(&mut self, position: u64) {
         if self.replicated.is_some() {
             self.records.release(position);
         }
     }
 
-    /// Messages from this position on were delivered by no leader.
+    /// Returns the position from which no leader has delivered any message.
     pub(crate) fn delivered_to(&self) -> u64 {
         let replicated = self.replicated.as_ref();
         replicated.map_or(0, |r| r.delivered_to.max(r.inherited))
@@ -176,7 +177,7 @@ impl Queue {
         self.log(QueueChange::StateSet(position..position + 1, state, cause));
     }
 
-    /// The changes since this was last asked, in order.
+    /// Returns the changes since the last call, in order.
     #[inline]
     pub(crate) fn take_changes(&mut self) -> Vec<QueueChange> {
         let replicated = self.replicated.as_mut();

@@ -1,15 +1,16 @@
-//! A set of positions as runs, so that a long queue takes no memory for each message.
+//! A set of positions stored as ranges, so that a long queue needs no memory per message.
 //!
-//! Cost: O(1) at the ends of a set without gaps, else O(log runs).
+//! Cost: O(1) at either end of a set without gaps, otherwise O(log runs).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 #[derive(Debug, Default)]
 pub(super) struct PositionSet {
-    /// Start by end: taking a run's first position leaves its key as it is.
+    /// Maps each run's end to its start, so that removing its first position does not change its
+    /// key.
     earlier: BTreeMap<u64, u64>,
-    /// The run behind all of those, which may be empty.
+    /// The last run, which may be empty.
     last: Range<u64>,
 }
 
@@ -22,7 +23,7 @@ impl PositionSet {
         }
     }
 
-    /// Adds positions of which none is there.
+    /// Adds a range of positions, none of which may be present already.
     #[inline]
     pub(super) fn insert(&mut self, run: Range<u64>) {
         if run.start == self.last.end {
@@ -42,7 +43,7 @@ impl PositionSet {
         }
     }
 
-    /// False if the position was not there.
+    /// Removes a position and returns whether it was present.
     #[inline]
     pub(super) fn remove(&mut self, position: u64) -> bool {
         let start = if self.last.contains(&position) {
@@ -69,7 +70,7 @@ impl PositionSet {
         }
     }
 
-    /// The runs from a position on, in order.
+    /// Returns the runs from `position` onwards, in order.
     pub(super) fn starting_at(&self, position: u64) -> impl Iterator<Item = Range<u64>> {
         let earlier = self
             .earlier

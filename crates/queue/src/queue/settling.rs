@@ -1,5 +1,5 @@
-//! Held messages leave the queue or come back to it: by their consumer's word, or because it is
-//! gone.
+//! Removes or requeues unacked messages, either because the consumer settles them or because it has
+//! gone. Also reattaches consumers after a link failure or a leader change.
 
 use super::holdings::UnackedMessage;
 use super::reading::SizeAccuracy;
@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use warren_model::{ConsumerId, ConsumerOptions, SessionId, Settlement, Subscription, planted};
 
 impl Queue {
-    /// `id` settles messages, by position. Positions that it does not hold are passed over: the
-    /// session has checked the tags, so another consumer has them by now, or they are gone. Returns
-    /// how many were settled.
+    /// Settles messages for consumer `id` and returns how many were settled. Positions that it does
+    /// not hold are ignored: the session has validated the delivery tags, so those messages have
+    /// since been redelivered or removed.
     pub(crate) fn settle(
         &mut self,
         id: ConsumerId,
@@ -23,12 +23,14 @@ impl Queue {
         let holder = self.consumers.index_or_insert(id);
         let mut settled = 0;
         for &position in positions {
-            // A message of an earlier leader may be settled before its consumer is attached again.
+            // A message delivered by an earlier leader may be settled before its consumer has
+            // reattached.
             let unacked = self.take_unacked(holder, position).or_else(|| {
                 let is_claimed = self.replicated.is_some() && self.claim(holder, position, context);
                 is_claimed.then(|| self.take_unacked(holder, position))?
             });
-            // Nor must it matter that a consumer which had it earlier has come back first.
+            // A final settlement also applies if an earlier recipient reattached first and claimed
+            // the message.
             let is_final = !matches!(settlement, Settlement::Requeue | Settlement::Fail);
             let unacked = unacked.or_else(|| is_final.then(|| self.take_claimed(position))?);
             let Some(unacked) = unacked else { continue };
@@ -55,7 +57,7 @@ impl Queue {
         settled
     }
 
-    /// Takes a message from its holder; it is in no state afterwards.
+    /// Detaches an unacked message from its consumer.
     #[inline]
     pub(super) fn take_unacked(&mut self, holder: u32, position: u64) -> Option<UnackedMessage> {
         let unacked = self.consumers.get_mut(holder)?.unacked.remove(position)?;
@@ -64,7 +66,8 @@ impl Queue {
         Some(unacked)
     }
 
-    /// A message that counted as waiting is with this consumer after all. False if it did not.
+    /// Moves a ready or delayed message to a consumer's unacked messages. Returns false if it is
+    /// neither.
     pub(super) fn claim(
         &mut self,
         holder: u32,
@@ -72,7 +75,7 @@ impl Queue {
         context: &mut impl QueueEnv,
     ) -> bool {
         let due_ms = self.due_ms(position);
-        // The log does not say that a delay is over, so a new leader may not know it yet.
+        // The end of a delay is not logged, so a new leader may still consider the message delayed.
         let delayed = due_ms
             .map(|due_ms| (due_ms, position))
             .filter(|key| self.delayed.contains(key));
@@ -93,7 +96,8 @@ impl Queue {
         true
     }
 
-    /// A message that was held goes back to its place, unless the rules delay it or end it.
+    /// Requeues a detached message at its original position, unless the settings delay or
+    /// dead-letter it.
     pub(super) fn requeue(
         &mut self,
         unacked: &UnackedMessage,
@@ -130,7 +134,7 @@ impl Queue {
         self.track_deadline_at(position);
     }
 
-    /// The time that a message waits after it came back.
+    /// Returns how long a requeued message is delayed, if at all.
     fn requeue_delay_ms(&self, state: &DeliveryState, cause: ChangeCause) -> Option<u64> {
         let retry = self.settings.retry.filter(|retry| {
             if cause.is_failure() {
@@ -140,14 +144,15 @@ impl Queue {
             }
         });
         let retry_delay = retry.map(|retry| retry.delay_ms(state.failures, state.returns));
-        // The consumer may still be working on it, behind a node that is only cut off.
+        // The consumer's node may only be partitioned, and the consumer may still be processing the
+        // message.
         let disconnect_delay = self.settings.disconnected_timeout_ms.filter(|ms| {
             *ms > 0 && cause == ChangeCause::NodeLost && !planted!(LostNodesNotAwaited)
         });
         retry_delay.max(disconnect_delay)
     }
 
-    /// A marked message is ready.
+    /// Makes a message ready and stores its delivery state.
     pub(super) fn make_ready(
         &mut self,
         position: u64,
@@ -166,7 +171,7 @@ impl Queue {
         }
     }
 
-    /// A consumer or getter goes, and its messages go back.
+    /// Removes a consumer or getter and requeues its messages.
     pub(super) fn remove_consumer(
         &mut self,
         id: ConsumerId,
@@ -191,7 +196,7 @@ impl Queue {
         }
     }
 
-    /// True if the queue had consumers and has none now.
+    /// Removes consumers and getters. Returns true if that removed the queue's last consumer.
     fn remove_consumers(
         &mut self,
         ids: &[ConsumerId],
@@ -206,12 +211,13 @@ impl Queue {
         had_consumers && self.consumers.len() == 0
     }
 
-    /// A consumer's or getter's channel is closed. True if it was the last consumer.
+    /// Removes a consumer or getter whose channel has closed. Returns true if it was the last
+    /// consumer.
     pub(crate) fn release(&mut self, id: ConsumerId, context: &mut impl QueueEnv) -> bool {
         self.remove_consumers(&[id], ChangeCause::ChannelLost, context)
     }
 
-    /// A session is gone. True if it had the last consumer.
+    /// Removes a session's consumers and getters. Returns true if that removed the last consumer.
     pub(crate) fn session_gone(
         &mut self,
         session: SessionId,
@@ -221,19 +227,19 @@ impl Queue {
         self.remove_consumers(&self.consumers.of_session(session), cause, context)
     }
 
-    /// Whether a session has a consumer here, or holds a message.
+    /// Whether the session has a consumer or an unacked message in this queue.
     pub(crate) fn has_session(&self, session: SessionId) -> bool {
         !self.consumers.of_session(session).is_empty()
     }
 
-    /// A session's link is broken: its consumers keep their messages, and take nothing until each
-    /// is attached again by [`Queue::reattach`].
+    /// Handles the failure of a session's peer link. Its consumers keep their unacked messages, but
+    /// receive no more until they are reattached by [`Queue::reattach`].
     pub(crate) fn session_disconnected(&mut self, session: SessionId) {
         self.consumers.session_disconnected(session);
     }
 
-    /// A session has attached all its consumers and getters over a new link. It gave up the others
-    /// meanwhile, and could not say so. True if the last consumer was among them.
+    /// Removes the consumers and getters that a session did not reattach over its new link, because
+    /// it closed them while the link was down. Returns true if that removed the last consumer.
     pub(crate) fn session_reconnected(
         &mut self,
         session: SessionId,
@@ -244,8 +250,9 @@ impl Queue {
         self.remove_consumers(&ids, ChangeCause::ChannelLost, context)
     }
 
-    /// A consumer that another leader or link has served says which messages it holds. Others that
-    /// it held here go back. Returns the positions that it does not hold, though it says so.
+    /// Reattaches a consumer after a leader change or link failure. `claimed` lists the messages
+    /// that it reports as unacked; any others recorded for it are requeued. Returns the positions
+    /// whose claims are rejected.
     pub(crate) fn reattach(
         &mut self,
         id: ConsumerId,
@@ -263,7 +270,7 @@ impl Queue {
         if let Some(consumer) = self.consumers.get_mut(holder) {
             consumer.options = options;
         }
-        // A session names a message twice if a get gave it again after a link broke.
+        // A session lists a message twice if a get returned it again after a link failure.
         let mut listed = BTreeSet::new();
         for &position in claimed
             .iter()

@@ -1,4 +1,4 @@
-//! Tests against a list of what went out.
+//! Tests of a single queue, using a sink that records its events.
 
 use super::*;
 use bytes::Bytes;
@@ -45,7 +45,7 @@ impl EventSink for RecordingSink {
     fn dead_letter(&mut self, _: DeadLetter) {}
 }
 
-/// Queues without rules or a log; the leader's tests have both.
+/// These queues have no settings and no log; the leader's tests cover both.
 impl QueueEnv for RecordingSink {
     fn now_ms(&self) -> u64 {
         1
@@ -84,9 +84,10 @@ fn subscription(prefetch: u32) -> Subscription {
     }
 }
 
-/// Messages whose record is one byte: their number.
+/// The position of a queue's first message.
 const FIRST: u64 = 1;
 
+/// Publishes messages whose one-byte record is their number.
 fn publish(queue: &mut Queue, numbers: std::ops::Range<u8>, out: &mut RecordingSink) {
     let block = Bytes::from(numbers.clone().collect::<Vec<u8>>());
     for i in 0..numbers.len() as u32 {
@@ -161,7 +162,7 @@ fn prefetch_limits_deliveries_until_settlement() {
         }
     );
     out.delivered.clear();
-    // Positions that the consumer does not hold change nothing.
+    // Settling positions that the consumer does not hold has no effect.
     assert_eq!(
         q.settle(id(2), &[FIRST, FIRST + 77], Settlement::Accept, &mut out),
         0
@@ -175,7 +176,7 @@ fn prefetch_limits_deliveries_until_settlement() {
     assert_eq!(
         q.settle(id(1), &[FIRST], Settlement::Accept, &mut out),
         0,
-        "settled once"
+        "a message can be settled only once"
     );
 }
 
@@ -198,7 +199,7 @@ fn cancelled_consumer_keeps_unacked_until_session_ends() {
     assert_eq!(q.settle(id(1), &[FIRST], Settlement::Accept, &mut out), 1);
     assert!(
         !q.session_gone(id(1).session, ChangeCause::ChannelLost, &mut out),
-        "it had no consumer any more"
+        "the consumer was already cancelled"
     );
     assert_eq!(
         q.counts(),
@@ -259,9 +260,17 @@ fn global_prefetch_requests_once_and_returns_unused_permits() {
     publish(&mut q, 0..4, &mut out);
     assert_eq!(out.permit_requests, [1]);
     q.grant_permits(id(1), 3, &mut out);
-    assert_eq!(take_delivered(&mut out).len(), 2, "its own prefetch is 2");
+    assert_eq!(
+        take_delivered(&mut out).len(),
+        2,
+        "the consumer's own prefetch is 2"
+    );
     assert_eq!(out.returned_permits, [(1, 1)]);
-    assert_eq!(out.permit_requests, [1], "it could not use more leave");
+    assert_eq!(
+        out.permit_requests,
+        [1],
+        "the consumer cannot use more permits"
+    );
     q.settle(id(1), &[FIRST], Settlement::Accept, &mut out);
     assert_eq!(out.permit_requests, [1, 1]);
     q.grant_permits(id(1), 1, &mut out);
@@ -270,7 +279,7 @@ fn global_prefetch_requests_once_and_returns_unused_permits() {
     assert_eq!(
         out.returned_permits[1],
         (5, 4),
-        "leave for a consumer that is gone goes back"
+        "permits for an unknown consumer are returned"
     );
 }
 
@@ -330,7 +339,7 @@ fn one_unacked_message_does_not_pin_later_slots() {
     assert_eq!(
         take_delivered(&mut out),
         [(u32::from(b'x'), true)],
-        "it is delivered again"
+        "the message is redelivered"
     );
     assert_eq!(q.settle(id(1), &all[..1], Settlement::Accept, &mut out), 1);
     assert_eq!(
@@ -416,7 +425,7 @@ fn reattached_consumer_keeps_claimed_messages() {
         feed(&mut q, 10 + u64::from(number), number, None, &mut out);
     }
     assert_eq!(take_delivered(&mut out).len(), 4);
-    // 12 and 14 were lost on their way; 40 never was here, 5 went long ago.
+    // Deliveries 12 and 14 were lost in transit, 40 never existed, and 5 was removed long ago.
     let attached = q.reattach(
         id(1),
         Some(subscription(4)),
@@ -440,7 +449,7 @@ fn reattached_consumer_keeps_claimed_messages() {
         4
     );
     assert_eq!(take_delivered(&mut out), [(5, false), (6, false)]);
-    // With another leader: the queue is new, and fed with what is there.
+    // Simulate a new leader, whose queue is rebuilt from the remaining messages.
     let mut q = Queue::new(Arc::default());
     feed(&mut q, 15, 5, None, &mut out);
     feed(&mut q, 16, 6, None, &mut out);
@@ -475,7 +484,7 @@ fn disconnected_consumer_receives_nothing_until_reattached() {
     }
     assert_eq!(take_delivered(&mut out), [(1, false), (2, false)]);
     q.session_disconnected(id(1).session);
-    // Its acknowledgement comes over the new link before it is attached again.
+    // The acknowledgement arrives over the new link before the consumer has reattached.
     assert_eq!(q.settle(id(1), &[11], Settlement::Accept, &mut out), 1);
     assert_eq!(take_delivered(&mut out), []);
     assert_eq!(
@@ -506,7 +515,7 @@ fn consumer_closed_while_disconnected_is_removed_on_reconnect() {
     }
     assert_eq!(take_delivered(&mut out), [(1, false), (2, false)]);
     q.session_disconnected(id(1).session);
-    // The other one was cancelled meanwhile; what it held is for the one that is left.
+    // The other consumer was cancelled meanwhile, so its message goes to the remaining one.
     assert_eq!(
         q.reattach(
             id(1),
@@ -524,7 +533,7 @@ fn consumer_closed_while_disconnected_is_removed_on_reconnect() {
     assert_eq!(take_delivered(&mut out), [(2, true)]);
     assert!(
         !q.session_reconnected(id(1).session, &mut out),
-        "nobody is away"
+        "no consumer is disconnected"
     );
     q.session_disconnected(id(1).session);
     assert!(q.session_reconnected(id(1).session, &mut out));
@@ -544,7 +553,7 @@ fn repeated_request_over_new_link_requeues_earlier_deliveries() {
     for session in [id(1).session, id(2).session] {
         q.session_disconnected(session);
     }
-    // Neither has heard that it was given something.
+    // Neither the consumer nor the getter received its delivery.
     q.consume(id(1), subscription(1), DEFAULT_OPTIONS, &mut out)
         .unwrap();
     assert_eq!(take_delivered(&mut out), [(1, true)]);
@@ -574,11 +583,11 @@ fn claim_to_another_consumers_message_is_rejected() {
     assert_eq!(q.settle(id(1), &[11], Settlement::Accept, &mut out), 1);
 }
 
-/// Random calls against a naive model: order, counts and flags agree.
+/// Compares order, counts and redelivered flags with a simple model under random operations.
 #[test]
 fn random_operations_match_model_queue() {
     for seed in 0..400u64 {
-        // The second half is fed at given positions, as replicated queues are.
+        // The second half of the seeds enqueues at explicit positions, as replicated queues do.
         let replicated = seed >= 200;
         let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) + 1;
         let mut random = |n: u64| {
@@ -588,7 +597,7 @@ fn random_operations_match_model_queue() {
             state % n
         };
         let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
-        // (position, number, redelivered) and what is held.
+        // The model maps each position to its message number and redelivered flag.
         let mut ready: std::collections::BTreeMap<u64, (u8, bool)> = Default::default();
         let mut unacked: std::collections::BTreeMap<u64, (u8, bool)> = Default::default();
         let (mut next, mut number) = (1u64, 0u8);

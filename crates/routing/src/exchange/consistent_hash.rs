@@ -1,13 +1,19 @@
-//! x-consistent-hash exchanges: each message goes to one destination, chosen by a hash of its routing key (or of a header or property), in
-//! proportion to the destinations' weights. A binding's key is its weight, 1 to 10000.
+//! The `x-consistent-hash` exchange type. Each message goes to one destination, chosen by hashing
+//! its routing key, a header or a property. Destinations receive messages in proportion to their
+//! weights. A binding's key is its weight, from 1 to 10000.
 //!
-//! Weighted rendezvous hashing: every destination draws a number from (key, its own name) and the best draw wins. The choice is a pure function
-//! of the set of (destination, weight) and the key: there is no ring to build, so nothing can differ after a restart. Removing a destination
-//! moves its own keys only, adding one moves only what it gains, and a queue declared anew under its old name gets its old keys back.
-//! Several bindings of one destination add up their weights (RabbitMQ counts the first only, and forgets the queue when any of them goes).
+//! The algorithm is weighted rendezvous hashing: each destination computes a pseudo-random score
+//! from the key and its own name, and the best score wins. The choice is a pure function of the key
+//! and the set of destinations and weights, so a restart cannot change it. Removing a destination
+//! moves only its own keys, adding one moves only the keys it gains, and a redeclared queue gets
+//! its old keys back.
 //!
-//! Cost: a draw (two multiplications) for each destination and a logarithm for each distinct weight; memory for each destination, whatever its
-//! weight. The arithmetic is plain IEEE 754 addition, multiplication and division, which every machine does alike.
+//! The weights of several bindings to one destination are added. RabbitMQ counts only the first,
+//! and drops the queue when any of them is removed.
+//!
+//! Cost: one score (two multiplications) per destination and one logarithm per distinct weight.
+//! Memory is per destination, regardless of weight. The arithmetic uses only IEEE 754 addition,
+//! multiplication and division, which give identical results on all machines.
 
 use super::{BadProperties, ExchangeType, Lookup, NewBinding, ParsedProperties, Scratch, Store};
 use crate::arguments::as_text;
@@ -25,12 +31,12 @@ const WEIGHT_MAX: u32 = 10_000;
 #[derive(Clone, Debug)]
 pub(crate) struct ConsistentHash {
     input: HashInput,
-    /// Destinations by total weight, lightest first; no group is empty.
+    /// Destinations grouped by total weight, in ascending order. No group is empty.
     groups: Vec<WeightGroup>,
     positions: BTreeMap<End, MemberPosition>,
 }
 
-/// Where a destination stands: its group's weight and its place among the members.
+/// The position of a destination: the weight of its group and its index in that group.
 #[derive(Clone, Copy, Debug)]
 struct MemberPosition {
     weight: u64,
@@ -58,7 +64,7 @@ struct Member {
     destination: End,
     /// Stable hash of the destination's kind and name.
     seed: u64,
-    /// Decides draws that are equal to the last bit, which takes two names of one hash.
+    /// Breaks ties between equal scores, which occur only if two names have the same hash.
     name: Arc<str>,
 }
 
@@ -85,7 +91,7 @@ impl Member {
 }
 
 impl WeightGroup {
-    /// Among equal weights the greatest draw wins.
+    /// Returns the member with the highest score for `key`.
     fn best(&self, key: u64) -> Option<(u64, &Member)> {
         let mut members = self
             .members
@@ -103,7 +109,7 @@ impl WeightGroup {
 }
 
 impl ConsistentHash {
-    /// The destination that gets `key`: the least of `-ln(draw) / weight`.
+    /// Returns the destination for `key`: the one that minimizes `-ln(score) / weight`.
     fn winner(&self, key: u64) -> Option<End> {
         if let [group] = &self.groups[..] {
             return group.best(key).map(|(_, member)| member.destination);
@@ -122,7 +128,7 @@ impl ConsistentHash {
             .binary_search_by_key(&weight, |group| group.weight)
     }
 
-    /// Takes a destination out, with its total weight.
+    /// Removes a destination and returns it with its total weight.
     fn remove_member(&mut self, destination: End) -> Option<(Member, u64)> {
         let MemberPosition { weight, index } = self.positions.remove(&destination)?;
         let Ok(at) = self.find_group(weight) else {
@@ -139,7 +145,7 @@ impl ConsistentHash {
         Some((member, weight))
     }
 
-    /// Takes a destination in that is not there.
+    /// Inserts a destination that is not already present.
     fn insert_member(&mut self, member: Member, weight: u64) {
         let at = self.find_group(weight).unwrap_or_else(|at| {
             let members = Vec::new();
@@ -193,7 +199,8 @@ impl ConsistentHash {
     }
 }
 
-/// Texts and bytes hash as they are, numbers as their decimal text (whatever their width), anything else in its wire form.
+/// Hashes a header value: strings and byte arrays as they are, integers of any width as decimal
+/// text, and other types in their wire encoding.
 fn hash_value(hash: &mut StableHasher, value: &Value<'_>) {
     if let Some(number) = value.as_integer() {
         return hash.write(number.to_string().as_bytes());
@@ -206,7 +213,8 @@ fn hash_value(hash: &mut StableHasher, value: &Value<'_>) {
     hash.write(&wire);
 }
 
-/// `-ln((draw + 1/2) / 2^53)` for the draw's upper 53 bits. Written out, because the platform's `ln` may differ in the last bit between machines.
+/// Computes `-ln((x + 1/2) / 2^53)`, where `x` is the upper 53 bits of `score`. The platform's `ln`
+/// is avoided because its last bit may differ between machines.
 fn minus_ln(score: u64) -> f64 {
     const MANTISSA: u64 = (1 << 52) - 1;
     let unit = ((score >> 11) as f64 + 0.5) / (1u64 << 53) as f64;
@@ -217,7 +225,8 @@ fn minus_ln(score: u64) -> f64 {
         mantissa /= 2.0;
         exponent += 1;
     }
-    // ln(m) = 2 atanh(s), s = (m - 1) / (m + 1), |s| < 0.172: nine terms reach the last bit.
+    // ln(m) = 2 atanh(s), where s = (m - 1) / (m + 1). Since |s| < 0.172, nine terms give full
+    // precision.
     let s = (mantissa - 1.0) / (mantissa + 1.0);
     let square = s * s;
     let series = [17.0, 15.0, 13.0, 11.0, 9.0, 7.0, 5.0, 3.0]
@@ -316,7 +325,7 @@ impl ExchangeType for ConsistentHash {
         let removed = u64::from(store.bindings.matcher_data(number));
         let Some((member, before)) = self.remove_member(store.bindings.get(number).destination)
         else {
-            unreachable!("every binding's destination has its home");
+            unreachable!("every binding's destination has a position");
         };
         if before > removed {
             self.insert_member(member, before - removed);
@@ -350,9 +359,9 @@ impl ExchangeType for ConsistentHash {
             .map(|position| position.weight)
             .sum();
         let result = if matched {
-            "has the best draw"
+            "has the best score"
         } else {
-            "another destination has a better draw"
+            "another destination has a better score"
         };
         Ok((
             matched,

@@ -1,7 +1,8 @@
-//! Exchanges of the type `x-delayed-message`: they route as the type that `x-delayed-type` names.
+//! The `x-delayed-message` exchange type, which routes like the type named in `x-delayed-type`.
 //!
-//! The delay is the queues' matter: a message is routed when it is published, and waits in each of
-//! its queues. So it is replicated like any other, and `mandatory` is judged once.
+//! Queues implement the delay: a message is routed when it is published, then waits in each
+//! destination queue. It is therefore replicated like any other message, and `mandatory` is
+//! evaluated once, at publish time.
 
 use super::{BadProperties, ExchangeType, Lookup, Matcher, NewBinding, Scratch, Store};
 use crate::arguments::as_text;
@@ -9,9 +10,9 @@ use crate::bindings::End;
 use warren_model::Refusal;
 use warren_protocol::Table;
 
-/// The type's name.
+/// The type name of delayed-message exchanges.
 pub const DELAYED: &str = "x-delayed-message";
-/// The argument that names the type which it routes as.
+/// The argument that names the underlying exchange type.
 pub const DELAYED_TYPE: &str = "x-delayed-type";
 
 #[derive(Clone, Debug)]

@@ -1,6 +1,7 @@
-//! Direct exchanges: a binding takes the messages whose routing key equals its own.
+//! The direct exchange type: a binding matches if its key equals the routing key.
 //!
-//! Bindings of one key form a chain, whose head is found by the key's symbol: routing costs one look-up and the matching bindings.
+//! Bindings with the same key form a list, whose head is indexed by the key's symbol. Routing costs
+//! one lookup plus the matching bindings.
 
 use super::{BadProperties, ExchangeType, Lookup, NewBinding, Scratch, Store};
 use crate::bindings::{BindingList, End};

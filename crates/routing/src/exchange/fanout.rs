@@ -1,4 +1,5 @@
-//! Fanout exchanges: every binding takes every message. The exchange's own list of bindings is all that is needed.
+//! The fanout exchange type: every binding matches every message. It needs no index beyond the
+//! exchange's binding list.
 
 use super::{BadProperties, ExchangeType, Lookup, NewBinding, Scratch, Store};
 use crate::bindings::{BindingList, End};

@@ -1,10 +1,14 @@
-//! Headers exchanges: a binding takes the messages whose headers fit its arguments.
+//! The headers exchange type: a binding matches if the message's headers satisfy its arguments.
 //!
-//! Arguments are parsed into typed conditions when the binding is added; a message's headers are parsed and sorted once, however many
-//! exchanges it passes. Values compare by type and value, all integer types being one class, both floats another.
-//! `x-match` is `all` (also when it is missing), `any`, `all-with-x` or `any-with-x`; without `-with-x`, arguments that start with `x-` are
-//! not looked at. A void argument asks for presence only. No conditions at all: `all` takes everything, `any` nothing.
-//! Cost: the exchange's bindings times their conditions.
+//! Arguments are parsed into typed conditions when the binding is added. A message's headers are
+//! parsed and sorted once, however many exchanges it visits. Values are compared by type and value,
+//! with all integer types in one class and both float types in another.
+//!
+//! `x-match` is `all` (the default), `any`, `all-with-x` or `any-with-x`. Without `-with-x`,
+//! arguments that start with `x-` are ignored. A void argument only requires the header to be
+//! present. With no conditions, `all` matches every message and `any` matches none.
+//!
+//! Cost: proportional to the total number of conditions in the exchange's bindings.
 
 use super::{BadProperties, ExchangeType, Lookup, NewBinding, ParsedProperties, Scratch, Store};
 use crate::arguments::{as_float, as_text};
@@ -15,7 +19,7 @@ use warren_protocol::{Table, Value};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Headers {
-    /// A binding's mark is its place in here.
+    /// One entry per binding. A binding's matcher data is its index in this vector.
     rules: Vec<HeadersRule>,
 }
 
@@ -27,7 +31,7 @@ struct HeadersRule {
     conditions: Box<[(Box<[u8]>, ExpectedValue)]>,
 }
 
-/// A value, parsed and owned.
+/// An owned, parsed argument value that headers are compared with.
 #[derive(Clone, Debug)]
 enum ExpectedValue {
     Void,
@@ -117,7 +121,8 @@ impl ExpectedValue {
 }
 
 impl HeadersRule {
-    /// The first condition that decides, and whether the rule takes the message.
+    /// Returns whether the rule matches the message, and the key of the first condition that
+    /// decided the result.
     fn evaluate(&self, message: &ParsedProperties<'_>) -> (bool, Option<&[u8]>) {
         let holds =
             |(key, expected): &&(Box<[u8]>, ExpectedValue)| match (message.header(key), expected) {
@@ -137,7 +142,7 @@ impl HeadersRule {
     }
 }
 
-/// (any, with-x)
+/// Parses `x-match` into `(any, with_x)`.
 fn match_mode(arguments: Table<'_>) -> Result<(bool, bool), Refusal> {
     let Some(value) = arguments.get("x-match") else {
         return Ok((false, false));
@@ -226,16 +231,16 @@ impl ExchangeType for Headers {
         let rule = &self.rules[lookup.bindings.matcher_data(number) as usize];
         let (matched, deciding) = rule.evaluate(message);
         let why = match (matched, deciding) {
-            (true, Some(key)) => format!("header '{}' fits", String::from_utf8_lossy(key)),
-            (true, None) => "every condition holds".to_owned(),
+            (true, Some(key)) => format!("header '{}' matches", String::from_utf8_lossy(key)),
+            (true, None) => "all conditions match".to_owned(),
             (false, Some(key)) if message.header(key).is_none() => {
                 format!("header '{}' is missing", String::from_utf8_lossy(key))
             }
             (false, Some(key)) => format!(
-                "header '{}' has another value or type",
+                "header '{}' has a different value or type",
                 String::from_utf8_lossy(key)
             ),
-            (false, None) => "none of the conditions holds".to_owned(),
+            (false, None) => "no condition matches".to_owned(),
         };
         Ok((matched, why))
     }

@@ -1,8 +1,11 @@
-//! Exchange types behind one small trait. A new type is one file here and one line in [`exchange_types!`].
+//! The exchange types and their common trait. To add a type, add a module here and a line to
+//! `exchange_types!`.
 //!
-//! Flow: a declare makes the type's [`Matcher`] from the exchange's arguments; binds and unbinds (and `restore`) feed it; a publish asks
-//! it where the message goes.
-//! Invariant: what a matcher answers depends on the set of its bindings alone, never on the order in which they came.
+//! Declaring an exchange builds its [`Matcher`] from the arguments. Bind, unbind and `restore`
+//! update the matcher, and routing queries it.
+//!
+//! Invariant: a matcher's result depends only on its set of bindings, never on the order in which
+//! they were added.
 
 mod consistent_hash;
 pub(crate) mod delayed;
@@ -20,7 +23,7 @@ use std::sync::Arc;
 use warren_model::Refusal;
 use warren_protocol::{Properties, Table, Value};
 
-/// An exchange's definition as the table holds it.
+/// The table's in-memory definition of an exchange.
 #[derive(Clone, Debug)]
 pub(crate) struct Exchange {
     /// The virtual host's slot.
@@ -29,26 +32,28 @@ pub(crate) struct Exchange {
     pub durable: bool,
     pub auto_delete: bool,
     pub internal: bool,
-    /// As the client sent them.
+    /// The raw argument table, as declared.
     pub arguments: Box<[u8]>,
-    /// Where a message goes that this exchange has no binding for.
+    /// The `alternate-exchange` argument: the exchange that receives messages that match no
+    /// binding.
     pub alternate: Option<Box<str>>,
-    /// The same by policy, where the definition does not say; kept as policies change.
+    /// The alternate exchange set by policy, used if the argument is absent. Updated when policies
+    /// change.
     pub policy_alternate: Option<Box<str>>,
-    /// Bindings from here.
+    /// Bindings whose source is this exchange.
     pub outgoing: ListHead,
-    /// Bindings that lead here.
+    /// Bindings whose destination is this exchange.
     pub incoming: ListHead,
     pub matcher: Matcher,
 }
 
-/// The parts of the table that a matcher may see and thread while a binding is added or removed.
+/// The parts of the table that a matcher may modify when a binding is added or removed.
 pub(crate) struct Store<'a> {
     pub bindings: &'a mut Bindings,
     pub names: &'a mut Interner,
 }
 
-/// A binding that is being added. It is in the slab already.
+/// A binding that is being added to a matcher. It is already in the slab.
 pub(crate) struct NewBinding<'a> {
     pub number: u32,
     pub destination: End,
@@ -57,7 +62,7 @@ pub(crate) struct NewBinding<'a> {
     pub arguments: Table<'a>,
 }
 
-/// The parts of the table that a matcher may see while it routes.
+/// The message and the parts of the table that a matcher may read while routing.
 #[derive(Clone, Copy)]
 pub(crate) struct Lookup<'a, 'm> {
     pub bindings: &'a Bindings,
@@ -67,13 +72,14 @@ pub(crate) struct Lookup<'a, 'm> {
     pub message: &'a Message<'m>,
 }
 
-/// The message's properties cannot be read.
+/// The message's properties are malformed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BadProperties;
 
-/// One type of exchange.
+/// The matching logic of one exchange type.
 pub(crate) trait ExchangeType: Sized {
-    /// Checks the exchange's arguments. `exchange` is its description for texts.
+    /// Validates the exchange's arguments and builds an empty matcher. `exchange` describes the
+    /// exchange in error texts.
     fn new(arguments: Table<'_>, exchange: &str) -> Result<Self, Refusal>;
 
     /// Checks a binding before it is recorded.
@@ -81,10 +87,10 @@ pub(crate) trait ExchangeType: Sized {
 
     fn add(&mut self, store: &mut Store<'_>, binding: &NewBinding<'_>);
 
-    /// The binding is still in the slab.
+    /// Removes a binding from the matcher. The binding is still in the slab.
     fn remove(&mut self, store: &mut Store<'_>, number: u32);
 
-    /// Appends every destination that the message goes to, in any order, duplicates allowed.
+    /// Appends every matching destination to `hits`, in any order. Duplicates are allowed.
     fn route(
         &self,
         lookup: &Lookup<'_, '_>,
@@ -92,7 +98,7 @@ pub(crate) trait ExchangeType: Sized {
         hits: &mut Vec<End>,
     ) -> Result<(), BadProperties>;
 
-    /// Whether one binding takes the message, and why or why not, for a person. May be slow.
+    /// Returns whether one binding matches the message, with a human-readable reason. May be slow.
     fn explain(
         &self,
         lookup: &Lookup<'_, '_>,
@@ -105,7 +111,7 @@ pub(crate) trait ExchangeType: Sized {
     }
 }
 
-/// Memory that routing reuses.
+/// Buffers that are reused across routing calls.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scratch {
     pub current: NumberSet,
@@ -114,14 +120,14 @@ pub(crate) struct Scratch {
 
 macro_rules! exchange_types {
     ($($variant:ident($type:ty) = $name:literal;)+) => {
-        /// The index of one exchange over its bindings, by type.
+        /// An exchange's index over its bindings, with one variant per exchange type.
         #[derive(Clone, Debug)]
         pub(crate) enum Matcher {
             $($variant($type),)+
         }
 
         impl Matcher {
-            /// `None`: no such type.
+            /// Builds a matcher, or returns `None` if `kind` is not a known exchange type.
             pub fn new(kind: &str, arguments: Table<'_>, exchange: &str) -> Option<Result<Self, Refusal>> {
                 match kind {
                     $($name => Some(<$type>::new(arguments, exchange).map(Self::$variant)),)+
@@ -129,7 +135,7 @@ macro_rules! exchange_types {
                 }
             }
 
-            /// Whether there is such a type.
+            /// Returns whether `kind` is a known exchange type.
             pub fn is_known(kind: &str) -> bool {
                 matches!(kind, $($name)|+)
             }
@@ -176,7 +182,7 @@ exchange_types! {
     Delayed(delayed::Delayed) = "x-delayed-message";
 }
 
-/// Exchanges that every virtual host has from the start: name and type.
+/// The name and type of each exchange that is created with a virtual host.
 pub(crate) const PREDECLARED: [(&str, &str); 6] = [
     ("", "direct"),
     ("amq.direct", "direct"),
@@ -186,22 +192,22 @@ pub(crate) const PREDECLARED: [(&str, &str); 6] = [
     ("amq.topic", "topic"),
 ];
 
-/// Whether every virtual host has an exchange of that name from the start.
+/// Returns whether `exchange` is one of the exchanges created with every virtual host.
 #[must_use]
 pub fn is_predeclared(exchange: &str) -> bool {
     PREDECLARED.iter().any(|(name, _)| *name == exchange)
 }
 
-/// A message on its way through the exchanges; its properties are parsed when the first exchange asks for them.
+/// A message being routed. Its properties are parsed lazily, when an exchange first needs them.
 pub(crate) struct Message<'a> {
     pub keys: &'a [&'a [u8]],
     raw: &'a [u8],
     parsed: OnceCell<Result<ParsedProperties<'a>, BadProperties>>,
 }
 
-/// The properties that exchanges look at.
+/// A message's parsed properties and headers.
 pub(crate) struct ParsedProperties<'a> {
-    /// Sorted by key; of entries of one key the first comes first.
+    /// Sorted by key. Entries with equal keys keep their original order.
     headers: SmallVec<[(&'a [u8], Value<'a>); 8]>,
     pub properties: Properties<'a>,
 }

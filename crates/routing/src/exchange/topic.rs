@@ -1,9 +1,15 @@
-//! Topic exchanges: keys are words between dots; in a binding key `*` stands for one word and `#` for any number of them.
+//! The topic exchange type. Keys are dot-separated words. In a binding key, `*` matches one word
+//! and `#` matches zero or more.
 //!
-//! The binding keys form a trie over interned words. Routing walks it like a finite automaton: it keeps the set of nodes that the words
-//! read so far can lead to, so several `#` cost no more than one. Words of no binding key are not interned and only match wildcards.
-//! An empty key has no words (RabbitMQ: `#` matches it, `*` does not); between dots an empty word is a word.
-//! Cost: words of the message times the nodes reached, which are prefixes of the key; bindings that do not match are not looked at.
+//! Binding keys form a trie over interned words. Routing walks it like a nondeterministic finite
+//! automaton, tracking the set of nodes reachable by the words read so far, so several `#` cost no
+//! more than one. A word that occurs in no binding key is not interned and matches only wildcards.
+//!
+//! As in RabbitMQ, an empty key has no words: `#` matches it and `*` does not. An empty string
+//! between dots is a word.
+//!
+//! Cost: the number of words in the routing key times the number of trie nodes reached. Bindings
+//! that do not match are never visited.
 
 use super::{BadProperties, ExchangeType, Lookup, NewBinding, Scratch, Store};
 use crate::bindings::{BindingList, End};
@@ -15,30 +21,30 @@ use smallvec::SmallVec;
 use warren_model::Refusal;
 use warren_protocol::Table;
 
-/// The node that stands for no words.
+/// The root node, which represents the empty key.
 const ROOT: u32 = 0;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Topic {
     nodes: Slab<TrieNode>,
-    /// Children by (parent, word), the wildcards' aside.
+    /// Child nodes indexed by `(parent, word)`, excluding wildcard children.
     children: HashTable<u32>,
 }
 
 #[derive(Clone, Debug)]
 struct TrieNode {
     parent: u32,
-    /// The word that leads here from the parent: a symbol's number, [`STAR`] or [`HASH`].
+    /// The word on the edge from the parent: a symbol number, [`STAR`] or [`HASH`].
     word: u32,
     star: u32,
     hash: u32,
-    /// Children by word, wildcards' aside.
+    /// The number of children, excluding wildcard children.
     word_children: u32,
-    /// Bindings whose key ends here.
+    /// Head of the list of bindings whose key ends at this node.
     head: u32,
 }
 
-/// Not a symbol: a slab never holds so many.
+/// Wildcard markers. They cannot collide with symbols, because a slab never grows this large.
 const STAR: u32 = NONE - 1;
 const HASH: u32 = NONE - 2;
 
@@ -84,7 +90,8 @@ impl Topic {
         }
     }
 
-    /// The child under `word`, made if need be; a node holds its word.
+    /// Returns the child of `parent` for the word `text`, creating it if necessary. Each node holds
+    /// one reference to its word.
     fn descend(&mut self, names: &mut Interner, parent: u32, text: &[u8]) -> u32 {
         let word = match text {
             b"*" => STAR,
@@ -113,7 +120,7 @@ impl Topic {
         child
     }
 
-    /// Takes out nodes that nothing needs any more, from `node` upwards.
+    /// Removes unused nodes, from `node` towards the root.
     fn prune(&mut self, names: &mut Interner, mut node: u32) {
         while node != ROOT && self.nodes[node].is_unused() {
             let TrieNode { parent, word, .. } = self.nodes.remove(node);
@@ -138,7 +145,7 @@ impl Topic {
         }
     }
 
-    /// Makes a node active, and with it its `#` child, which takes no words at all as well.
+    /// Activates `node` and its chain of `#` children, since `#` also matches zero words.
     fn enter(&self, mut node: u32, active: &mut NumberSet) {
         while node != NONE && active.insert(node) {
             node = self.nodes[node].hash;
@@ -246,25 +253,26 @@ impl ExchangeType for Topic {
         for key in lookup.message.keys {
             let key: Vec<&[u8]> = words(key).collect();
             match match_words(&pattern, &key) {
-                Ok(()) => return Ok((true, "the routing key fits the pattern".to_owned())),
+                Ok(()) => return Ok((true, "the routing key matches the pattern".to_owned())),
                 Err(matched) => furthest = furthest.max(matched),
             }
         }
         let why = match pattern.get(furthest) {
             Some(word) => format!(
-                "the pattern's word {} ('{}') finds nothing that fits",
+                "pattern word {} ('{}') does not match the routing key",
                 furthest + 1,
                 String::from_utf8_lossy(word)
             ),
-            None => "the routing key has more words than the pattern takes".to_owned(),
+            None => "the routing key has more words than the pattern allows".to_owned(),
         };
         Ok((false, why))
     }
 }
 
-/// Whether the pattern takes the key; if not, how many of the pattern's words found something.
+/// Matches `key` against `pattern`. On a mismatch, returns the number of pattern words that
+/// matched.
 fn match_words(pattern: &[&[u8]], key: &[&[u8]]) -> Result<(), usize> {
-    // reached[i]: the key's first i words fit the pattern's words so far.
+    // `reached[i]` is true if the pattern so far matches the first `i` words of the key.
     let mut reached = vec![false; key.len() + 1];
     reached[0] = true;
     for (done, word) in pattern.iter().enumerate() {

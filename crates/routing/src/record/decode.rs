@@ -1,4 +1,4 @@
-//! Reads records, and refuses bytes that [`super::encode`] does not write.
+//! Decodes records, and rejects any bytes that [`super::encode`] would not produce.
 
 use std::borrow::Cow;
 use warren_model::command::{
@@ -12,7 +12,7 @@ use crate::limits::Limits;
 use crate::members::{NodeRecord, PlacementRecord};
 
 impl<'a> Record<'a> {
-    /// Reads a record; what it says of others is not checked here.
+    /// Decodes one record. References to other records are not checked.
     pub fn decode(key: &'a [u8], value: &'a [u8]) -> Result<Self, RoutingRecordError> {
         let corrupt = |reason| RoutingRecordError::Corrupt {
             key: key.escape_ascii().to_string(),
@@ -30,9 +30,9 @@ impl<'a> Record<'a> {
         }
         let (mut k, mut v) = (Reader(key), Reader(&value[1..]));
         let record = read(&mut k, &mut v)
-            .ok_or_else(|| corrupt("it is cut short or holds an unknown code"))?;
+            .ok_or_else(|| corrupt("it is truncated or contains an unknown code"))?;
         if !k.0.is_empty() || !v.0.is_empty() {
-            return Err(corrupt("something follows its end"));
+            return Err(corrupt("it has trailing bytes"));
         }
         Ok(record)
     }
@@ -177,7 +177,7 @@ fn read_policy(k: &mut Reader<'_>, v: &mut Reader<'_>) -> Option<Policy> {
     })
 }
 
-/// Limits in the order of their codes, at least one.
+/// Reads one or more limits, which must be in ascending order of their codes.
 fn read_limits<L: Ord + Copy>(
     v: &mut Reader<'_>,
     limit: impl Fn(u8) -> Option<L>,
@@ -304,7 +304,7 @@ impl<'a> Reader<'a> {
         String::from_utf8(self.sized()?.to_vec()).ok()
     }
 
-    /// A name of a key, up to its end mark.
+    /// Reads an escaped name from a key, up to and including its terminator.
     fn name(&mut self) -> Option<Cow<'a, [u8]>> {
         let bytes = self.0;
         let first = bytes.iter().position(|byte| *byte == 0)?;

@@ -1,4 +1,5 @@
-//! The key and the value of each kind of record.
+//! Encodes the key and value of each kind of record. These bytes are stored and covered by the
+//! digest, so they must never change.
 
 use warren_model::command::{
     ApplyTo, ParameterKey, PasswordHashing, Permission, Policy, QueueLocation, TopicPermission,
@@ -283,7 +284,7 @@ pub(crate) fn vhost_details_key(vhost: &str) -> Vec<u8> {
 
 pub(crate) fn vhost_details_value(details: &VhostDetails) -> Vec<u8> {
     let mut out = vec![VERSION];
-    // No type has an empty name.
+    // No queue type has an empty name, so an empty string encodes `None`.
     let default = details.default_queue_type.as_deref().unwrap_or_default();
     put_sized(&mut out, default.as_bytes());
     put_sized(&mut out, details.description.as_bytes());

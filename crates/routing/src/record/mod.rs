@@ -1,9 +1,11 @@
-//! Records: the table's stored form, one record a definition.
+//! The storage format of the table: one key-value record per definition.
 //!
-//! A key is a kind octet and the names that identify the definition, written so that keys sort as the names do: each name's zero bytes are
-//! followed by 0xff, and each name ends with two zero bytes. A value starts with its version. Kinds are numbered so that, in key order, what a
-//! definition refers to comes before it. Numbers are big endian.
-//! The digest is taken over these bytes, so a record has exactly one form.
+//! A key is a kind byte followed by the names that identify the definition. To make keys sort like
+//! their names, each zero byte in a name is followed by 0xff, and each name ends with two zero
+//! bytes. A value starts with its format version. Integers are big-endian.
+//!
+//! Kinds are numbered so that a record sorts after the records it refers to. The digest covers
+//! these bytes, so each record must have exactly one encoding.
 
 mod decode;
 mod encode;
@@ -20,10 +22,10 @@ use warren_model::{FeatureLevel, NodeId, QueueId, SessionId, ShardId};
 use crate::limits::Limits;
 use crate::members::{NodeRecord, PlacementRecord};
 
-/// The only version of the values so far.
+/// The format version of record values. Only version 1 exists.
 const VERSION: u8 = 1;
 
-/// First octet of a key.
+/// Record kinds, stored in the first byte of a key.
 pub(crate) mod kind {
     pub const CLUSTER: u8 = 1;
     pub const EPOCH: u8 = 2;
@@ -47,33 +49,35 @@ pub(crate) mod kind {
     pub const LEVEL: u8 = 20;
 }
 
-/// Records that do not make a table: written by a newer release, damaged, or not a complete set.
+/// An error in decoding or restoring records: they are corrupt, inconsistent, or from a newer
+/// release.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RoutingRecordError {
     /// The value's version is unknown.
     #[error(
-        "routing record {key} has version {version}, this release knows version 1: it was written by a newer release"
+        "routing record {key} has version {version}, but this release supports only version 1; it was written by a newer release"
     )]
     Version {
         /// The record's key, escaped.
         key: String,
-        /// Its version.
+        /// The version found in the record.
         version: u8,
     },
-    /// The bytes are not those of any record.
-    #[error("routing record {key} is damaged: {what}")]
+    /// The record cannot be decoded.
+    #[error("routing record {key} is corrupt: {what}")]
     Corrupt {
         /// The record's key, escaped.
         key: String,
-        /// Its defect.
+        /// A description of the defect.
         what: &'static str,
     },
-    /// It refers to a definition that is not there, or stands there twice.
-    #[error("routing record {key} does not fit the others: {what}")]
+    /// The record is a duplicate, refers to a missing definition, or is otherwise invalid in this
+    /// table.
+    #[error("routing record {key} is inconsistent with the table: {what}")]
     Inconsistent {
         /// The record's key, escaped.
         key: String,
-        /// The item that is missing or doubled.
+        /// A description of the inconsistency.
         what: &'static str,
     },
 }

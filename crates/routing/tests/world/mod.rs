@@ -1,4 +1,5 @@
-//! A table with one node up, and short ways to command and ask it. Every change is checked: digest and records must agree.
+//! Test fixture: a table with one node up, and helpers to apply commands and route messages. It
+//! mirrors every record change so that tests can verify that the records and the digest agree.
 
 #![allow(dead_code)]
 
@@ -10,9 +11,9 @@ use warren_model::{Command, CommandOutcome, Incarnation, NodeId, Refusal, Sessio
 use warren_protocol::{OwnedTable, OwnedValue, Properties, Table as FieldTable};
 use warren_routing::{ApplyOutput, Publish, Route, RouteError, Table, TableEvent};
 
-/// The usual client.
+/// The default client session.
 pub const ME: SessionId = session(1, 1);
-/// Another one.
+/// A second session on the same node.
 pub const OTHER: SessionId = session(1, 2);
 
 pub const fn session(node: u64, number: u64) -> SessionId {
@@ -25,12 +26,12 @@ pub const fn session(node: u64, number: u64) -> SessionId {
 
 pub struct TableFixture {
     pub table: Table,
-    /// The contents of a storage that follows the changes.
+    /// A copy of the records, maintained from the reported changes as storage would be.
     pub mirror: BTreeMap<Vec<u8>, Vec<u8>>,
     pub events: Vec<TableEvent>,
 }
 
-/// Arguments from pairs.
+/// Encodes key-value pairs as a raw argument table.
 pub fn args<const N: usize>(entries: [(&str, OwnedValue); N]) -> Vec<u8> {
     entries.into_iter().collect::<OwnedTable>().to_bytes()
 }
@@ -39,7 +40,7 @@ pub fn text(value: &str) -> OwnedValue {
     OwnedValue::from(value)
 }
 
-/// Raw properties with these headers.
+/// Encodes message properties that contain only the given headers.
 pub fn headers(raw_table: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     let properties = Properties {
@@ -215,7 +216,7 @@ impl TableFixture {
         self
     }
 
-    /// Names of the queues that a message goes to.
+    /// Returns the sorted names of the queues that a message is routed to.
     pub fn route(&self, exchange: &str, key: &str) -> Vec<String> {
         self.route_raw(exchange, &[key.as_bytes()], &[]).unwrap()
     }
@@ -225,7 +226,7 @@ impl TableFixture {
             .unwrap()
     }
 
-    /// Routes, and holds the result against the explanation.
+    /// Routes a message and asserts that `explain` gives the same result.
     pub fn route_raw(
         &self,
         exchange: &str,
@@ -275,17 +276,17 @@ impl TableFixture {
         self.table.bindings("/").count()
     }
 
-    /// The table, its records, the mirror of its changes and a table restored from them are all the same.
+    /// Asserts that the table, the mirrored records and a restored table all agree.
     pub fn assert_consistent(&self) {
         let records: Vec<_> = self.table.records().collect();
         assert!(
             records.windows(2).all(|pair| pair[0].0 < pair[1].0),
-            "records come in the order of their keys"
+            "records are sorted by key"
         );
         assert_eq!(
             records,
             self.mirror.clone().into_iter().collect::<Vec<_>>(),
-            "changes tell the whole story"
+            "the reported changes reproduce the records"
         );
         let restored = Table::restore(records.iter().cloned(), self.table.index()).unwrap();
         assert_eq!(restored.digest(), self.table.digest());
@@ -296,6 +297,10 @@ impl TableFixture {
                 .map(|s| table.group_size(ShardId(s)))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(sizes(&restored), sizes(&self.table), "what is derived, too");
+        assert_eq!(
+            sizes(&restored),
+            sizes(&self.table),
+            "derived values are restored"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Opening and closing channels, and what is ignored meanwhile.
+//! Tests for opening and closing channels, and for the frames that a closing channel ignores.
 
 use crate::peer::{Call, M, Peer, close_channel, consume, frame, publish, short};
 use warren_model::Refusal;
@@ -63,7 +63,7 @@ fn frames_after_refused_publish_are_ignored_until_close_completes() {
     peer.session.flush_confirms();
     peer.deliver(consumer, 1, false);
     peer.expect(&[]);
-    // The other channel goes on.
+    // The other channel is unaffected.
     peer.deliver(other, 5, false);
     peer.method(
         2,
@@ -78,7 +78,8 @@ fn frames_after_refused_publish_are_ignored_until_close_completes() {
     );
     peer.session.out().clear();
 
-    // Closed by both at once, then opened anew: numbers start over, and nothing is left of before.
+    // Both sides close at once, then the channel is reopened. Delivery tags restart and no state
+    // remains.
     peer.method(1, close_channel(200, "bye", (0, 0)));
     peer.expect(&[M(1, Method::ChannelCloseOk)]);
     peer.method(1, Method::ChannelOpen);
@@ -235,7 +236,8 @@ fn refused_request_closes_channel_and_ignores_backlog() {
     assert!(peer.session.has_backlog());
     peer.expect(&[]);
     peer.calls();
-    // A pipelined close-ok answers a close that the client cannot have seen; the order of things is what counts here.
+    // The pipelined close-ok acknowledges a close that the client cannot have seen yet. Only the
+    // order of frames matters here.
     peer.reply(HostReply::Refused(Refusal::precondition_failed(
         "exchange 'x1' in vhost '/' in use",
     )));
@@ -357,7 +359,7 @@ fn invalid_methods_close_connection() {
         (
             Method::BasicGetEmpty,
             503,
-            "COMMAND_INVALID - method 'basic.get-empty' is not for a server, or not on this channel",
+            "COMMAND_INVALID - method 'basic.get-empty' cannot be sent by a client on this channel",
         ),
         (
             wire::BasicGet {

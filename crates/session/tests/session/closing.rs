@@ -1,4 +1,5 @@
-//! A close is told when the queues have back what was held: what waits for that, and what happens meanwhile.
+//! Tests that the server delays close and close-ok until unacked messages are requeued, and how it
+//! treats frames in the meantime.
 
 use crate::peer::{
     B, Call, H, M, Peer, close_channel, close_connection, consume, frame, message, publish, short,
@@ -11,7 +12,8 @@ use warren_session::{GetDelivery, HostReply, HostRequest, Limits, Phase};
 
 const NOT_FOUND: &str = "NOT_FOUND - no exchange 'missing' in vhost '/'";
 
-/// A peer whose channel 1 has one consumer that holds a message, and whose queues are slow to hear of a close.
+/// Returns a peer with one consumer and one unacked message on channel 1. Its host does not
+/// complete fences automatically.
 fn with_consumer() -> (Peer, u32) {
     let mut peer = Peer::open();
     peer.host.manual_fences = true;
@@ -25,7 +27,8 @@ fn bye() -> Method<'static> {
     close_channel(200, "bye", (0, 0))
 }
 
-/// Frames on channel 1 that would all have an effect, or be a fault, on an open channel or on none.
+/// Returns frames for channel 1 that would each have an effect or cause an error if the channel
+/// were open or absent.
 fn noise() -> Vec<u8> {
     let mut bytes = publish(1, "x", "late", true, b"late");
     bytes.extend(frame(
@@ -52,12 +55,12 @@ fn noise() -> Vec<u8> {
     ));
     bytes.extend(frame(1, wire::BasicQos::default()));
     bytes.extend(frame(1, Method::ChannelOpen));
-    // A body of nothing.
+    // A body frame without a publish.
     bytes.extend([3, 0, 1, 0, 0, 0, 1, 9, 0xce]);
     bytes
 }
 
-/// Channel 1 is not open, and opens as a new one.
+/// Asserts that channel 1 is closed and can be reopened with fresh state.
 fn expect_reopens(peer: &mut Peer, before: u32) {
     peer.open_channel(1);
     peer.calls();
@@ -94,7 +97,7 @@ fn channel_close_ok_waits_for_fence() {
     );
 
     peer.send(&noise());
-    // The client closes once more, and answers what it was never sent.
+    // The client repeats its close, and acknowledges a close that the server never sent.
     peer.method(1, bye());
     peer.method(1, Method::ChannelCloseOk);
     peer.deliver(consumer, 12, false);
@@ -104,7 +107,7 @@ fn channel_close_ok_waits_for_fence() {
         (vec![], 0, false)
     );
     peer.expect(&[]);
-    // The other channel goes on.
+    // The other channel is unaffected.
     peer.deliver(other, 5, false);
     peer.method(
         2,
@@ -116,7 +119,7 @@ fn channel_close_ok_waits_for_fence() {
     assert_eq!(peer.calls().len(), 1);
     peer.session.out().clear();
 
-    // An answer to something else is not the fence's.
+    // A reply with another id or channel does not complete the fence.
     let (channel, id, request) = peer.host.pending.pop_front().unwrap();
     assert_eq!(
         (channel, request, peer.host.pending.len()),
@@ -147,13 +150,13 @@ fn server_channel_close_waits_for_fence() {
         matches!(&peer.calls()[..], [Call::Publish { .. }, Call::Release(c), Call::Request(1, HostRequest::Fence)] if *c == consumer)
     );
     peer.deliver(consumer, 12, false);
-    // The client cannot have seen the close: this is not the answer to it.
+    // The client cannot have seen the close yet, so this close-ok does not acknowledge it.
     peer.method(1, Method::ChannelCloseOk);
     peer.send(&noise());
     peer.expect(&[]);
     peer.reply(HostReply::Done);
     peer.expect_channel_close(1, 404, NOT_FOUND, (60, 40));
-    // Nor has the close-ok of before ended it.
+    // The earlier close-ok has not completed the close.
     peer.send(&noise());
     assert_eq!((peer.calls(), peer.session.channel_count()), (vec![], 1));
     peer.expect(&[]);
@@ -179,13 +182,13 @@ fn crossed_close_gets_close_ok_after_server_close() {
             M(1, close_channel(404, NOT_FOUND, (60, 40))),
             M(1, Method::ChannelCloseOk),
         ]);
-        // Both must be done.
+        // Both close handshakes must complete before the channel can be reopened.
         peer.method(1, Method::ChannelOpen);
         peer.expect(&[]);
         peer.method(1, Method::ChannelCloseOk);
         expect_reopens(&mut peer, consumer);
     }
-    // After it, as without any consumer.
+    // A client close that arrives after the server's is handled as on a channel without consumers.
     let (mut peer, consumer) = with_consumer();
     peer.send(&publish(1, "missing", "k", false, b""));
     peer.reply(HostReply::Done);
@@ -385,7 +388,7 @@ fn connection_close_ok_waits_for_fence_and_ignores_other_events() {
     );
     peer.calls();
     let close = frame(0, close_connection(200, "bye", (0, 0)));
-    // Frames in the same read as the close are ignored, as are later ones.
+    // Frames that follow the close are ignored, whether or not they arrive in one read with it.
     peer.send(&[&close[..], &close, &noise()].concat());
     peer.expect(&[M(
         2,
@@ -431,7 +434,7 @@ fn connection_close_ok_waits_for_fence_and_ignores_other_events() {
         (peer.session.phase(), peer.unread(), peer.calls()),
         (Phase::Ending, 0, vec![])
     );
-    // Heartbeats go on.
+    // Heartbeats continue.
     peer.session.heartbeat();
     peer.expect(&[crate::peer::Beat]);
 
@@ -460,7 +463,7 @@ fn connection_without_consumers_still_fences_for_exclusive_queues() {
     peer.reply(HostReply::Done);
     peer.expect(&[M(0, Method::ConnectionCloseOk)]);
 
-    // During the handshake it has none.
+    // During the handshake there are no exclusive queues, so no fence is needed.
     let mut peer = Peer::accepted(Limits::default());
     peer.host.manual_fences = true;
     peer.send(&PROTOCOL_HEADER);
@@ -510,7 +513,7 @@ fn deleting_user_or_vhost_closes_connection() {
         assert_eq!(
             peer.host.calls.last(),
             Some(&Call::Release(consumer)),
-            "what it held goes back at once"
+            "unacked messages are released immediately"
         );
     }
 }
@@ -537,7 +540,7 @@ fn user_deleted_during_handshake_is_refused() {
     peer.session.user_deleted("slow", &mut peer.host);
     let text = "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN. For details see the broker logfile.";
     peer.expect_connection_close(403, text, (0, 0));
-    // The verdict on the password comes too late.
+    // The result of the password check arrives too late.
     peer.session.complete_login(Ok(()), &mut peer.host);
     assert_eq!(peer.session.phase(), Phase::Closing);
 }

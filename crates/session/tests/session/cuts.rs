@@ -1,4 +1,5 @@
-//! However the bytes are cut, into reads and bodies into frames, the session does the same.
+//! Tests that the session's behaviour does not depend on how input is split into reads, or bodies
+//! into frames.
 
 use crate::peer::{
     Call, Peer, consume, frame, open_vhost, opening, publish, publish_in_pieces, short,
@@ -9,7 +10,8 @@ use warren_protocol as wire;
 use warren_protocol::{BasicPublish, Method};
 use warren_session::Limits;
 
-/// A bit of everything on one channel, in parts: the client waits for what it is told before it sends the next.
+/// Returns a mix of methods on one channel, in three parts. The client waits for the server's
+/// replies between parts.
 fn script() -> [Vec<u8>; 3] {
     let mut bytes = opening(&["consumer_cancel_notify"], 4096);
     bytes.extend(frame(1, Method::ChannelOpen));
@@ -71,12 +73,12 @@ fn script() -> [Vec<u8>; 3] {
         },
     ));
     bytes.extend(publish(1, "x", "ignored", false, b"body"));
-    // Close-ok means nothing before the server's close is there.
+    // A close-ok only counts once the server has sent its close.
     let mut reopened = frame(1, Method::ChannelCloseOk);
     reopened.extend(frame(1, Method::ChannelOpen));
     reopened.extend(publish(1, "x", "again", false, b"body"));
     reopened.extend(frame(1, consume("t", false)));
-    // The connection's close overtakes requests that wait for the host.
+    // connection.close does not wait for pending host requests.
     [bytes, reopened, frame(0, wire::ConnectionClose::default())]
 }
 
@@ -107,7 +109,7 @@ fn splitting_input_at_any_byte_gives_identical_results() {
     assert_eq!(run(&bytes), whole, "byte by byte");
 }
 
-/// A publish, good or bad, on one of three channels.
+/// A valid or invalid publish on one of three channels.
 struct TestPublish {
     channel: u16,
     exchange: &'static str,
@@ -136,7 +138,8 @@ fn random_publishes(rng: &mut Rng) -> Vec<TestPublish> {
             mandatory: rng.one_in(2),
             immediate: rng.one_in(150),
             properties: if rare(rng) {
-                // Bad expiration, another's user id, own user id, cut short, a second word of flags.
+                // Invalid expiration, another user's id, own user id, truncated list, second flags
+                // word.
                 let kinds = if rng.one_in(4) { 5 } else { 3 };
                 [
                     &b"\x01\0\x03abc"[..],
@@ -180,7 +183,7 @@ fn publish_all(reads: &[&[u8]], hold_once: BTreeSet<usize>) -> (Vec<Call>, Vec<u
     peer.host.defer_once = hold_once;
     for read in reads {
         peer.send(read);
-        // Held ones come again when the host is asked anew.
+        // Retry the publishes that the host deferred.
         while peer.unread() > 0 && peer.host.deferred > 0 {
             peer.host.deferred = 0;
             peer.session.resume(&mut peer.host);

@@ -1,4 +1,4 @@
-//! Declarations: names, and answers about things that are there.
+//! Tests for declarations: name handling, and replies for existing exchanges and queues.
 
 use crate::peer::{M, Peer, queue_ref, short};
 use crate::pipeline::{bind, declare, declare_ok};
@@ -49,7 +49,7 @@ fn empty_name_refers_to_last_declared_queue() {
         );
         assert_eq!(bound(&mut peer), (queue(expected.0), expected.1.into()));
     }
-    // A passive declare counts; so does a server-made name.
+    // Passive declares and server-named queues also set the last declared queue.
     peer.method(
         1,
         QueueDeclare {
@@ -230,7 +230,7 @@ fn local_table_resolves_redeclares_and_refusals() {
             405,
             locked,
         ),
-        // A user who may do nothing with a name does not learn that there is no such queue.
+        // A user without permissions on a name cannot find out that the queue does not exist.
         (
             QueueDeclare {
                 passive: true,
@@ -349,7 +349,7 @@ fn reply_waits_for_barrier_when_other_nodes_lag() {
     }
 }
 
-/// So that it may be declared again either way.
+/// This lets the owner redeclare the queue with either value of `durable`.
 #[test]
 fn exclusive_queue_is_never_durable() {
     for (durable, exclusive, expected) in [
@@ -378,7 +378,8 @@ fn exclusive_queue_is_never_durable() {
     }
 }
 
-/// Carriage returns and line feeds are dropped where names are declared, bound or deleted, and nowhere else.
+/// Carriage returns and line feeds are removed from names in declare, bind and delete methods, and
+/// nowhere else.
 #[test]
 fn line_breaks_in_names_are_dropped_as_in_rabbitmq() {
     let mut peer = Peer::open();

@@ -1,4 +1,4 @@
-//! Consumers, gets and settlement.
+//! Tests for consumers, basic.get and settlement.
 
 use crate::peer::{B, Call, H, M, Peer, consume, message, queue_ref, short};
 use warren_model::{Refusal, Settlement, Subscription};
@@ -8,7 +8,7 @@ use warren_session::{ConsumerDelivery, GetDelivery, HostReply, HostRequest};
 
 const UNKNOWN: &str = "PRECONDITION_FAILED - unknown delivery tag ";
 
-/// A consumer that holds the deliveries with tags 1 to 5, at positions 11 to 15.
+/// Returns a peer and a consumer with five unacked deliveries: tags 1 to 5 at positions 11 to 15.
 fn with_five_unacked() -> (Peer, u32) {
     let mut peer = Peer::open();
     let consumer = peer.consume(1, "t", false);
@@ -186,7 +186,7 @@ fn unknown_delivery_tag_closes_channel_without_settling() {
         peer.method(2, wire::BasicQos::default());
         peer.expect(&[M(2, Method::BasicQosOk)]);
     }
-    // Nothing outstanding: all of nothing is settled.
+    // Tag 0 with `multiple` is valid even if nothing is unacked.
     let mut peer = Peer::open();
     peer.method(1, ack(0, true));
     peer.method(
@@ -244,7 +244,7 @@ fn get_ok_reports_remaining_messages() {
     };
     peer.expect(&[M(1, ok.into()), H(1, 1, &[0, 0]), B(1, b"m")]);
     peer.calls();
-    // The next one comes under the same number; one without acknowledgement has none to settle.
+    // The next get reuses the consumer number. A no-ack get leaves nothing to settle.
     peer.method(
         1,
         wire::BasicGet {
@@ -358,7 +358,7 @@ fn gets_from_many_queues_keep_getters_bounded() {
         }
     }
     assert!(most <= 64, "{most}");
-    // A delivery that is still held is kept, and can be settled.
+    // The getter with an unacked delivery is kept, so the delivery can be settled.
     peer.method(
         1,
         BasicAck {
@@ -403,7 +403,7 @@ fn queue_deletion_cancels_consumer() {
                 consumer_tag: short("t"),
             },
         );
-        // The tag is free, and late acks are no error.
+        // The consumer tag can be reused, and late acks are accepted.
         let again = peer.consume(1, "t", false);
         assert_ne!(again, consumer);
         peer.method(
@@ -420,7 +420,7 @@ fn queue_deletion_cancels_consumer() {
         peer.deliver(again, 9, false);
         assert!(!peer.session.out().is_empty());
         peer.session.out().clear();
-        // The client cancels what is already gone.
+        // The client cancels a consumer that the server has already cancelled.
         peer.session.cancel_consumer(again, &mut peer.host);
         peer.session.out().clear();
         peer.method(
@@ -528,7 +528,7 @@ fn cancelled_consumer_keeps_unacked_messages() {
         },
     );
     assert_eq!(peer.host.pending[0].2, HostRequest::Cancel { consumer });
-    // A delivery that was on its way still comes.
+    // A delivery that was already in flight is still written.
     peer.deliver(consumer, 16, false);
     assert!(!peer.session.out().is_empty());
     peer.session.out().clear();
@@ -552,7 +552,7 @@ fn cancelled_consumer_keeps_unacked_messages() {
     peer.deliver(consumer, 17, false);
     peer.expect(&[]);
     peer.method(1, crate::peer::close_channel(200, "", (0, 0)));
-    assert_eq!(peer.calls(), [], "it is long gone");
+    assert_eq!(peer.calls(), [], "the consumer was already removed");
 }
 
 #[test]
@@ -649,7 +649,7 @@ fn consumer_tags_are_unique_per_channel() {
     peer.calls();
     peer.deliver(consumer, 1, false);
     peer.expect(&[]);
-    // It has left nothing behind.
+    // The refused consumer has left no state behind.
     peer.method(1, Method::ChannelCloseOk);
     peer.open_channel(1);
     peer.consume(1, std::str::from_utf8(&tag).unwrap(), false);

@@ -1,4 +1,4 @@
-//! The handshake in order, out of order, and refused.
+//! Tests for the connection handshake and for methods on channel 0.
 
 use crate::peer::{
     Beat, Call, M, Peer, close_connection, frame, frames, open_vhost, short, start_ok, tune_ok,
@@ -87,7 +87,7 @@ fn handshake_succeeds_with_interleaved_heartbeats() {
     );
     peer.session.heartbeat();
     peer.expect(&[Beat]);
-    // Ten channels, of any numbers; what the client closes makes room.
+    // The limit is ten channels with any numbers. Closing one frees its slot.
     for number in [11, 2047, 2048, 65535, 1, 2, 3, 4, 5, 6] {
         peer.open_channel(number);
     }
@@ -105,7 +105,7 @@ fn handshake_succeeds_with_interleaved_heartbeats() {
 #[test]
 fn amqp_0_9_header_is_accepted() {
     let mut peer = Peer::accepted(Limits::default());
-    // In pieces: the first four octets say nothing yet.
+    // The header arrives in two reads; the first four octets do not identify the version.
     peer.send(b"AMQP");
     peer.send(b"\x01\x01\0\x09");
     let out = std::mem::take(peer.session.out());
@@ -151,7 +151,7 @@ fn unknown_protocol_gets_amqp_header_at_first_mismatch() {
     assert_eq!(
         (peer.session.phase(), peer.session.out().len()),
         (Phase::Closed, 0),
-        "nobody there to understand a close"
+        "no close is sent before the protocol header"
     );
 }
 
@@ -249,7 +249,7 @@ fn tune_ok_outside_offered_limits_closes_connection() {
         let mut peer = logged_in(Limits::default());
         peer.send(&tune_ok(channel_max, frame_max, 60));
         peer.expect_connection_close(530, &text, (10, 31));
-        // Later frames are ignored, and close-ok ends it.
+        // Later frames are ignored until close-ok ends the connection.
         peer.send(&open_vhost("/"));
         peer.expect(&[]);
         peer.method(0, Method::ConnectionCloseOk);
@@ -329,7 +329,7 @@ fn either_side_closes_the_connection() {
         Method::ConfirmSelect(wire::ConfirmSelect { no_wait: false }),
     );
     peer.expect(&[]);
-    // Both at once.
+    // Both sides close at once.
     peer.send(&frame(0, close_connection(200, "bye", (0, 0))));
     peer.expect(&[M(0, Method::ConnectionCloseOk)]);
     assert_eq!(
@@ -446,7 +446,7 @@ fn external_login_requires_certificate_of_known_user() {
     let (passwords, all) = (&b"PLAIN AMQPLAIN"[..], &b"PLAIN AMQPLAIN EXTERNAL"[..]);
     for (user, offered, phase) in [
         ("CN=known", all, Phase::TuneOk),
-        // Refused if it tries nevertheless, for a reason that the log has.
+        // If the client tries EXTERNAL anyway, it is refused and the reason is logged.
         ("CN=else", passwords, Phase::Closed),
     ] {
         let mut peer = Peer::accepted(Limits::default());
@@ -461,7 +461,7 @@ fn external_login_requires_certificate_of_known_user() {
         assert_eq!(
             (peer.session.phase(), peer.session.user()),
             (phase, user),
-            "the log names who is refused, too"
+            "the user name is available for the log even if the login is refused"
         );
     }
 }
@@ -472,7 +472,7 @@ fn asynchronous_login_defers_input_until_complete() {
         let mut peer = Peer::accepted(Limits::default());
         peer.send(&PROTOCOL_HEADER);
         peer.session.out().clear();
-        // All that follows is sent at once, and waits.
+        // The client pipelines the rest of the handshake, which must wait.
         let mut bytes = start_ok("PLAIN", b"\0slow\0secret", capabilities);
         bytes.extend(tune_ok(10, 4096, 2));
         bytes.extend(open_vhost("/"));
@@ -491,7 +491,7 @@ fn asynchronous_login_defers_input_until_complete() {
     peer.send(&[]);
     peer.expect(&[M(0, Method::ConnectionOpenOk)]);
     assert_eq!(peer.session.phase(), Phase::Running);
-    // A verdict too many means nothing.
+    // A second result is ignored.
     peer.session
         .complete_login(Err("late".into()), &mut peer.host);
     assert_eq!(peer.session.phase(), Phase::Running);

@@ -1,4 +1,4 @@
-//! A host that keeps what its session has asked and told it.
+//! A fake `Host` that records the session's calls and queues its requests for the test to complete.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
@@ -7,7 +7,7 @@ use warren_model::{
 };
 use warren_session::{DeclareCheck, Host, HostRequest, Publish, PublishStatus};
 
-/// Something that the host was told or asked.
+/// A recorded call from the session to the host.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Call {
     Publish {
@@ -29,39 +29,39 @@ pub enum Call {
     RollBack(u16),
 }
 
-/// Queues and exchanges are what the test puts there; `amq.*` names are reserved. The outcome of a
-/// publish goes by its exchange's name.
+/// A host whose queues and exchanges are set up by the test. Names starting with `amq.` are
+/// reserved. The exchange name determines the result of a publish.
 #[derive(Default)]
 pub struct FakeHost {
     pub calls: Vec<Call>,
-    /// Consumers that it was told to forget.
+    /// Consumers passed to `forget`.
     pub forgotten: Vec<u32>,
-    /// Requests without an answer: channel, id, request.
+    /// Pending requests: channel, id, request.
     pub pending: VecDeque<(u16, u64, HostRequest)>,
     pub queues: BTreeMap<String, QueueRef>,
     pub locked: BTreeSet<String>,
     pub exchanges: BTreeSet<String>,
     pub bindings: Vec<Binding>,
-    /// Publishes taken or refused so far.
+    /// Number of publishes accepted or refused so far.
     pub offered: usize,
-    /// Publishes (counted as above) that are held at their first offer.
+    /// Publishes, numbered like `offered`, that get `Busy` on their first attempt.
     pub defer_once: BTreeSet<usize>,
-    /// Every publish is held.
+    /// Whether every publish gets `Busy`.
     pub defer_all: bool,
-    /// How often a publish was held.
+    /// Number of times that a publish got `Busy`.
     pub deferred: usize,
-    /// Fences wait for the test to answer them, like other requests.
+    /// Whether the test completes fences itself, like other requests.
     pub manual_fences: bool,
-    /// No more channels than these may be open.
+    /// Maximum number of open channels.
     pub channels_max: Option<usize>,
     uniques: u32,
-    /// There is no memory for publishes that arrive in pieces.
+    /// Whether there is no memory to buffer partial publishes.
     pub is_full: bool,
-    /// All queues have `x-expires`.
+    /// Whether all queues have `x-expires`.
     pub queues_expire: bool,
-    /// The user may publish as others.
+    /// Whether the user may publish with another user's id.
     pub impersonates: bool,
-    /// Other nodes may lack what this one knows of exchanges and queues.
+    /// Whether other nodes may lag behind this node's routing table.
     pub is_ahead: bool,
     /// Consumers whose queues the user may no longer read.
     pub revoked: Vec<u32>,

@@ -1,4 +1,5 @@
-//! Valid streams with random damage, and a host whose answers come at any time: never a panic, and always whole frames to the client.
+//! Feeds randomly corrupted client streams to a session whose host replies at random times. The
+//! session must never panic and must write only complete frames.
 
 use crate::peer::{
     B, H, M, Peer, consume, frame, frames, message, opening, publish, publish_in_pieces, queue_ref,
@@ -102,7 +103,7 @@ fn stream(rng: &mut Rng) -> Vec<Vec<u8>> {
                     multiple: flag,
                 },
             ),
-            // A channel that is closed and opened anew, by one who waits for neither.
+            // The client closes and reopens a channel without waiting for either reply.
             21 => [
                 frame(channel, wire::ChannelClose::default()),
                 frame(channel, Method::ChannelOpen),
@@ -227,7 +228,7 @@ fn random_reply(rng: &mut Rng, request: &HostRequest) -> HostReply {
     }
 }
 
-/// Something that the host does of itself.
+/// Performs one random host action, such as a reply, a delivery or a confirm.
 fn random_host_event(peer: &mut Peer, rng: &mut Rng) {
     let (session, host) = (&mut peer.session, &mut peer.host);
     let consumer = 1 + rng.below(8) as u32;
@@ -276,7 +277,7 @@ fn random_host_event(peer: &mut Peer, rng: &mut Rng) {
     }
 }
 
-/// Contents follow their methods at once, whole.
+/// Asserts that each method with content is directly followed by its complete content.
 fn check_content_frames(out: &[u8], seed: u64) {
     let written = frames(out);
     let mut written = written.iter();
@@ -300,7 +301,7 @@ fn check_content_frames(out: &[u8], seed: u64) {
                 }
             }
             M(..) | crate::peer::Beat => {}
-            H(..) | B(..) => panic!("content of nothing, seed {seed}"),
+            H(..) | B(..) => panic!("content frame without a method, seed {seed}"),
         }
     }
 }
@@ -327,7 +328,7 @@ fn corrupt_streams_never_break_session() {
             peer.send(&[]);
             out.append(peer.session.out());
         }
-        // In the end the host answers everything and takes everything.
+        // Finally, the host accepts all publishes and completes all requests.
         peer.host.defer_all = false;
         peer.session.resume(&mut peer.host);
         peer.send(&[]);
@@ -348,11 +349,12 @@ fn corrupt_streams_never_break_session() {
             Phase::Closing | Phase::Closed => {
                 refused += 1;
                 assert_eq!(peer.session.channel_count(), 0, "seed {seed}");
-                // All consumers that the host was told to serve are released.
+                // All consumers have been released, and a new basic.consume does not reach the
+                // host.
                 peer.send(&frame(1, consume("late", false)));
                 assert!(peer.host.pending.is_empty());
             }
-            Phase::Ending => panic!("its fence is answered, seed {seed}"),
+            Phase::Ending => panic!("still ending although the fence completed, seed {seed}"),
             Phase::Header | Phase::StartOk | Phase::Login | Phase::TuneOk | Phase::Open => {}
         }
     }

@@ -1,4 +1,5 @@
-//! Tests of the session against a host that records what it is asked and answers when the test says so.
+//! Tests of the session against a fake host that records calls and replies under the test's
+//! control.
 
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
 

@@ -1,4 +1,4 @@
-//! A client around one session: its bytes go in, and frames come out to be compared.
+//! A test client for one session: sends bytes to it and compares the frames that it writes.
 
 pub use crate::host::*;
 use warren_model::message::Message;
@@ -10,7 +10,7 @@ use warren_protocol::{
 };
 use warren_session::{ConsumerDelivery, HostReply, HostRequest, Limits, ServerIdentity, Session};
 
-/// A frame to expect.
+/// A frame written by the session.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Frame<'a> {
     M(u16, Method<'a>),
@@ -47,7 +47,7 @@ pub fn frame<'a>(channel: u16, method: impl Into<Method<'a>>) -> Vec<u8> {
     out
 }
 
-/// Bytes of a publish whose body lies in frames of at most `piece` bytes.
+/// Encodes a publish. `piece` returns the maximum size of each body frame.
 pub fn publish_in_pieces(
     channel: u16,
     publish: wire::BasicPublish<'_>,
@@ -120,7 +120,7 @@ pub fn open_vhost(vhost: &str) -> Vec<u8> {
     )
 }
 
-/// All that a client sends before it opens a channel.
+/// Encodes the client's side of the handshake, up to and including connection.open.
 pub fn opening(capabilities: &[&str], frame_max: u32) -> Vec<u8> {
     let mut bytes = wire::PROTOCOL_HEADER.to_vec();
     bytes.extend(start_ok("PLAIN", b"\0guest\0secret", capabilities));
@@ -144,7 +144,7 @@ impl Peer {
         }
     }
 
-    /// A connection in use, with channel 1 open.
+    /// Returns a peer that has completed the handshake and opened channel 1.
     pub fn open() -> Self {
         Self::open_with(&["consumer_cancel_notify", "connection.blocked"], 131_072)
     }
@@ -162,7 +162,7 @@ impl Peer {
         self.expect(&[M(number, Method::ChannelOpenOk)]);
     }
 
-    /// The client sends; what the session does not take yet stays for the next call.
+    /// Sends bytes to the session. Bytes that it does not consume are kept for the next call.
     pub fn send(&mut self, bytes: &[u8]) {
         self.input.extend_from_slice(bytes);
         loop {
@@ -177,7 +177,7 @@ impl Peer {
         }
     }
 
-    /// The queues know all that they were told.
+    /// Completes all pending fences.
     pub fn complete_fences(&mut self) {
         while let Some(n) = self
             .host
@@ -189,7 +189,7 @@ impl Peer {
         }
     }
 
-    /// Bytes that the session has not taken.
+    /// Returns the number of bytes that the session has not consumed.
     pub fn unread(&self) -> usize {
         self.input.len()
     }
@@ -198,7 +198,7 @@ impl Peer {
         self.send(&frame(channel, method));
     }
 
-    /// Compares all that the session has said since the last time.
+    /// Asserts that the session has written exactly these frames since its output was last taken.
     #[track_caller]
     pub fn expect(&mut self, expected: &[Frame<'_>]) {
         let out = std::mem::take(self.session.out());
@@ -223,31 +223,31 @@ impl Peer {
         self.expect(&[M(0, close_connection(code, text, method))]);
     }
 
-    /// The host's calls since the last time.
+    /// Takes the host calls recorded so far.
     pub fn calls(&mut self) -> Vec<Call> {
         std::mem::take(&mut self.host.calls)
     }
 
-    /// Answers the oldest request.
+    /// Replies to the oldest pending request.
     #[track_caller]
     pub fn reply(&mut self, reply: HostReply) {
         let (channel, id, _) = self
             .host
             .pending
             .pop_front()
-            .expect("a request is under way");
+            .expect("no request is pending");
         self.session.reply(channel, id, reply, &mut self.host);
         self.send(&[]);
     }
 
-    /// Answers request number `n` of those under way.
+    /// Replies to the pending request at index `n`.
     pub fn reply_nth(&mut self, n: usize, reply: HostReply) {
         let (channel, id, _) = self.host.pending.remove(n).unwrap();
         self.session.reply(channel, id, reply, &mut self.host);
         self.send(&[]);
     }
 
-    /// Answers everything that is asked, as a host in good health would, until nothing more is asked.
+    /// Replies to all requests as a healthy host would, including follow-up requests.
     pub fn reply_all(&mut self) {
         while let Some((channel, id, request)) = self.host.pending.pop_front() {
             let reply = self.usual_reply(&request);
@@ -359,13 +359,13 @@ pub fn close_connection(code: u16, text: &str, (class_id, method_id): (u16, u16)
     .into()
 }
 
-/// Every frame of what a session has written, which must be whole frames.
+/// Decodes a session's output, which must consist of complete frames.
 pub fn frames(mut out: &[u8]) -> Vec<Frame<'_>> {
     let mut found = Vec::new();
     while !out.is_empty() {
         let frame = parse_frame(out, 0)
-            .expect("the session writes frames")
-            .expect("whole ones");
+            .expect("the session wrote an invalid frame")
+            .expect("the session wrote an incomplete frame");
         out = &out[frame.wire_len()..];
         found.push(match frame.kind {
             FrameKind::Method => M(

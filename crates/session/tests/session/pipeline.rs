@@ -1,4 +1,4 @@
-//! Declarations that follow each other: the order of their answers, and those that must wait.
+//! Tests for pipelined declarations: the order of replies, and which methods must wait.
 
 use crate::peer::{Call, M, Peer, frame, publish, queue_ref, short};
 use warren_model::command::DeclareQueue;
@@ -46,15 +46,11 @@ fn pipelined_declares_get_replies_in_order() {
     for name in ["a", "b", "c"] {
         peer.method(1, declare(name));
     }
-    assert_eq!(
-        peer.host.pending.len(),
-        3,
-        "one does not wait for the other"
-    );
+    assert_eq!(peer.host.pending.len(), 3, "declares are pipelined");
     peer.reply_nth(2, created(3));
     peer.reply_nth(1, created(2));
     peer.expect(&[]);
-    // The first turns out to be there already: its numbers are asked for first.
+    // The first queue already exists, so its counts must be fetched before any reply is written.
     peer.reply(HostReply::Outcome(CommandOutcome::Queue {
         id: queue_ref(1).id,
         location: queue_ref(1).location,
@@ -76,7 +72,8 @@ fn pipelined_declares_get_replies_in_order() {
 #[test]
 fn conflicting_methods_are_not_pipelined() {
     let mut peer = Peer::open();
-    // The same name twice; a queue that the client then binds; a refusal that the first may yet lift.
+    // Cases include a repeated name, a bind of a queue being declared, and a refusal that the first
+    // request might invalidate.
     for (first, second) in [
         (frame(1, declare("a")), frame(1, declare("a"))),
         (frame(1, declare("a")), frame(1, bind("a", "k"))),
@@ -122,7 +119,8 @@ fn conflicting_methods_are_not_pipelined() {
         assert!(peer.session.has_backlog());
         peer = Peer::open();
     }
-    // Binds follow each other, and an equivalent one is not answered ahead of its turn.
+    // Bindings are pipelined, and the reply to one that changes nothing still waits for earlier
+    // replies.
     peer.method(1, bind("q1", "k"));
     peer.method(
         1,
@@ -200,7 +198,7 @@ fn backlog_is_bounded_and_loses_no_frames() {
     }
     assert!(
         peer.unread() > 1_000_000,
-        "{} bytes are not taken",
+        "{} bytes are unconsumed",
         peer.unread()
     );
     assert_eq!(peer.host.offered, 0);
@@ -215,7 +213,7 @@ fn backlog_is_bounded_and_loses_no_frames() {
         M(1, declare_ok("a", 0, 0)),
         M(0, Method::ConnectionUpdateSecretOk),
     ]);
-    // Room is counted anew: a second round of the same.
+    // Draining the backlog frees its budget, so a second round fits.
     peer.method(1, declare("b"));
     for _ in 0..9 {
         peer.send(&publish(1, "x", "k", false, &body));
@@ -246,7 +244,7 @@ fn pipeline_is_bounded() {
     peer.reply_all();
     assert!(!peer.session.has_backlog());
     assert_eq!(peer.host.queues.len(), 3003);
-    // Room that a channel took is free again when it is closed, whatever it still waited for.
+    // Closing a channel frees its pipeline slots, including those of pending requests.
     for round in 0..3 {
         let bytes: Vec<u8> = (0..2048)
             .flat_map(|n| frame(1, declare(&format!("r-{round}-{n}"))))
@@ -259,7 +257,7 @@ fn pipeline_is_bounded() {
         peer.session.out().clear();
         peer.open_channel(1);
     }
-    // Large arguments go one at a time.
+    // Requests with large arguments are not pipelined.
     let mut large = wire::OwnedTable::new();
     large.put("x", vec![b'v'; 5000].as_slice());
     let large = large.to_bytes();

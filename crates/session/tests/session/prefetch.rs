@@ -1,4 +1,5 @@
-//! basic.qos: what is for consumers to come, what the channel shares, and that leave never leaks, against a model of the queues' owners.
+//! Tests for basic.qos: the per-consumer limit, the channel-wide limit, and a randomized model of
+//! queue leaders which checks that prefetch permits never leak.
 
 use crate::peer::{Call, M, Peer, consume, message, short};
 use crate::rng::Rng;
@@ -54,7 +55,11 @@ fn prefetch_applies_to_new_consumers_and_global_prefetch_to_all() {
     assert_eq!((prefetch, needs_permits), (5, true));
     peer.calls();
     peer.method(1, qos(16, true));
-    assert_eq!(peer.calls(), [], "only on and off concern the owners");
+    assert_eq!(
+        peer.calls(),
+        [],
+        "leaders are notified only when the limit is set or removed"
+    );
     peer.method(1, qos(0, true));
     assert_eq!(peer.calls().len(), 4);
 }
@@ -141,7 +146,8 @@ fn no_ack_consumer_waits_for_permits_without_using_limit() {
     assert_eq!(peer.calls(), [Call::Grant(a, 1)]);
 }
 
-/// One queue and its one consumer, as its owner sees them; messages between it and the session take their time.
+/// A model of the leader of one queue with one consumer. Messages between it and the session are
+/// delayed.
 struct LeaderModel {
     ready: u64,
     taken: u64,
@@ -222,16 +228,16 @@ struct PrefetchModel {
     peer: Peer,
     leaders: BTreeMap<u32, LeaderModel>,
     tags: BTreeMap<u32, String>,
-    /// Open delivery tags and their consumers.
+    /// Unacked delivery tags and their consumers.
     open: VecDeque<(u64, u32)>,
     limit: u32,
-    /// The limit was never lifted: it may not be overrun.
+    /// Whether the limit is never removed or lowered, and therefore must never be exceeded.
     strict: bool,
-    /// Leave out with consumers, as the test counts it.
+    /// Outstanding permits per consumer, as counted by the test.
     out: BTreeMap<u32, u32>,
-    /// Consumers so far.
+    /// Number of consumers created so far.
     made: u32,
-    /// The channel waits for cancel-ok.
+    /// Whether the channel is waiting for cancel-ok.
     cancelling: bool,
     last_tag: u64,
     delivered: u64,
@@ -259,7 +265,8 @@ impl PrefetchModel {
     }
 
     fn consumer(&mut self, prefetch: u16, ready: u64) {
-        // Another prefetch lifts the shared limit for a moment, in which it may be overrun.
+        // Setting a per-consumer prefetch briefly clears the channel-wide limit, which may then be
+        // exceeded.
         if !self.strict {
             self.peer.method(1, qos(prefetch, false));
             self.peer.method(1, qos(self.limit as u16, true));
@@ -294,7 +301,7 @@ impl PrefetchModel {
         }
     }
 
-    /// Hands the host's calls to the owners.
+    /// Forwards the recorded host calls to the leaders.
     fn forward_calls(&mut self) {
         for call in self.peer.calls() {
             let (number, down) = match call {
@@ -326,7 +333,7 @@ impl PrefetchModel {
         }
     }
 
-    /// One message between an owner and the session goes its way; false if none is under way.
+    /// Delivers one message between a leader and the session. Returns false if none is in flight.
     fn step(&mut self, rng: &mut Rng) -> bool {
         let busy: Vec<(u32, bool)> = self
             .leaders
@@ -413,7 +420,7 @@ impl PrefetchModel {
                 numbers.into_iter().for_each(|n| self.poke(n));
             }
             6 => {
-                // Raised only, where it may not be overrun.
+                // In strict mode the limit is only raised.
                 self.limit = if self.strict {
                     self.limit + rng.below(3) as u32
                 } else {
@@ -425,8 +432,8 @@ impl PrefetchModel {
                 let (&number, _) = self.tags.iter().nth(rng.below(self.tags.len())).unwrap();
                 let tag = self.tags.remove(&number).unwrap();
                 if rng.one_in(2) {
-                    // The owner is gone, with all that was under way. The client may still settle
-                    // the deliveries that it holds.
+                    // The leader fails and its in-flight messages are lost. The client may still
+                    // settle its unacked deliveries.
                     self.leaders.remove(&number);
                     self.out.remove(&number);
                     self.peer
@@ -447,7 +454,7 @@ impl PrefetchModel {
                 self.peer.method(1, qos(0, true));
             }
             9 => {
-                // A new owner takes over: whatever leave the old one had is void.
+                // A new leader takes over, and the old leader's permits become void.
                 if let Some((&number, leader)) = self.leaders.iter_mut().nth(rng.below(12)) {
                     leader
                         .to_leader
@@ -469,7 +476,8 @@ impl PrefetchModel {
         self.peer.session.out().clear();
     }
 
-    /// With nothing under way: either the limit is used up, or nobody could take anything.
+    /// Asserts that, with no message in flight, either the limit is exhausted or no consumer can
+    /// take a delivery.
     fn check_no_starvation(&self, seed: u64) {
         let used = self.open.len() as u32;
         if self.limit == 0 || used < self.limit {
@@ -503,7 +511,7 @@ fn run(seed: u64, strict: bool) -> u64 {
             world.run_until_quiet(&mut rng, seed);
         }
     }
-    // All is acknowledged until nothing is left.
+    // Acknowledge deliveries until all queues are drained.
     world.run_until_quiet(&mut rng, seed);
     while let Some((tag, _)) = world.open.pop_front() {
         world.peer.method(

@@ -1,4 +1,4 @@
-//! Publishing: checks, returns, confirms, and hosts that cannot take a publish now.
+//! Tests for publishing: validation, returns, confirms, and back-pressure from the host.
 
 use crate::peer::{B, Call, H, M, Peer, frame, frames, publish, publish_in_pieces, short};
 use crate::rng::Rng;
@@ -73,7 +73,8 @@ fn return_is_complete_and_precedes_its_ack() {
     ]);
 }
 
-/// Every publish gets exactly one answer, acks never overtake returns, and clients that sort answers come to the same as those that take them as they come.
+/// Every publish gets exactly one ack or nack, and an ack never precedes the publish's return.
+/// Clients that sort confirms see the results that clients processing them in arrival order see.
 #[test]
 fn random_outcomes_confirm_each_publish_exactly_once() {
     for seed in 0..60 {
@@ -156,7 +157,7 @@ fn check_confirms(written: &[crate::peer::Frame<'_>], expected: &BTreeMap<u64, b
                 assert_eq!(
                     at_once.insert(*delivery_tag, true),
                     None,
-                    "answered twice, seed {seed}"
+                    "confirmed twice, seed {seed}"
                 );
                 ahead.insert(*delivery_tag, true);
             }
@@ -171,7 +172,7 @@ fn check_confirms(written: &[crate::peer::Frame<'_>], expected: &BTreeMap<u64, b
                 assert_eq!(
                     at_once.insert(*delivery_tag, false),
                     None,
-                    "answered twice, seed {seed}"
+                    "confirmed twice, seed {seed}"
                 );
                 ahead.insert(*delivery_tag, false);
             }
@@ -257,7 +258,8 @@ fn invalid_properties_are_refused() {
     let mut peer = Peer::open();
     peer.send(&with_properties(&[0x80, 0, 9, b'a']));
     assert_eq!(peer.session.phase(), Phase::Closing);
-    // A second word of flags, empty or not, whatever else is there.
+    // A second flags word is refused, whether or not it is empty and regardless of other
+    // properties.
     for properties in [
         &[0, 1, 0, 0][..],
         &[0, 1, 0x80, 0, 1, b'a'],
@@ -298,7 +300,7 @@ fn body_must_match_header_and_size_limit() {
         "PRECONDITION_FAILED - message size 16777217 is larger than configured max size 16777216",
         (60, 40),
     );
-    // Its body is on its way all the same.
+    // The client has already sent the body, which is ignored.
     peer.send(&[3, 0, 1, 0, 0, 0, 2, 1, 2, 0xce]);
     peer.expect(&[]);
     let mut peer = Peer::open();
@@ -367,7 +369,7 @@ fn deferred_publish_is_accepted_once_when_host_is_ready() {
             two.iter().for_each(|b| peer.send(&[*b]));
             assert!(peer.unread() > 0);
         }
-        // Behind a held publish, nothing is read; what else the session does goes on.
+        // No input after a deferred publish is consumed, even on another channel.
         peer.method(2, wire::BasicQos::default());
         peer.expect(&[]);
         for _ in 0..3 {
@@ -414,16 +416,24 @@ fn partial_publishes_are_counted_and_wait_for_memory() {
     }
     assert_eq!(peer.session.unfinished_bytes(), 4 * 1002);
     peer.send(&parts[0]);
-    assert_eq!(peer.session.unfinished_bytes(), 3 * 1002, "one is whole");
+    assert_eq!(
+        peer.session.unfinished_bytes(),
+        3 * 1002,
+        "one publish is complete"
+    );
     peer.host.is_full = true;
     peer.send(&parts[1]);
-    assert_eq!(peer.unread(), parts[1].len(), "it waits");
+    assert_eq!(
+        peer.unread(),
+        parts[1].len(),
+        "the last frame is not consumed"
+    );
     assert_eq!(peer.session.unfinished_bytes(), 3 * 1002);
     peer.host.is_full = false;
     peer.send(&[]);
     assert_eq!(peer.session.unfinished_bytes(), 2 * 1002);
     assert_eq!(peer.calls().len(), 2);
-    // One that the host holds back is kept as far as it was before its last frame.
+    // A publish that the host defers stays buffered without its last frame.
     peer.host.defer_all = true;
     peer.send(&parts[2]);
     assert_eq!(peer.session.unfinished_bytes(), 2 * 1002);

@@ -1,4 +1,5 @@
-//! Direct reply-to: the address that a channel's requests carry, and the life of its consumer.
+//! Tests for direct reply-to: the address in a channel's requests, and the lifetime of its
+//! consumer.
 
 use crate::peer::*;
 use warren_protocol::{self as wire, Properties};

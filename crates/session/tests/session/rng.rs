@@ -1,4 +1,4 @@
-//! Numbers from a seed, so that a failing run can be run again.
+//! A seeded random number generator, so that failing runs are reproducible.
 
 /// SplitMix64.
 pub struct Rng(pub u64);
@@ -11,7 +11,7 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// Below `n`, which is not 0.
+    /// Returns a number below `n`, which must not be 0.
     pub fn below(&mut self, n: usize) -> usize {
         (self.next() % n as u64) as usize
     }

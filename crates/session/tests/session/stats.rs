@@ -1,4 +1,4 @@
-//! The statistics of channels and consumers.
+//! Tests for channel and consumer statistics.
 
 use crate::peer::{Peer, publish};
 use warren_protocol as wire;

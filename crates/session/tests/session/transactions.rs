@@ -1,11 +1,12 @@
-//! Transactions: the moment at which the host and the client hear of each thing.
+//! Tests for transactions: when publishes, settlements and returns reach the host and the client.
 
 use crate::peer::*;
 use warren_model::{Refusal, Settlement};
 use warren_protocol::{self as wire, Method};
 use warren_session::{HostReply, HostRequest};
 
-/// Channel 1 is transactional, and consumer 1 holds positions 11 to 14 under tags 1 to 4.
+/// Returns a peer whose channel 1 is transactional. Consumer 1 has unacked tags 1 to 4 at positions
+/// 11 to 14.
 fn selected() -> Peer {
     let mut peer = Peer::open();
     peer.method(1, Method::TxSelect);

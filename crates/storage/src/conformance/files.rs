@@ -1,5 +1,5 @@
-//! Helpers for harnesses of engines with files: a folder as a killed process leaves it, and damaged
-//! records.
+//! Helpers for the harnesses of file-based engines: copying a directory as a killed process would
+//! leave it, and corrupting records.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -8,8 +8,11 @@ use bytes::Bytes;
 
 use crate::record::{self, Address, HEADER_BYTES};
 
-/// Copies a folder, with what is in it, while it is in use. Files may go or become others meanwhile: then all over again.
-/// Files are copied in the order of `rank`: one that says something of others must come before them.
+/// Recursively copies a directory that is in use, and starts over if a file is removed or renamed
+/// meanwhile.
+///
+/// Files are copied in ascending order of `rank`. A file that describes other files must be copied
+/// before them.
 pub fn copy_in_use(from: &Path, to: &Path, rank: fn(&str) -> u32) {
     while let Err(error) = copy(from, to, rank) {
         assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
@@ -31,14 +34,14 @@ fn copy(from: &Path, to: &Path, rank: fn(&str) -> u32) -> std::io::Result<()> {
             std::fs::copy(from.join(name), to.join(name))?;
         }
     }
-    // One that was renamed while it was copied may hold bytes of two.
+    // A file that was renamed during the copy may contain a mix of two files' bytes.
     for name in &names {
         from.join(name).metadata()?;
     }
     Ok(())
 }
 
-/// Flips a bit of a record wherever it is stored in the folder, in its byte at `at`.
+/// Flips a bit in byte `at` of every stored copy of a record in the directory.
 pub fn corrupt_record_in(dir: &Path, address: Address<'_>, at: usize) {
     let mut flipped = 0;
     for entry in std::fs::read_dir(dir).unwrap() {
@@ -57,7 +60,7 @@ pub fn corrupt_record_in(dir: &Path, address: Address<'_>, at: usize) {
         }
         flipped += offsets.len();
     }
-    assert!(flipped > 0, "{address:?} is nowhere");
+    assert!(flipped > 0, "{address:?} was not found in any file");
 }
 
 fn is_record(bytes: &[u8], address: Address<'_>) -> bool {

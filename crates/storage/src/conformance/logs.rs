@@ -1,4 +1,4 @@
-//! The suite's tests of the logs.
+//! Conformance tests for [`LogStore`](crate::LogStore).
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ fn bounds(purged_through: u64, last: u64) -> LogBounds {
     }
 }
 
-/// The answers of one group come in call order, whatever the calls are and whether they succeed.
+/// The writes of one group complete in call order, regardless of their kind and their result.
 pub fn callbacks_run_in_call_order(harness: &dyn Harness) {
     let storage = harness.open();
     let log = storage.log();
@@ -61,7 +61,7 @@ pub fn callbacks_run_in_call_order(harness: &dyn Harness) {
     assert_eq!(refused, 150, "the second append of each round overlaps");
 }
 
-/// A read sees what `append` and `put_record` were given as soon as they have returned.
+/// Reads see the data of `append` and `put_record` as soon as those calls have returned.
 pub fn reads_see_appends_before_they_are_durable(harness: &dyn Harness) {
     let storage = harness.open();
     let log = storage.log();
@@ -119,8 +119,8 @@ pub fn non_contiguous_append_is_refused(harness: &dyn Harness) {
     assert_eq!(storage.log().bounds(2).unwrap(), bounds(0, 0));
 }
 
-/// Entries appended after a truncation are read, also after a restart, whether few or many entries
-/// were truncated.
+/// Entries appended after a truncation replace the truncated ones, also after a restart, regardless
+/// of how many were truncated.
 pub fn truncated_entries_are_replaced(harness: &dyn Harness) {
     let mut storage = harness.open();
     let log = storage.log();
@@ -151,7 +151,7 @@ pub fn truncated_entries_are_replaced(harness: &dyn Harness) {
     assert_eq!(
         log.bounds(1).unwrap(),
         bounds(65, 65),
-        "what is purged cannot be truncated"
+        "truncation does not reach into the purged range"
     );
     append(harness, &*log, 1, entries(1, 66..=66, 3));
     drop(log);
@@ -159,7 +159,8 @@ pub fn truncated_entries_are_replaced(harness: &dyn Harness) {
     assert_eq!(read_all(&*storage.log(), 1), entries(1, 66..=66, 3));
 }
 
-/// A purge is remembered, also beyond the end of the log, and never undone by a smaller one.
+/// A purge is persisted, even beyond the end of the log, and a later purge of a lower index does
+/// not undo it.
 pub fn purged_entries_stay_purged(harness: &dyn Harness) {
     let storage = harness.open();
     let log = storage.log();
@@ -192,7 +193,7 @@ pub fn purged_entries_stay_purged(harness: &dyn Harness) {
     assert_eq!(storage.log().bounds(3).unwrap(), bounds(5, 6));
 }
 
-/// Reads give what is there of their range, within their bytes, but one entry at least.
+/// Reads return the stored part of their range, up to the byte limit, but at least one entry.
 pub fn reads_stop_at_their_limits(harness: &dyn Harness) {
     let mut storage = harness.open();
     let sized = |indexes: std::ops::RangeInclusive<u64>| -> Vec<LogEntry> {
@@ -216,7 +217,7 @@ pub fn reads_stop_at_their_limits(harness: &dyn Harness) {
     let mut completions = Completions::new();
     storage.log().purge(1, 2, completions.done());
     completions.all_ok(harness);
-    // First from what is in memory, then from the disk.
+    // Read from memory first, then from the disk.
     for _ in 0..2 {
         let log = storage.log();
         let read = |from, until, bytes_max| -> Vec<u64> {
@@ -252,7 +253,7 @@ pub fn reads_stop_at_their_limits(harness: &dyn Harness) {
     }
 }
 
-/// No call touches another group's log, whatever the groups' numbers.
+/// No write affects another group's log, for any group number.
 pub fn groups_are_isolated(harness: &dyn Harness) {
     let mut storage = harness.open();
     let groups = [0, 1, 2, 255, 256, u64::MAX - 1, u64::MAX];
@@ -277,7 +278,7 @@ pub fn groups_are_isolated(harness: &dyn Harness) {
     }
 }
 
-/// A record has its newest value, by group and name.
+/// A named record returns the latest value for its group and name.
 pub fn records_are_replaced(harness: &dyn Harness) {
     let mut storage = harness.open();
     assert_eq!(storage.log().get_record(1, "vote").unwrap(), None);
@@ -320,8 +321,8 @@ pub fn records_are_replaced(harness: &dyn Harness) {
     }
 }
 
-/// Writes that `done` has reported are there after a kill or a power loss, and later ones are there
-/// in part or not at all.
+/// Acknowledged writes survive a kill or a power loss. Later writes survive partially or not at
+/// all.
 pub fn acknowledged_writes_survive_crash(harness: &dyn Harness) {
     let mut storage = harness.open();
     let mut last = 0;
@@ -334,7 +335,7 @@ pub fn acknowledged_writes_survive_crash(harness: &dyn Harness) {
         log.put_record(1, "vote", contents(1, round, 0), completions.done());
         completions.all_ok(harness);
         last += 40;
-        // Nobody waits for these.
+        // The test does not wait for these entries.
         let mut unawaited = Completions::new();
         log.append(1, entries(1, last + 1..=last + 3, 99), unawaited.done());
         drop(log);
@@ -357,7 +358,8 @@ pub fn acknowledged_writes_survive_crash(harness: &dyn Harness) {
     }
 }
 
-/// A crash among many large calls leaves those answered, and of those after them a prefix, each entry whole.
+/// A crash during many large writes preserves the acknowledged writes and a prefix of the later
+/// ones, with no partial entry.
 pub fn interrupted_writes_leave_prefix(harness: &dyn Harness) {
     let mut storage = harness.open();
     let sized = |indexes: std::ops::RangeInclusive<u64>| -> Vec<LogEntry> {
@@ -389,8 +391,7 @@ pub fn interrupted_writes_leave_prefix(harness: &dyn Harness) {
     }
 }
 
-/// A log is the same when it is opened again, even if it was overwritten, purged and appended to
-/// many times over.
+/// A log is unchanged after reopening, even after many rounds of truncation, purging and appending.
 pub fn long_history_survives_reopen(harness: &dyn Harness) {
     let mut storage = harness.open();
     let mut expected: Vec<LogEntry> = Vec::new();
@@ -432,7 +433,8 @@ pub fn long_history_survives_reopen(harness: &dyn Harness) {
     }
 }
 
-/// A group that hardly writes loses nothing while another writes and purges a lot, and its truncated entries stay away.
+/// A mostly idle group loses nothing while another group writes and purges heavily, and its
+/// truncated entries do not reappear.
 pub fn idle_group_survives_busy_group(harness: &dyn Harness) {
     let mut storage = harness.open();
     let log = storage.log();
@@ -478,7 +480,8 @@ pub fn idle_group_survives_busy_group(harness: &dyn Harness) {
     );
 }
 
-/// A flipped bit anywhere in a stored record is reported with its place, and its neighbours are still served.
+/// A flipped bit anywhere in a stored record is reported with its location, and neighbouring
+/// records remain readable.
 pub fn corrupt_bytes_are_never_served(harness: &dyn Harness) {
     let mut storage = harness.open();
     append(harness, &*storage.log(), 5, entries(5, 1..=12, 0));
@@ -536,7 +539,7 @@ pub fn corrupt_bytes_are_never_served(harness: &dyn Harness) {
     );
 }
 
-/// Calls of many groups that wait at the same time take far fewer syncs.
+/// Concurrent writes of many groups need far fewer syncs than there are writes.
 pub fn waiting_groups_share_syncs(harness: &dyn Harness) {
     let storage = harness.open();
     let log = storage.log();
@@ -560,7 +563,7 @@ pub fn waiting_groups_share_syncs(harness: &dyn Harness) {
     }
 }
 
-/// Closing answers what waits; afterwards everything reports that it is closed.
+/// Closing completes the pending writes. All later calls fail with `Closed`.
 pub fn closed_storage_refuses_calls(harness: &dyn Harness) {
     let storage = harness.open();
     let (log, state) = (storage.log(), storage.state());

@@ -1,7 +1,8 @@
-//! The conformance suite, which every engine must pass. An engine gives a [`Harness`] and gets its
-//! tests from [`conformance_tests!`](crate::conformance_tests).
+//! The conformance suite that every storage engine must pass. An engine implements [`Harness`] and
+//! generates its tests with [`conformance_tests!`](crate::conformance_tests).
 //!
-//! Each test begins with an empty storage. Nothing here depends on how fast an engine is: waits have a deadline.
+//! Each test starts with an empty storage. No test depends on an engine's speed, apart from a
+//! generous timeout on every wait.
 
 #![allow(
     clippy::unwrap_used,
@@ -26,30 +27,32 @@ pub use self::model::random_calls_agree_with_a_model;
 pub use self::states::*;
 use crate::{LogEntry, LogStore, Storage, StorageError, WriteCallback};
 
-/// How the suite handles an engine.
+/// The operations that the suite needs in order to test an engine.
 pub trait Harness {
-    /// Opens the storage. Called when it is not open.
+    /// Opens the storage, which is not open at the time of the call.
     fn open(&self) -> Arc<dyn Storage>;
 
-    /// Ends the storage without closing it, as a killed process or a power loss does, and opens what is left.
+    /// Abandons the storage without closing it, as a killed process or a power loss would, and
+    /// reopens it.
     fn interrupt(&self, storage: Arc<dyn Storage>) -> Arc<dyn Storage>;
 
-    /// Lets waiting calls proceed, for an engine that does not do so by itself.
+    /// Completes pending writes, for an engine that does not do so by itself.
     fn pump(&self) {}
 
-    /// Whether calls that wait at the same time share syncs.
+    /// Returns whether concurrent writes share syncs.
     fn shares_syncs(&self) -> bool {
         true
     }
 
-    /// Flips a bit of the stored record of a log entry, in the byte at `at`. Called when the storage is not open.
+    /// Flips a bit in byte `at` of a log entry's stored record. The storage is closed at the time
+    /// of the call.
     fn corrupt_entry(&self, group: u64, index: u64, at: usize);
 
-    /// The same for a small record.
+    /// Flips a bit in byte `at` of a named record. The storage is closed at the time of the call.
     fn corrupt_record(&self, group: u64, name: &'static str, at: usize);
 }
 
-/// Makes one test of each part of the suite, with a harness from the expression.
+/// Generates a `#[test]` for each test of the suite. The expression creates the harness.
 #[macro_export]
 macro_rules! conformance_tests {
     ($harness:expr) => {
@@ -86,15 +89,15 @@ macro_rules! conformance_tests {
     };
 }
 
-/// How long a call may take before a test gives up.
+/// Maximum time to wait for writes to complete.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Hands out `done`s and waits for their answers.
+/// Creates completion callbacks and collects their results.
 struct Completions {
     sender: Sender<(usize, Result<(), StorageError>)>,
     receiver: Receiver<(usize, Result<(), StorageError>)>,
     issued: usize,
-    /// The answers that have come, in their order.
+    /// The results so far, in order of arrival, each with its callback's number.
     received: Vec<(usize, Result<(), StorageError>)>,
 }
 
@@ -109,7 +112,7 @@ impl Completions {
         }
     }
 
-    /// A `done` that answers under the next number.
+    /// Returns a callback that reports its result under the next number.
     fn done(&mut self) -> WriteCallback {
         let (sender, number) = (self.sender.clone(), self.issued);
         self.issued += 1;
@@ -119,7 +122,7 @@ impl Completions {
         })
     }
 
-    /// Waits until all `done`s were called, once each.
+    /// Waits until every callback has been called exactly once.
     fn wait(&mut self, harness: &dyn Harness) {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         while self.received.len() < self.issued {
@@ -130,7 +133,7 @@ impl Completions {
                     let (received, issued) = (self.received.len(), self.issued);
                     assert!(
                         Instant::now() < deadline,
-                        "{received} of {issued} calls were answered"
+                        "timed out: {received} of {issued} writes completed"
                     );
                 }
             }
@@ -139,11 +142,11 @@ impl Completions {
         numbers.sort_unstable();
         assert!(
             numbers.into_iter().eq(0..self.issued),
-            "each done is called once"
+            "each callback is called once"
         );
     }
 
-    /// Waits, and insists that all went well.
+    /// Waits for all writes and asserts that they succeeded.
     fn all_ok(&mut self, harness: &dyn Harness) {
         self.wait(harness);
         for (number, result) in &self.received {
@@ -152,7 +155,7 @@ impl Completions {
     }
 }
 
-/// Contents that tell group, index and edition.
+/// Returns entry contents that identify the group, index and version.
 fn contents(group: u64, index: u64, version: u64) -> Bytes {
     let size = usize::try_from(index * 7 % 50).unwrap();
     Bytes::from(
@@ -180,7 +183,7 @@ fn append(harness: &dyn Harness, log: &dyn LogStore, group: u64, entries: Vec<Lo
     completions.all_ok(harness);
 }
 
-/// All entries of a group.
+/// Reads all entries of a group.
 fn read_all(log: &dyn LogStore, group: u64) -> Vec<LogEntry> {
     let bounds = log.bounds(group).unwrap();
     let mut entries: Vec<LogEntry> = Vec::new();
@@ -190,7 +193,7 @@ fn read_all(log: &dyn LogStore, group: u64) -> Vec<LogEntry> {
             .map_or(bounds.first(), |entry| entry.index + 1);
         let more = log.read(group, next, u64::MAX, 500).unwrap();
         if more.is_empty() {
-            assert_eq!(next, bounds.next(), "a read ends where the bounds do");
+            assert_eq!(next, bounds.next(), "reads must end at the log's bounds");
             return entries;
         }
         entries.extend(more);

@@ -1,4 +1,5 @@
-//! Random calls, compared with a plain model after each and over restarts.
+//! A randomized test that compares an engine with a simple model after every write and across
+//! restarts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ struct Group {
     record: Option<Bytes>,
 }
 
-/// A small generator with a seed (SplitMix64): the same on every machine.
+/// A seeded random number generator (SplitMix64) that is deterministic across machines.
 struct Rng(u64);
 
 impl Rng {
@@ -44,7 +45,8 @@ impl Group {
     }
 }
 
-/// Any mix of appends, truncations, purges, records, restarts and kills leaves what a sorted map of entries says.
+/// After any mix of appends, truncations, purges, record writes, restarts and kills, the log
+/// matches a model built on a sorted map.
 pub fn random_calls_agree_with_a_model(harness: &dyn Harness) {
     let mut storage = harness.open();
     for seed in 0..SEEDS {

@@ -1,4 +1,4 @@
-//! The suite's tests of the applied state.
+//! Conformance tests for [`StateStore`].
 
 use bytes::Bytes;
 
@@ -31,7 +31,7 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Keys come in order, and the spaces know nothing of each other.
+/// Scans return keys in order, and spaces are isolated from each other.
 pub fn state_is_sorted_and_spaces_are_isolated(harness: &dyn Harness) {
     let storage = harness.open();
     let state = storage.state();
@@ -113,7 +113,7 @@ pub fn state_writes_are_in_order(harness: &dyn Harness) {
     assert_eq!(scan(&*state, Space::Node), pairs(&[("a", "other space")]));
 }
 
-/// A scan shows the keys as they were when it began, however late it is read.
+/// A scan returns the keys as of its creation, however late it is consumed.
 pub fn scan_reads_snapshot(harness: &dyn Harness) {
     let storage = harness.open();
     let state = storage.state();
@@ -137,7 +137,7 @@ pub fn scan_reads_snapshot(harness: &dyn Harness) {
     assert!(rest.iter().all(|(_, value)| value == "old"));
     assert_eq!(collect(unread).len(), 1000);
     assert_eq!(scan(&*state, Space::Table).len(), 901);
-    // It may be read on another thread.
+    // A scan can be consumed on another thread.
     let elsewhere = state.scan(Space::Table).unwrap();
     assert_eq!(
         std::thread::spawn(move || collect(elsewhere).len())
@@ -147,8 +147,8 @@ pub fn scan_reads_snapshot(harness: &dyn Harness) {
     );
 }
 
-/// State written before a sync is there after a kill or a power loss, and after it whole writes in
-/// order.
+/// State written before a sync survives a kill or a power loss. Later writes survive atomically and
+/// in order.
 pub fn synced_state_survives(harness: &dyn Harness) {
     let mut storage = harness.open();
     for round in 0..4 {

@@ -1,24 +1,26 @@
-//! When log calls on a simulated disk become durable.
+//! Controls when log writes on a simulated disk become durable.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The job that a [`Spawner`] runs when the time has passed.
+/// A job that a [`Spawner`] runs after a delay.
 pub type Job = Box<dyn FnOnce() + Send>;
 
-/// Runs a job once after a duration, on the simulator's clock. It must not run the job before it returns.
+/// Schedules a job to run once after a delay on the simulator's clock. It must not run the job
+/// synchronously.
 pub type Spawner = Arc<dyn Fn(Duration, Job) + Send + Sync>;
 
-/// When log calls become durable and their `done`s are called.
+/// Determines when log writes become durable and their callbacks run.
 #[derive(Clone, Default)]
 pub enum Completion {
-    /// Within the call itself, one sync a call.
+    /// During the call itself, with one sync per write.
     #[default]
     Inline,
-    /// When [`Disk::pump`](super::Disk::pump) is called; one sync for all that wait.
+    /// When [`Disk::pump`](super::Disk::pump) is called, with one sync for all pending writes.
     Queued,
-    /// When the simulator's clock says so: a sync takes the disk's sync delay, and what arrives in the meantime shares the next one.
+    /// On the simulator's clock. A sync takes the disk's sync delay, and writes that arrive
+    /// meanwhile share the next sync.
     Spawned(Spawner),
 }
 

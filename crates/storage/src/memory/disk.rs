@@ -1,7 +1,9 @@
-//! The platter of a simulated disk: what is written, what is synced, and who waits for a sync.
+//! The state of a simulated disk: written data, synced data, and the writes that are waiting for a
+//! sync.
 //!
-//! Flow of a log call: it changes `logs` (what reads see) and joins `waiting`. A sync takes all that wait when it begins;
-//! when it ends, their changes move to `logs_synced` and their `done`s are called in call order.
+//! A log write updates `logs`, which reads see, and joins `waiting`. A sync covers all writes that
+//! are waiting when it starts. When it ends, their changes are applied to `logs_synced` and their
+//! callbacks run in call order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use super::spaces::{Batch, Spaces};
 use super::{Completion, MemoryStorage};
 use crate::{StorageError, StorageStats, WriteCallback};
 
-/// A simulated disk. Clones are the same disk.
+/// A simulated disk. Clones share their contents.
 #[derive(Clone, Default)]
 pub struct Disk {
     pub(super) inner: Arc<Mutex<DiskState>>,
@@ -22,14 +24,14 @@ pub struct Disk {
 
 #[derive(Default)]
 pub(super) struct DiskState {
-    /// Counts processes: handles of an earlier one are dead.
+    /// Incremented when a process ends. Handles from an earlier epoch are dead.
     pub(super) epoch: u64,
     pub(super) closed: bool,
-    /// The logs as reads see them.
+    /// The logs as seen by reads.
     pub(super) logs: Logs,
-    /// The logs as they survive a power loss.
+    /// The logs that would survive a power loss.
     pub(super) logs_synced: Logs,
-    /// Log calls in order that no sync has covered yet.
+    /// Log writes that no sync has covered yet, in call order.
     pub(super) waiting: VecDeque<PendingWrite>,
     pub(super) state: Spaces,
     pub(super) state_synced: Spaces,
@@ -40,25 +42,25 @@ pub(super) struct DiskState {
 
     pub(super) completion: Completion,
     pub(super) sync_delay: Duration,
-    /// Whether a spawned sync is under way.
+    /// Whether a spawned sync is in flight.
     pub(super) syncing: bool,
-    /// How many syncs fail from now on.
+    /// The number of upcoming syncs that will fail.
     pub(super) syncs_to_fail: u64,
     pub(super) capacity_bytes: Option<u64>,
-    /// The group whose next read finds nothing.
+    /// The group whose next read returns no entries.
     pub(super) read_to_miss: Option<u64>,
 }
 
-/// A log call that waits for its answer.
+/// A log write that is waiting for a sync.
 pub(super) struct PendingWrite {
-    /// None if the call changes nothing or was refused.
+    /// `None` if the write changes nothing or was refused.
     pub(super) change: Option<Change>,
-    /// The answer unless the sync fails.
+    /// The result to report unless the sync fails.
     pub(super) result: Result<(), StorageError>,
     pub(super) done: WriteCallback,
 }
 
-/// `done`s with their answers, to be called once no lock is held.
+/// Callbacks and their results, to be run after the lock is released.
 #[must_use]
 pub(super) struct ReadyCallbacks(Vec<(WriteCallback, Result<(), StorageError>)>);
 
@@ -71,15 +73,15 @@ impl ReadyCallbacks {
 }
 
 impl Disk {
-    /// An empty disk that syncs within each call, holds any amount and never fails.
+    /// Creates an empty disk that syncs inline, has unlimited capacity and never fails.
     #[must_use]
     pub fn new() -> Disk {
         Disk::default()
     }
 
-    /// Opens the disk for a new process. A process that still has it open is dead from now on: what
-    /// it wrote stays, since the operating system has it, but its `done`s are dropped. All data
-    /// that the opened storage serves is durable.
+    /// Opens the disk for a new process, killing any process that still has it open. That process's
+    /// writes are kept, as the operating system would keep them, but its callbacks are dropped. All
+    /// data that the returned storage serves is durable.
     #[must_use]
     pub fn open(&self) -> MemoryStorage {
         let (epoch, dropped) = {
@@ -91,12 +93,13 @@ impl Disk {
             inner.state_synced = inner.state.clone();
             (inner.epoch, dropped)
         };
-        // A dropped `done` may wake whoever waits for it: not under the lock.
+        // Dropping a callback may wake a task, so do it outside the lock.
         drop(dropped);
         MemoryStorage::new(self.clone(), epoch)
     }
 
-    /// Syncs everything that waits, calls the `done`s in order, and returns how many. For [`Completion::Queued`].
+    /// Syncs all pending writes, runs their callbacks in order, and returns their number. For use
+    /// with [`Completion::Queued`].
     pub fn pump(&self) -> usize {
         let completions = {
             let mut inner = self.inner.lock();
@@ -106,13 +109,13 @@ impl Disk {
         completions.run()
     }
 
-    /// How many log calls wait for a sync.
+    /// Returns the number of log writes that are waiting for a sync.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.inner.lock().waiting.len()
     }
 
-    /// Starts a sync on the simulator's clock unless one is under way or nothing waits.
+    /// Schedules a sync on the simulator's clock, unless one is in flight or no write is pending.
     pub(super) fn spawn_sync(&self) {
         let (spawner, delay, job): (_, _, super::Job) = {
             let mut inner = self.inner.lock();
@@ -142,14 +145,14 @@ impl Disk {
             inner.syncing = false;
             inner.sync_log(count)
         };
-        // The next sync begins when this one ends, whatever the `done`s do.
+        // Start the next sync first, so that it does not depend on the callbacks.
         self.spawn_sync();
         completions.run();
     }
 }
 
 impl DiskState {
-    /// Ends the process that has the disk open and returns the calls that will never be answered.
+    /// Ends the process that has the disk open and returns its writes that will never complete.
     pub(super) fn kill_process(&mut self) -> VecDeque<PendingWrite> {
         self.epoch += 1;
         self.closed = true;
@@ -160,7 +163,8 @@ impl DiskState {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Refuses a write of so many bytes once the engine has stopped, or where no space is left, which stops it.
+    /// Checks that a write of `bytes` bytes may proceed. Fails if the engine has stopped, or if the
+    /// disk is full, which stops the engine.
     pub(super) fn check_write(&mut self, bytes: u64) -> Result<(), StorageError> {
         if let Some(cause) = &self.stopped {
             return Err(cause.to_stopped());
@@ -175,7 +179,7 @@ impl DiskState {
         Ok(())
     }
 
-    /// One sync of the first so many log calls that wait.
+    /// Performs one sync that covers the first `count` pending log writes.
     pub(super) fn sync_log(&mut self, count: usize) -> ReadyCallbacks {
         let changes = self
             .waiting
@@ -216,7 +220,7 @@ impl DiskState {
         self.stats.log_syncs += u64::from(operation == "sync the log");
         if self.syncs_to_fail > 0 {
             self.syncs_to_fail -= 1;
-            let detail = "the simulated disk fails this sync".to_owned();
+            let detail = "simulated sync failure".to_owned();
             let remedy = "check the disk, then restart the node";
             return Err(self.stop(StorageError::Io {
                 path: path(),

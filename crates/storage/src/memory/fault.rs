@@ -1,5 +1,5 @@
-//! The faults that a simulator may inject into a disk: power loss, failing syncs, a full or slow
-//! disk, flipped bits, a read that finds nothing.
+//! Fault injection for a simulated disk: power loss, failing syncs, a full or slow disk, flipped
+//! bits, and reads that return nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,59 +11,66 @@ use super::disk::DiskState;
 use super::logs::Change;
 use super::{Completion, Disk};
 
-/// Where a stored record's checksum begins: behind its version and its length.
+/// Offset of the checksum in a stored record, after the version and the length.
 const CHECKSUM_AT: usize = 5;
 
-/// A log entry that has rotted.
+/// A bit flip that was injected into a log entry.
 #[derive(Debug, Clone)]
 pub struct InjectedCorruption {
     group: u64,
     index: u64,
     at: usize,
     mask: u8,
-    /// As it is since.
+    /// The stored record after the flip.
     stored: Bytes,
 }
 
 impl Disk {
-    /// Says when log calls become durable. Set it before the disk is opened, or while nothing waits.
+    /// Sets when log writes become durable. Call it before opening the disk, or while no write is
+    /// pending.
     pub fn set_completion(&self, completion: Completion) {
         self.inner.lock().completion = completion;
     }
 
-    /// How long a sync takes from now on, for [`Completion::Spawned`].
+    /// Sets the duration of future syncs, for [`Completion::Spawned`].
     pub fn set_sync_delay(&self, delay: Duration) {
         self.inner.lock().sync_delay = delay;
     }
 
-    /// The next so many syncs fail. The first stops the engine until the disk is opened again.
+    /// Makes the next `count` syncs fail. The first failure stops the engine until the disk is
+    /// reopened.
     pub fn fail_syncs(&self, count: u64) {
         self.inner.lock().syncs_to_fail = count;
     }
 
-    /// The next read of this group's entries finds none, and no error; none: no group's does.
+    /// Makes the next read of this group's log succeed with no entries. `None` cancels the fault.
     pub fn miss_read(&self, group: Option<u64>) {
         self.inner.lock().read_to_miss = group;
     }
 
-    /// The disk holds so many bytes from now on; none: any amount. A write beyond it stops the engine until the disk is opened again.
+    /// Sets the disk's capacity in bytes; `None` means unlimited. A write that exceeds it stops the
+    /// engine until the disk is reopened.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.inner.lock().capacity_bytes = bytes;
     }
 
-    /// Bytes that records, keys and values take now.
+    /// Returns the total size of all records, keys and values in bytes.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         let inner = self.inner.lock();
         inner.logs.bytes + inner.state.bytes
     }
 
-    /// Power loss: the process is dead, and of what was not synced a random prefix survives, the last write of it maybe
-    /// torn; nothing survives where a write or sync had failed before. `draw(n)` must return a number below `n`; the same draws leave the same disk.
+    /// Simulates a power loss, which kills the process.
+    ///
+    /// A random prefix of the unsynced writes survives, and its last write may be torn. No unsynced
+    /// write survives if a write or sync has failed earlier. `draw(n)` must return a number below
+    /// `n`. The result depends only on those numbers.
     pub fn crash(&self, draw: &mut impl FnMut(u64) -> u64) {
         self.lose_power(|inner| {
             if inner.stopped.is_some() {
-                // Behind a write that failed nothing counts: what the failed sync has dropped would be a hole in the log.
+                // Keep nothing after a failed write: the data that the failed sync dropped would
+                // leave a gap in the log.
                 return;
             }
             let log_kept = draw_up_to(draw, inner.waiting.len());
@@ -86,13 +93,13 @@ impl Disk {
         });
     }
 
-    /// Power loss that takes everything that was not synced.
+    /// Simulates a power loss that discards all unsynced writes.
     pub fn power_off(&self) {
         self.lose_power(|_| {});
     }
 
-    /// Another disk, with what a power loss that takes everything unsynced would leave of this one
-    /// now: a snapshot of its volume.
+    /// Returns a new disk that contains only this disk's synced data, like a snapshot of its
+    /// volume.
     #[must_use]
     pub fn copy(&self) -> Disk {
         let inner = self.inner.lock();
@@ -110,8 +117,8 @@ impl Disk {
         }
     }
 
-    /// Flips bits of a stored log entry's record, header included: exclusive-ors `mask` into the byte at `at`. False if no
-    /// such byte is there, or it is not durable yet.
+    /// XORs `mask` into byte `at` of a log entry's stored record, counting from the start of the
+    /// header. Returns false if that byte does not exist or is not yet durable.
     pub fn flip_entry(&self, group: u64, index: u64, at: usize, mask: u8) -> bool {
         let inner = &mut *self.inner.lock();
         let flipped = inner
@@ -125,7 +132,7 @@ impl Disk {
                 .is_some_and(|stored| flip(stored, at, mask))
     }
 
-    /// The same for a group's small record.
+    /// Like [`Disk::flip_entry`], for a group's named record.
     pub fn flip_record(&self, group: u64, name: &str, at: usize, mask: u8) -> bool {
         let inner = &mut *self.inner.lock();
         let flipped = inner
@@ -139,8 +146,11 @@ impl Disk {
                 .is_some_and(|stored| flip(stored, at, mask))
     }
 
-    /// Rot: turns one bit over in the checksum or the contents of so many stored log entries, drawn from all that are durable. Returns what
-    /// [`Disk::undo_corruption`] needs. Lengths are spared: the last entry of a log would look torn, as one that was never answered, and be dropped in silence.
+    /// Flips one bit in the checksum or the contents of each of `entries` randomly chosen durable
+    /// log entries. Pass the result to [`Disk::undo_corruption`] to revert the flips.
+    ///
+    /// Length fields are never changed: the last entry of a log would then look like a torn,
+    /// unacknowledged write and be dropped without an error.
     pub fn corrupt_entries(
         &self,
         entries: usize,
@@ -167,7 +177,7 @@ impl Disk {
         corruptions
     }
 
-    /// Turns the bits back, where what has rotted was not removed or written anew since.
+    /// Reverts the bit flips in all entries that have not been removed or overwritten since.
     pub fn undo_corruption(&self, corruptions: &[InjectedCorruption]) {
         for corruption in corruptions {
             let is_unchanged = self
@@ -200,8 +210,8 @@ impl Disk {
     }
 }
 
-/// The remnant of a write that the power loss caught: of an append a prefix of its entries and a
-/// cut record; else nothing.
+/// Returns the part of a write that survives being interrupted by a power loss. For an append, that
+/// is a prefix of its entries plus a truncated record. Other writes leave nothing.
 fn tear(change: &Change, draw: &mut impl FnMut(u64) -> u64) -> Option<Change> {
     match change {
         Change::Append {

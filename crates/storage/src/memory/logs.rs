@@ -1,4 +1,5 @@
-//! The logs of all groups as a simulated disk holds them: encoded records, and the changes made to them.
+//! The in-memory representation of all groups' logs on a simulated disk. Entries and named records
+//! are stored encoded, so that reads verify their checksums as a real engine does.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +8,10 @@ use bytes::Bytes;
 use crate::record::{self, Address};
 use crate::{LogBounds, LogEntry, StorageError, StorageLocation};
 
-/// One change of the logs, as one call makes it.
+/// The change that one log write makes.
 #[derive(Debug, Clone)]
 pub(super) enum Change {
-    /// Encoded entries with consecutive indexes, from the first one's on.
+    /// Encoded entries with consecutive indexes, starting at `first`.
     Append {
         group: u64,
         first: u64,
@@ -154,7 +155,8 @@ impl Logs {
             .transpose()
     }
 
-    /// Drops the records that a crash cut short, and what was to follow them: no call that wrote them was ever answered.
+    /// Drops torn records from the end of each log. A crash interrupted their writes, so they were
+    /// never acknowledged.
     pub(super) fn drop_torn_tails(&mut self) {
         for group in self.groups.values_mut() {
             while let Some(last) = group
@@ -167,7 +169,7 @@ impl Logs {
         }
     }
 
-    /// Group, index and size of each entry.
+    /// Returns the group, index and stored size of each entry.
     pub(super) fn entry_sizes(&self) -> Vec<(u64, u64, usize)> {
         let groups = self.groups.iter();
         groups

@@ -1,13 +1,22 @@
-//! The engine for simulation: a [`Disk`] in memory that outlives the simulated processes that open it.
+//! The storage engine for simulation: an in-memory [`Disk`] that outlives the simulated processes
+//! that open it.
 //!
-//! Flow: the simulator owns a `Disk` per node and gives `disk.open()` to each process that it starts there. The process
-//! dies by `disk.crash(..)` (power loss: unsynced writes are lost but for a random prefix) or by the next `disk.open()`
-//! (a killed process: the operating system still writes what it was given). Handles of the dead process report `Closed`.
+//! The simulator keeps one `Disk` per node and calls `disk.open()` for each process that it starts
+//! there. A process ends in one of two ways. `disk.crash(..)` simulates a power loss, which keeps
+//! only a random prefix of the unsynced writes. The next `disk.open()` simulates a killed process,
+//! whose writes the operating system still completes. Handles of a dead process return `Closed`.
 //!
-//! Invariants: no thread, no clock, no randomness of its own, ordered maps only. With the same calls and the same draws it does the same,
-//! byte for byte. `done`s are called as [`Completion`] says, never under a lock, and never once the process has died.
+//! # Invariants
 //!
-//! Cost: everything is held twice (as written, as synced) but shares its bytes. A crash copies the maps, not the bytes.
+//! - The engine uses no threads, clock or randomness of its own, and only ordered maps. Identical
+//!   calls and random numbers produce identical bytes.
+//! - Callbacks run as configured by [`Completion`], never under a lock and never after the process
+//!   has died.
+//!
+//! # Cost
+//!
+//! Data is kept twice, as written and as synced, but the two copies share their bytes. A crash
+//! clones only the maps.
 
 mod completion;
 mod disk;

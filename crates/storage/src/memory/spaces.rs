@@ -1,4 +1,5 @@
-//! The applied state as a simulated disk holds it.
+//! The in-memory representation of the applied state on a simulated disk: one sorted map per key
+//! space.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,7 +12,7 @@ use crate::{Scan, Space, Write};
 /// One atomic write.
 pub(super) type Batch = Vec<(Space, Vec<Write>)>;
 
-/// Copied on write only while a scan looks at it.
+/// The keys of one space. A write clones the map only while it is shared, for example with a scan.
 type Keys = Arc<BTreeMap<Bytes, Bytes>>;
 
 #[derive(Debug, Clone, Default)]

@@ -1,4 +1,4 @@
-//! A simulated disk as one process has it open: the storage traits.
+//! Implements the storage traits for one simulated process's handle to a [`Disk`].
 
 use std::sync::Arc;
 
@@ -14,8 +14,10 @@ use crate::{
     StorageStats, Write, WriteCallback,
 };
 
-/// A [`Disk`] that a process has open. Clones are the same process. Dropping it closes nothing: a process ends by `close`, by a
-/// crash of the disk, or by the next process that opens it.
+/// A [`Disk`] opened by a simulated process. Clones refer to that one process.
+///
+/// Dropping it does not close the disk. The process ends with `close`, with a crash of the disk, or
+/// when another process opens the disk.
 #[derive(Clone)]
 pub struct MemoryStorage {
     process: Arc<Process>,
@@ -73,7 +75,7 @@ impl Storage for MemoryStorage {
 }
 
 impl Process {
-    /// The platter, while this process lives.
+    /// Locks the disk's state. Fails with `Closed` if this process has ended.
     fn lock_disk(&self) -> Result<MutexGuard<'_, DiskState>, StorageError> {
         let inner = self.disk.inner.lock();
         if inner.epoch != self.epoch || inner.closed {
@@ -82,8 +84,8 @@ impl Process {
         Ok(inner)
     }
 
-    /// Takes a log call whose change `make` decides on: none changes nothing, an error refuses it. Either way it is
-    /// answered in its turn.
+    /// Submits a log write whose change `make` computes. `None` means no change, and an error
+    /// refuses the write. In all cases the callback runs in call order.
     fn submit(
         &self,
         done: WriteCallback,

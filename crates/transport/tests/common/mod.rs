@@ -1,5 +1,5 @@
-//! Shared test helpers: certificates made on the spot, nodes on loopback, and a handler that writes
-//! down what it is told.
+//! Shared test helpers: generated certificates, nodes on loopback, and a handler that records its
+//! calls.
 #![allow(dead_code, clippy::unwrap_used, missing_docs)]
 
 use bytes::Bytes;
@@ -38,7 +38,7 @@ impl Ca {
         self.0.pem()
     }
 
-    /// Certificate and key of a node.
+    /// Issues a node certificate and returns it with its key.
     pub fn issue(&self, name: &str) -> (String, String) {
         self.issue_for(
             vec![SERVER_NAME.into(), name.into()],
@@ -49,7 +49,7 @@ impl Ca {
         )
     }
 
-    /// The certificate and key of a holder of these DNS names, for these uses.
+    /// Issues a certificate for the given DNS names and key usages, and returns it with its key.
     pub fn issue_for(
         &self,
         names: Vec<String>,
@@ -75,7 +75,7 @@ impl Ca {
     }
 }
 
-/// A call that a handler got.
+/// A recorded handler call.
 #[derive(Clone, Debug, PartialEq)]
 pub enum HandlerEvent {
     Up(String, LinkId),
@@ -84,18 +84,18 @@ pub enum HandlerEvent {
     Refused(String, String),
 }
 
-/// Writes down what it is told. Requests are answered by their head: "echo" with the same frame, "drop" with nothing ever
-/// given, "keep" by nobody while the log lives.
+/// A handler that records its calls. A request's head selects the response: "drop" drops the
+/// request, "keep" leaves it pending, and any other head is echoed.
 #[derive(Default)]
 pub struct RecordingHandler {
     pub events: Mutex<Vec<HandlerEvent>>,
     pub pending_replies: Mutex<Vec<ReplyTo>>,
-    /// Peers not admitted, with the reason.
+    /// The peers to refuse, each with a reason.
     pub denied: Mutex<Vec<(String, String)>>,
-    /// Messages are not kept.
+    /// If set, messages are not recorded.
     pub discard_messages: AtomicBool,
-    /// While this is locked, messages on the Publish stream are not taken in. Needs a runtime of
-    /// several threads.
+    /// While this is locked, the handler blocks on `Publish` messages. Requires a multi-threaded
+    /// runtime.
     pub gate: Mutex<()>,
 }
 
@@ -248,7 +248,7 @@ pub fn config(tls: Tls, name: &str, id: u64, peers: Vec<PeerAddress>) -> Config 
     Config::new("127.0.0.1:0".parse().unwrap(), hello, tls, peers)
 }
 
-/// Two linked nodes, "a" (id 1) and "b" (id 2); b dials.
+/// Starts two linked nodes, "a" (id 1) and "b" (id 2). Node b dials.
 pub async fn pair() -> (Node, Node) {
     let ca = Ca::new();
     let a = Node::start(config(ca.tls("a"), "a", 1, vec![])).await;
@@ -257,11 +257,14 @@ pub async fn pair() -> (Node, Node) {
     (a, b)
 }
 
-/// Waits for a condition; fails when it does not come about in time.
+/// Polls until `condition` holds, and panics after 20 seconds.
 pub async fn until(description: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !condition() {
-        assert!(Instant::now() < deadline, "not in time: {description}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting until {description}"
+        );
         sleep(Duration::from_millis(5)).await;
     }
 }

@@ -1,4 +1,5 @@
-//! The configuration file: TOML, every key known, every mistake told with its line.
+//! Parses and validates the TOML configuration file. Unknown keys are rejected, and errors include
+//! the line number.
 
 #[cfg(test)]
 mod tests;
@@ -9,18 +10,19 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
 use toml::de::DeTable;
 
-/// A configuration file that cannot be used.
+/// Why a configuration file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// It cannot be read.
-    #[error("cannot read the configuration file {path}: {source}")]
+    /// The file cannot be read.
+    #[error("failed to read the configuration file {path}: {source}")]
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// It is not TOML, or a key is unknown, missing or of the wrong type. TOML's message shows the line.
+    /// The file is not valid TOML, or a key is unknown, missing or of the wrong type. The message
+    /// includes the line.
     #[error("{path}: {message}")]
     Parse {
         /// The file.
@@ -28,47 +30,48 @@ pub enum ConfigError {
         /// The error and its position.
         message: String,
     },
-    /// A value is out of its range.
+    /// A value is out of range or conflicts with another.
     #[error("{path}: {key} = {value}: {allowed}")]
     Value {
-        /// The file, with the line where the key stands.
+        /// The file's path and the key's line number.
         path: String,
         /// The key.
         key: &'static str,
-        /// The value that it is set to.
+        /// The configured value.
         value: String,
         /// The allowed values.
         allowed: String,
     },
 }
 
-/// The whole file. Everything has a default: an empty file, or none, is a node on its own.
+/// The complete configuration. Every key has a default, so an empty or absent file describes a
+/// standalone node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConfigFile {
-    /// The node itself.
+    /// The node's name and data directory.
     pub node: NodeSection,
-    /// Clients.
+    /// The AMQP listeners.
     pub amqp: AmqpSection,
-    /// The HTTP API.
+    /// The HTTP API listeners.
     pub http: HttpSection,
-    /// The other nodes.
+    /// Cluster membership and peer links.
     pub cluster: ClusterSection,
-    /// Certificates for the links between nodes; required where there are other nodes.
+    /// Certificates for peer links; required if there are other nodes.
     pub tls: Option<TlsSection>,
-    /// Certificates for clients; required where there is a `tls_listen`.
+    /// Certificates for client connections; required if a `tls_listen` is set.
     pub client_tls: Option<ClientTlsSection>,
-    /// Limits.
+    /// Protocol and resource limits.
     pub limits: LimitsSection,
-    /// Restrictions on clients, beyond RabbitMQ's permissions.
+    /// Restrictions on clients in addition to RabbitMQ's permissions.
     pub authorization: AuthorizationSection,
     /// The log.
     pub log: LogSection,
     /// The audit log.
     pub audit: AuditSection,
-    /// Traces.
+    /// Span export.
     pub tracing: TracingSection,
-    /// Whether there was a file, and nothing in it.
+    /// Whether a file was given but contains no keys.
     #[serde(skip)]
     pub is_empty: bool,
 }
@@ -77,11 +80,11 @@ pub struct ConfigFile {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct NodeSection {
-    /// Unique in the cluster.
+    /// The node's name, which must be unique in the cluster.
     pub name: String,
-    /// Data folder; relative to the working directory.
+    /// The data directory, relative to the working directory.
     pub data_dir: PathBuf,
-    /// Each start is taken for one on a copy of the data, and waits for all other nodes.
+    /// Treat the data as a possible restored copy at every start, and wait for all other nodes.
     pub await_all_at_start: bool,
 }
 
@@ -123,10 +126,10 @@ pub struct HttpSection {
     /// TCP address.
     #[serde(deserialize_with = "address")]
     pub listen: SocketAddr,
-    /// TCP address of HTTPS.
+    /// TCP address for HTTPS.
     #[serde(deserialize_with = "some_address")]
     pub tls_listen: Option<SocketAddr>,
-    /// Queues that `/metrics/per-object` may show; 0: it shows none.
+    /// Maximum queues shown by `/metrics/per-object`; 0 shows none.
     pub metrics_objects_max: usize,
 }
 
@@ -144,14 +147,14 @@ impl Default for HttpSection {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClusterSection {
-    /// Shown to clients until the cluster is given another one.
+    /// The cluster name shown to clients, until an operator sets another.
     pub name: String,
-    /// UDP address of the links between nodes.
+    /// UDP address for peer links.
     #[serde(deserialize_with = "address")]
     pub listen: SocketAddr,
-    /// The nodes that found the cluster, this one among them; none: this node alone.
+    /// The nodes that bootstrap the cluster, including this one. Empty for a standalone node.
     pub peers: Vec<Peer>,
-    /// Shards, 1 to 4096; fixed when the cluster is founded.
+    /// The number of shards, from 1 to 4096. It is fixed when the cluster is bootstrapped.
     pub shards: u16,
 }
 
@@ -166,13 +169,13 @@ impl Default for ClusterSection {
     }
 }
 
-/// One of `cluster.peers`.
+/// An element of `cluster.peers`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Peer {
     /// The node's name.
     pub name: String,
-    /// `host:port` of its links.
+    /// The `host:port` of the node's peer links.
     pub address: String,
 }
 
@@ -184,9 +187,9 @@ pub struct TlsSection {
     pub ca: PathBuf,
     /// The node's certificate.
     pub certificate: PathBuf,
-    /// Its key.
+    /// The certificate's private key.
     pub key: PathBuf,
-    /// Whether other nodes' certificates must carry their names.
+    /// Whether each peer's certificate must contain its node name.
     #[serde(default = "yes")]
     pub check_names: bool,
 }
@@ -199,20 +202,19 @@ fn yes() -> bool {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientTlsSection {
-    /// The chain that the node shows to clients: its certificate, then those that lead to a CA that
-    /// clients trust.
+    /// The chain presented to clients: the node's certificate, followed by any intermediates.
     pub certificate: PathBuf,
-    /// Its key.
+    /// The certificate's private key.
     pub key: PathBuf,
-    /// CAs of clients' certificates.
+    /// The CAs that client certificates are verified against.
     pub ca: Option<PathBuf>,
-    /// Whether clients have to show a certificate.
+    /// Whether clients must present a certificate.
     #[serde(default)]
     pub verify: VerifyMode,
-    /// The oldest version that is spoken.
+    /// The minimum TLS version.
     #[serde(default)]
     pub min_version: TlsVersion,
-    /// The part of a client's certificate that names the user, for logins with EXTERNAL.
+    /// The part of a client certificate that names the user in `EXTERNAL` logins.
     #[serde(default)]
     pub login_from: LoginFrom,
 }
@@ -221,12 +223,13 @@ pub struct ClientTlsSection {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum VerifyMode {
-    /// Clients are not asked for one.
+    /// No client certificate is requested.
     None,
-    /// They may show one, which must then be good. Without `ca` there is none that could be.
+    /// A client certificate is optional, but must be valid if presented. Without `ca`, none is
+    /// requested.
     #[default]
     Optional,
-    /// Without a good one there is no connection.
+    /// A valid client certificate is required.
     Required,
 }
 
@@ -237,7 +240,7 @@ pub enum TlsVersion {
     #[default]
     #[serde(rename = "1.2")]
     V1_2,
-    /// TLS 1.3 alone.
+    /// TLS 1.3 only.
     #[serde(rename = "1.3")]
     V1_3,
 }
@@ -249,7 +252,7 @@ pub enum LoginFrom {
     /// `CN=name,O=organisation`, the most specific part first.
     #[default]
     DistinguishedName,
-    /// The common name alone.
+    /// Only the common name.
     CommonName,
 }
 
@@ -257,28 +260,30 @@ pub enum LoginFrom {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsSection {
-    /// How many channels a connection may have open; 0: any number.
+    /// Maximum channels per connection; 0 means unlimited.
     pub channel_max: u16,
-    /// Largest AMQP frame in bytes, at least 8192; 0: none.
+    /// Maximum AMQP frame size in bytes, at least 8192; 0 means unlimited.
     pub frame_max: u32,
-    /// Largest frame before the client has logged in, from 4 to 128 KiB.
+    /// Maximum frame size before login, from 4 to 128 KiB.
     pub initial_frame_max: u32,
-    /// The login mechanism `RABBIT-CR-DEMO` is offered.
+    /// Whether to offer the `RABBIT-CR-DEMO` login mechanism.
     pub rabbit_cr_demo: bool,
-    /// Heartbeat suggested to clients, in seconds; 0: none.
+    /// The heartbeat interval proposed to clients, in seconds; 0 proposes no heartbeats.
     pub heartbeat_s: u16,
-    /// Largest message body in bytes, at most 512 MiB.
+    /// Maximum message body size in bytes, at most 512 MiB.
     pub message_bytes_max: u64,
-    /// Part of the memory of the machine, or of the container or service, that queued messages may take before publishers are blocked, above 0 and at most 1.
+    /// The fraction of the machine's, container's or service's memory that queued messages may use
+    /// before publishers are blocked; above 0 and at most 1.
     pub memory_watermark: f64,
-    /// Bytes that must be free where the data lies, else publishers are blocked on all nodes.
+    /// Minimum free bytes on the data disk. Below this, publishers are blocked on all nodes.
     pub disk_free_bytes_min: u64,
-    /// How long a publish waits, in milliseconds, on a node without contact to the majority before it is refused.
+    /// How long a publish waits on a node without contact to a quorum before it is refused, in
+    /// milliseconds.
     pub unroutable_wait_ms: u64,
     /// Users that may connect from loopback addresses only.
     pub loopback_users: Vec<String>,
-    /// How many wrong logins a minute, from one address or as one user, are answered at once; later
-    /// ones are answered late. 0: any number.
+    /// Failed logins per minute, per address or user, after which responses are delayed; 0 means
+    /// unlimited.
     pub login_failures_per_minute: u32,
 }
 
@@ -304,8 +309,8 @@ impl Default for LimitsSection {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AuthorizationSection {
-    /// A user who publishes to an exchange needs write permission on each queue that a message goes
-    /// to as well; queues without are left out. The same on all nodes.
+    /// Whether publishers also need write permission on each destination queue. Queues without that
+    /// permission are skipped. Must be the same on all nodes.
     pub queue_write_checks: bool,
 }
 
@@ -313,9 +318,9 @@ pub struct AuthorizationSection {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogSection {
-    /// Least level that is written.
+    /// The minimum level that is logged.
     pub level: LogLevel,
-    /// How lines look.
+    /// The format of log lines.
     pub format: LogFormat,
 }
 
@@ -332,7 +337,8 @@ impl Default for LogSection {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AuditSection {
-    /// Where logins, connections and changes are recorded, one JSON object a line; relative to the working directory. None by default.
+    /// The file that records logins, connections and changes as one JSON object per line, relative
+    /// to the working directory. Disabled by default.
     pub file: Option<PathBuf>,
 }
 
@@ -340,9 +346,11 @@ pub struct AuditSection {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TracingSection {
-    /// Where spans go: the address of a collector that takes OTLP over HTTP, like `http://127.0.0.1:4318`. Nowhere by default.
+    /// The URL of an OTLP/HTTP collector, such as `http://127.0.0.1:4318`. Export is disabled by
+    /// default.
     pub otlp_endpoint: Option<String>,
-    /// For an `https:` address: the file of the CA that has signed the collector's certificate; relative to the configuration file.
+    /// For an `https:` endpoint, the CA that signed the collector's certificate, relative to the
+    /// configuration file.
     pub otlp_ca: Option<PathBuf>,
 }
 
@@ -352,11 +360,11 @@ pub struct TracingSection {
 pub enum LogLevel {
     /// Failures.
     Error,
-    /// Events that an operator should look at.
+    /// Events that may need an operator's attention.
     Warn,
-    /// Events that an operator wants to know of.
+    /// Normal operational events.
     Info,
-    /// For finding faults.
+    /// Details for troubleshooting.
     Debug,
     /// Everything.
     Trace,
@@ -366,13 +374,13 @@ pub enum LogLevel {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// For log collectors.
+    /// JSON, for log collectors.
     Json,
 }
 
-/// TOML's own words, and for the commonest mistakes what to write instead.
+/// Formats a TOML error, and appends a hint for the most common mistakes.
 fn with_hint(error: &toml::de::Error) -> String {
     let hint = match error.message() {
         message if message.ends_with("expected struct Peer") => {
@@ -381,7 +389,7 @@ fn with_hint(error: &toml::de::Error) -> String {
         message
             if message.starts_with("invalid float") || message.starts_with("invalid boolean") =>
         {
-            "text must stand in quotes"
+            "strings must be enclosed in quotes"
         }
         _ => "",
     };
@@ -389,7 +397,7 @@ fn with_hint(error: &toml::de::Error) -> String {
 }
 
 impl ConfigFile {
-    /// Reads and checks a file.
+    /// Reads and validates a configuration file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
             path: path.to_owned(),
@@ -419,7 +427,7 @@ impl ConfigFile {
             return invalid(
                 "node.name",
                 format!("\"{name}\""),
-                "1 to 255 bytes are allowed".into(),
+                "must be 1 to 255 bytes long".into(),
             );
         }
         let peers = &self.cluster.peers;
@@ -439,7 +447,7 @@ impl ConfigFile {
                 return invalid(
                     "cluster.peers",
                     format!("\"{}\"", peer.name),
-                    "each node's name may stand there once".into(),
+                    "node names must be unique".into(),
                 );
             }
             if peer
@@ -450,7 +458,7 @@ impl ConfigFile {
                 return invalid(
                     "cluster.peers",
                     format!("\"{}\"", peer.address),
-                    "an address has the form host:port".into(),
+                    "the address must have the form host:port".into(),
                 );
             }
         }
@@ -458,14 +466,14 @@ impl ConfigFile {
             return invalid(
                 "cluster.shards",
                 self.cluster.shards.to_string(),
-                "1 to 4096 are allowed".into(),
+                "must be in the range 1 to 4096".into(),
             );
         }
         if peers.len() > 1 && self.tls.is_none() {
             return invalid(
                 "tls",
                 "(missing)".into(),
-                "nodes talk to each other over TLS only: give [tls] ca, certificate and key".into(),
+                "peer links require TLS; set ca, certificate and key in [tls]".into(),
             );
         }
         let listens = [
@@ -479,7 +487,8 @@ impl ConfigFile {
             return invalid(
                 key,
                 format!("\"{address}\""),
-                "a certificate is needed: give [client_tls] certificate and key".into(),
+                "a TLS listener requires a certificate; set certificate and key in [client_tls]"
+                    .into(),
             );
         }
         if let Some(section) = &self.client_tls
@@ -489,7 +498,7 @@ impl ConfigFile {
             return invalid(
                 "client_tls.verify",
                 "\"required\"".into(),
-                "clients' certificates can only be checked with client_tls.ca".into(),
+                "verifying client certificates requires client_tls.ca".into(),
             );
         }
         if let Some(endpoint) = &self.tracing.otlp_endpoint
@@ -498,7 +507,7 @@ impl ConfigFile {
             return invalid(
                 "tracing.otlp_endpoint",
                 format!("\"{endpoint}\""),
-                "an address of the form http://host:port or https://host:port is needed".into(),
+                "must be a URL of the form http://host:port or https://host:port".into(),
             );
         }
         let is_https = |endpoint: &String| endpoint.starts_with("https:");
@@ -511,7 +520,7 @@ impl ConfigFile {
             return invalid(
                 "tracing.otlp_ca",
                 value,
-                "the file of a CA goes with an otlp_endpoint of the form https://host:port, and with no other".into(),
+                "must be set if otlp_endpoint has the form https://host:port, and only then".into(),
             );
         }
         let limits = &self.limits;
@@ -519,45 +528,45 @@ impl ConfigFile {
             return invalid(
                 "limits.initial_frame_max",
                 limits.initial_frame_max.to_string(),
-                "4096 to 131072 bytes are allowed".into(),
+                "must be in the range 4096 to 131072 bytes".into(),
             );
         }
         if limits.frame_max != 0 && limits.frame_max < 8192 {
             return invalid(
                 "limits.frame_max",
                 limits.frame_max.to_string(),
-                "0 (no limit) or at least 8192 bytes are allowed".into(),
+                "must be 0 (unlimited) or at least 8192 bytes".into(),
             );
         }
         if limits.message_bytes_max == 0 || limits.message_bytes_max > 512 << 20 {
             return invalid(
                 "limits.message_bytes_max",
                 limits.message_bytes_max.to_string(),
-                "1 to 536870912 bytes are allowed".into(),
+                "must be in the range 1 to 536870912 bytes".into(),
             );
         }
         if !(limits.memory_watermark > 0.0 && limits.memory_watermark <= 1.0) {
             return invalid(
                 "limits.memory_watermark",
                 limits.memory_watermark.to_string(),
-                "above 0 and at most 1 is allowed".into(),
+                "must be above 0 and at most 1".into(),
             );
         }
         Ok(())
     }
 }
 
-/// `host:port` of this machine; the host may be a name, as `localhost`.
+/// Deserializes a `host:port` listen address. The host may be a name such as `localhost`.
 fn address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
     let text = String::deserialize(deserializer)?;
     let addresses = text.to_socket_addrs().map_err(|error| {
-        D::Error::custom(format!("\"{text}\" is no address to listen on: {error}"))
+        D::Error::custom(format!("\"{text}\" is not a valid listen address: {error}"))
     })?;
     let mut addresses: Vec<SocketAddr> = addresses.collect();
-    // A name may stand for both kinds of addresses; clients mostly mean the older one.
+    // Prefer IPv4 if the name resolves to both address families, because most clients use it.
     addresses.sort_by_key(SocketAddr::is_ipv6);
     let first = addresses.first().copied();
-    first.ok_or_else(|| D::Error::custom(format!("\"{text}\" has no address")))
+    first.ok_or_else(|| D::Error::custom(format!("\"{text}\" does not resolve to any address")))
 }
 
 fn some_address<'de, D: Deserializer<'de>>(
@@ -566,7 +575,8 @@ fn some_address<'de, D: Deserializer<'de>>(
     address(deserializer).map(Some)
 }
 
-/// The line of a key, like `node.name`, in a file that has been read; that of its section if the key is not there.
+/// Returns the line number of a key such as `node.name`, or that of its section if the key is
+/// absent.
 pub fn line_of(text: &str, key: &str) -> Option<usize> {
     let document = DeTable::parse(text).ok()?;
     let (mut table, mut start) = (Some(document.get_ref()), None);

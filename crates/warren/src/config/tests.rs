@@ -1,4 +1,4 @@
-//! The example files, and what is said of mistakes.
+//! Tests of the example configuration files and of error messages.
 
 use super::*;
 
@@ -9,7 +9,8 @@ fn error(text: &str) -> String {
     ConfigFile::load(&path).unwrap_err().to_string()
 }
 
-/// The files that come with the repository are read, also with all that is commented out in them, and that has the values by default.
+/// The example files must parse, also with their commented-out keys enabled, and must list every
+/// limit with its default value.
 #[test]
 fn example_files_list_every_limit_with_its_default() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-config");
@@ -50,7 +51,10 @@ fn listen_address_accepts_host_name() {
     assert_eq!(file.amqp.listen, SocketAddr::from(([127, 0, 0, 1], 5672)));
     assert_eq!(file.amqp.tls_listen, None);
     let wrong = error("[amqp]\nlisten = \"localhost\"");
-    assert!(wrong.contains("\"localhost\" is no address"), "{wrong}");
+    assert!(
+        wrong.contains("\"localhost\" is not a valid listen address"),
+        "{wrong}"
+    );
     assert!(wrong.contains("line 2"), "{wrong}");
 }
 
@@ -82,7 +86,7 @@ fn error_reports_line_of_key_in_its_own_section() {
             5,
             "http.tls_listen",
         ),
-        // The name that is wrong is the one by default.
+        // The invalid name is the default, so the section's line is reported.
         (
             "[cluster]\nname = \"c\"\npeers = [{ name = \"a\", address = \"h:1\" }]\n[node]\n",
             4,
@@ -100,7 +104,7 @@ fn error_reports_line_of_key_in_its_own_section() {
             "{message}"
         );
     }
-    // Neither is there: no line is.
+    // Neither the key nor its section exists, so no line is reported.
     let text = "[amqp]\ntls_listen = \"127.0.0.1:1\"\n[cluster]\npeers = [{ name = \"node1\", address = \"h:1\" }, { name = \"b\", address = \"h:2\" }]\n";
     let message = error(text);
     assert!(message.contains("node.toml: tls = "), "{message}");

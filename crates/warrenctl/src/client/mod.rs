@@ -1,8 +1,11 @@
-//! One node's HTTP API: basic authentication, JSON answers, and errors that say what to do.
+//! Blocking client for one node's HTTP API, used by all commands.
 //!
-//! Every request has a deadline, so a node that hangs is an error and not a silence: a node must take the connection and begin to answer a plain read
-//! within [`READ_TIMEOUT`], and may take longer for changes, which have [`CHANGE_TIMEOUT`]. `--deadline` sets both. The node's own reason for a refusal
-//! (`reason` or `error` in its JSON) is always part of the message.
+//! Requests use basic authentication and exchange JSON. Transport errors and error statuses become
+//! a `Failure` with a remedy, which includes the node's own `error` and `reason` fields.
+//!
+//! Every request has a timeout, so that a hung node produces an error. A node must accept the
+//! connection and start responding to a read within [`READ_TIMEOUT`], and to a change within
+//! [`CHANGE_TIMEOUT`]. `--deadline` overrides both.
 
 mod refusals;
 mod tls;
@@ -22,36 +25,37 @@ use tls::{scheme_mismatch, tls_config};
 use url::{base_url, with_query};
 pub use url::{exchange_segment, segment};
 
-/// How long a node has to take a connection, and to begin to answer what is only read.
+/// Default timeout for connecting, and for the first response byte of a read.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// Extra time for a node that itself waits so long for the others before it answers without them.
+/// Added to the response timeout, because a node itself waits up to `READ_TIMEOUT` for its peers
+/// before it responds without them.
 const PEER_WAIT_GRACE: Duration = Duration::from_millis(300);
-/// The shortest time that a node is given.
+/// Lower bound of a reduced timeout. Also the timeout of the TLS probe.
 const MIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a change may take: as long as the API itself allows it.
+/// Default response timeout for changes; matches the API's own limit.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The largest answer that is read: definitions can be large.
+/// Maximum size of a response body. Exported definitions can be large.
 const BODY_BYTES_MAX: u64 = 1 << 30;
 
-/// A client of one node.
+/// HTTP client for one node and one user.
 #[derive(Clone)]
 pub struct Client {
     agent: ureq::Agent,
     timeouts: ClientTimeouts,
-    /// Scheme, host and port, without a slash at the end.
+    /// Scheme, host and port, without a trailing slash.
     url: String,
     authorization: String,
     user: String,
-    /// Whether it is another node than the one that the command line names.
+    /// Whether the client targets a node other than the one given on the command line.
     is_other_node: bool,
 }
 
-/// How long a node may take.
+/// Timeout settings of a client.
 #[derive(Debug, Clone, Copy)]
 struct ClientTimeouts {
-    /// The deadline that the command line gives.
+    /// Timeout that overrides the defaults, such as the one given by `--deadline`.
     explicit: Option<Duration>,
-    /// Besides, for what it reads from the others.
+    /// Extra response time for the node to query its peers.
     grace: Duration,
 }
 
@@ -60,7 +64,7 @@ impl ClientTimeouts {
         self.explicit.unwrap_or(READ_TIMEOUT)
     }
 
-    /// How long it may take until something comes.
+    /// Returns the timeout for the first response byte and for each socket read or write.
     fn response(self, request: &Request<'_>) -> Duration {
         let default = match request.method {
             Method::Get => READ_TIMEOUT,
@@ -73,13 +77,13 @@ impl ClientTimeouts {
 /// An HTTP method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Method {
-    /// Read.
+    /// Reads a resource.
     Get,
-    /// Make or replace.
+    /// Creates or replaces a resource.
     Put,
-    /// Do.
+    /// Performs an action.
     Post,
-    /// Take away.
+    /// Deletes a resource.
     Delete,
 }
 
@@ -94,24 +98,24 @@ impl Method {
     }
 }
 
-/// One request.
+/// An API request.
 pub struct Request<'a> {
     /// The HTTP method.
     pub method: Method,
-    /// Encoded already.
+    /// The path, already percent-encoded.
     pub path: &'a str,
-    /// Not encoded.
+    /// Query parameters, not yet encoded.
     pub query: &'a [(&'a str, &'a str)],
-    /// More headers.
+    /// Additional headers.
     pub headers: &'a [(&'a str, &'a str)],
-    /// JSON.
+    /// The JSON body.
     pub body: Option<&'a Value>,
-    /// How long the node may take to begin its answer, if that is not what is usual for the method.
+    /// Response timeout, if it differs from the default for the method.
     pub timeout: Option<Duration>,
 }
 
 impl<'a> Request<'a> {
-    /// A request without anything beside.
+    /// Creates a request without query, extra headers or body.
     pub fn new(method: Method, path: &'a str) -> Self {
         Self {
             method,
@@ -124,29 +128,31 @@ impl<'a> Request<'a> {
     }
 }
 
-/// An answer as it came.
+/// A raw API response of any status.
 pub struct ApiResponse {
     /// HTTP status.
     pub status: u16,
     address: String,
-    /// Body.
+    /// The response body.
     pub text: String,
-    /// The names in what was sent that have no effect yet, if there are any.
+    /// Comma-separated names of the arguments or keys in the request that Warren accepts but does
+    /// not implement.
     pub without_effect: Option<String>,
 }
 
-/// The header in which a node names what has no effect.
+/// Response header that lists the accepted but unimplemented arguments or keys.
 const WITHOUT_EFFECT: &str = "warren-without-effect";
 
-/// How a refusal begins when what is asked for is not there.
+/// Prefix of the error reason for a missing object.
 const NOT_FOUND: &str = "Object Not Found: ";
-/// The command that makes an administrator where none can log in.
+/// Command that restores an administrator. An error reason that mentions it already includes its
+/// remedy.
 const RECOVER_ADMIN_COMMAND: &str = "warren recover-admin";
-/// The hint for when user and password do not fit.
+/// Remedy shown after a failed login.
 const LOGIN_HINT: &str = "set --user and --password, or WARREN_USER and WARREN_PASSWORD";
 
 impl Client {
-    /// A client of the node that the command line names.
+    /// Creates a client for `target`. `timeout`, if set, overrides the default timeouts.
     pub fn new(target: &ApiTarget, timeout: Option<Duration>) -> Result<Self, Failure> {
         let url = base_url(&target.url)?;
         let config = ureq::Agent::config_builder()
@@ -167,22 +173,25 @@ impl Client {
         })
     }
 
-    /// The same user at a member of the cluster, of which this node has given the answer of
-    /// `/api/cluster`. Another node is asked about itself, and waits for nobody.
+    /// Returns a client for `member` with the same credentials. `cluster` is this node's response
+    /// to `/api/cluster`.
+    ///
+    /// Another node gets no grace period: it is only queried about itself, so it does not wait for
+    /// its peers.
     pub fn for_member(&self, cluster: &Value, member: &Value) -> Result<Self, Failure> {
         if member["name"] == cluster["node"] {
             return Ok(self.clone());
         }
         let name = member["name"].as_str().unwrap_or_default();
         let (http, host) = http_and_host(member).ok_or_else(|| {
-            Failure::Unavailable(format!("the HTTP address of node '{name}' is not known"))
+            Failure::Unavailable(format!("the HTTP address of node '{name}' is unknown"))
         })?;
-        // Nodes on different machines have the same address only if it is one of loopback.
+        // Nodes on different hosts can share an HTTP address only if it is a loopback address.
         let others = cluster["members"].as_array().into_iter().flatten();
         let mut others = others.filter_map(http_and_host);
         if others.any(|other| other.0 == http && other.1 != host) {
             return Err(Failure::Unavailable(format!(
-                "node '{name}' listens at {http} of its own machine only: run warrenctl on {host}, or change its http.listen"
+                "node '{name}' listens only on the loopback address {http}; run warrenctl on {host}, or change the node's http.listen"
             )));
         }
         let timeouts = ClientTimeouts {
@@ -197,14 +206,15 @@ impl Client {
         })
     }
 
-    /// The host that is asked, by name or address.
+    /// Returns the node's host name or IP address.
     pub fn host(&self) -> String {
         let uri = self.url.parse::<ureq::http::Uri>().ok();
         let host = uri.as_ref().and_then(|uri| uri.host());
         host.unwrap_or_default().trim_matches(['[', ']']).to_owned()
     }
 
-    /// The JSON answer of `GET path?query`. `path` is already encoded (see [`segment`]); `query` is not.
+    /// Sends `GET path?query` and returns the JSON body. `path` must already be encoded (see
+    /// [`segment`]); `query` must not.
     pub fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Value, Failure> {
         let response = self.send_raw(&Request {
             query,
@@ -213,7 +223,7 @@ impl Client {
         self.parse_response(response)
     }
 
-    /// Sends a change; the answer is empty where the API answers nothing.
+    /// Sends a change and returns the JSON body, or null if the response has none.
     pub fn send(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
         let response = self.send_raw(&Request {
             body,
@@ -222,13 +232,13 @@ impl Client {
         self.parse_response(response)
     }
 
-    /// A request with more to it; the answer is empty where the API answers nothing.
+    /// Sends `request` and returns the JSON body, or null if the response has none.
     pub fn send_request(&self, request: &Request<'_>) -> Result<Value, Failure> {
         let response = self.send_raw(request)?;
         self.parse_response(response)
     }
 
-    /// The same node as another user.
+    /// Returns a client for the same node with other credentials.
     pub fn as_user(&self, user: &str, password: &str) -> Self {
         Self {
             agent: self.agent.clone(),
@@ -236,12 +246,12 @@ impl Client {
             url: self.url.clone(),
             authorization: authorization(user, password),
             user: user.to_owned(),
-            // No node has taken this password yet, so a refusal may well be about it.
+            // No node has accepted this password yet, so a failed login may mean that it is wrong.
             is_other_node: false,
         }
     }
 
-    /// The same node with another deadline.
+    /// Overrides the default timeouts.
     pub fn with_timeout(self, timeout: Duration) -> Self {
         let timeouts = ClientTimeouts {
             explicit: Some(timeout),
@@ -250,13 +260,13 @@ impl Client {
         Self { timeouts, ..self }
     }
 
-    /// The same node with what is left of the time, of which so much is spent; a moment is always left.
+    /// Subtracts `spent` from the timeout, leaving at least `MIN_TIMEOUT`.
     pub fn with_remaining_timeout(self, spent: Duration) -> Self {
         let left = self.timeouts.connect().saturating_sub(spent);
         self.with_timeout(left.max(MIN_TIMEOUT))
     }
 
-    /// Any request, with the answer as it comes, good or bad.
+    /// Sends `request` and returns the response without checking its status.
     pub fn send_raw(&self, request: &Request<'_>) -> Result<ApiResponse, Failure> {
         let address = format!("{}{}", self.url, request.path);
         let mut builder = ureq::http::Request::builder()
@@ -274,7 +284,7 @@ impl Client {
         let sent = builder.body(bytes).map_err(ureq::Error::Http);
         let sent = sent.and_then(|sent| {
             let config = self.agent.configure_request(sent);
-            // Not the whole answer has to be there by then: it may be long.
+            // There is no timeout for the whole response, because the body may be large.
             let config = config
                 .timeout_resolve(Some(self.timeouts.connect()))
                 .timeout_connect(Some(self.timeouts.connect()))
@@ -307,7 +317,8 @@ impl Client {
         })
     }
 
-    /// The JSON of an answer that says that all went well.
+    /// Returns the JSON body of a successful response, or converts an error response to a
+    /// `Failure`.
     pub fn parse_response(&self, response: ApiResponse) -> Result<Value, Failure> {
         let ApiResponse {
             status,
@@ -322,7 +333,7 @@ impl Client {
         if status == 200 {
             return body.map_err(|error| {
                 Failure::Protocol(format!(
-                    "{address} did not answer with JSON ({error}); is this the HTTP port of a Warren node (15672 by default)?"
+                    "{address} did not return JSON ({error}); is this the HTTP port of a Warren node (15672 by default)?"
                 ))
             });
         }
@@ -331,7 +342,7 @@ impl Client {
 
     fn status_failure(&self, status: u16, address: &str, reason: Option<String>) -> Failure {
         let reason = reason.unwrap_or_default();
-        // The API's parameter is an option here.
+        // Name the command-line flag instead of the API parameter.
         let reason = reason.replace("(force=true)", "(--force)");
         let cause = match reason.as_str() {
             "" => String::new(),
@@ -339,19 +350,20 @@ impl Client {
         };
         match status {
             401 => {
-                let refused = format!("{} refuses user '{}'{cause}", self.url, self.user);
+                let refused = format!("{} refused user '{}'{cause}", self.url, self.user);
                 if let Some(command) = grant_command(&reason, &self.user) {
                     return Failure::NoPermission(format!(
-                        "{refused}; an administrator can permit it: `{command}`"
+                        "{refused}; an administrator can grant access with `{command}`"
                     ));
                 }
                 if reason.contains(RECOVER_ADMIN_COMMAND) {
                     return Failure::NoPermission(refused);
                 }
-                // The password is right, since the first node has taken it.
+                // The first node accepted this password, so the likely cause is the loopback
+                // restriction.
                 if self.is_other_node && reason.ends_with("Login failed") {
                     return Failure::NoPermission(format!(
-                        "{refused}; that node is asked directly, and `guest` and other limits.loopback_users may log in only from a node's own machine: run warrenctl there, or use another --user"
+                        "{refused}; warrenctl connects to that node directly, and `guest` and other limits.loopback_users can log in only from the node's own host; run warrenctl there, or use another --user"
                     ));
                 }
                 if reason.ends_with("Login failed") {
@@ -361,7 +373,7 @@ impl Client {
                 Failure::NoPermission(format!("{refused}; {LOGIN_HINT}"))
             }
             403 => Failure::NoPermission(format!(
-                "user '{}' may not see {address}{cause}; ask an administrator",
+                "user '{}' may not access {address}{cause}; contact an administrator",
                 self.user
             )),
             404 if cause.is_empty() => Failure::Data(format!(
@@ -370,9 +382,10 @@ impl Client {
             404 if reason.starts_with(NOT_FOUND) => {
                 let detail = &reason[NOT_FOUND.len()..];
                 Failure::Data(match missing_vhost(detail) {
-                    // A node does not tell whether there is one that the user may not know of.
+                    // A node does not reveal whether a vhost exists to a user without access to it,
+                    // so offer both remedies.
                     Some(vhost) => format!(
-                        "{detail}; `warrenctl vhost declare {}` makes it; if it is there, an administrator can let '{}' into it: `{}`",
+                        "{detail}; create it with `warrenctl vhost declare {}`; if it exists, an administrator can grant '{}' access with `{}`",
                         shell_quote(vhost),
                         self.user,
                         permission_set_command(&self.user, vhost)
@@ -380,21 +393,21 @@ impl Client {
                     None => detail.to_owned(),
                 })
             }
-            400..=499 => Failure::Data(format!("{address} answered {status}{cause}")),
+            400..=499 => Failure::Data(format!("{address} returned {status}{cause}")),
             503 => Failure::Unavailable(format!(
-                "{} does not serve now{cause}; ask again, or another node with --url",
+                "{} is unavailable{cause}; retry, or select another node with --url",
                 self.url
             )),
             500..=599 => Failure::Software(format!(
-                "{address} failed with {status}{cause}; the node's log says more"
+                "{address} failed with {status}{cause}; see the node's log for details"
             )),
             _ => Failure::Protocol(format!(
-                "{address} answered {status}, which Warren's API never does; check --url"
+                "{address} returned {status}, which Warren's API does not use; check --url"
             )),
         }
     }
 
-    /// `answer`: how long it had for its answer.
+    /// Converts a transport error to a `Failure`. `timeout` is the response timeout that applied.
     fn transport_failure(&self, error: &ureq::Error, timeout: Duration) -> Failure {
         use ureq::Error::{BadUri, Http, Protocol, Timeout};
         let node = &self.url;
@@ -407,28 +420,30 @@ impl Client {
             ));
         }
         if matches!(error, BadUri(_) | Http(_)) {
-            return Failure::Config(format!("{node} is no usable address: {error}; check --url"));
+            return Failure::Config(format!("invalid address {node}: {error}; check --url"));
         }
         if let Timeout(phase) = error {
             use ureq::Timeout::{Connect, Resolve};
             let (action, limit) = if matches!(phase, Resolve | Connect) {
-                ("take the connection", self.timeouts.connect())
+                ("accept the connection", self.timeouts.connect())
             } else {
-                ("answer", timeout)
+                ("respond", timeout)
             };
             return Failure::Unavailable(format!(
-                "{node} did not {action} within {} s; the node may be overloaded, stopped or cut off: ask another one with --url or WARREN_URL, or let it take longer with --deadline SECONDS",
+                "{node} did not {action} within {} s; the node may be overloaded, stopped or partitioned; select another node with --url or WARREN_URL, or raise the timeout with --deadline SECONDS",
                 limit.as_secs_f64()
             ));
         }
         Failure::Unavailable(format!(
-            "cannot reach {node}: {error}; is the node running? Another one can be asked with --url or WARREN_URL"
+            "failed to reach {node}: {error}; is the node running? Select another node with --url or WARREN_URL"
         ))
     }
 }
 
-/// A member's HTTP address and the host of its link. An older release tells the address that is
-/// listened at, and dialling 0.0.0.0 leads to this machine.
+/// Returns a member's HTTP address and the host of its peer link.
+///
+/// Older releases report the listen address. A wildcard such as 0.0.0.0 would connect to the local
+/// machine, so it is replaced by the peer link's host.
 fn http_and_host(member: &Value) -> Option<(String, &str)> {
     let (host, _) = member["address"].as_str()?.rsplit_once(':')?;
     let http = member["http"].as_str()?;

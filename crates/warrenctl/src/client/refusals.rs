@@ -1,13 +1,13 @@
-//! A node's reason for a refusal, and the command that would lift it.
+//! Parses the API's error reasons and builds the commands that the client suggests as remedies.
 
 use serde_json::Value;
 
-/// The virtual host that a refusal says is not there.
+/// Extracts the vhost name from a "vhost not found" reason.
 pub(super) fn missing_vhost(reason: &str) -> Option<&str> {
     reason.strip_prefix("vhost '")?.strip_suffix("' not found")
 }
 
-/// The node's own words for a refusal.
+/// Joins the `error` and `reason` fields of an error response.
 pub(super) fn error_reason(body: &Value) -> Option<String> {
     let parts: Vec<&str> = ["error", "reason"]
         .iter()
@@ -16,13 +16,15 @@ pub(super) fn error_reason(body: &Value) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join(": "))
 }
 
-/// The command that permits what a node has refused for want of a permission: access to a virtual host, or to something in it.
+/// Returns the command that grants the missing permission, if `reason` denies access to a virtual
+/// host or to a resource in it.
 pub(super) fn grant_command(reason: &str, user: &str) -> Option<String> {
     let quoted = |after: &str| {
         let (_, rest) = reason.rsplit_once(after)?;
         Some(rest.split_once('\'')?.0.to_owned())
     };
-    // A limit that is reached is told with the same words, and goes on.
+    // An exceeded limit uses the same wording followed by more text, so match the end of the
+    // reason.
     let is_access =
         reason.contains("access to ") && reason.ends_with(&format!(" refused for user '{user}'"));
     let vhost = if is_access {
@@ -40,13 +42,13 @@ pub(super) fn grant_command(reason: &str, user: &str) -> Option<String> {
     Some(permission_set_command(user, &vhost))
 }
 
-/// The command that gives a user permissions in a virtual host.
+/// Returns the command that gives a user permissions in a virtual host.
 pub(super) fn permission_set_command(user: &str, vhost: &str) -> String {
     let (user, vhost) = (shell_quote(user), shell_quote(vhost));
     format!("warrenctl permission set {user} --vhost {vhost} --configure … --write … --read …")
 }
 
-/// A name as one word of a shell's command line.
+/// Quotes `name` for a POSIX shell if necessary.
 pub fn shell_quote(name: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-._/:@%+,".contains(c);
     if !name.is_empty() && name.chars().all(plain) {

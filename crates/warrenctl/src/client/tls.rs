@@ -1,4 +1,4 @@
-//! Trust over HTTPS, and the hint for an address with the wrong scheme.
+//! TLS configuration of the HTTP client, and detection of a URL with the wrong scheme.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -10,24 +10,24 @@ use ureq::tls::{PemItem, RootCerts, TlsConfig};
 use super::MIN_TIMEOUT;
 use crate::failure::Failure;
 
-/// The first byte of an alert, which is what TLS answers to anything else.
+/// Record type of a TLS alert, which a TLS server sends in response to plain text.
 const TLS_ALERT: u8 = 21;
 
-/// Trust over HTTPS: the CA that the command line names, and nobody else.
+/// Builds a TLS configuration that trusts only the CA in `ca`. An `https` URL requires one.
 pub(super) fn tls_config(url: &str, ca: Option<&Path>) -> Result<TlsConfig, Failure> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
     let Some(path) = ca else {
         if url.starts_with("https:") {
             return Err(Failure::Config(format!(
-                "{url}: name the file with the CA of the nodes' certificates in --ca or WARREN_CA"
+                "{url} requires a CA; set --ca or WARREN_CA to the file with the CA that signed the nodes' certificates"
             )));
         }
         return Ok(builder.build());
     };
     let unusable = |problem: String| {
         Failure::Config(format!(
-            "the CA in {} cannot be used: {problem}",
+            "failed to load the CA from {}: {problem}",
             path.display()
         ))
     };
@@ -37,34 +37,38 @@ pub(super) fn tls_config(url: &str, ca: Option<&Path>) -> Result<TlsConfig, Fail
         let item = item.map_err(|error| unusable(error.to_string()))?;
         let PemItem::Certificate(certificate) = item else {
             return Err(unusable(
-                "there is something beside certificates in it".into(),
+                "the file contains PEM items other than certificates".into(),
             ));
         };
         roots.push(certificate);
     }
     if roots.is_empty() {
-        return Err(unusable("there is no certificate in PEM form in it".into()));
+        return Err(unusable("the file contains no PEM certificate".into()));
     }
     Ok(builder
         .root_certs(RootCerts::Specific(Arc::new(roots)))
         .build())
 }
 
-/// The message for when the node speaks TLS and the address does not, or the other way round.
+/// Returns an error message if `error` shows that the URL uses `http` for a TLS port, or `https`
+/// for a plain one.
 pub(super) fn scheme_mismatch(url: &str, error: &ureq::Error) -> Option<String> {
     use ureq::Error::{Io, Protocol};
     if let (Io(error), Some(rest)) = (error, url.strip_prefix("https://")) {
         let inner = error.get_ref()?.downcast_ref::<rustls::Error>()?;
         return matches!(inner, rustls::Error::InvalidMessage(_)).then(|| {
-            format!("{url} cannot be asked: it speaks HTTP without TLS: try http://{rest}")
+            format!(
+                "failed to connect to {url}: the port speaks HTTP without TLS; try http://{rest}"
+            )
         });
     }
     let rest = url.strip_prefix("http://")?;
-    (matches!(error, Protocol(_)) && responds_with_tls_alert(rest))
-        .then(|| format!("{url} cannot be asked: it speaks TLS: try https://{rest}, with --ca"))
+    (matches!(error, Protocol(_)) && responds_with_tls_alert(rest)).then(|| {
+        format!("failed to connect to {url}: the port speaks TLS; try https://{rest}, with --ca")
+    })
 }
 
-/// Whether plain HTTP is answered with an alert of TLS there.
+/// Returns whether `address` responds to a plain HTTP request with a TLS alert.
 fn responds_with_tls_alert(address: &str) -> bool {
     let mut first = [0];
     let probe = TcpStream::connect(address).and_then(|mut stream| {

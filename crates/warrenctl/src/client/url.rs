@@ -1,20 +1,20 @@
-//! Addresses, paths and queries of requests.
+//! Builds the base URL, path segments and query string of API requests.
 
 use crate::failure::Failure;
 
-/// `address` as scheme, host and port: a bare `host:port` is taken for HTTP.
+/// Normalizes `address` to scheme, host and port. A bare `host:port` means HTTP.
 pub(super) fn base_url(address: &str) -> Result<String, Failure> {
     let trimmed = || address.trim_end_matches('/').to_owned();
     match address.split_once("://") {
         None if !address.is_empty() => Ok(format!("http://{}", trimmed())),
         Some(("http" | "https", rest)) if !rest.is_empty() => Ok(trimmed()),
         Some(_) | None => Err(Failure::Config(format!(
-            "'{address}' is no HTTP address; use http://HOST:PORT or https://HOST:PORT in --url or WARREN_URL"
+            "'{address}' is not an HTTP address; use http://HOST:PORT or https://HOST:PORT in --url or WARREN_URL"
         ))),
     }
 }
 
-/// An address with its query.
+/// Appends the percent-encoded `query` to `address`.
 pub(super) fn with_query(address: &str, query: &[(&str, &str)]) -> String {
     let pairs = query
         .iter()
@@ -27,12 +27,14 @@ pub(super) fn with_query(address: &str, query: &[(&str, &str)]) -> String {
     }
 }
 
-/// An exchange's name as one segment of a path, where the default exchange, which has none, is called as RabbitMQ's API calls it.
+/// Encodes an exchange name as a path segment. The default exchange becomes `amq.default`, as in
+/// RabbitMQ's API.
 pub fn exchange_segment(name: &str) -> String {
     segment(if name.is_empty() { "amq.default" } else { name })
 }
 
-/// `name` as one segment of a path: everything but unreserved characters is percent-encoded, so `/` is `%2F`.
+/// Encodes `name` as one path segment. Everything except unreserved characters is percent-encoded,
+/// so `/` becomes `%2F`.
 pub fn segment(name: &str) -> String {
     use std::fmt::Write as _;
     let mut encoded = String::with_capacity(name.len());

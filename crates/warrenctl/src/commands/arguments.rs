@@ -1,8 +1,9 @@
-//! `--argument NAME=VALUE`: the optional arguments of declarations, and other pairs of that form.
+//! Parses `NAME=VALUE` options such as `--argument`, `--property` and `--set`.
 
 use serde_json::{Map, Value};
 
-/// One pair. A value that is JSON is taken for that: `5`, `true`, `{"a": 1}`; all else, and what is quoted, for text.
+/// Parses one pair. A value that is valid JSON (`5`, `true`, `{"a": 1}`) is used as JSON, and
+/// anything else as a string. Quote a value to force a string.
 pub fn pair(text: &str) -> Result<(String, Value), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => {
@@ -13,7 +14,7 @@ pub fn pair(text: &str) -> Result<(String, Value), String> {
     }
 }
 
-/// Pairs as an object.
+/// Collects pairs into a JSON object.
 pub fn object(pairs: &[(String, Value)]) -> Value {
     Value::Object(pairs.iter().cloned().collect::<Map<_, _>>())
 }

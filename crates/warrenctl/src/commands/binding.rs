@@ -1,4 +1,4 @@
-//! `warrenctl binding`: bindings from exchanges to queues and exchanges.
+//! `warrenctl binding`: lists, declares and deletes bindings.
 
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ const COLUMNS: [&str; 6] = [
     "arguments",
 ];
 
-/// The verbs for bindings.
+/// Subcommands of `warrenctl binding`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List bindings.
@@ -26,7 +26,7 @@ pub enum Verb {
     /// Bind a queue or an exchange to an exchange.
     #[command(after_help = "Example: warrenctl binding declare events orders --key orders.#")]
     Declare(BindingArgs),
-    /// Take a binding away.
+    /// Delete a binding.
     #[command(after_help = "Example: warrenctl binding delete events orders --key orders.# --yes")]
     Delete(BindingArgs),
 }
@@ -40,23 +40,23 @@ pub enum To {
     Exchange,
 }
 
-/// A binding, by all that identifies it.
+/// Arguments that identify a binding.
 #[derive(Debug, clap::Args)]
 pub struct BindingArgs {
-    /// The exchange that messages come from.
+    /// Source exchange.
     source: String,
-    /// The queue or exchange that they go to.
+    /// Destination queue or exchange.
     destination: String,
-    /// The kind of destination.
+    /// Destination type.
     #[arg(long, value_enum, default_value_t = To::Queue)]
     to: To,
-    /// The binding key.
+    /// Binding key.
     #[arg(long, default_value = "")]
     key: String,
-    /// The virtual host.
+    /// Virtual host.
     #[arg(long, default_value = "/")]
     vhost: String,
-    /// An argument; may be repeated.
+    /// Binding argument; may be repeated.
     #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = arguments::pair)]
     arguments: Vec<(String, Value)>,
 }
@@ -75,7 +75,7 @@ impl BindingArgs {
     }
 }
 
-/// Runs one verb.
+/// Runs a `binding` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => listing::list(context, "bindings", options, &COLUMNS),
@@ -84,14 +84,15 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
                 "routing_key": binding.key,
                 "arguments": arguments::object(&binding.arguments),
             });
-            let done = format!("'{}' is bound to '{}'", binding.destination, binding.source);
+            let done = format!("bound '{}' to '{}'", binding.destination, binding.source);
             context.send_change(Method::Post, &binding.path(), Some(&body), &done)
         }
         Verb::Delete(binding) => delete(context, binding),
     }
 }
 
-/// Finds the binding's own name among those between the two ends, and deletes it.
+/// Deletes a binding. The API addresses it by its `properties_key`, so this first looks the key up
+/// among the bindings between source and destination.
 fn delete(context: &Context, binding: &BindingArgs) -> Result<(), Failure> {
     let path = binding.path();
     let response = context.client.get(&path, &[])?;
@@ -101,17 +102,17 @@ fn delete(context: &Context, binding: &BindingArgs) -> Result<(), Failure> {
         .find(|row| row["routing_key"] == binding.key.as_str() && row["arguments"] == wanted);
     let Some(name) = found.and_then(|row| row["properties_key"].as_str()) else {
         return Err(Failure::Data(format!(
-            "there is no binding from '{}' to '{}' in vhost '{}' with key '{}' and arguments {wanted}; `warrenctl binding list` shows those that there are",
+            "no binding from '{}' to '{}' in vhost '{}' with key '{}' and arguments {wanted}; see `warrenctl binding list`",
             binding.source, binding.destination, binding.vhost, binding.key
         )));
     };
     context.confirm(&format!(
-        "Take the binding of '{}' to '{}' with key '{}' away",
+        "Delete the binding of '{}' to '{}' with key '{}'",
         binding.destination, binding.source, binding.key
     ))?;
     let path = format!("{path}/{}", segment(name));
     let done = format!(
-        "'{}' is unbound from '{}'",
+        "unbound '{}' from '{}'",
         binding.destination, binding.source
     );
     context.send_change(Method::Delete, &path, None, &done)

@@ -1,4 +1,5 @@
-//! `warrenctl cert`: certificates of a CA of one's own, for the links between nodes and for clients.
+//! `warrenctl cert`: generates node and client certificates signed by a private CA. Runs locally
+//! and contacts no node.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -9,55 +10,55 @@ use warren_certificates::{Error, NewCa};
 use crate::failure::Failure;
 use crate::output;
 
-/// The verbs for certificates.
+/// Subcommands of `warrenctl cert`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Make the certificates of nodes or clients in a folder, and the CA that signs them unless it
-    /// is there already.
+    /// Generate node or client certificates in a directory, and a CA to sign them if it has none.
     ///
-    /// An existing certificate is kept while it has more than 30 days left, the names that are
-    /// asked for, and its CA. A node needs ca.pem and its own NAME.pem and NAME.key; ca.key stays
-    /// where certificates are made. With --host a node's certificate serves AMQPS and HTTPS under
-    /// these names, too.
+    /// An existing certificate is kept if it is valid for more than 30 days, covers the requested
+    /// names and was signed by the current CA. Each node needs ca.pem and its own NAME.pem and
+    /// NAME.key; do not copy ca.key to the nodes. With --host, a node's certificate is also valid
+    /// for AMQPS and HTTPS under those names.
     ///
-    /// With --client they are of users who log in with them (SASL EXTERNAL) where client_tls.ca
-    /// names this CA: alice's certificate is that of user 'CN=alice', or 'alice' if
-    /// client_tls.login_from is "common_name". They open no links between nodes.
+    /// With --client, the certificates let users log in with SASL EXTERNAL on nodes whose
+    /// client_tls.ca is this CA. The certificate for alice logs in as user 'CN=alice', or as
+    /// 'alice' if client_tls.login_from is "common_name". Client certificates cannot open peer
+    /// links.
     #[command(
         after_help = "Example: warrenctl cert generate node1 node2 node3 --folder certificates --host broker.example.com\nExample: warrenctl cert generate --client alice --folder certificates"
     )]
     Generate(Generate),
 }
 
-/// Which certificates.
+/// Arguments of `cert generate`.
 #[derive(Debug, clap::Args)]
 pub struct Generate {
-    /// The nodes' names; with --client, the users'.
+    /// Node names, or user names with --client.
     #[arg(required = true)]
     names: Vec<String>,
-    /// Make certificates of clients, not of nodes.
+    /// Generate client certificates instead of node certificates.
     #[arg(long)]
     client: bool,
-    /// Where they go.
+    /// Output directory.
     #[arg(long, default_value = "certificates")]
     folder: PathBuf,
-    /// A name or address under which clients reach the nodes; may be repeated.
+    /// Host name or address that clients use to reach the nodes; may be repeated.
     #[arg(long = "host", value_name = "NAME", conflicts_with = "client")]
     hosts: Vec<String>,
 }
 
-/// The notice about a new CA.
-const NEW_CA_WARNING: &str = "what it signs is trusted only where this CA is: for a cluster that is there already, name the folder with its ca.key in --folder";
+/// Warning printed when a CA is created in a directory that had none.
+const NEW_CA_WARNING: &str = "certificates signed by this CA are trusted only where it is installed; for an existing cluster, set --folder to the directory with that cluster's ca.key";
 
-/// The notice about a CA that is new since the one before has ended.
+/// Returns the warning printed when an expired CA is replaced.
 fn expired_ca_warning(expired_on: &str) -> String {
     format!(
-        "the one before ended on {expired_on}, and what it has signed is of no use any more: make the certificates of all nodes and clients anew, and put the new ca.pem where the old one is"
+        "the previous CA expired on {expired_on}, so its certificates are no longer valid; regenerate the certificates of all nodes and clients, and replace the old ca.pem everywhere"
     )
 }
 
-/// Refuses a folder with half of a CA. One without its key is a copy, as nodes have it: a new one
-/// in its place would cut them off from the others.
+/// Rejects a directory that has only one of `ca.pem` and `ca.key`. A certificate without its key is
+/// usually a node's copy, and replacing it with a new CA would disconnect that node from its peers.
 fn check_ca(dir: &Path) -> Result<(), Failure> {
     let exists = |name: &str| dir.join(name).exists();
     match (exists("ca.pem"), exists("ca.key")) {
@@ -69,23 +70,23 @@ fn check_ca(dir: &Path) -> Result<(), Failure> {
                 ("ca.key", "ca.pem")
             };
             Err(Failure::Data(format!(
-                "{} is there without {missing}, and both are needed to sign: name the folder where ca.key is in --folder, or another one for a new CA",
+                "{} exists without {missing}, and signing needs both; set --folder to the directory that contains ca.key, or to another directory to create a new CA",
                 dir.join(present).display()
             )))
         }
     }
 }
 
-/// Runs one verb.
+/// Runs a `cert` subcommand.
 pub fn run(verb: &Verb, quiet: bool) -> Result<(), Failure> {
     let Verb::Generate(options) = verb;
-    // Names become names of files.
+    // The names are used as file names.
     if let Some(name) = options.names.iter().find(|name| {
         name.is_empty() || name.starts_with('.') || name.contains('/') || *name == "ca"
     }) {
         let kind = if options.client { "user" } else { "node" };
         return Err(Failure::Usage(format!(
-            "'{name}' cannot be the name of a {kind} here: it becomes that of a file"
+            "invalid {kind} name '{name}': it is used as a file name, so it must not be empty or 'ca', start with '.' or contain '/'"
         )));
     }
     check_ca(&options.folder)?;
@@ -105,18 +106,18 @@ pub fn run(verb: &Verb, quiet: bool) -> Result<(), Failure> {
     }
     if let Some(new) = generated.ca {
         let ca = options.folder.join("ca.pem");
-        output::write(&format!("made a NEW CA, {}\n", ca.display()))?;
+        output::write(&format!("created a NEW CA, {}\n", ca.display()))?;
         let warning = match new {
             NewCa::First => NEW_CA_WARNING.to_owned(),
             NewCa::Renewed { expired_on: ended } => expired_ca_warning(&ended),
         };
-        // Nobody may be reading any more, which is no reason to fail.
+        // A closed standard error must not fail the command.
         let _ = writeln!(std::io::stderr().lock(), "{warning}");
     }
     for name in &options.names {
         let file = options.folder.join(format!("{name}.pem"));
         let action = if generated.names.contains(name) {
-            "made"
+            "created"
         } else {
             "kept"
         };

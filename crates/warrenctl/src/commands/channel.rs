@@ -1,4 +1,4 @@
-//! `warrenctl channel`: channels of the whole cluster.
+//! `warrenctl channel`: lists and shows channels across the cluster.
 
 use clap::Subcommand;
 
@@ -7,7 +7,7 @@ use super::listing::ListOptions;
 use crate::client::segment;
 use crate::failure::Failure;
 
-/// The columns of a list.
+/// Default columns of `channel list`.
 pub const COLUMNS: [&str; 9] = [
     "name",
     "node",
@@ -20,7 +20,7 @@ pub const COLUMNS: [&str; 9] = [
     "prefetch_count",
 ];
 
-/// The verbs for channels.
+/// Subcommands of `warrenctl channel`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List channels.
@@ -31,14 +31,14 @@ pub enum Verb {
     Show(ChannelArg),
 }
 
-/// A channel.
+/// Argument that names a channel.
 #[derive(Debug, clap::Args)]
 pub struct ChannelArg {
-    /// Its name, as the list has it.
+    /// Channel name, as shown by `channel list`.
     name: String,
 }
 
-/// Runs one verb.
+/// Runs a `channel` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(ListOptions { vhost }) => list(context, vhost.as_deref(), &COLUMNS),
@@ -49,7 +49,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     }
 }
 
-/// Lists channels with these columns.
+/// Lists channels with the given columns.
 pub fn list(context: &Context, vhost: Option<&str>, columns: &[&str]) -> Result<(), Failure> {
     let path = match vhost {
         Some(vhost) => format!("/api/vhosts/{}/channels", segment(vhost)),

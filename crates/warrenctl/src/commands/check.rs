@@ -1,4 +1,4 @@
-//! `warrenctl check`: the node's health checks. Exit code 69 if one fails.
+//! `warrenctl check`: runs one of the node's health checks. A failed check exits with code 69.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use super::Context;
 use crate::client::{Method, Request, segment};
 use crate::failure::Failure;
 
-/// Which check.
+/// Arguments of `warrenctl check`.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Checks: alarms, local-alarms, certificate-expiration N days|weeks|months|years, port-listener PORT, protocol-listener NAME, virtual-hosts, \
@@ -16,13 +16,13 @@ quorum-queues-without-elected-leaders all-vhosts|vhost NAME.
 Example: warrenctl check certificate-expiration 4 weeks"
 )]
 pub struct Options {
-    /// The check, and what it needs to know.
+    /// Name of the check, followed by its arguments.
     #[arg(required = true)]
     check: Vec<String>,
 }
 
 impl Options {
-    /// A check that needs to know nothing.
+    /// Creates the options for a check that takes no arguments.
     pub fn named(check: &str) -> Self {
         Self {
             check: vec![check.to_owned()],
@@ -41,16 +41,14 @@ pub fn run(context: &Context, Options { check }: &Options) -> Result<(), Failure
     if response.status == 503 && status.and_then(Value::as_str) == Some("failed") {
         let body = body.unwrap_or_default();
         context.print_object(&body)?;
-        let reason = body["reason"].as_str().unwrap_or("it gives no reason");
-        return Err(Failure::Unhealthy(format!(
-            "the check has failed: {reason}"
-        )));
+        let reason = body["reason"].as_str().unwrap_or("no reason given");
+        return Err(Failure::Unhealthy(format!("health check failed: {reason}")));
     }
     let body = context.client.parse_response(response)?;
     context.print_object(&body)
 }
 
-/// All checks, and how many words each takes besides: at least, at most, and which.
+/// All checks, as (name, minimum argument count, maximum argument count, argument usage).
 const CHECKS: [(&str, usize, usize, &str); 14] = [
     ("alarms", 0, 0, ""),
     ("local-alarms", 0, 0, ""),
@@ -73,7 +71,7 @@ const CHECKS: [(&str, usize, usize, &str); 14] = [
     ),
 ];
 
-/// Refuses a check that there is not, or that lacks what it needs to know.
+/// Rejects an unknown check or a wrong number of arguments, before any request is sent.
 fn validate_check(check: &[String]) -> Result<(), Failure> {
     let name = check.first().map(String::as_str).unwrap_or_default();
     let Some((_, min_args, max_args, usage)) =
@@ -84,14 +82,14 @@ fn validate_check(check: &[String]) -> Result<(), Failure> {
         let tip = near.filter(|near| strsim::jaro(near, name) > 0.7);
         let tip = tip.map_or_else(String::new, |near| format!("; did you mean '{near}'?"));
         return Err(Failure::Usage(format!(
-            "there is no check '{name}'{tip}; `warrenctl check --help` names all"
+            "unknown check '{name}'{tip}; see `warrenctl check --help`"
         )));
     };
     if (*min_args..=*max_args).contains(&(check.len() - 1)) {
         return Ok(());
     }
     Err(Failure::Usage(format!(
-        "use: warrenctl check {}",
+        "usage: warrenctl check {}",
         format!("{name} {usage}").trim_end()
     )))
 }

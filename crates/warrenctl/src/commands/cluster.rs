@@ -1,4 +1,8 @@
-//! `warrenctl cluster`: the nodes, who leads the metadata group, and nodes that leave for a while or for good.
+//! `warrenctl cluster`: shows the cluster's status and changes its membership.
+//!
+//! Draining moves a node's shard replicas and leaderships to other nodes. Unlike RabbitMQ's drain,
+//! it keeps client connections open. Reviving undoes it. Both run asynchronously in the cluster;
+//! `--wait` polls for completion with `poll_until`, which other commands also use.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +16,7 @@ use crate::client::{Client, Method, Request, segment};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
-/// The columns of the table of nodes.
+/// Columns of the member table in `cluster status`.
 const MEMBER_COLUMNS: [&str; 13] = [
     "name",
     "node",
@@ -29,91 +33,96 @@ const MEMBER_COLUMNS: [&str; 13] = [
     "http",
 ];
 
-/// The verbs for the cluster.
+/// Subcommands of `warrenctl cluster`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Show the nodes, the metadata leader and how far this node has applied the log.
+    /// Show the members, the metadata leader and this node's applied index.
     #[command(after_help = "Example: warrenctl cluster status --output json")]
     Status,
-    /// Say whether the cluster is well: every node's state, alarms and links, and what is wrong.
-    #[command(after_help = "Exits with 69 when anything is wrong.
+    /// Check the cluster's health: each node's state, alarms and peer links, and any problems.
+    #[command(after_help = "Exits with 69 if the cluster is unhealthy.
 
 Example: warrenctl cluster health --output json")]
     Health,
-    /// Write configurations and certificates for the machines of a new cluster. No node is asked.
+    /// Generate configuration files and certificates for a new cluster, without contacting a node.
     #[command(
         after_help = "Example: warrenctl cluster new --nodes a=10.0.0.1,b=10.0.0.2,c=10.0.0.3"
     )]
     New(new_cluster::Options),
-    /// Check that a new node can join, or take the place of one that is lost, and write its configuration. It joins when it starts.
+    /// Check that a node can join, or replace a lost one, and write its configuration. The node
+    /// joins when it starts.
     #[command(
         after_help = "Example: warrenctl cluster join node4 --address 10.0.0.4:7671 --amqp 10.0.0.4:5672 --http 10.0.0.4:15672 --out node4.toml"
     )]
     Join(Join),
-    /// Empty a node of replicas and leaderships, so that it can be stopped without anybody noticing. It stays up and serves its connections.
+    /// Move all replicas and leaderships off a node so that it can be stopped safely. The node
+    /// keeps running and serving its connections.
     ///
-    /// Durable queues move to the other nodes. Non-durable and exclusive queues live in the node's memory and go when it stops; the answer counts them.
+    /// Durable queues move to the other nodes. Non-durable and exclusive queues are kept in the
+    /// node's memory and are lost when it stops; the output shows how many there are.
     #[command(after_help = "Example: warrenctl cluster drain node2 --wait --timeout 300 --yes")]
     Drain(Drain),
-    /// Give a drained node its share of replicas and leaderships again.
+    /// Move a drained node's share of replicas and leaderships back to it.
     #[command(after_help = "Example: warrenctl cluster revive node2 --wait")]
     Revive(NodeMoveArgs),
-    /// Take a node that is down out of the cluster for good. A node that is up is drained and stopped first.
+    /// Permanently remove a node that is down from the cluster. Drain and stop a running node
+    /// first.
     #[command(after_help = "Example: warrenctl cluster forget node2 --yes")]
     Forget(Forget),
-    /// Wait until the node that is asked serves, all known nodes are up, and every shard has its leader and all its replicas: then the next node may be stopped.
+    /// Wait until this node is serving, all members are up, and every shard has a leader and all
+    /// its replicas. It is then safe to stop the next node.
     #[command(after_help = "Example: warrenctl cluster await-ready --nodes 3 --timeout 120")]
     AwaitReady(AwaitReady),
 }
 
-/// Which node, and whether to wait for it.
+/// Arguments shared by the commands that drain or revive a node.
 #[derive(Debug, clap::Args)]
 pub struct NodeMoveArgs {
-    /// The node's name.
+    /// Node name.
     node: String,
-    /// Wait until all has moved, and show how far it is.
+    /// Wait until all replicas and leaderships have moved, showing progress.
     #[arg(long)]
     wait: bool,
-    /// Wait at most so many seconds.
+    /// Maximum time to wait.
     #[arg(long, default_value_t = 600, value_name = "SECONDS")]
     timeout: u64,
 }
 
-/// Which node is emptied.
+/// Arguments of `cluster drain`.
 #[derive(Debug, clap::Args)]
 pub struct Drain {
     #[command(flatten)]
     leaving: NodeMoveArgs,
-    /// Even if durable queues have one copy left then, as when one of two nodes is to leave the cluster.
+    /// Drain even if durable queues are left with one replica, as when removing one of two nodes.
     #[arg(long)]
     force: bool,
 }
 
-/// Which node goes for good.
+/// Arguments of `cluster forget`.
 #[derive(Debug, clap::Args)]
 pub struct Forget {
-    /// The node's name.
+    /// Node name.
     node: String,
-    /// Even if shards have no majority without it: what is in them is lost.
+    /// Remove the node even if some shards lose their quorum; their messages are lost.
     #[arg(long)]
     force: bool,
 }
 
-/// The condition to wait for.
+/// Arguments of `cluster await-ready`.
 #[derive(Debug, clap::Args)]
 pub struct AwaitReady {
-    /// So many nodes at least are up.
+    /// Minimum number of running nodes.
     #[arg(long, default_value_t = 1)]
     nodes: usize,
-    /// Wait at most so many seconds.
+    /// Maximum time to wait.
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     timeout: u64,
 }
 
-/// How often progress is looked at.
+/// Interval between progress checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Runs one verb.
+/// Runs a `cluster` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::Status => status(context),
@@ -123,21 +132,23 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Drain(Drain { leaving, force }) => drain_node(context, leaving, *force),
         Verb::Revive(options) => revive(context, options),
         Verb::Forget(Forget { node, force }) => {
-            context.confirm(&format!("Take node '{node}' out of the cluster for good"))?;
+            context.confirm(&format!(
+                "Permanently remove node '{node}' from the cluster"
+            ))?;
             forget(context, node, *force)
         }
         Verb::AwaitReady(options) => await_ready(context, options),
     }
 }
 
-/// Empties a node, if durable queues keep two copies.
+/// Drains a node without `--force`, so durable queues must keep at least two replicas.
 pub fn drain(context: &Context, options: &NodeMoveArgs) -> Result<(), Failure> {
     drain_node(context, options, false)
 }
 
 fn drain_node(context: &Context, options: &NodeMoveArgs, force: bool) -> Result<(), Failure> {
     context.confirm(&format!(
-        "Move all replicas and leaderships away from node '{}'",
+        "Move all replicas and leaderships off node '{}'",
         options.node
     ))?;
     let response = post_membership_change(context, "drain", &options.node, force)?;
@@ -151,7 +162,8 @@ fn drain_node(context: &Context, options: &NodeMoveArgs, force: bool) -> Result<
     let timeout = Duration::from_secs(options.timeout);
     poll_until(context, timeout, &goal, || {
         let entry = fetch_member(context, &options.node)?;
-        // One that is down does not say what it still has on its disk: that is removed when it is back, and nobody counts on it.
+        // A node that is down cannot report the replicas left on its disk. No shard relies on them,
+        // and the node deletes them when it returns.
         let is_down = entry.get("up") == Some(&Value::Bool(false));
         let is_zero = |name: &str| entry.get(name).and_then(Value::as_u64) == Some(0);
         let is_down_and_unused = is_down && is_zero("shards_placed") && is_zero("shards_led");
@@ -161,13 +173,13 @@ fn drain_node(context: &Context, options: &NodeMoveArgs, force: bool) -> Result<
         }
         if !is_draining {
             return Err(Failure::Data(format!(
-                "node '{}' is not drained any more: somebody has revived it",
+                "node '{}' is no longer draining: it was revived in the meantime",
                 options.node
             )));
         }
         let count = |name: &str| output::cell(entry.get(name).unwrap_or(&Value::Null));
         Ok(Some(format!(
-            "draining '{}': it still holds {} shards and leads {}",
+            "draining '{}': the node still holds {} shards and leads {}",
             options.node,
             count("shards_held"),
             count("shards_led")
@@ -176,20 +188,20 @@ fn drain_node(context: &Context, options: &NodeMoveArgs, force: bool) -> Result<
     print_refreshed_result(context, response, &options.node)
 }
 
-/// Gives a drained node its share again.
+/// Revives a drained node, so that it receives its share of replicas and leaderships again.
 pub fn revive(context: &Context, options: &NodeMoveArgs) -> Result<(), Failure> {
     let response = post_membership_change(context, "revive", &options.node, false)?;
     if !options.wait {
         return print_result(context, &response);
     }
-    let goal = format!("node '{}' has its share again", options.node);
+    let goal = format!("node '{}' is revived", options.node);
     let timeout = Duration::from_secs(options.timeout);
     poll_until(context, timeout, &goal, || {
         let entry = fetch_member(context, &options.node)?;
         if entry.get("up") != Some(&Value::Bool(true)) {
             let node = &options.node;
             return Ok(Some(format!(
-                "node '{node}' is down: it takes its share once it is started"
+                "node '{node}' is down; replicas will move to it once it is started"
             )));
         }
         let placed = entry.get("shards_placed").and_then(Value::as_u64);
@@ -197,7 +209,7 @@ pub fn revive(context: &Context, options: &NodeMoveArgs) -> Result<(), Failure> 
         Ok(match (placed, moves) {
             (Some(1..), 0) => None,
             (placed, moves) => Some(format!(
-                "reviving '{}': {} shards are placed on it, {moves} replicas and leaderships still move",
+                "reviving '{}': {} shards are placed on the node, {moves} replicas and leaderships are still moving",
                 options.node,
                 placed.unwrap_or(0)
             )),
@@ -206,25 +218,25 @@ pub fn revive(context: &Context, options: &NodeMoveArgs) -> Result<(), Failure> 
     print_refreshed_result(context, response, &options.node)
 }
 
-/// Takes a node out of the cluster without asking.
+/// Removes a node from the cluster without prompting.
 pub fn forget(context: &Context, node: &str, force: bool) -> Result<(), Failure> {
     let response = post_membership_change(context, "forget", node, force)?;
     context.print_object(&response)
 }
 
-/// Gives the cluster another name.
+/// Renames the cluster.
 pub fn rename(context: &Context, name: &str) -> Result<(), Failure> {
-    let done = format!("the cluster is called '{name}'");
+    let done = format!("cluster renamed to '{name}'");
     let body = json!({"name": name});
     context.send_change(Method::Put, "/api/cluster-name", Some(&body), &done)
 }
 
-/// How long a node may take to start.
+/// Default time to wait for a node to start.
 pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Waits until the node that is asked serves.
+/// Waits until the selected node passes its health check.
 pub fn await_node(context: &Context, timeout: Duration) -> Result<(), Failure> {
-    poll_until(context, timeout, "the node serves", || {
+    poll_until(context, timeout, "the node is ready", || {
         match context.client.get("/api/health", &[]) {
             Ok(_) => Ok(None),
             Err(Failure::Unavailable(reason)) => Ok(Some(reason)),
@@ -233,7 +245,7 @@ pub fn await_node(context: &Context, timeout: Duration) -> Result<(), Failure> {
     })
 }
 
-/// Waits until so many nodes are up, whatever the others do.
+/// Waits until at least `count` nodes are up, regardless of the remaining nodes.
 pub fn await_online(context: &Context, count: usize, timeout: Duration) -> Result<(), Failure> {
     poll_until(context, timeout, &format!("{count} nodes are up"), || {
         let response = match context.client.get("/api/cluster", &[]) {
@@ -251,7 +263,7 @@ pub fn await_online(context: &Context, count: usize, timeout: Duration) -> Resul
 fn await_ready(context: &Context, options: &AwaitReady) -> Result<(), Failure> {
     let timeout = Duration::from_secs(options.timeout);
     poll_until(context, timeout, "the cluster is ready", || {
-        // A node that does not answer yet is what is waited for.
+        // An unreachable node may still be starting, so keep waiting.
         match why_not_ready(context, options.nodes) {
             Err(Failure::Unavailable(reason)) => Ok(Some(reason)),
             other => other,
@@ -262,7 +274,9 @@ fn await_ready(context: &Context, options: &AwaitReady) -> Result<(), Failure> {
 fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Failure> {
     let response = context.client.get("/api/cluster", &[])?;
     if response.get("lease_held") != Some(&Value::Bool(true)) {
-        return Ok(Some("the node that is asked may not route yet".to_owned()));
+        return Ok(Some(
+            "this node cannot route yet: it holds no lease".to_owned(),
+        ));
     }
     let all = members(&response)?;
     let up = all
@@ -282,13 +296,13 @@ fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Fail
         let leaderless = leaders.iter().position(Value::is_null).unwrap_or_default();
         let all = leaders.len();
         return Ok(Some(format!(
-            "{led} of {all} shards have a leader, and shard {leaderless} has none"
+            "{led} of {all} shards have a leader; shard {leaderless} has none"
         )));
     }
     let moves = listing::rows(ring.get("moves").unwrap_or(&Value::Null), "/api/ring")?;
     let arrives = |row: &&Value| row["what"] == "replica" && !row["to"].is_null();
     let arriving = moves.iter().filter(arrives).count();
-    Ok((arriving > 0).then(|| format!("{arriving} replicas do not have everything yet")))
+    Ok((arriving > 0).then(|| format!("{arriving} replicas are still catching up")))
 }
 
 fn post_membership_change(
@@ -305,7 +319,7 @@ fn post_membership_change(
     })
 }
 
-/// Says what comes of a node's leaving: a word about what was done, unless a program has asked for it.
+/// Prints the result of a drain or revive. `--quiet` suppresses it in table format only.
 fn print_result(context: &Context, response: &Value) -> Result<(), Failure> {
     if context.quiet && context.format == Format::Table {
         return Ok(());
@@ -313,7 +327,7 @@ fn print_result(context: &Context, response: &Value) -> Result<(), Failure> {
     context.print_object(response)
 }
 
-/// The same after a wait, with the numbers that the node has by now.
+/// Like `print_result`, but first updates the node's counts, which changed during the wait.
 fn print_refreshed_result(
     context: &Context,
     mut response: Value,
@@ -328,13 +342,13 @@ fn print_refreshed_result(
     print_result(context, &response)
 }
 
-/// A notice for when durable queues have fewer copies than the cluster's nodes could hold.
+/// Returns a warning if durable queues now have fewer replicas than the cluster's size allows.
 fn reduced_replicas_warning(response: &Value) -> Option<String> {
     let count = |name: &str| response.get(name).and_then(Value::as_u64);
     let (replicas, max_replicas) = (count("copies")?, count("copies_at_most")?);
     (replicas < max_replicas).then(|| match replicas {
-        1 => "durable queues have 1 copy from now on".to_owned(),
-        remaining => format!("durable queues have {remaining} copies from now on"),
+        1 => "durable queues now have 1 replica".to_owned(),
+        remaining => format!("durable queues now have {remaining} replicas"),
     })
 }
 
@@ -345,7 +359,8 @@ fn fetch_member(context: &Context, node: &str) -> Result<Value, Failure> {
     found.ok_or_else(|| Failure::Data(format!("node '{node}' has left the cluster")))
 }
 
-/// A client of the node of that name. RabbitMQ's users have `rabbit@` before it.
+/// Returns a client for the named node. A `rabbit@` prefix is accepted for compatibility with
+/// rabbitmqctl.
 pub fn client_for_node(context: &Context, name: &str) -> Result<Client, Failure> {
     let response = context.client.get("/api/cluster", &[])?;
     let bare = name.strip_prefix("rabbit@").unwrap_or(name);
@@ -358,13 +373,13 @@ pub fn client_for_node(context: &Context, name: &str) -> Result<Client, Failure>
     match members.iter().find(has_name) {
         Some(member) => context.client.for_member(&response, member),
         None => Err(Failure::Data(format!(
-            "no node '{name}' in the cluster, which has {}",
+            "no node '{name}' in the cluster; its members are {}",
             names().collect::<Vec<_>>().join(", ")
         ))),
     }
 }
 
-/// The nodes' answers, in their order; all are asked at once.
+/// Calls `query` for all members in parallel and returns the results in member order.
 pub fn query_members<T: Send>(members: &[Value], query: impl Fn(&Value) -> T + Sync) -> Vec<T> {
     std::thread::scope(|scope| {
         let query = &query;
@@ -380,14 +395,15 @@ pub fn query_members<T: Send>(members: &[Value], query: impl Fn(&Value) -> T + S
     })
 }
 
-/// Replicas and leaderships that are not where they belong.
+/// Counts the replicas and leaderships that have not reached their target node yet.
 fn count_pending_moves(context: &Context) -> Result<usize, Failure> {
     let ring = context.client.get("/api/ring", &[])?;
     let moves = listing::rows(ring.get("moves").unwrap_or(&Value::Null), "/api/ring")?;
     Ok(moves.len())
 }
 
-/// Looks until there is nothing left to say, and says what has changed meanwhile.
+/// Calls `poll` until it returns `None`, then prints `goal`. Until then `poll` returns a progress
+/// message, which is printed whenever it changes. Fails after `timeout`.
 pub fn poll_until(
     context: &Context,
     timeout: Duration,
@@ -403,7 +419,7 @@ pub fn poll_until(
         };
         if Instant::now() >= deadline {
             return Err(Failure::Unavailable(format!(
-                "after {} s it is not so yet that {goal}: {progress}. It goes on: ask again with `warrenctl cluster status`",
+                "timed out after {} s waiting until {goal}: {progress}; the operation continues, check it with `warrenctl cluster status`",
                 timeout.as_secs_f64()
             )));
         }
@@ -436,7 +452,7 @@ fn status(context: &Context) -> Result<(), Failure> {
     })
 }
 
-/// The nodes in an answer of `/api/cluster`.
+/// Returns the members in a response from `/api/cluster`.
 pub fn members(response: &Value) -> Result<&[Value], Failure> {
     listing::rows(
         response.get("members").unwrap_or(&Value::Null),
@@ -444,7 +460,7 @@ pub fn members(response: &Value) -> Result<&[Value], Failure> {
     )
 }
 
-/// The leader by name where the answer has it by node id.
+/// Returns the leader's name, resolving a node id if the response has one instead.
 fn leader_name(response: &Value, members: &[Value]) -> String {
     let leader = response.get("leader").unwrap_or(&Value::Null);
     let named = members
@@ -469,8 +485,8 @@ mod tests {
             reduced_replicas_warning(&json!({"copies": replicas, "copies_at_most": max_replicas}))
         };
         assert_eq!(warning(3, 3), None);
-        assert!(warning(2, 3).is_some_and(|text| text.contains("have 2 copies")));
-        assert!(warning(1, 2).is_some_and(|text| text.contains("have 1 copy ")));
+        assert!(warning(2, 3).is_some_and(|text| text.contains("have 2 replicas")));
+        assert!(warning(1, 2).is_some_and(|text| text.contains("have 1 replica")));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `warrenctl completions`: completions for shells.
+//! `warrenctl completions`: prints a shell completion script.
 
 use clap_complete::Shell;
 
@@ -6,16 +6,16 @@ use crate::cli;
 use crate::failure::Failure;
 use crate::output;
 
-/// For which shell.
+/// Arguments of `warrenctl completions`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: warrenctl completions bash > /etc/bash_completion.d/warrenctl")]
 pub struct Options {
-    /// The shell.
+    /// Shell to generate completions for.
     #[arg(value_enum)]
     shell: Shell,
 }
 
-/// Prints them.
+/// Prints the completion script.
 pub fn run(options: &Options) -> Result<(), Failure> {
     let mut bytes = Vec::new();
     clap_complete::generate(options.shell, &mut cli::command(), "warrenctl", &mut bytes);

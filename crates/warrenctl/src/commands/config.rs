@@ -1,4 +1,4 @@
-//! `warrenctl config`: a node's configuration file.
+//! `warrenctl config`: prints an example configuration file.
 
 use clap::Subcommand;
 
@@ -8,15 +8,15 @@ use crate::output;
 /// The commented configuration that the packages install.
 pub const EXAMPLE: &str = include_str!("../../../../cluster-config/package/warren.toml");
 
-/// The verbs about configurations.
+/// Subcommands of `warrenctl config`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Print the configuration of a single node, with its keys explained.
+    /// Print a commented configuration for a single node.
     #[command(after_help = "Example: warrenctl config example > warren.toml")]
     Example,
 }
 
-/// Runs one verb.
+/// Runs a `config` subcommand.
 pub fn run(verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::Example => output::write(EXAMPLE),

@@ -1,4 +1,4 @@
-//! `warrenctl connection`: client connections of the whole cluster.
+//! `warrenctl connection`: lists, shows and closes client connections across the cluster.
 
 use clap::Subcommand;
 
@@ -18,7 +18,7 @@ const COLUMNS: [&str; 9] = [
     "user_provided_name",
 ];
 
-/// The verbs for connections.
+/// Subcommands of `warrenctl connection`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List connections.
@@ -29,9 +29,9 @@ pub enum Verb {
     /// Show a connection with its channels.
     #[command(after_help = "Example: warrenctl connection show '10.0.0.7:40012 -> 10.0.0.1:5672'")]
     Show(ConnectionArg),
-    /// Close a connection; its client is told the reason.
+    /// Close a connection and send the reason to the client.
     #[command(
-        after_help = "Example: warrenctl connection close '10.0.0.7:40012 -> 10.0.0.1:5672' --reason 'moving house' --yes"
+        after_help = "Example: warrenctl connection close '10.0.0.7:40012 -> 10.0.0.1:5672' --reason 'maintenance' --yes"
     )]
     Close(Close),
     /// Close all connections of a user.
@@ -39,46 +39,46 @@ pub enum Verb {
     CloseAll(CloseAll),
 }
 
-/// Which connections.
+/// Arguments of `connection list`.
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Only in this virtual host.
+    /// List only connections in this virtual host.
     #[arg(long, conflicts_with = "of_user")]
     vhost: Option<String>,
-    /// Only of this user.
+    /// List only connections of this user.
     #[arg(long, value_name = "USER")]
     of_user: Option<String>,
 }
 
-/// A connection.
+/// Argument that names a connection.
 #[derive(Debug, clap::Args)]
 pub struct ConnectionArg {
-    /// Its name, as the list has it.
+    /// Connection name, as shown by `connection list`.
     name: String,
 }
 
-/// A connection to be closed.
+/// Arguments of `connection close`.
 #[derive(Debug, clap::Args)]
 pub struct Close {
-    /// Its name, as the list has it.
+    /// Connection name, as shown by `connection list`.
     name: String,
-    /// The reason that its client is given.
+    /// Reason sent to the client.
     #[arg(long, default_value = "Closed via warrenctl")]
     reason: String,
 }
 
-/// Connections to be closed.
+/// Arguments of `connection close-all`.
 #[derive(Debug, clap::Args)]
 pub struct CloseAll {
-    /// Whose.
+    /// User whose connections are closed.
     #[arg(long, value_name = "USER")]
     of_user: String,
-    /// The reason that their clients are given.
+    /// Reason sent to the clients.
     #[arg(long, default_value = "Closed via warrenctl")]
     reason: String,
 }
 
-/// Runs one verb.
+/// Runs a `connection` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(List { vhost, of_user }) => {
@@ -107,27 +107,27 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     }
 }
 
-/// Closes a connection without asking.
+/// Closes a connection without prompting.
 pub fn close(context: &Context, name: &str, reason: &str) -> Result<(), Failure> {
     delete(
         context,
         &format!("/api/connections/{}", segment(name)),
         reason,
     )?;
-    context.print_status(&format!("connection '{name}' is told to close"));
+    context.print_status(&format!("closing connection '{name}'"));
     Ok(())
 }
 
-/// Closes a user's connections without asking.
+/// Closes a user's connections without prompting.
 pub fn close_user_connections(context: &Context, user: &str, reason: &str) -> Result<(), Failure> {
     let path = format!("/api/connections/username/{}", segment(user));
     delete(context, &path, reason)?;
-    context.print_status(&format!("connections of user '{user}' are told to close"));
+    context.print_status(&format!("closing all connections of user '{user}'"));
     Ok(())
 }
 
-/// Closes the connections of all users, or of those in a virtual host, without asking; no more than
-/// `limit`, if that is not 0.
+/// Closes all connections, or those in `vhost`, without prompting. A nonzero `limit` caps their
+/// number.
 pub fn close_connections(
     context: &Context,
     vhost: Option<&str>,
@@ -150,12 +150,12 @@ pub fn close_connections(
             reason,
         ) {
             Ok(()) => closed += 1,
-            // It has ended meanwhile.
+            // The connection closed after it was listed.
             Err(Failure::Data(_)) => {}
             Err(failure) => return Err(failure),
         }
     }
-    context.print_status(&format!("{closed} connections are told to close"));
+    context.print_status(&format!("closing {closed} connections"));
     Ok(())
 }
 

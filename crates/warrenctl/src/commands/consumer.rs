@@ -1,4 +1,4 @@
-//! `warrenctl consumer`: consumers of the whole cluster.
+//! `warrenctl consumer`: lists consumers across the cluster.
 
 use clap::Subcommand;
 
@@ -7,7 +7,7 @@ use super::listing::ListOptions;
 use crate::client::segment;
 use crate::failure::Failure;
 
-/// The columns of a list.
+/// Default columns of `consumer list`.
 pub const COLUMNS: [&str; 9] = [
     "queue.vhost",
     "queue.name",
@@ -20,7 +20,7 @@ pub const COLUMNS: [&str; 9] = [
     "active",
 ];
 
-/// The verbs for consumers.
+/// Subcommands of `warrenctl consumer`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List consumers.
@@ -28,14 +28,14 @@ pub enum Verb {
     List(ListOptions),
 }
 
-/// Runs one verb.
+/// Runs a `consumer` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(ListOptions { vhost }) => list(context, vhost.as_deref(), &COLUMNS),
     }
 }
 
-/// Lists consumers with these columns.
+/// Lists consumers with the given columns.
 pub fn list(context: &Context, vhost: Option<&str>, columns: &[&str]) -> Result<(), Failure> {
     let path = match vhost {
         Some(vhost) => format!("/api/consumers/{}", segment(vhost)),

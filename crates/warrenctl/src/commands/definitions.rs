@@ -1,4 +1,7 @@
-//! `warrenctl definitions`: all that is declared, as RabbitMQ exports and imports it.
+//! `warrenctl definitions`: exports and imports definitions in RabbitMQ's JSON format.
+//!
+//! Unless `--yes` is set, an import starts with a dry run and prompts if it would change existing
+//! objects. Exported files are readable only by their owner, because they contain secrets.
 
 use std::fs::{File, Permissions};
 use std::io::Write as _;
@@ -16,58 +19,59 @@ use crate::failure::Failure;
 use crate::output;
 use crate::text;
 
-/// Large definitions take their time.
+/// Response timeout for exports and imports, which are slow for large definitions.
 const DEFINITIONS_TIMEOUT: Duration = Duration::from_secs(130);
 
-/// Where those of the whole cluster are.
+/// API path of the cluster-wide definitions.
 const CLUSTER_DEFINITIONS_PATH: &str = "/api/definitions";
 
-/// So many users that change are named.
+/// Maximum number of changed users listed by name.
 const LISTED_USERS_MAX: usize = 20;
 
-/// The verbs for definitions.
+/// Subcommands of `warrenctl definitions`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Print the definitions of the cluster or of a virtual host, or write them to a file.
+    /// Export the definitions of the cluster or of one virtual host.
     #[command(after_help = "Example: warrenctl definitions export cluster.json")]
     Export(Export),
-    /// Import definitions from a file, or from standard input: all of them, or none if anything in them is wrong.
+    /// Import definitions from a file or standard input. If any definition is invalid, nothing is
+    /// imported.
     ///
-    /// Asks first if users, policies or anything else that is there already would change.
+    /// Prompts for confirmation if existing users, policies or other objects would change.
     #[command(after_help = "Example: warrenctl definitions import cluster.json --dry-run")]
     Import(Import),
 }
 
-/// Which definitions.
+/// Arguments shared by export and import.
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// The file; without it, or with -, standard input or output.
+    /// Definitions file; omit it or use - for standard input or output.
     file: Option<PathBuf>,
-    /// Those of one virtual host: an export is of that one only, and such a file is imported into that one, which must be there.
+    /// Export only this virtual host, or import a single-vhost file into it; it must already exist.
     #[arg(long)]
     vhost: Option<String>,
 }
 
-/// Definitions to be exported.
+/// Arguments of `definitions export`.
 #[derive(Debug, clap::Args)]
 pub struct Export {
     #[command(flatten)]
     options: Options,
-    /// Leave out and name what RabbitMQ refuses: passwords that were set here, and Warren's own
-    /// keys of policies. Name what needs RabbitMQ 4.3 or a plugin.
+    /// Omit and report items that RabbitMQ rejects: passwords set in Warren and Warren-specific
+    /// policy keys. Also report items that need RabbitMQ 4.3 or a plugin.
     #[arg(long)]
     for_rabbitmq: bool,
 }
 
-/// Definitions to be imported.
+/// Arguments of `definitions import`.
 #[derive(Debug, clap::Args)]
 pub struct Import {
     #[command(flatten)]
     options: Options,
-    /// Only check them, and say what there is.
+    /// Validate the definitions and show the changes without importing.
     #[arg(long)]
     dry_run: bool,
-    /// Leave out these kinds, as policies,parameters.
+    /// Skip these kinds of definitions, for example policies,parameters.
     #[arg(long, value_name = "KIND,…")]
     ignore: Option<String>,
     #[command(flatten)]
@@ -83,12 +87,12 @@ impl Options {
     }
 }
 
-/// The file that is named, unless it stands for standard input or output.
+/// Returns the file path, or `None` if it is absent or `-`.
 fn file_path(file: Option<&PathBuf>) -> Option<&PathBuf> {
     file.filter(|file| file.as_os_str() != "-")
 }
 
-/// Runs one verb.
+/// Runs a `definitions` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::Export(Export {
@@ -144,21 +148,26 @@ pub fn export(
     };
     write_privately(context, file, &text)
         .map_err(|error| Failure::Output(format!("{}: {error}", file.display())))?;
-    context.print_status(&format!("definitions are written to {}", file.display()));
+    context.print_status(&format!("definitions written to {}", file.display()));
     Ok(())
 }
 
-/// Writes a file for its owner alone: definitions have hashes, and shovels' passwords.
+/// Writes a file that only its owner can read, because definitions contain password hashes and
+/// shovel passwords.
 fn write_privately(context: &Context, path: &Path, text: &str) -> std::io::Result<()> {
     const PRIVATE: u32 = 0o600;
     let mut options = File::options();
     let options = options.write(true).create(true).truncate(true);
     let mut file = options.mode(PRIVATE).open(path)?;
-    // A file that was there before has kept its mode, and may be somebody else's.
+    // An existing file keeps its mode when opened. Changing the mode fails if another user owns the
+    // file.
     if file.metadata()?.is_file()
         && let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE))
     {
-        context.print_status(&format!("others may read {}: {error}", path.display()));
+        context.print_status(&format!(
+            "failed to restrict permissions, so other users may be able to read {}: {error}",
+            path.display()
+        ));
     }
     file.write_all(text.as_bytes())
 }
@@ -176,12 +185,12 @@ pub fn import(
         Some(file) => (file.display().to_string(), text::read_file(file)),
         None => ("standard input".to_owned(), text::read_stdin()),
     };
-    let text = read.map_err(|error| Failure::Input(format!("cannot read {name}: {error}")))?;
+    let text = read.map_err(|error| Failure::Input(format!("failed to read {name}: {error}")))?;
     let definitions: Value = serde_json::from_str(&text)
         .map_err(|error| Failure::Data(format!("{name} is not JSON: {error}")))?;
     if path == CLUSTER_DEFINITIONS_PATH && is_single_vhost_export(&definitions) {
         return Err(Failure::Data(format!(
-            "{name} has the definitions of one virtual host, and does not say of which: name the one to import them into with --vhost"
+            "{name} contains the definitions of one virtual host but does not name it; select the target with --vhost"
         )));
     }
     let post = |action: &str, mode: &str| {
@@ -207,22 +216,23 @@ pub fn import(
         && let Some(changes) = change_summary(&post("checking", "dry_run")?)
     {
         context.confirm(&format!(
-            "Change what is there already: {changes} (--dry-run says what else there is)"
+            "Change existing definitions: {changes} (see --dry-run for the full plan)"
         ))?;
     }
     let report = post("importing", "report")?;
     context.print_status(&format!(
-        "the definitions in {name} are imported: {}",
+        "imported the definitions in {name}: {}",
         import_summary(&report)
     ));
     let ineffective = format_without_effect(&report);
     if !ineffective.is_empty() {
-        context.print_status(&format!("without effect here:\n{ineffective}"));
+        context.print_status(&format!("accepted but has no effect:\n{ineffective}"));
     }
     Ok(())
 }
 
-/// Whether definitions were exported of one virtual host: then these do not say in which they are. Policies and parameters do all the same.
+/// Returns whether the definitions were exported from a single virtual host. Queues, exchanges and
+/// bindings then have no `vhost` field, although policies and parameters still do.
 fn is_single_vhost_export(definitions: &Value) -> bool {
     let kinds = ["queues", "exchanges", "bindings"];
     let lists = kinds.iter().filter_map(|kind| definitions[kind].as_array());
@@ -230,7 +240,7 @@ fn is_single_vhost_export(definitions: &Value) -> bool {
     all.peek().is_some() && all.all(|object| object.is_object() && object.get("vhost").is_none())
 }
 
-/// A refusal with this command's way to leave lists out, where the node tells the API's.
+/// Rewrites the API's hint about `?ignore=` to name the `--ignore` flag.
 fn rewrite_ignore_hint(failure: Failure) -> Failure {
     if let Failure::Data(text) = &failure {
         let hint = "use `definitions import` with --ignore ";
@@ -239,18 +249,18 @@ fn rewrite_ignore_hint(failure: Failure) -> Failure {
     failure
 }
 
-/// The plan of an import, for people.
+/// Formats the result of a dry run.
 fn format_dry_run(report: &Value) -> String {
     let ineffective = format_without_effect(report);
     let rest = if ineffective.is_empty() {
-        "all of it has an effect here\n".to_owned()
+        "all definitions are supported\n".to_owned()
     } else {
-        format!("without effect here:\n{ineffective}")
+        format!("accepted but has no effect:\n{ineffective}")
     };
     format!("would be imported: {}\n{rest}", import_summary(report))
 }
 
-/// How much is made and changed.
+/// Summarizes how many objects an import creates and changes.
 fn import_summary(report: &Value) -> String {
     let new = match format_counts(report, "creates", "") {
         Some(new) => format!("new {new}"),
@@ -258,12 +268,12 @@ fn import_summary(report: &Value) -> String {
     };
     match change_summary(report) {
         Some(changed) => format!("{new}; changed {changed}"),
-        None => format!("{new}; what was there before is as it was"),
+        None => format!("{new}; existing objects unchanged"),
     }
 }
 
-/// The existing objects that are changed, if any; users by their names, since a wrong one locks
-/// people out.
+/// Summarizes the changes to existing objects, if any. Users are listed by name, because a wrong
+/// change locks them out.
 fn change_summary(report: &Value) -> Option<String> {
     let users = report.get("changed_users").and_then(Value::as_array);
     let named = users.into_iter().flatten().map(|user| {
@@ -275,13 +285,14 @@ fn change_summary(report: &Value) -> Option<String> {
     if named.len() > LISTED_USERS_MAX {
         let more = named.split_off(LISTED_USERS_MAX).len();
         named.push(format!(
-            "and {more} more, whom --dry-run --output json names"
+            "and {more} more, listed by --dry-run --output json"
         ));
     }
     format_counts(report, "changes", &named.join("; "))
 }
 
-/// How many of each kind are made or changed, if any are, and which `users`.
+/// Formats the nonzero counts per kind under `key` in the report. `users` is appended to the user
+/// count.
 fn format_counts(report: &Value, key: &str, users: &str) -> Option<String> {
     let fields = report
         .get(key)
@@ -298,7 +309,7 @@ fn format_counts(report: &Value, key: &str, users: &str) -> Option<String> {
     (!texts.is_empty()).then(|| texts.join(", "))
 }
 
-/// The definitions without effect: one object a line, with all that is in it.
+/// Lists the imported settings that have no effect in Warren, one line per object.
 fn format_without_effect(report: &Value) -> String {
     let rows = report.get("without_effect").and_then(Value::as_array);
     let text = |row: &Value, key: &str| output::cell(row.get(key).unwrap_or(&Value::Null));
@@ -337,7 +348,7 @@ mod tests {
         assert_eq!(
             change_summary(&older).unwrap(),
             "1 users",
-            "of a node that does not name them"
+            "an older node does not report the names"
         );
     }
 

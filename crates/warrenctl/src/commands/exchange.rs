@@ -1,4 +1,4 @@
-//! `warrenctl exchange`: exchanges.
+//! `warrenctl exchange`: lists, shows, declares and deletes exchanges.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ const COLUMNS: [&str; 7] = [
     "arguments",
 ];
 
-/// The verbs for exchanges.
+/// Subcommands of `warrenctl exchange`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List exchanges.
@@ -27,7 +27,7 @@ pub enum Verb {
     /// Show an exchange.
     #[command(after_help = "Example: warrenctl exchange show amq.topic")]
     Show(VhostResource),
-    /// Declare an exchange; one that is there as asked stays as it is.
+    /// Declare an exchange; an equivalent existing exchange is left unchanged.
     #[command(
         after_help = "Example: warrenctl exchange declare events --type topic --argument alternate-exchange=lost"
     )]
@@ -37,34 +37,34 @@ pub enum Verb {
     Delete(Delete),
 }
 
-/// An exchange to be declared.
+/// Arguments of `exchange declare`.
 #[derive(Debug, clap::Args)]
 pub struct Declare {
     #[command(flatten)]
     exchange: VhostResource,
-    /// direct, fanout, topic, headers, x-consistent-hash or x-delayed-message.
+    /// Exchange type: direct, fanout, topic, headers, x-consistent-hash or x-delayed-message.
     #[arg(long = "type", default_value = "direct")]
     kind: String,
-    /// It is gone when all nodes have stopped.
+    /// Make the exchange non-durable: it is deleted once all nodes have stopped.
     #[arg(long)]
     transient: bool,
-    /// It is deleted with its last binding.
+    /// Delete the exchange when its last binding is removed.
     #[arg(long)]
     auto_delete: bool,
-    /// Only other exchanges can send to it.
+    /// Accept messages only from other exchanges.
     #[arg(long)]
     internal: bool,
-    /// An optional argument; may be repeated.
+    /// Optional exchange argument; may be repeated.
     #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = arguments::pair)]
     arguments: Vec<(String, Value)>,
 }
 
-/// An exchange to be deleted.
+/// Arguments of `exchange delete`.
 #[derive(Debug, clap::Args)]
 pub struct Delete {
     #[command(flatten)]
     exchange: VhostResource,
-    /// Only if nothing is bound to it.
+    /// Delete the exchange only if it has no bindings.
     #[arg(long)]
     if_unused: bool,
 }
@@ -78,7 +78,7 @@ fn path(exchange: &VhostResource) -> String {
     )
 }
 
-/// Runs one verb.
+/// Runs an `exchange` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => listing::list(context, "exchanges", options, &COLUMNS),
@@ -92,7 +92,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
                 "arguments": arguments::object(&declare.arguments),
             });
             let path = path(&declare.exchange);
-            let done = format!("exchange '{}' is declared", declare.exchange.name);
+            let done = format!("exchange '{}' declared", declare.exchange.name);
             context.send_change(Method::Put, &path, Some(&body), &done)
         }
         Verb::Delete(options) => {
@@ -110,7 +110,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
                 query,
                 ..Request::new(Method::Delete, &path)
             })?;
-            context.print_status(&format!("exchange '{name}' is deleted"));
+            context.print_status(&format!("exchange '{name}' deleted"));
             Ok(())
         }
     }

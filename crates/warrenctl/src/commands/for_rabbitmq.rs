@@ -1,23 +1,26 @@
-//! `warrenctl definitions export --for-rabbitmq`: an export without what RabbitMQ refuses.
+//! Implements `definitions export --for-rabbitmq`: edits exported definitions so that RabbitMQ can
+//! import them, and reports each change.
 
 use serde_json::Value;
 
-/// Rules of queues that only Warren has: keys of policies, and with `x-` before them arguments.
+/// Queue settings that only Warren supports. They are policy keys, or queue arguments when prefixed
+/// with `x-`.
 const WARREN_ONLY_KEYS: [&str; 2] = ["expiry", "delayed-retry-multiplier"];
-/// Rules that came with RabbitMQ 4.3.
+/// Queue settings introduced in RabbitMQ 4.3.
 const RABBITMQ_4_3_KEYS: [&str; 4] = [
     "delayed-retry-type",
     "delayed-retry-min",
     "delayed-retry-max",
     "consumer-disconnected-timeout",
 ];
-/// Types of exchanges, and the plugins that RabbitMQ has them in.
+/// Exchange types and the RabbitMQ plugins that provide them.
 const PLUGINS: [(&str, &str); 2] = [
     ("x-delayed-message", "rabbitmq_delayed_message_exchange"),
     ("x-consistent-hash", "rabbitmq_consistent_hash_exchange"),
 ];
 
-/// Leaves out what RabbitMQ refuses. Returns notes on that, and on what not every RabbitMQ has.
+/// Removes everything that RabbitMQ would reject. Returns notes on the removals and on features
+/// that need a plugin or a recent version.
 pub fn adapt(definitions: &mut Value) -> Vec<String> {
     let mut notes = Vec::new();
     let mut each = |list: &str, adapt_row: fn(&mut Value, &mut Vec<String>) -> bool| {
@@ -43,12 +46,12 @@ pub fn adapt(definitions: &mut Value) -> Vec<String> {
     notes
 }
 
-/// RabbitMQ refuses a file that has an Argon2id hash.
+/// Clears an Argon2id password hash, which would make RabbitMQ reject the whole file.
 fn adapt_user(row: &mut Value, notes: &mut Vec<String>) -> bool {
     if row["hashing_algorithm"] == "argon2id" {
         if row["password_hash"] != "" {
             notes.push(format!(
-                "user {} has no password in this export: set it with rabbitmqctl change_password",
+                "user {} has no password in this export; set it with rabbitmqctl change_password",
                 row["name"]
             ));
         }
@@ -58,7 +61,8 @@ fn adapt_user(row: &mut Value, notes: &mut Vec<String>) -> bool {
     true
 }
 
-/// RabbitMQ refuses a policy with a key that it does not know, and one without keys.
+/// Removes Warren-only keys from a policy and returns whether to keep it. RabbitMQ rejects unknown
+/// keys and empty policies.
 fn adapt_policy(name: &str, definition: &mut Value, notes: &mut Vec<String>) -> bool {
     let Some(keys) = definition.as_object_mut() else {
         return true;
@@ -67,7 +71,7 @@ fn adapt_policy(name: &str, definition: &mut Value, notes: &mut Vec<String>) -> 
         .iter()
         .filter(|key| keys.remove(**key).is_some())
     {
-        notes.push(format!("{name}: {key} is Warren's own, and is left out"));
+        notes.push(format!("{name}: omitted {key}, which only Warren supports"));
     }
     for key in RABBITMQ_4_3_KEYS
         .iter()
@@ -76,15 +80,16 @@ fn adapt_policy(name: &str, definition: &mut Value, notes: &mut Vec<String>) -> 
         notes.push(format!("{name}: {key} needs RabbitMQ 4.3"));
     }
     if keys.is_empty() {
-        notes.push(format!("{name} has no other key, and is left out"));
+        notes.push(format!("{name} has no remaining keys and was omitted"));
     }
     !keys.is_empty()
 }
 
-/// Arguments stay: RabbitMQ keeps unknown ones, and clients go on declaring them.
+/// Reports unsupported queue arguments but keeps them: RabbitMQ stores unknown arguments, and
+/// clients will continue to declare them.
 fn adapt_queue(row: &mut Value, notes: &mut Vec<String>) -> bool {
     let warren_only =
-        WARREN_ONLY_KEYS.map(|key| (key, "is Warren's own, and has no effect in RabbitMQ"));
+        WARREN_ONLY_KEYS.map(|key| (key, "is specific to Warren and has no effect in RabbitMQ"));
     let recent = RABBITMQ_4_3_KEYS.map(|key| (key, "needs RabbitMQ 4.3"));
     for (key, note) in warren_only.into_iter().chain(recent) {
         if row["arguments"].get(format!("x-{key}")).is_some() {

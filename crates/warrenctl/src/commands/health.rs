@@ -1,11 +1,13 @@
-//! `warrenctl cluster health`: whether the cluster is well, node by node, with one verdict and the reasons for it.
+//! `warrenctl cluster health`: checks every node and prints one verdict with its reasons.
 //!
-//! The node that is asked has each member's word over its links, since the user may not be let in
-//! elsewhere. If it is of an older release, the members are asked directly, all at once, so that
-//! one that hangs costs its deadline once. A cluster is made unwell by: queues that are not
-//! available, a node that is down, does not serve or has an alarm, links that are missing between
-//! nodes that are up, no leader. A cluster that cannot lose another node is unwell if it has lost
-//! one already, and only warned of if it never had enough.
+//! The selected node collects each member's health over its peer links, because the user may not be
+//! allowed to log in to other nodes. If it runs an older release, the members are queried directly
+//! and in parallel, so that hung nodes cost only one timeout.
+//!
+//! The cluster is unhealthy if queues are unavailable, the metadata group has no leader, a peer
+//! link between running nodes is missing, or a node is down, not serving or has an alarm. A cluster
+//! that cannot tolerate another failure is unhealthy if it has already lost a voter; if it never
+//! had enough nodes, that is only a warning.
 
 use std::panic::resume_unwind;
 use std::time::{Duration, Instant};
@@ -27,15 +29,16 @@ const COLUMNS: [&str; 7] = [
     "problem",
 ];
 
-/// A shard that changes hands has no leader for less than this: nothing that anybody need hear of.
+/// A leadership transfer leaves a shard leaderless for less than this, which is not worth
+/// reporting.
 const HANDOVER_GRACE: Duration = Duration::from_millis(300);
-/// If all have answered within this, there is time to look again.
+/// Leaderless shards are checked again only if the first round of requests took less than this.
 const RECHECK_BUDGET: Duration = Duration::from_secs(1);
 
-/// Runs the verb.
+/// Runs `cluster health`.
 pub fn run(context: &Context) -> Result<(), Failure> {
     let started = Instant::now();
-    // All at once: each may wait for a node that hangs.
+    // Send the requests in parallel, because each may wait for a hung node.
     let (response, ring, parked) = std::thread::scope(|scope| {
         let parked = scope.spawn(|| parked_warnings(&context.client));
         let ring = scope.spawn(|| context.client.get("/api/ring", &[]));
@@ -49,12 +52,13 @@ pub fn run(context: &Context) -> Result<(), Failure> {
     });
     let (response, ring) = (response?, ring?);
     let members = cluster::members(&response)?;
-    // The first node may have waited for one that hangs, and another wait for it would be too long.
+    // The first node may already have waited for a hung member, so do not wait the full timeout
+    // again.
     let spent = started.elapsed();
     let mut nodes = cluster::query_members(members, |member| {
         member_health(&context.client, &response, member, spent)
     });
-    // The API has them by identity, which is drawn at random.
+    // The API orders members by node id, which is random.
     nodes.sort_by_key(|node| output::cell(&node["name"]));
     let mut shards = DegradedShards::from_ring(&ring);
     if !shards.without_leader.is_empty() && started.elapsed() < RECHECK_BUDGET {
@@ -88,8 +92,8 @@ pub fn run(context: &Context) -> Result<(), Failure> {
     )))
 }
 
-/// A warning for each queue with parked messages. A node that cannot say is told of elsewhere, and
-/// one of an older release has none.
+/// Returns a warning for each queue with parked messages. Errors are ignored: an unavailable node
+/// is reported elsewhere, and older releases have no parked messages.
 fn parked_warnings(client: &Client) -> Vec<String> {
     let check = fetch_check(client, "/api/health/checks/parked-messages").unwrap_or_default();
     let warning = |queue: &Value| {
@@ -107,7 +111,8 @@ fn parked_warnings(client: &Client) -> Vec<String> {
         .collect()
 }
 
-/// One node, by its own word, or with the problem that kept it from answering.
+/// Returns the health row of one member. If the member cannot be queried, the error goes in
+/// `problem`.
 fn member_health(client: &Client, cluster: &Value, member: &Value, spent: Duration) -> Value {
     let up = member["up"] == true;
     let mut node = json!({
@@ -115,7 +120,7 @@ fn member_health(client: &Client, cluster: &Value, member: &Value, spent: Durati
         "serves": null, "alarms": null, "links": null, "links_missing": null, "quorum_critical": null, "problem": null,
     });
     if !up {
-        node["problem"] = json!("it is down");
+        node["problem"] = json!("node is down");
         return node;
     }
     if let Some(health) = member.get("health") {
@@ -139,7 +144,7 @@ fn member_health(client: &Client, cluster: &Value, member: &Value, spent: Durati
 }
 
 fn query_node_health(client: &Client, node: &mut Value) -> Result<(), Failure> {
-    // Failed storage is told here, as is what else keeps it from serving.
+    // This endpoint reports storage failures and any other reason for not serving.
     let health = fetch_check(client, "/api/health")?;
     node["serves"] = json!(health["status"] == "ok");
     if health["status"] != "ok" {
@@ -155,7 +160,7 @@ fn query_node_health(client: &Client, node: &mut Value) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Notes a node's links to the other members that are up.
+/// Records which of the other running members the node has peer links to.
 fn record_links(node: &mut Value, cluster: &Value, is_linked: impl Fn(&Value) -> bool) {
     let members = cluster["members"].as_array().into_iter().flatten();
     let others = members.filter(|other| other["name"] != node["name"] && other["up"] == true);
@@ -164,7 +169,7 @@ fn record_links(node: &mut Value, cluster: &Value, is_linked: impl Fn(&Value) ->
     node["links_missing"] = missing.iter().map(|other| other["name"].clone()).collect();
 }
 
-/// A check's answer, whether it passed or failed.
+/// Returns the body of a health check, whether it passed or failed.
 fn fetch_check(client: &Client, path: &str) -> Result<Value, Failure> {
     let response = client.send_raw(&Request::new(Method::Get, path))?;
     if response.status == 503 {
@@ -176,17 +181,17 @@ fn fetch_check(client: &Client, path: &str) -> Result<Value, Failure> {
     client.parse_response(response)
 }
 
-/// Shards that are worse off than they should be.
+/// Shards that are unavailable or not replicated.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct DegradedShards {
-    /// Nobody leads them, or could: a majority of their replicas does not answer. Their numbers.
+    /// Numbers of the shards that have no running leader or no quorum.
     without_leader: Vec<u64>,
-    /// They are on one node only.
+    /// Number of shards with a single replica.
     single_replica: usize,
 }
 
 impl DegradedShards {
-    /// By an answer of `/api/ring`.
+    /// Finds the degraded shards in a response from `/api/ring`.
     fn from_ring(ring: &Value) -> Self {
         let rows = |key: &str| ring[key].as_array().into_iter().flatten();
         let is_up = |name: &Value| rows("members").any(|m| m["name"] == *name && m["up"] == true);
@@ -207,7 +212,7 @@ impl DegradedShards {
     }
 }
 
-/// The reasons why the cluster is unwell, the worst first, and the warnings.
+/// Returns the reasons why the cluster is unhealthy, most severe first, and the warnings.
 fn evaluate_health(
     cluster: &Value,
     shards: &DegradedShards,
@@ -217,7 +222,7 @@ fn evaluate_health(
     match shards.without_leader[..] {
         [] => {}
         [one] => reasons.push(format!(
-            "shard {one} has no leader: its queues are not available until a majority of its replicas is back, each with its data"
+            "shard {one} has no leader: its queues are not available until a majority of its replicas return with their data"
         )),
         [..] => reasons.push(format!(
             "{} shards have no leader: their queues are not available",
@@ -232,7 +237,7 @@ fn evaluate_health(
         if !node["problem"].is_null() {
             reasons.push(format!("{name}: {}", output::cell(&node["problem"])));
         } else if node["serves"] == false {
-            reasons.push(format!("{name} does not serve clients"));
+            reasons.push(format!("{name} is not serving clients"));
         }
         for alarm in node["alarms"].as_array().into_iter().flatten() {
             reasons.push(format!(
@@ -244,7 +249,7 @@ fn evaluate_health(
             reasons.push(format!("{name} has no link to {}", output::cell(other)));
         }
         if node["draining"] == true {
-            warnings.push(format!("{name} is drained, or being drained"));
+            warnings.push(format!("{name} is drained or draining"));
         }
     }
     let drained = nodes.iter().filter(|node| node["draining"] == true);
@@ -252,7 +257,7 @@ fn evaluate_health(
     if shards.single_replica > 0 && !drained.is_empty() {
         let are = if drained.len() == 1 { "is" } else { "are" };
         warnings.push(format!(
-            "durable queues have one copy only, since {} {are} drained",
+            "durable queues have only one replica because {} {are} drained",
             drained.join(" and ")
         ));
     }
@@ -263,7 +268,7 @@ fn evaluate_health(
         .collect();
     if !critical.is_empty() {
         let message = format!(
-            "without {} the cluster or some of its queues would have no majority",
+            "stopping {} would leave the cluster or some of its queues without a majority",
             critical.join(" or ")
         );
         if nodes.iter().any(|n| n["voter"] == true && n["up"] != true) {
@@ -290,12 +295,12 @@ mod tests {
         let mut nodes = [node("a"), node("b")];
         let shards = DegradedShards::default();
         assert_eq!(evaluate_health(&led, &shards, &nodes), (vec![], vec![]));
-        // Two nodes never can lose one: that is no news.
+        // A two-node cluster can never tolerate a failure, so this is only a warning.
         nodes[0]["quorum_critical"] = json!(true);
         let (reasons, warnings) = evaluate_health(&led, &shards, &nodes);
         assert_eq!((reasons.len(), warnings.len()), (0, 1));
         nodes[1]["up"] = json!(false);
-        nodes[1]["problem"] = json!("it is down");
+        nodes[1]["problem"] = json!("node is down");
         let (reasons, _) = evaluate_health(&led, &shards, &nodes);
         assert_eq!(reasons.len(), 2, "{reasons:?}");
     }
@@ -309,7 +314,7 @@ mod tests {
                 json!("storage has failed"),
                 "a: storage has failed",
             ),
-            ("serves", json!(false), "a does not serve clients"),
+            ("serves", json!(false), "a is not serving clients"),
             (
                 "alarms",
                 json!(["disk"]),
@@ -359,7 +364,7 @@ mod tests {
         assert!(
             warnings
                 .iter()
-                .any(|message| message.contains("one copy only")),
+                .any(|message| message.contains("only one replica")),
             "{warnings:?}"
         );
     }

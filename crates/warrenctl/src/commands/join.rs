@@ -1,7 +1,8 @@
-//! `warrenctl cluster join`: what a node needs to join, checked against the cluster and written as its configuration.
+//! `warrenctl cluster join`: validates a new node against the cluster and writes its configuration.
 //!
-//! A node joins by itself when it starts with the names and addresses of nodes of the cluster, the cluster's name, and a certificate of the cluster's CA;
-//! nothing has to be told to the cluster beforehand. So this command writes the new node's file, and says what else is to be done.
+//! The command does not change the cluster. A node joins on startup if it has the cluster's name,
+//! the names and addresses of some members, and a certificate signed by the cluster's CA. The
+//! command therefore only writes the configuration file and prints the remaining steps.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -14,27 +15,27 @@ use super::{Context, cluster};
 use crate::failure::Failure;
 use crate::output;
 
-/// The node that is to join.
+/// Arguments of `cluster join`.
 #[derive(Debug, clap::Args)]
 pub struct Join {
-    /// Its name: a new one, or that of a node that is down for good and that it replaces.
+    /// Node name: a new one, or the name of a permanently lost node to replace.
     node: String,
-    /// Its address for the other nodes, which is a UDP port.
+    /// UDP address for peer links.
     #[arg(long, value_name = "ADDRESS:PORT")]
     address: SocketAddr,
-    /// Where it listens for AMQP.
+    /// AMQP listen address.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:5672")]
     amqp: SocketAddr,
-    /// Where it listens for HTTP.
+    /// HTTP listen address.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:15672")]
     http: SocketAddr,
-    /// Its data folder, as the node sees it.
+    /// Data directory on the new node.
     #[arg(long, default_value = "warren-data")]
     data_dir: PathBuf,
-    /// Where ca.pem, NAME.pem and NAME.key lie, as seen from the configuration file.
+    /// Directory with ca.pem, NAME.pem and NAME.key, relative to the configuration file.
     #[arg(long, default_value = "certificates")]
     certificates: PathBuf,
-    /// Write the configuration to this file, which must not exist; without it, to standard output.
+    /// Write the configuration to this new file instead of standard output.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -46,7 +47,7 @@ pub fn join(context: &Context, options: &Join) -> Result<(), Failure> {
     let replaces = validate_join(options, members)?;
     if response.get("leader").is_none_or(Value::is_null) {
         return Err(Failure::Unavailable(
-            "the cluster has no leader now, and takes no node before it has one; see `warrenctl cluster status`".to_owned(),
+            "the cluster has no leader and cannot accept a new node until it has one; see `warrenctl cluster status`".to_owned(),
         ));
     }
     let name = context.client.get("/api/cluster-name", &[])?;
@@ -70,13 +71,13 @@ pub fn join(context: &Context, options: &Join) -> Result<(), Failure> {
     let node = &options.node;
     if replaces {
         context.print_status(&format!(
-            "'{node}' is down: the new node replaces it, and needs an empty data folder"
+            "'{node}' is down; the new node replaces it and needs an empty data directory"
         ));
     }
     if let Some(ca) = untrusted_ca(options, &response["authorities"]) {
         let queried_node = response["node"].as_str().unwrap_or_default();
         context.print_status(&format!(
-            "{} is ANOTHER CA than that of '{queried_node}', and the two nodes would refuse each other: it has to be that node's (tls.ca in its configuration), which also signs the certificate of '{node}'",
+            "{} is NOT THE CA of '{queried_node}', so the two nodes would reject each other; use that node's CA (tls.ca in its configuration), and sign the certificate of '{node}' with it",
             ca.display()
         ));
     }
@@ -85,26 +86,26 @@ pub fn join(context: &Context, options: &Join) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The remaining steps, one a line. `nodes`: how many there are then.
+/// Returns the remaining steps, one per line. `nodes` is the cluster's size after the join.
 fn next_steps(options: &Join, file: &str, nodes: usize) -> String {
     let (node, certificates) = (&options.node, options.certificates.display());
     format!(
-        "to be done:\n\
-         1. `warrenctl cert generate {node} --folder FOLDER`: --folder names the folder where ca.key is (for the development cluster: cluster-config/certificates)\n\
-         2. put ca.pem, {node}.pem and {node}.key from there into {certificates}, as seen from {file}\n\
-         3. on the new node, `warren --config {file}`\n\
+        "next steps:\n\
+         1. `warrenctl cert generate {node} --folder DIR`, where DIR is the directory that contains ca.key (for the development cluster: cluster-config/certificates)\n\
+         2. copy ca.pem, {node}.pem and {node}.key from there into {certificates}, relative to {file}\n\
+         3. on the new node, run `warren --config {file}`\n\
          4. `warrenctl cluster await-ready --nodes {nodes}`"
     )
 }
 
-/// The CA that lies where the new node will look for it, if the node that was asked does not trust
-/// it. `trusted`: fingerprints; earlier releases do not tell them.
+/// Returns the path of the new node's CA file if the selected node does not trust that CA.
+/// `trusted` lists fingerprints; older releases do not report them.
 fn untrusted_ca(options: &Join, trusted: &Value) -> Option<PathBuf> {
     let trusted = trusted.as_array()?;
     let config_dir = options.out.as_deref().and_then(Path::parent);
     let file = options.certificates.join("ca.pem");
     let file = config_dir.map_or(file.clone(), |config_dir| config_dir.join(file));
-    // One that is not there is still to come, and one that cannot be read is told of by the node.
+    // A missing file may be copied in later, and the node itself reports an unreadable one.
     let certificates = CertificateDer::pem_file_iter(&file).ok()?;
     let certificates: Vec<_> = certificates.collect::<Result<_, _>>().ok()?;
     let is_trusted = |certificate| {
@@ -119,14 +120,15 @@ fn fingerprint(certificate: &CertificateDer<'_>) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Whether it replaces a node that is down; an error if it cannot join.
+/// Checks that the name and address are available. Returns whether the node replaces a member that
+/// is down.
 fn validate_join(options: &Join, members: &[Value]) -> Result<bool, Failure> {
     let Join { node, address, .. } = options;
     let text = |member: &Value, key: &str| member[key].as_str().unwrap_or_default().to_owned();
     let existing = members.iter().find(|member| text(member, "name") == *node);
     if existing.is_some_and(|member| member["up"] == true) {
         return Err(Failure::Data(format!(
-            "node '{node}' is up in this cluster already; choose another name"
+            "node '{node}' is already running in this cluster; choose another name"
         )));
     }
     let mut others = members
@@ -167,7 +169,7 @@ fn render_config(options: &Join, members: &[Value], cluster: &Value, shards: &Va
         .collect();
     let file = |name: &str| path(&options.certificates.join(name));
     format!(
-        "# Node {node}, which joins the cluster that these peers are.\n\n\
+        "# Configuration of node {node}, which joins the cluster of the peers below.\n\n\
          [node]\nname = {}\ndata_dir = {}\n\n\
          [amqp]\nlisten = \"{amqp}\"\n\n\
          [http]\nlisten = \"{http}\"\n\n\
@@ -231,7 +233,7 @@ mod tests {
         assert_eq!(
             untrusted_ca(&options, &json!(["00"])),
             None,
-            "there is none yet"
+            "the CA file does not exist yet"
         );
         let certificates = dir.path().join("certs");
         warren_certificates::ensure(&certificates, &["node4".to_owned()], &[]).unwrap();
@@ -240,7 +242,7 @@ mod tests {
         assert_eq!(
             untrusted_ca(&options, &json!(null)),
             None,
-            "an earlier release"
+            "an older release reports no fingerprints"
         );
         let own = fingerprint(&CertificateDer::from_pem_file(&ca).unwrap());
         assert_eq!(untrusted_ca(&options, &json!(["00", own])), None);
@@ -253,7 +255,7 @@ mod tests {
         assert_eq!(lines.len(), 5, "{steps}");
         assert!(
             lines[1].contains("cert generate node4 --folder")
-                && lines[1].contains("where ca.key is")
+                && lines[1].contains("contains ca.key")
         );
         assert!(lines[4].ends_with("await-ready --nodes 3`"), "{steps}");
     }

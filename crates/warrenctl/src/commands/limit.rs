@@ -1,4 +1,4 @@
-//! `warrenctl limit`: how many connections, queues and channels virtual hosts and users may have.
+//! `warrenctl limit`: manages the connection, queue and channel limits of virtual hosts and users.
 
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Map, Value, json};
@@ -7,19 +7,19 @@ use super::Context;
 use crate::client::{Method, segment};
 use crate::failure::Failure;
 
-/// The verbs for limits.
+/// Subcommands of `warrenctl limit`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List the limits of virtual hosts, or those of users.
+    /// List the limits of virtual hosts or of users.
     #[command(after_help = "Example: warrenctl limit list --users")]
     List(List),
-    /// Set a limit; it holds for what comes from then on, and what is there stays.
+    /// Set a limit; existing connections, queues and channels are not affected.
     #[command(
         visible_alias = "declare",
         after_help = "Example: warrenctl limit set max-queues 100 --vhost shop"
     )]
     Set(Set),
-    /// Take a limit away.
+    /// Remove a limit.
     #[command(
         visible_alias = "delete",
         after_help = "Example: warrenctl limit clear max-connections --of-user alice --yes"
@@ -30,73 +30,73 @@ pub enum Verb {
 /// The kind of limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Limit {
-    /// Client connections, of a virtual host or a user.
+    /// Maximum client connections of a virtual host or a user.
     #[value(name = "max-connections")]
     Connections,
-    /// Queues of a virtual host.
+    /// Maximum queues in a virtual host.
     #[value(name = "max-queues")]
     Queues,
-    /// Channels of a user.
+    /// Maximum channels of a user.
     #[value(name = "max-channels")]
     Channels,
 }
 
-/// Whose limits.
+/// Selects the virtual host or user that a limit applies to.
 #[derive(Debug, Clone, clap::Args)]
 #[group(required = true, multiple = false)]
 pub struct LimitTarget {
-    /// Of this virtual host.
+    /// Virtual host that the limit applies to.
     #[arg(long)]
     vhost: Option<String>,
-    /// Of this user.
+    /// User that the limit applies to.
     #[arg(long, value_name = "NAME")]
     of_user: Option<String>,
 }
 
-/// Which limits to list.
+/// Arguments of `limit list`.
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
 pub struct List {
-    /// Those of users, instead of virtual hosts.
+    /// List user limits instead of virtual host limits.
     #[arg(long)]
     users: bool,
-    /// Only those of this virtual host.
+    /// List only the limits of this virtual host.
     #[arg(long)]
     vhost: Option<String>,
-    /// Only those of this user.
+    /// List only the limits of this user.
     #[arg(long, value_name = "NAME")]
     of_user: Option<String>,
 }
 
-/// A limit to be set.
+/// Arguments of `limit set`.
 #[derive(Debug, clap::Args)]
 pub struct Set {
-    /// The kind of limit.
+    /// Limit to set.
     #[arg(value_enum)]
     limit: Limit,
-    /// To how many; a negative number sets no bound.
+    /// Maximum count; a negative number means unlimited.
     #[arg(allow_hyphen_values = true)]
     value: i64,
     #[command(flatten)]
     of: LimitTarget,
 }
 
-/// A limit to be taken away.
+/// Arguments of `limit clear`.
 #[derive(Debug, clap::Args)]
 pub struct Clear {
-    /// The kind of limit.
+    /// Limit to remove.
     #[arg(value_enum)]
     limit: Limit,
     #[command(flatten)]
     of: LimitTarget,
 }
 
-/// Whether limits are a virtual host's or a user's.
+/// Whether a limit applies to a virtual host or to a user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LimitScope {
-    /// Of a virtual host.
+    /// The limit applies to a virtual host.
     Vhost,
-    /// Of a user.
+    /// The limit applies to a user.
     User,
 }
 
@@ -139,7 +139,7 @@ impl Limit {
     }
 }
 
-/// Runs one verb.
+/// Runs a `limit` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(List {
@@ -161,13 +161,13 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Clear(Clear { limit, of }) => {
             let (kind, name) = of.kind_and_name();
             let limit = limit.name();
-            context.confirm(&format!("Take {limit} of {} '{name}' away", kind.noun()))?;
+            context.confirm(&format!("Remove {limit} of {} '{name}'", kind.noun()))?;
             clear(context, kind, name, &limit)
         }
     }
 }
 
-/// Lists limits, of all or of one.
+/// Lists the limits of all virtual hosts or users, or only those of `target`.
 pub fn list(context: &Context, kind: LimitScope, target: Option<&str>) -> Result<(), Failure> {
     let path = match target {
         Some(name) => format!("{}/{}", kind.path(), segment(name)),
@@ -188,18 +188,19 @@ fn put(
     limit: &str,
     value: &Value,
 ) -> Result<(), Failure> {
-    let done = format!("{limit} of {} '{name}' is {value}", kind.noun());
+    let done = format!("{limit} of {} '{name}' set to {value}", kind.noun());
     let body = json!({"value": value});
     context.send_change(Method::Put, &path(kind, name, limit), Some(&body), &done)
 }
 
-/// Takes a limit away without asking.
+/// Removes a limit without prompting.
 fn clear(context: &Context, kind: LimitScope, name: &str, limit: &str) -> Result<(), Failure> {
     let description = format!("{limit} of {} '{name}'", kind.noun());
     context.delete_resource(&path(kind, name, limit), &description)
 }
 
-/// Sets the limits that an object names. Of a virtual host, the others are taken away, as rabbitmqctl does.
+/// Sets every limit in the JSON object `limits`. For a virtual host, this also removes the other
+/// limits, as rabbitmqctl does.
 pub fn set_all(
     context: &Context,
     kind: LimitScope,
@@ -207,7 +208,7 @@ pub fn set_all(
     limits: &Value,
 ) -> Result<(), Failure> {
     let Some(limits) = limits.as_object() else {
-        let text = "give limits as an object in JSON, for example '{\"max-connections\": 100}'";
+        let text = "limits must be a JSON object, for example '{\"max-connections\": 100}'";
         return Err(Failure::Usage(text.to_owned()));
     };
     if kind == LimitScope::Vhost {
@@ -219,7 +220,7 @@ pub fn set_all(
     Ok(())
 }
 
-/// Takes all limits of a virtual host or a user away, or one of them.
+/// Removes all limits of a virtual host or user, or just the one named by `only`.
 pub fn clear_all(
     context: &Context,
     kind: LimitScope,
@@ -248,7 +249,7 @@ fn clear_vhost_limits_except(
     clear_each(context, LimitScope::Vhost, vhost, &limits)
 }
 
-/// Takes limits away that may not be there, and says it of those that were.
+/// Removes `limits`, printing a status message only for those that were set.
 fn clear_each(
     context: &Context,
     kind: LimitScope,
@@ -261,7 +262,8 @@ fn clear_each(
         if before[0]["value"].get(limit).is_some() {
             clear(context, kind, name, limit)?;
         } else {
-            // Somebody may have set it meanwhile, and whoever may not do this is told so.
+            // Send the request anyway: the limit may have been set since the read, and a user
+            // without permission must get an error.
             let path = path(kind, name, limit);
             context.client.send(Method::Delete, &path, None)?;
         }

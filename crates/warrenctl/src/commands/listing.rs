@@ -1,5 +1,5 @@
-//! Code shared by the `list` verbs of exchanges, queues and bindings: all virtual hosts or one, as
-//! rows of a table.
+//! Helpers shared by the commands that list or name resources: the `--vhost` options, column
+//! validation and extraction of rows from a response.
 
 use serde_json::Value;
 
@@ -7,15 +7,15 @@ use super::Context;
 use crate::client::segment;
 use crate::failure::Failure;
 
-/// The options of every `list`.
+/// Options shared by the `list` subcommands.
 #[derive(Debug, clap::Args)]
 pub struct ListOptions {
-    /// Only this virtual host; without it, all of them.
+    /// List only this virtual host instead of all.
     #[arg(long)]
     pub vhost: Option<String>,
 }
 
-/// Prints `GET /api/{kind}[/{vhost}]` with these columns.
+/// Prints the result of `GET /api/{kind}[/{vhost}]` with the given columns.
 pub fn list(
     context: &Context,
     kind: &str,
@@ -30,18 +30,18 @@ pub fn list(
     context.print_list(&response, &path, columns)
 }
 
-/// The options of a command about one thing in a virtual host.
+/// Arguments that identify a resource in a virtual host.
 #[derive(Debug, clap::Args)]
 pub struct VhostResource {
-    /// Its name.
+    /// Name of the queue, exchange or policy.
     pub name: String,
-    /// Its virtual host.
+    /// Virtual host.
     #[arg(long, default_value = "/")]
     pub vhost: String,
 }
 
 impl VhostResource {
-    /// `/api/{kind}/{vhost}/{name}`
+    /// Returns `/api/{kind}/{vhost}/{name}`.
     pub fn path(&self, kind: &str) -> String {
         format!(
             "/api/{kind}/{}/{}",
@@ -51,7 +51,8 @@ impl VhostResource {
     }
 }
 
-/// Refuses a column that no row has and that is not one of a list's own: a list may be empty, and some fields are there only now and then.
+/// Rejects a column that is neither in any row nor in `static_columns`, and suggests the closest
+/// match. The static list is needed because a list may be empty and some fields are optional.
 pub fn validate_column(
     column: &str,
     rows: &[Value],
@@ -90,17 +91,17 @@ pub fn validate_column(
         |near| format!("; did you mean '{near}'?"),
     );
     Err(Failure::Usage(format!(
-        "there is no column '{column}'{tip} there are: {}",
+        "unknown column '{column}'{tip} available columns: {}",
         all.join(", ")
     )))
 }
 
-/// The array that `value` must be.
+/// Returns `value` as an array, or a protocol error that names `path`.
 pub fn rows<'a>(value: &'a Value, path: &str) -> Result<&'a [Value], Failure> {
     match value.as_array() {
         Some(rows) => Ok(rows),
         None => Err(Failure::Protocol(format!(
-            "{path} did not answer with a list; is this a node of another release? Check --url"
+            "{path} did not return a list; the node may run a different release; check --url"
         ))),
     }
 }

@@ -1,4 +1,4 @@
-//! `warrenctl log`: the last lines of a node's log.
+//! `warrenctl log`: prints the most recent lines of a node's log, and follows it by polling.
 
 use std::time::Duration;
 
@@ -11,32 +11,32 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::output;
 
-/// How often a log that is followed is asked for.
+/// Polling interval of `--follow`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The verbs for logs.
+/// Subcommands of `warrenctl log`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Print the last lines of a node's log, and with --follow those that come.
+    /// Print the last lines of a node's log, and optionally follow it.
     #[command(after_help = "Example: warrenctl log tail --node node2 --lines 200 --follow")]
     Tail(Tail),
 }
 
-/// Which lines.
+/// Arguments of `log tail`.
 #[derive(Debug, clap::Args)]
 pub struct Tail {
-    /// So many of the last lines, at most 1000.
+    /// Number of lines to print, at most 1000.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
     lines: u16,
-    /// Go on with the lines that come, until interrupted.
+    /// Keep printing new lines until interrupted.
     #[arg(long, short)]
     follow: bool,
-    /// The node; without it, the one that is asked.
+    /// Node whose log to read, instead of the one at --url.
     #[arg(long)]
     node: Option<String>,
 }
 
-/// Runs one verb.
+/// Runs a `log` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     let Verb::Tail(options) = verb;
     let client = match &options.node {
@@ -54,7 +54,8 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             return Ok(());
         }
         std::thread::sleep(POLL_INTERVAL);
-        // A node that starts anew counts its lines anew.
+        // Always continue from the number that the node returns: line numbers reset when it
+        // restarts.
         match print_lines(
             context,
             client,
@@ -67,14 +68,14 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     }
 }
 
-/// Prints lines, and returns the number of the one to go on with.
+/// Fetches and prints log lines. Returns the line number to request next.
 fn print_lines(context: &Context, client: &Client, query: &[(&str, &str)]) -> Result<u64, Failure> {
     let response = client.get("/api/log", query)?;
     let lines = listing::rows(response.get("lines").unwrap_or(&Value::Null), "/api/log")?;
     let number = |key: &str| response.get(key).and_then(Value::as_u64).unwrap_or(0);
     if number("lost") > 0 {
         context.print_status(&format!(
-            "{} lines came too fast and are lost",
+            "{} lines were lost: the node logged them faster than they were read",
             number("lost")
         ));
     }
@@ -82,7 +83,8 @@ fn print_lines(context: &Context, client: &Client, query: &[(&str, &str)]) -> Re
         Format::Json => format!("{line}\n"),
         Format::Table | Format::Csv | Format::Tabs => {
             let text = line.get("text").and_then(Value::as_str).unwrap_or_default();
-            // A log may hold what clients sent: a terminal must not act on it.
+            // Log lines may contain client input, so strip control characters that a terminal would
+            // interpret.
             let shown: String = text.chars().filter(|c| !c.is_control()).collect();
             format!("{shown}\n")
         }

@@ -1,19 +1,19 @@
-//! `warrenctl manual`: manual pages, made of the commands' help.
+//! `warrenctl manual`: generates manual pages from the command help.
 
 use std::path::PathBuf;
 
 use crate::cli;
 use crate::failure::Failure;
 
-/// The place for the pages.
+/// Arguments of `warrenctl manual`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: warrenctl manual /usr/local/share/man/man1")]
 pub struct Options {
-    /// The folder that gets one page for each command.
+    /// Output directory; one page is written per command.
     folder: PathBuf,
 }
 
-/// Writes them.
+/// Writes the manual pages.
 pub fn run(Options { folder: dir }: &Options) -> Result<(), Failure> {
     std::fs::create_dir_all(dir)
         .and_then(|()| clap_mangen::generate_to(cli::command(), dir))

@@ -1,4 +1,5 @@
-//! `warrenctl message`: single messages. For traffic, use AMQP.
+//! `warrenctl message`: publishes, inspects and moves messages over the HTTP API, for testing and
+//! troubleshooting. Applications should use AMQP.
 
 use std::io::Read as _;
 
@@ -22,70 +23,70 @@ const COLUMNS: [&str; 7] = [
     "properties",
 ];
 
-/// The verbs for messages.
+/// Subcommands of `warrenctl message`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Publish a message, and say whether any queue took it.
+    /// Publish a message and report whether it was routed to a queue.
     #[command(
         after_help = "Example: warrenctl message publish --exchange events --key orders.new --payload hello --property delivery_mode=2"
     )]
     Publish(Publish),
-    /// Get messages from a queue; they go back unless --take is given.
+    /// Get messages from a queue; they are requeued unless --take is given.
     #[command(after_help = "Example: warrenctl message get orders --count 5")]
     Get(Get),
-    /// Show a queue's next messages without taking them or marking them as redelivered.
+    /// Show a queue's next messages without removing them or marking them as redelivered.
     #[command(after_help = "Example: warrenctl message peek orders --count 5")]
     Peek(shelf::Peek),
     /// Move a queue's ready messages to another queue.
     #[command(after_help = "Example: warrenctl message move orders orders.later --count 100")]
     Move(shelf::Move),
-    /// Send a queue's dead letters back to the queues that they last died in.
+    /// Return dead letters to the queues that last dead-lettered them.
     #[command(
         after_help = "Example: warrenctl message return orders.dead --reason rejected --dry-run"
     )]
     Return(shelf::Return),
-    /// Take all messages that are ready out of a queue.
+    /// Delete all ready messages from a queue.
     #[command(after_help = "Example: warrenctl message purge orders --yes")]
     Purge(VhostResource),
 }
 
-/// A message.
+/// Arguments of `message publish`.
 #[derive(Debug, clap::Args)]
 pub struct Publish {
-    /// The exchange; the default exchange sends to the queue that the key names.
+    /// Exchange; the default exchange routes to the queue named by the routing key.
     #[arg(long, default_value = "amq.default")]
     exchange: String,
-    /// The routing key.
+    /// Routing key.
     #[arg(long, default_value = "")]
     key: String,
-    /// The virtual host.
+    /// Virtual host.
     #[arg(long, default_value = "/")]
     vhost: String,
-    /// The body; without it, standard input is.
+    /// Message body; read from standard input if omitted.
     #[arg(long)]
     payload: Option<String>,
-    /// A property, as delivery_mode=2 or headers={"a":1}; may be repeated.
+    /// Message property, such as delivery_mode=2 or headers={"a":1}; may be repeated.
     #[arg(long = "property", value_name = "NAME=VALUE", value_parser = arguments::pair)]
     properties: Vec<(String, Value)>,
 }
 
-/// Messages to be got.
+/// Arguments of `message get`.
 #[derive(Debug, clap::Args)]
 pub struct Get {
     #[command(flatten)]
     queue: VhostResource,
-    /// How many at most.
+    /// Maximum number of messages.
     #[arg(long, default_value_t = 1)]
     count: u32,
-    /// Take them out of the queue.
+    /// Remove the messages from the queue.
     #[arg(long)]
     take: bool,
-    /// Show so many bytes of each body at most.
+    /// Show at most BYTES of each body.
     #[arg(long, value_name = "BYTES")]
     truncate: Option<u32>,
 }
 
-/// Runs one verb.
+/// Runs a `message` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::Publish(message) => publish(context, message),
@@ -108,7 +109,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Return(options) => shelf::return_dead_letters(context, options),
         Verb::Purge(queue) => {
             context.confirm(&format!(
-                "Take all messages out of queue '{}' in vhost '{}'",
+                "Purge all ready messages from queue '{}' in vhost '{}'",
                 queue.name, queue.vhost
             ))?;
             queue::purge(context, queue)
@@ -123,7 +124,7 @@ fn publish(context: &Context, message: &Publish) -> Result<(), Failure> {
             let mut bytes = Vec::new();
             std::io::stdin().read_to_end(&mut bytes).map_err(|error| {
                 Failure::Input(format!(
-                    "the body cannot be read from standard input: {error}"
+                    "failed to read the body from standard input: {error}"
                 ))
             })?;
             bytes
@@ -146,7 +147,7 @@ fn publish(context: &Context, message: &Publish) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::Data(format!(
-        "published, but no queue took it; `warrenctl routing explain {} {} --vhost {}` says why",
+        "published, but not routed to any queue; `warrenctl routing explain {} {} --vhost {}` shows why",
         shell_quote(&message.exchange),
         shell_quote(&message.key),
         shell_quote(&message.vhost)

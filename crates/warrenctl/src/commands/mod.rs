@@ -1,4 +1,8 @@
-//! The commands, one module per noun. A noun's module holds its verbs' options, asks the API and lays out the answer.
+//! Command dispatch, and the `Context` that all commands share.
+//!
+//! Each noun has a module that defines the options of its verbs, calls the API and prints the
+//! response. `main` calls `run`, which also implements `--watch`. Results go to standard output;
+//! status messages and prompts go to standard error.
 
 pub mod alias;
 pub mod arguments;
@@ -46,22 +50,23 @@ use crate::client::{Client, Method, Request};
 use crate::failure::Failure;
 use crate::{output, profile};
 
-/// The context of every command: whom to ask and how to print.
+/// The API client and output settings that are passed to every command.
 pub struct Context {
-    /// The node that is asked.
+    /// Client for the selected node.
     pub client: Client,
-    /// How to print the answer.
+    /// The output format.
     pub format: Format,
     columns: Vec<String>,
     sort: Option<String>,
     quiet: bool,
-    /// Whether lists have them.
+    /// Whether lists are printed with a header row.
     headings: bool,
     yes: bool,
 }
 
 impl Context {
-    /// Prints a list, with these columns unless the command line names others.
+    /// Prints a list response, applying `--sort`. `columns` is the default that `--columns`
+    /// overrides.
     pub fn print_list(
         &self,
         response: &Value,
@@ -92,12 +97,13 @@ impl Context {
         )
     }
 
-    /// Prints one object as an outline.
+    /// Prints one object, as an indented tree in the table formats.
     pub fn print_object(&self, response: &Value) -> Result<(), Failure> {
         output::print(self.format, response, || output::format_tree(response))
     }
 
-    /// Carries out a change and says that it is done, and what of it has no effect yet.
+    /// Sends a change and prints `done`, followed by any arguments that the node reported as having
+    /// no effect.
     pub fn send_change(
         &self,
         method: Method,
@@ -112,37 +118,37 @@ impl Context {
         self.send_change_request(&request, done)
     }
 
-    /// The same for a change with more to it.
+    /// Like `send_change`, for a request with a query or headers.
     pub fn send_change_request(&self, request: &Request<'_>, done: &str) -> Result<(), Failure> {
         let response = self.client.send_raw(request)?;
         let without_effect = response.without_effect.clone();
         self.client.parse_response(response)?;
         self.print_status(done);
         if let Some(names) = without_effect {
-            self.print_status(&format!("without effect here: {names}"));
+            self.print_status(&format!("accepted but has no effect: {names}"));
         }
         Ok(())
     }
 
-    /// Takes something away, without asking.
+    /// Deletes the resource at `path` without prompting.
     pub fn delete_resource(&self, path: &str, description: &str) -> Result<(), Failure> {
         self.send_change(
             Method::Delete,
             path,
             None,
-            &format!("{description} is gone"),
+            &format!("{description} removed"),
         )
     }
 
-    /// Says what was done, apart from the answer itself.
+    /// Prints a status message to standard error unless `--quiet` is set.
     pub fn print_status(&self, message: &str) {
         if !self.quiet {
-            // Nobody may be reading any more, which is no reason to fail.
+            // A closed standard error must not fail the command.
             let _ = writeln!(std::io::stderr().lock(), "{message}");
         }
     }
 
-    /// Does what may take long, and says so while it does.
+    /// Runs `work` and periodically prints the elapsed time until it finishes.
     pub fn with_progress<T>(&self, label: &str, work: impl FnOnce() -> T) -> T {
         if self.quiet {
             return work();
@@ -153,7 +159,7 @@ impl Context {
                 let started = Instant::now();
                 while ended.recv_timeout(PROGRESS_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout)
                 {
-                    let line = format!("{label}: {} s so far", started.elapsed().as_secs());
+                    let line = format!("{label}: {} s elapsed", started.elapsed().as_secs());
                     let _ = writeln!(std::io::stderr().lock(), "{line}");
                 }
             });
@@ -163,7 +169,7 @@ impl Context {
         })
     }
 
-    /// Asks whether something that cannot be undone is meant.
+    /// Prompts for confirmation of a destructive action unless `--yes` is set.
     pub fn confirm(&self, prompt: &str) -> Result<(), Failure> {
         if self.yes {
             return Ok(());
@@ -171,21 +177,21 @@ impl Context {
         let mut err = std::io::stderr().lock();
         let prompted = write!(err, "{prompt}? [y/N] ").and_then(|()| err.flush());
         let mut line = String::new();
-        // Where nobody can be asked or nobody answers, nothing is done.
+        // A failed prompt or end of input counts as "no".
         let read_result = prompted.and_then(|()| std::io::stdin().lock().read_line(&mut line));
         if read_result.is_ok() && matches!(line.trim(), "y" | "Y" | "yes") {
             return Ok(());
         }
         Err(Failure::Usage(
-            "not confirmed, nothing was done; --yes does it without asking".to_owned(),
+            "not confirmed, no changes made; use --yes to skip the prompt".to_owned(),
         ))
     }
 }
 
-/// How often it is said that something still goes on.
+/// Interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Verbs that only look, and can be watched.
+/// Read-only verbs, which `--watch` may repeat.
 const READ_ONLY_VERBS: [&str; 10] = [
     "list",
     "show",
@@ -199,7 +205,8 @@ const READ_ONLY_VERBS: [&str; 10] = [
     "check",
 ];
 
-/// Runs the command that the command line names, again and again if it is to be watched. `verb`: its last word.
+/// Runs the command, repeatedly if `--watch` is set. `verb` is the name of the innermost
+/// subcommand.
 pub fn run(arguments: &Arguments, verb: &str) -> Result<(), Failure> {
     let Some(interval) = arguments.watch else {
         return run_once(arguments);
@@ -210,7 +217,7 @@ pub fn run(arguments: &Arguments, verb: &str) -> Result<(), Failure> {
         || matches!(verb, "status" | "ping");
     if !is_read_only {
         return Err(Failure::Usage(format!(
-            "--watch goes with commands that only look, and `{verb}` does more than that"
+            "--watch requires a read-only command, and `{verb}` is not one"
         )));
     }
     let on_terminal = std::io::stdout().is_terminal();
@@ -221,7 +228,8 @@ pub fn run(arguments: &Arguments, verb: &str) -> Result<(), Failure> {
         }
         match run_once(arguments) {
             Ok(()) => succeeded_once = true,
-            // The watched object may come and go, and a node that starts knows no users yet.
+            // Keep watching: the object may be deleted and recreated, and a restarting node has not
+            // loaded its users yet.
             Err(failure) if succeeded_once && !matches!(failure, Failure::Output(_)) => {
                 eprintln!("warrenctl: {failure}");
             }
@@ -238,7 +246,7 @@ pub fn run(arguments: &Arguments, verb: &str) -> Result<(), Failure> {
 }
 
 fn run_once(arguments: &Arguments) -> Result<(), Failure> {
-    // These ask nobody.
+    // These commands run locally and need no client.
     if let Noun::Password(verb) = &arguments.noun {
         return password::run(verb);
     }
@@ -309,16 +317,17 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
     )
 }
 
-/// Of a command that gives a user a password: where that one goes, since --password is easily taken for it.
+/// Returns a login hint for commands that set a user's password, because `--password` is easily
+/// mistaken for the new password.
 fn new_password_hint(noun: &Noun) -> Option<&'static str> {
     if let Noun::User(user::Verb::Declare(_) | user::Verb::ChangePassword(_)) = noun {
         return Some(
-            "--password is the one you log in with; the new user's is --new-password or --password-stdin",
+            "--password is your own login password; set the user's new password with --new-password or --password-stdin",
         );
     }
     if let Noun::Alias(alias::Command::AddUser(_) | alias::Command::ChangePassword(_)) = noun {
         return Some(
-            "--password is the one you log in with; the new user's follows its name, or is asked for",
+            "--password is your own login password; put the user's new password after the user name, or omit it to be prompted",
         );
     }
     None

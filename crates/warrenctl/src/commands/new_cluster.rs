@@ -1,6 +1,7 @@
-//! `warrenctl cluster new`: configurations and certificates for the machines of a new cluster.
+//! `warrenctl cluster new`: generates configuration files and certificates for a new cluster.
 //!
-//! Each node gets a folder that becomes its `/etc/warren`. The CA's key lies in none of them.
+//! The command runs locally. Each node gets a directory to install as its `/etc/warren`. The CA's
+//! private key is kept in a separate directory and is never copied to a node.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -10,24 +11,24 @@ use super::config::EXAMPLE;
 use crate::failure::Failure;
 use crate::output;
 
-/// The CA's folder, beside those of the nodes.
+/// Name of the CA's directory, next to those of the nodes.
 const CA_DIR: &str = "ca";
 const PEER_PORT: u16 = 7671;
 const PORTS: [u16; 3] = [5672, 15672, PEER_PORT];
-/// A name becomes that of a file, with an ending.
+/// Maximum length of a name, which must fit in a file name together with an extension.
 const NAME_BYTES_MAX: usize = 200;
 
-/// The cluster to be.
+/// Arguments of `cluster new`.
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// The nodes, each with the host name or address under which the others reach it, unless that
-    /// is its name.
+    /// Node names, each with the host name or address that its peers use to reach it; HOST defaults
+    /// to NAME.
     #[arg(long, required = true, value_delimiter = ',', value_name = "NAME[=HOST],…", value_parser = member)]
     nodes: Vec<Member>,
-    /// The cluster's name.
+    /// Cluster name.
     #[arg(long, default_value = "warren")]
     name: String,
-    /// The folder to write to, which must be new or empty.
+    /// Output directory, which must be new or empty.
     #[arg(long, default_value = "warren-cluster")]
     folder: PathBuf,
 }
@@ -42,12 +43,12 @@ fn member(text: &str) -> Result<Member, String> {
     let (name, host) = text.split_once('=').unwrap_or((text, text));
     if !is_host_name(name) || name == CA_DIR {
         return Err(format!(
-            "'{name}' cannot name a node: write it like a host name, other than '{CA_DIR}', as in node1=10.0.0.1"
+            "invalid node name '{name}': it must be a valid host name other than '{CA_DIR}', as in node1=10.0.0.1"
         ));
     }
     if !is_host_name(host) && host.parse::<IpAddr>().is_err() {
         return Err(format!(
-            "'{host}' is neither a host name nor an address; it takes no port"
+            "'{host}' is neither a host name nor an IP address; do not include a port"
         ));
     }
     Ok(Member {
@@ -71,7 +72,7 @@ impl Member {
 
     fn listen_ip(&self) -> IpAddr {
         match self.host.parse::<IpAddr>() {
-            // Several nodes can share a machine so.
+            // Binding only its own loopback address lets several nodes share a machine.
             Ok(ip) if ip.is_loopback() => ip,
             Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
             Ok(IpAddr::V4(_)) | Err(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -79,7 +80,7 @@ impl Member {
     }
 }
 
-/// Writes the folders, and says how to go on.
+/// Writes the node directories and prints the installation steps.
 pub fn run(options: &Options, quiet: bool) -> Result<(), Failure> {
     validate_options(options)?;
     let ca = options.folder.join(CA_DIR);
@@ -91,14 +92,14 @@ pub fn run(options: &Options, quiet: bool) -> Result<(), Failure> {
         let node_dir = options.folder.join(&node.name);
         write_node_dir(options, node, &ca, &node_dir)
             .map_err(|error| Failure::Output(format!("{}: {error}", node_dir.display())))?;
-        summary += &format!("made {}, for {}\n", node_dir.display(), node.host);
+        summary += &format!("created {} for {}\n", node_dir.display(), node.host);
     }
     if quiet {
         return Ok(());
     }
     output::write(&format!(
-        "{summary}Keep {} to yourself: it signs later nodes. As root on each machine, with its folder:\n  \
-         cp -r FOLDER/. /etc/warren/ && chown -R warren /etc/warren/certificates\n  \
+        "{summary}Keep {} private: its key signs the certificates of future nodes. On each machine, run as root with that node's directory as DIR:\n  \
+         cp -r DIR/. /etc/warren/ && chown -R warren /etc/warren/certificates\n  \
          systemctl enable --now warren\n",
         ca.display()
     ))
@@ -116,7 +117,7 @@ fn validate_options(
         };
         if let Some(other) = nodes[..index].iter().find(conflicts) {
             return Err(Failure::Usage(format!(
-                "nodes '{}' and '{}' need a name and a host of their own each",
+                "nodes '{}' and '{}' must have different names and hosts",
                 other.name, node.name
             )));
         }
@@ -132,7 +133,7 @@ fn validate_options(
     }
     if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Failure::Data(format!(
-            "{} is not empty: name another one in --folder, or add a node with `cluster join`",
+            "{} is not empty; choose another directory with --folder, or add a node with `cluster join`",
             dir.display()
         )));
     }
@@ -149,7 +150,8 @@ fn write_node_dir(options: &Options, node: &Member, ca: &Path, node_dir: &Path) 
     fs::write(node_dir.join("warren.toml"), render_config(options, node))
 }
 
-/// The example with a node's values, so that its comments come along.
+/// Renders a node's configuration by substituting its values into the example, which preserves the
+/// comments.
 fn render_config(options: &Options, node: &Member) -> String {
     let peer = |peer: &Member| {
         format!(

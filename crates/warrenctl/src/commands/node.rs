@@ -1,4 +1,4 @@
-//! `warrenctl node`: the nodes' processes.
+//! `warrenctl node`: shows the state and resource usage of nodes.
 
 use clap::Subcommand;
 
@@ -19,10 +19,10 @@ const COLUMNS: [&str; 9] = [
     "fd_used",
 ];
 
-/// The verbs for nodes.
+/// Subcommands of `warrenctl node`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List the nodes; of one that does not answer only its name is known.
+    /// List nodes; only the name is shown for an unresponsive node.
     #[command(after_help = "Example: warrenctl node list")]
     List,
     /// Show a node.
@@ -30,14 +30,14 @@ pub enum Verb {
     Show(NodeArg),
 }
 
-/// A node.
+/// Argument that names a node.
 #[derive(Debug, clap::Args)]
 pub struct NodeArg {
-    /// Its name.
+    /// Node name.
     name: String,
 }
 
-/// Runs one verb.
+/// Runs a `node` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List => {

@@ -1,4 +1,5 @@
-//! `warrenctl parameter`: JSON under a name, of the cluster or of a component in a virtual host.
+//! `warrenctl parameter`: manages runtime parameters. A parameter is a named JSON value that is
+//! either global or belongs to a component in a virtual host.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -7,10 +8,10 @@ use super::Context;
 use crate::client::{Method, segment};
 use crate::failure::Failure;
 
-/// The verbs for parameters.
+/// Subcommands of `warrenctl parameter`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List global parameters, or those of a component in virtual hosts.
+    /// List global parameters, or the component parameters of virtual hosts.
     #[command(after_help = "Example: warrenctl parameter list --component shovel")]
     List(List),
     /// Show a parameter.
@@ -22,7 +23,7 @@ pub enum Verb {
         after_help = "Example: warrenctl parameter set owner '{\"team\": \"orders\"}'"
     )]
     Set(ScopedSet),
-    /// Take a parameter away.
+    /// Remove a parameter.
     #[command(
         visible_alias = "delete",
         after_help = "Example: warrenctl parameter clear move --component shovel --vhost shop --yes"
@@ -30,38 +31,38 @@ pub enum Verb {
     Clear(ParameterArgs),
 }
 
-/// A parameter.
+/// Arguments that identify a parameter.
 #[derive(Debug, clap::Args)]
 pub struct ParameterArgs {
-    /// Its name.
+    /// Parameter name.
     name: String,
     #[command(flatten)]
     of: ScopeArgs,
 }
 
-/// Whose parameter it is: the cluster's, if no component is named.
+/// Selects a parameter's scope: a component in a virtual host, or global if no component is given.
 #[derive(Debug, clap::Args)]
 pub struct ScopeArgs {
-    /// Of this component in a virtual host, instead of the whole cluster.
+    /// Component that the parameter belongs to; omit it for a global parameter.
     #[arg(long)]
     component: Option<String>,
-    /// The virtual host.
+    /// Virtual host.
     #[arg(long, default_value = "/", requires = "component")]
     vhost: String,
 }
 
-/// Which parameters to list.
+/// Arguments of `parameter list`.
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Of this component in virtual hosts, instead of the whole cluster.
+    /// List this component's parameters instead of the global ones.
     #[arg(long)]
     component: Option<String>,
-    /// Of all components in this virtual host, or of the component there.
+    /// List the component parameters in this virtual host.
     #[arg(long)]
     vhost: Option<String>,
 }
 
-/// A parameter of any kind and its value.
+/// Arguments of `parameter set`.
 #[derive(Debug, clap::Args)]
 pub struct ScopedSet {
     #[command(flatten)]
@@ -70,22 +71,22 @@ pub struct ScopedSet {
     of: ScopeArgs,
 }
 
-/// A parameter and its value.
+/// A parameter's name and value.
 #[derive(Debug, clap::Args)]
 pub struct Set {
-    /// Its name.
+    /// Parameter name.
     pub name: String,
-    /// Its value, in JSON.
+    /// Value, as JSON.
     #[arg(value_parser = json_value)]
     pub value: Value,
 }
 
-/// Reads JSON from the command line.
+/// Parses a command-line value as JSON.
 pub fn json_value(text: &str) -> Result<Value, String> {
-    serde_json::from_str(text).map_err(|error| format!("it is not JSON: {error}"))
+    serde_json::from_str(text).map_err(|error| format!("not JSON: {error}"))
 }
 
-/// Runs one verb.
+/// Runs a `parameter` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(List {
@@ -100,18 +101,18 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Set(ScopedSet { set: options, of }) => set(context, of.scope(), options),
         Verb::Clear(ParameterArgs { name, of }) => {
-            context.confirm(&format!("Take parameter '{name}' away"))?;
+            context.confirm(&format!("Remove parameter '{name}'"))?;
             clear(context, of.scope(), name)
         }
     }
 }
 
-/// Whose parameter it is.
+/// The scope of a parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ParameterScope<'a> {
-    /// The cluster's: a global parameter.
+    /// A global parameter.
     Cluster,
-    /// A component's in a virtual host.
+    /// A parameter of the given component and virtual host.
     Component(&'a str, &'a str),
 }
 
@@ -153,12 +154,12 @@ pub fn set(
     scope: ParameterScope<'_>,
     Set { name, value }: &Set,
 ) -> Result<(), Failure> {
-    let done = format!("{} is set", scope.describe(name));
+    let done = format!("{} set", scope.describe(name));
     let body = json!({"value": value});
     context.send_change(Method::Put, &scope.path(name), Some(&body), &done)
 }
 
-/// Takes a parameter away without asking.
+/// Removes a parameter without prompting.
 pub fn clear(context: &Context, scope: ParameterScope<'_>, name: &str) -> Result<(), Failure> {
     context.delete_resource(&scope.path(name), &scope.describe(name))
 }
@@ -169,7 +170,7 @@ pub fn list_global(context: &Context) -> Result<(), Failure> {
     context.print_list(&context.client.get(path, &[])?, path, &["name", "value"])
 }
 
-/// Lists parameters of virtual hosts: of one component or virtual host, if these are named.
+/// Lists component parameters, optionally filtered by component and virtual host.
 pub fn list_for_component(
     context: &Context,
     component: Option<&str>,

@@ -1,4 +1,5 @@
-//! `warrenctl password`: hashes of passwords, our own and in RabbitMQ's form, so that definitions files need no passwords.
+//! `warrenctl password`: hashes passwords with Argon2id or in RabbitMQ's formats, so that
+//! definitions files need no plain-text passwords. Also reads passwords for the user commands.
 
 use std::io::{IsTerminal as _, Read as _};
 
@@ -13,34 +14,34 @@ use crate::failure::Failure;
 use crate::{output, text};
 
 const SALT_BYTES: usize = 16;
-/// Of RabbitMQ's hashes.
+/// Salt length of RabbitMQ's hashes.
 const RABBITMQ_SALT_BYTES: usize = 4;
-/// The minimum that OWASP recommends, and the server takes for itself.
+/// Argon2id memory cost: the minimum that OWASP recommends, which the server also uses.
 const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
 
-/// The verbs for passwords.
+/// Subcommands of `warrenctl password`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Print the salted hash of a password, for password_hash in definitions.
+    /// Print the salted hash of a password, for use as password_hash in definitions.
     #[command(after_help = "Example: warrenctl password hash < secret.txt")]
     Hash(Hash),
 }
 
-/// A password to be hashed.
+/// Arguments of `password hash`.
 #[derive(Debug, clap::Args)]
 pub struct Hash {
-    /// The password; without it, it is asked for, or is the first line of standard input.
+    /// Password; if omitted, it is prompted for or read from the first line of standard input.
     secret: Option<String>,
-    /// How it is hashed.
+    /// Hash algorithm.
     #[arg(long, value_enum, default_value_t = Algorithm::Argon2id)]
     algorithm: Algorithm,
 }
 
-/// How passwords are hashed.
+/// Password hash algorithms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Algorithm {
-    /// Argon2id, which RabbitMQ does not know.
+    /// Argon2id, which RabbitMQ does not support.
     Argon2id,
     /// rabbit_password_hashing_sha256
     Sha256,
@@ -49,7 +50,7 @@ pub enum Algorithm {
 }
 
 impl Hash {
-    /// A password that is hashed as RabbitMQ does by default.
+    /// Creates the arguments for hashing with RabbitMQ's default algorithm.
     pub fn as_rabbitmq(secret: Option<String>) -> Self {
         Self {
             secret,
@@ -58,7 +59,7 @@ impl Hash {
     }
 }
 
-/// Runs one verb.
+/// Runs a `password` subcommand.
 pub fn run(verb: &Verb) -> Result<(), Failure> {
     let Verb::Hash(options) = verb;
     let password = match &options.secret {
@@ -68,21 +69,22 @@ pub fn run(verb: &Verb) -> Result<(), Failure> {
     let mut salt = [0; SALT_BYTES];
     std::fs::File::open("/dev/urandom")
         .and_then(|mut random| random.read_exact(&mut salt))
-        .map_err(|error| Failure::Input(format!("no salt can be drawn: {error}")))?;
+        .map_err(|error| Failure::Input(format!("failed to generate a salt: {error}")))?;
     let hash = hash_password(salt, &password, options.algorithm)?;
     output::write(&format!("{hash}\n"))
 }
 
-/// Refuses an empty password, which is what an unset variable or a blank line gives.
+/// Rejects an empty password, which usually comes from an unset variable or a blank line.
 pub fn require_non_empty(password: &str) -> Result<&str, Failure> {
     if password.is_empty() {
-        let message = "the password is empty, and nobody can log in with that; `warrenctl clear_password USER` takes a password away";
+        let message = "the password is empty, which would prevent login; to remove a password, use `warrenctl clear_password USER`";
         return Err(Failure::Input(message.to_owned()));
     }
     Ok(password)
 }
 
-/// A password: asked for at a terminal, where nobody sees it being written, and else the first line of standard input.
+/// Reads a non-empty password: from a prompt without echo on a terminal, otherwise from the first
+/// line of standard input.
 pub fn read() -> Result<String, Failure> {
     require_non_empty(&read_from_stdin()?).map(str::to_owned)
 }
@@ -90,7 +92,7 @@ pub fn read() -> Result<String, Failure> {
 fn read_from_stdin() -> Result<String, Failure> {
     let to_failure = |error| {
         Failure::Input(format!(
-            "the password cannot be read from standard input: {error}"
+            "failed to read the password from standard input: {error}"
         ))
     };
     if std::io::stdin().is_terminal() {
@@ -99,7 +101,7 @@ fn read_from_stdin() -> Result<String, Failure> {
             .map_err(to_failure);
     }
     let line = text::first_line(std::io::stdin().lock()).map_err(to_failure)?;
-    line.ok_or_else(|| Failure::Input("there is no password on standard input".to_owned()))
+    line.ok_or_else(|| Failure::Input("no password on standard input".to_owned()))
 }
 
 fn hash_password(
@@ -125,7 +127,7 @@ fn hash_password(
 
 fn argon2id(salt: [u8; SALT_BYTES], password: &str) -> Result<String, Failure> {
     let to_failure =
-        |cause: String| Failure::Input(format!("the password cannot be hashed: {cause}"));
+        |cause: String| Failure::Input(format!("failed to hash the password: {cause}"));
     let params = Params::new(MEMORY_KIB, PASSES, 1, None).map_err(|e| to_failure(e.to_string()))?;
     let salt = SaltString::encode_b64(&salt).map_err(|e| to_failure(e.to_string()))?;
     let hash = Argon2::new(argon2::Algorithm::Argon2id, Version::V0x13, params)
@@ -140,7 +142,7 @@ mod tests {
 
     #[test]
     fn hashes_match_expected_formats() {
-        // The example of RabbitMQ's documentation.
+        // The example from RabbitMQ's documentation.
         let mut salt = [0; SALT_BYTES];
         salt[..4].copy_from_slice(&[0x90, 0x8d, 0xc6, 0x0a]);
         let hashed =

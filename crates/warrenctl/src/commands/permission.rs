@@ -1,4 +1,5 @@
-//! `warrenctl permission`: what users may do in virtual hosts, by three regular expressions over names.
+//! `warrenctl permission`: manages user permissions. Each user has three regular expressions per
+//! virtual host (configure, write and read), which are matched against resource names.
 
 use clap::Subcommand;
 use serde_json::json;
@@ -9,63 +10,63 @@ use crate::failure::Failure;
 
 const COLUMNS: [&str; 5] = ["vhost", "user", "configure", "write", "read"];
 
-/// The verbs for permissions.
+/// Subcommands of `warrenctl permission`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List permissions: all, those in a virtual host, or those of a user.
+    /// List all permissions, or those of one virtual host or user.
     #[command(after_help = "Example: warrenctl permission list --vhost shop")]
     List(List),
-    /// Set what a user may do in a virtual host.
+    /// Set a user's permissions in a virtual host.
     #[command(
         after_help = "Example: warrenctl permission set alice --vhost shop --configure '^$' --write '.*' --read '.*'"
     )]
     Set(Set),
-    /// Take all permissions of a user in a virtual host away.
+    /// Revoke all of a user's permissions in a virtual host.
     #[command(after_help = "Example: warrenctl permission clear alice --vhost shop --yes")]
     Clear(Clear),
 }
 
-/// Which permissions.
+/// Arguments of `permission list`.
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Only in this virtual host.
+    /// List only permissions in this virtual host.
     #[arg(long, conflicts_with = "of_user")]
     vhost: Option<String>,
-    /// Only of this user.
+    /// List only permissions of this user.
     #[arg(long, value_name = "USER")]
     of_user: Option<String>,
 }
 
-/// A user's permissions.
+/// Arguments of `permission set`.
 #[derive(Debug, clap::Args)]
 pub struct Set {
-    /// The user.
+    /// User name.
     name: String,
-    /// The virtual host.
+    /// Virtual host.
     #[arg(long, default_value = "/")]
     vhost: String,
-    /// Names that may be declared and deleted.
+    /// Pattern of the resources that the user may declare and delete.
     #[arg(long, default_value = "", value_name = "REGEX")]
     configure: String,
-    /// Names that may be published to and bound.
+    /// Pattern of the resources that the user may publish to or use as a binding destination.
     #[arg(long, default_value = "", value_name = "REGEX")]
     write: String,
-    /// Names that may be consumed from and bound from.
+    /// Pattern of the resources that the user may consume from or use as a binding source.
     #[arg(long, default_value = "", value_name = "REGEX")]
     read: String,
 }
 
-/// Whose permissions.
+/// Arguments of `permission clear`.
 #[derive(Debug, clap::Args)]
 pub struct Clear {
-    /// The user.
+    /// User name.
     name: String,
-    /// The virtual host.
+    /// Virtual host.
     #[arg(long, default_value = "/")]
     vhost: String,
 }
 
-/// Runs one verb.
+/// Runs a `permission` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(list) => match (&list.vhost, &list.of_user) {
@@ -79,7 +80,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Clear(Clear { name, vhost }) => {
             context.confirm(&format!(
-                "Take all permissions of user '{name}' in vhost '{vhost}' away"
+                "Revoke all permissions of user '{name}' in vhost '{vhost}'"
             ))?;
             clear(context, name, vhost)
         }
@@ -95,19 +96,19 @@ fn print(context: &Context, path: &str, columns: &[&str]) -> Result<(), Failure>
     context.print_list(&response, path, columns)
 }
 
-/// Lists the permissions in a virtual host with these columns.
+/// Lists the permissions in a virtual host with the given columns.
 pub fn list_for_vhost(context: &Context, vhost: &str, columns: &[&str]) -> Result<(), Failure> {
     let path = format!("/api/vhosts/{}/permissions", segment(vhost));
     print(context, &path, columns)
 }
 
-/// Lists the permissions of a user with these columns.
+/// Lists a user's permissions with the given columns.
 pub fn list_for_user(context: &Context, user: &str, columns: &[&str]) -> Result<(), Failure> {
     let path = format!("/api/users/{}/permissions", segment(user));
     print(context, &path, columns)
 }
 
-/// Sets what a user may configure, write and read.
+/// Sets a user's configure, write and read patterns in a virtual host.
 pub fn set(
     context: &Context,
     user: &str,
@@ -115,11 +116,11 @@ pub fn set(
     [configure, write, read]: [&String; 3],
 ) -> Result<(), Failure> {
     let body = json!({"configure": configure, "write": write, "read": read});
-    let done = format!("permissions of user '{user}' in vhost '{vhost}' are set");
+    let done = format!("permissions of user '{user}' in vhost '{vhost}' set");
     context.send_change(Method::Put, &path(user, vhost), Some(&body), &done)
 }
 
-/// The same in every virtual host.
+/// Sets a user's permissions in every existing virtual host.
 pub fn set_in_all_vhosts(
     context: &Context,
     user: &str,
@@ -131,8 +132,8 @@ pub fn set_in_all_vhosts(
     names.try_for_each(|vhost| set(context, user, vhost, patterns))
 }
 
-/// Takes permissions away without asking.
+/// Revokes a user's permissions in a virtual host without prompting.
 pub fn clear(context: &Context, user: &str, vhost: &str) -> Result<(), Failure> {
-    let done = format!("user '{user}' has no permissions in vhost '{vhost}' any more");
+    let done = format!("permissions of user '{user}' in vhost '{vhost}' revoked");
     context.send_change(Method::Delete, &path(user, vhost), None, &done)
 }

@@ -1,4 +1,6 @@
-//! `warrenctl policy` and `warrenctl operator-policy`: arguments for all queues and exchanges whose names match, and what operators say to them.
+//! `warrenctl policy` and `warrenctl operator-policy`. A policy applies settings to the queues and
+//! exchanges whose names match its pattern; an operator policy caps those settings. Both nouns
+//! share the same subcommands.
 
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
@@ -17,7 +19,7 @@ const COLUMNS: [&str; 6] = [
     "priority",
 ];
 
-/// The verbs for policies.
+/// Subcommands of `warrenctl policy` and `warrenctl operator-policy`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List policies.
@@ -26,12 +28,12 @@ pub enum Verb {
     /// Show a policy.
     #[command(after_help = "Example: warrenctl policy show lost")]
     Show(VhostResource),
-    /// Make or replace a policy; it applies at once.
+    /// Create or replace a policy; it takes effect immediately.
     #[command(
         after_help = "Example: warrenctl policy declare lost --pattern '^events' --apply-to exchanges --set alternate-exchange=lost"
     )]
     Declare(Declare),
-    /// Take a policy away.
+    /// Delete a policy.
     #[command(after_help = "Example: warrenctl policy delete lost --yes")]
     Delete(VhostResource),
 }
@@ -46,9 +48,9 @@ pub enum ApplyTo {
     Exchanges,
     /// Queues of all types.
     Queues,
-    /// Queues of type classic.
+    /// Classic queues.
     ClassicQueues,
-    /// Queues of type quorum.
+    /// Quorum queues.
     QuorumQueues,
     /// Streams.
     Streams,
@@ -61,29 +63,29 @@ impl ApplyTo {
     }
 }
 
-/// A policy.
+/// Arguments of `policy declare`.
 #[derive(Debug, clap::Args)]
 pub struct Declare {
     #[command(flatten)]
     policy: VhostResource,
-    /// Regular expression over names.
+    /// Regular expression matched against queue and exchange names.
     #[arg(long, value_name = "REGEX")]
     pattern: String,
-    /// The kind of object that it applies to.
+    /// Kind of object that the policy applies to.
     #[arg(long, value_enum, default_value_t = ApplyTo::All)]
     apply_to: ApplyTo,
-    /// Of several that match the one with the greatest priority applies.
+    /// Priority; if several policies match, the highest priority wins.
     #[arg(long, default_value_t = 0, allow_hyphen_values = true)]
     priority: i64,
-    /// A key that it sets, with its value; may be repeated.
+    /// Policy key and value; may be repeated.
     #[arg(long = "set", value_name = "NAME=VALUE", value_parser = arguments::pair, required = true)]
     definition: Vec<(String, Value)>,
 }
 
-/// Which kind of policy.
+/// Distinguishes regular policies from operator policies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PolicyKind {
-    /// A policy.
+    /// A regular policy.
     Policy,
     /// An operator policy.
     Operator,
@@ -105,7 +107,7 @@ impl PolicyKind {
     }
 }
 
-/// Runs one verb.
+/// Runs a `policy` or `operator-policy` subcommand.
 pub fn run(context: &Context, kind: PolicyKind, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => list(context, kind, options.vhost.as_deref()),
@@ -124,7 +126,7 @@ pub fn run(context: &Context, kind: PolicyKind, verb: &Verb) -> Result<(), Failu
         }
         Verb::Delete(policy) => {
             context.confirm(&format!(
-                "Take {} '{}' in vhost '{}' away",
+                "Delete {} '{}' in vhost '{}'",
                 kind.noun(),
                 policy.name,
                 policy.vhost
@@ -144,18 +146,18 @@ pub fn list(context: &Context, kind: PolicyKind, vhost: Option<&str>) -> Result<
     context.print_list(&response, &path, &COLUMNS)
 }
 
-/// Makes or replaces a policy from its JSON.
+/// Creates or replaces a policy from its JSON representation.
 pub fn put(
     context: &Context,
     kind: PolicyKind,
     policy: &VhostResource,
     body: &Value,
 ) -> Result<(), Failure> {
-    let done = format!("{} '{}' applies", kind.noun(), policy.name);
+    let done = format!("{} '{}' set", kind.noun(), policy.name);
     context.send_change(Method::Put, &policy.path(kind.path()), Some(body), &done)
 }
 
-/// Takes a policy away without asking.
+/// Deletes a policy without prompting.
 pub fn delete(context: &Context, kind: PolicyKind, policy: &VhostResource) -> Result<(), Failure> {
     let description = format!("{} '{}'", kind.noun(), policy.name);
     context.delete_resource(&policy.path(kind.path()), &description)

@@ -1,4 +1,7 @@
-//! `warrenctl queue`: queues, and their contents as a whole.
+//! `warrenctl queue`: manages queues and their replicas.
+//!
+//! A durable queue is stored in a shard, a Raft group that it shares with other queues. The replica
+//! and leader commands therefore act on the whole shard.
 
 use std::time::Duration;
 
@@ -25,7 +28,7 @@ const COLUMNS: [&str; 11] = [
     "arguments",
 ];
 
-/// The verbs for queues.
+/// Subcommands of `warrenctl queue`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List queues.
@@ -34,81 +37,83 @@ pub enum Verb {
     /// Show a queue with its consumers and rates.
     #[command(after_help = "Example: warrenctl queue show orders")]
     Show(VhostResource),
-    /// Declare a queue; one that is there as asked stays as it is.
+    /// Declare a queue; an equivalent existing queue is left unchanged.
     #[command(
         after_help = "Example: warrenctl queue declare orders --type quorum --argument x-max-length=1000"
     )]
     Declare(Declare),
-    /// Delete a queue and what is in it.
+    /// Delete a queue and its messages.
     #[command(after_help = "Example: warrenctl queue delete orders --if-empty --yes")]
     Delete(Delete),
-    /// Show where a durable queue's replicas are, who leads them, and how far each is.
+    /// Show a durable queue's replicas, their leader and each replica's progress.
     ///
-    /// Replicas and their leader are those of the queue's shard, which other queues share.
+    /// The replicas and the leader belong to the queue's shard, which other queues share.
     #[command(after_help = "Example: warrenctl queue quorum-status orders --vhost shop")]
     QuorumStatus(VhostResource),
-    /// Let another replica of a durable queue lead it, and the other queues of its shard.
+    /// Transfer leadership of a durable queue, and of all other queues in its shard, to another
+    /// replica.
     #[command(after_help = "Example: warrenctl queue transfer-leader orders node2 --wait")]
     TransferLeader(TransferLeader),
-    /// Give a node its share of replicas again, as `cluster revive` does: the placement ring decides which.
+    /// Move a node's share of replicas back to it, like `cluster revive`; the placement ring
+    /// selects them.
     #[command(after_help = "Example: warrenctl queue grow node3 --wait")]
     Grow(cluster::NodeMoveArgs),
-    /// Take all replicas and leaderships from a node, as `cluster drain` does: they go to the others.
+    /// Move all replicas and leaderships off a node, like `cluster drain`.
     #[command(after_help = "Example: warrenctl queue shrink node3 --wait --yes")]
     Shrink(cluster::NodeMoveArgs),
-    /// Take all messages that are ready out of a queue.
+    /// Delete all ready messages from a queue.
     #[command(after_help = "Example: warrenctl queue purge orders --yes")]
     Purge(VhostResource),
-    /// Stop a queue's deliveries until it is resumed; publishes go on.
+    /// Stop deliveries from a queue until it is resumed; it still accepts publishes.
     #[command(after_help = "Example: warrenctl queue pause orders")]
     Pause(VhostResource),
-    /// Let a paused queue deliver again.
+    /// Resume deliveries from a paused queue.
     #[command(after_help = "Example: warrenctl queue resume orders")]
     Resume(VhostResource),
-    /// Show the messages that died in a queue and had nowhere to go; or return, move or delete
-    /// them.
+    /// Show, return, move or delete a queue's parked messages: dead letters that had no
+    /// destination.
     #[command(after_help = "Example: warrenctl queue parked orders --return")]
     Parked(shelf::Parked),
 }
 
-/// A queue to be declared.
+/// Arguments of `queue declare`.
 #[derive(Debug, clap::Args)]
 pub struct Declare {
     #[command(flatten)]
     queue: VhostResource,
-    /// Its type; without it, the virtual host's default.
+    /// Queue type; defaults to the virtual host's default queue type.
     #[arg(long = "type", value_enum)]
     kind: Option<QueueTypeArg>,
-    /// It is gone with its node.
+    /// Make the queue non-durable: it is lost when its node stops.
     #[arg(long)]
     transient: bool,
-    /// It is deleted with its last consumer.
+    /// Delete the queue when its last consumer is gone.
     #[arg(long)]
     auto_delete: bool,
-    /// An optional argument; may be repeated.
+    /// Optional queue argument; may be repeated.
     #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = arguments::pair)]
     arguments: Vec<(String, Value)>,
 }
 
-/// Types of queues.
+/// Queue types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum QueueTypeArg {
-    /// Replicated, as durable queues of both types are.
+    /// Quorum queue; durable queues of both types are replicated.
     Quorum,
-    /// Without what only quorum queues have.
+    /// Classic queue, without the features specific to quorum queues.
     Classic,
 }
 
 const QUEUE_TYPE_ARGUMENT: &str = "x-queue-type";
 
 impl Declare {
-    /// The arguments, with the type among them.
+    /// Returns the queue arguments, including `x-queue-type` if `--type` is set.
     fn arguments(&self) -> Result<Value, Failure> {
         let mut all = arguments::object(&self.arguments);
         if let Some(kind) = self.kind {
             if all.get(QUEUE_TYPE_ARGUMENT).is_some() {
                 return Err(Failure::Usage(format!(
-                    "give the type as --type or as --argument {QUEUE_TYPE_ARGUMENT}, not both"
+                    "set the queue type with either --type or --argument {QUEUE_TYPE_ARGUMENT}, not both"
                 )));
             }
             all[QUEUE_TYPE_ARGUMENT] = match kind {
@@ -120,42 +125,43 @@ impl Declare {
     }
 }
 
-/// A queue to be deleted.
+/// Arguments of `queue delete`.
 #[derive(Debug, clap::Args)]
 pub struct Delete {
     #[command(flatten)]
     queue: VhostResource,
-    /// Only if it has no messages.
+    /// Delete the queue only if it has no messages.
     #[arg(long)]
     if_empty: bool,
-    /// Only if it has no consumers.
+    /// Delete the queue only if it has no consumers.
     #[arg(long)]
     if_unused: bool,
 }
 
-/// A queue and the node that is to lead it.
+/// Arguments of `queue transfer-leader`.
 #[derive(Debug, clap::Args)]
 pub struct TransferLeader {
     #[command(flatten)]
     queue: VhostResource,
-    /// The node, which must have a replica.
+    /// New leader, which must have a replica of the queue.
     node: String,
-    /// Wait until it leads, however far it is behind.
+    /// Wait until the node is the leader, even if it must catch up first.
     #[arg(long)]
     wait: bool,
-    /// Wait at most so many seconds.
+    /// Maximum time to wait.
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     timeout: u64,
 }
 
 const REPLICA_COLUMNS: [&str; 4] = ["node", "state", "last_index", "draining"];
 
-/// Where a queue's replicas are told.
+/// Returns the path of one of a queue's quorum endpoints.
 fn quorum_path(queue: &VhostResource, endpoint: &str) -> String {
     format!("{}/{endpoint}", queue.path("queues/quorum"))
 }
 
-/// Prints what the leader says of a queue's replicas, or the asked node if it cannot be asked.
+/// Prints a queue's replica status as reported by its leader, or by the selected node if the leader
+/// cannot be queried.
 pub fn quorum_status(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
     let path = quorum_path(queue, "status");
     let mut response = context.client.get(&path, &[])?;
@@ -191,7 +197,7 @@ fn transfer_leader(context: &Context, options: &TransferLeader) -> Result<(), Fa
             context.print_status(&goal);
             return Ok(());
         }
-        // It may be decided, and take its time.
+        // The transfer may have been accepted and still be in progress.
         Err(Failure::Unavailable(reason)) if options.wait => {
             let status = context.client.get(&quorum_path(queue, "status"), &[])?;
             if status["preferred_leader"] != node.as_str() {
@@ -203,11 +209,12 @@ fn transfer_leader(context: &Context, options: &TransferLeader) -> Result<(), Fa
     cluster::poll_until(context, Duration::from_secs(options.timeout), &goal, || {
         let response = context.client.get(&quorum_path(queue, "status"), &[])?;
         let leader = response.get("leader").unwrap_or(&Value::Null);
-        Ok((leader != node.as_str()).then(|| format!("{} still leads", output::cell(leader))))
+        Ok((leader != node.as_str())
+            .then(|| format!("{} is still the leader", output::cell(leader))))
     })
 }
 
-/// Runs one verb.
+/// Runs a `queue` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => listing::list(context, "queues", options, &COLUMNS),
@@ -219,13 +226,13 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
                 "arguments": declare.arguments()?,
             });
             let path = declare.queue.path("queues");
-            let done = format!("queue '{}' is declared", declare.queue.name);
+            let done = format!("queue '{}' declared", declare.queue.name);
             context.send_change(Method::Put, &path, Some(&body), &done)
         }
         Verb::Delete(options) => {
             let VhostResource { name, vhost } = &options.queue;
             context.confirm(&format!(
-                "Delete queue '{name}' in vhost '{vhost}' and what is in it"
+                "Delete queue '{name}' in vhost '{vhost}' and its messages"
             ))?;
             delete(context, options)
         }
@@ -238,7 +245,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Parked(options) => shelf::parked(context, options),
         Verb::Purge(queue) => {
             context.confirm(&format!(
-                "Take all messages out of queue '{}' in vhost '{}'",
+                "Purge all ready messages from queue '{}' in vhost '{}'",
                 queue.name, queue.vhost
             ))?;
             purge(context, queue)
@@ -259,11 +266,11 @@ fn delete(context: &Context, options: &Delete) -> Result<(), Failure> {
         query: &query,
         ..Request::new(Method::Delete, &path)
     })?;
-    context.print_status(&format!("queue '{}' is deleted", options.queue.name));
+    context.print_status(&format!("queue '{}' deleted", options.queue.name));
     Ok(())
 }
 
-/// Deletes a queue without asking.
+/// Deletes a queue without prompting.
 pub fn delete_now(
     context: &Context,
     queue: VhostResource,
@@ -278,9 +285,9 @@ pub fn delete_now(
     delete(context, &options)
 }
 
-/// Purges a queue without asking.
+/// Purges a queue without prompting.
 pub fn purge(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
     let path = format!("{}/contents", queue.path("queues"));
-    let done = format!("queue '{}' is purged", queue.name);
+    let done = format!("queue '{}' purged", queue.name);
     context.send_change(Method::Delete, &path, None, &done)
 }

@@ -1,4 +1,5 @@
-//! `warrenctl ring`: the placement ring that says which node prefers which shards.
+//! `warrenctl ring`: shows and rebalances the placement ring, which assigns each shard its replica
+//! nodes and a preferred leader.
 
 use std::time::Duration;
 
@@ -21,36 +22,36 @@ const MEMBER_COLUMNS: [&str; 6] = [
 
 const MOVE_COLUMNS: [&str; 5] = ["shard", "what", "from", "to", "when"];
 
-/// The verbs for the ring.
+/// Subcommands of `warrenctl ring`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Show the ring's epoch, its members and how many shards each owns.
+    /// Show the ring's epoch, its members and how many shards each one leads.
     #[command(
-        after_help = "Example: warrenctl ring show\nWith --output json the owner of every shard is listed."
+        after_help = "Example: warrenctl ring show\nUse --output json to list the leader of every shard."
     )]
     Show,
-    /// Show which replicas and leaderships are on their way, and which a rebalance would move.
+    /// Show the replicas and leaderships that are moving, and those that a rebalance would move.
     #[command(after_help = "Example: warrenctl ring plan --output json")]
     Plan,
-    /// Let the ring decide again which node leads each shard: leaderships that were given to others go home.
+    /// Return manually transferred leaderships to the nodes that the ring prefers.
     ///
-    /// Leaderships that a node lost because it was down come back by themselves, without this.
+    /// Leaderships that a node lost while it was down return automatically and need no rebalance.
     #[command(after_help = "Example: warrenctl ring rebalance --wait --timeout 60")]
     Rebalance(Rebalance),
 }
 
-/// Whether to wait for it.
+/// Arguments of `ring rebalance`.
 #[derive(Debug, clap::Args)]
 pub struct Rebalance {
-    /// Wait until every leadership is where it belongs, and show how many are not.
+    /// Wait until every shard has its preferred leader, showing progress.
     #[arg(long)]
     wait: bool,
-    /// Wait at most so many seconds.
+    /// Maximum time to wait.
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     timeout: u64,
 }
 
-/// Runs one verb.
+/// Runs a `ring` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::Show => show(context),
@@ -59,7 +60,8 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     }
 }
 
-/// The moves in an answer of `/api/ring`, each with when it happens.
+/// Returns the moves in a response from `/api/ring`, each with an added `when` field that states
+/// its trigger.
 fn planned_moves(response: &Value) -> Result<Vec<Value>, Failure> {
     let mut all = Vec::new();
     for (list, when) in [
@@ -82,7 +84,7 @@ fn plan(context: &Context) -> Result<(), Failure> {
     let moves = planned_moves(&response)?;
     output::print(context.format, &Value::Array(moves.clone()), || {
         if moves.is_empty() {
-            return "nothing moves: every shard has its replicas, and is led by the node that the ring prefers\n"
+            return "no moves pending: every shard has its replicas and its preferred leader\n"
                 .to_owned();
         }
         Table::from_objects(&MOVE_COLUMNS, &moves).to_string()
@@ -92,16 +94,16 @@ fn plan(context: &Context) -> Result<(), Failure> {
 fn rebalance(context: &Context, options: &Rebalance) -> Result<(), Failure> {
     let path = "/api/rebalance/queues";
     if !options.wait {
-        let done = "leaderships go to the nodes that the ring prefers";
+        let done = "moving leaderships to the preferred nodes";
         return context.send_change(Method::Post, path, None, done);
     }
     context.client.send(Method::Post, path, None)?;
-    let goal = "every shard is led by the node that the ring prefers";
+    let goal = "every shard has its preferred leader";
     cluster::poll_until(context, Duration::from_secs(options.timeout), goal, || {
         let moves = planned_moves(&context.client.get("/api/ring", &[])?)?;
         let left = moves.iter().filter(|row| row["what"] == "leadership");
         let left = left.count();
-        Ok((left > 0).then(|| format!("{left} leaderships still move")))
+        Ok((left > 0).then(|| format!("{left} leaderships are still moving")))
     })
 }
 

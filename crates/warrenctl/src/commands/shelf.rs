@@ -1,5 +1,9 @@
-//! The verbs of `queue` and `message` that look at a queue's messages, move them, or send them
-//! home.
+//! Subcommands of `queue` and `message` that operate on a queue's contents: peek, move, return dead
+//! letters, manage parked messages, and pause deliveries.
+//!
+//! A parked message is a dead letter that had no destination and stays in its queue. The node
+//! limits the duration of a bulk request and returns a cursor when time runs out;
+//! `send_with_cursor` repeats the request until it completes.
 
 use serde_json::{Value, json};
 
@@ -9,7 +13,7 @@ use crate::client::{Method, Request};
 use crate::failure::Failure;
 use crate::output;
 
-/// The last one is for parked messages.
+/// Columns of a message list. The last one applies only to parked messages.
 const COLUMNS: [&str; 7] = [
     "routing_key",
     "exchange",
@@ -20,69 +24,70 @@ const COLUMNS: [&str; 7] = [
     "reason",
 ];
 
-/// Messages to be shown.
+/// Arguments of `message peek`.
 #[derive(Debug, clap::Args)]
 pub struct Peek {
     #[command(flatten)]
     queue: VhostResource,
-    /// How many to show at most, up to 1000.
+    /// Maximum number of messages to show, up to 1000.
     #[arg(long, default_value_t = 10)]
     count: u32,
-    /// Show so many bytes of each body at most.
+    /// Show at most BYTES of each body.
     #[arg(long, value_name = "BYTES", default_value_t = 1000)]
     truncate: u32,
 }
 
-/// Parked messages, and what is to be done with all of them.
+/// Arguments of `queue parked`. An action applies to all parked messages of the queue.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("action").conflicts_with_all(["count", "truncate"]))]
 pub struct Parked {
     #[command(flatten)]
     shown: Peek,
-    /// Make them ready again, with a new time to live and delivery limit.
+    /// Make the parked messages ready again, resetting their TTL and delivery count.
     #[arg(long = "return", group = "action")]
     back: bool,
-    /// Move them to this queue.
+    /// Move the parked messages to this queue.
     #[arg(long, value_name = "QUEUE", group = "action")]
     move_to: Option<String>,
-    /// Delete them.
+    /// Delete the parked messages.
     #[arg(long, group = "action")]
     delete: bool,
 }
 
-/// Messages to be moved.
+/// Arguments of `message move`.
 #[derive(Debug, clap::Args)]
 pub struct Move {
     #[command(flatten)]
     queue: VhostResource,
-    /// The queue that gets them.
+    /// Destination queue.
     target: String,
-    /// How many at most; all that are ready without it.
+    /// Maximum number of messages; defaults to all ready messages.
     #[arg(long)]
     count: Option<u64>,
 }
 
-/// Dead letters to be sent home.
+/// Arguments of `message return`.
 #[derive(Debug, clap::Args)]
 pub struct Return {
     #[command(flatten)]
     queue: VhostResource,
-    /// Only those that last died for this reason.
+    /// Return only messages last dead-lettered for this reason.
     #[arg(long, value_parser = ["rejected", "expired", "maxlen", "delivery_limit"])]
     reason: Option<String>,
-    /// Only those that came to this queue at least so long ago.
+    /// Return only messages that entered this queue at least SECONDS ago.
     #[arg(long, value_name = "SECONDS")]
     older_than: Option<u32>,
-    /// Only those that came at most so long ago.
+    /// Return only messages that entered this queue at most SECONDS ago.
     #[arg(long, value_name = "SECONDS")]
     newer_than: Option<u32>,
-    /// Only those with this header; may be repeated.
+    /// Return only messages with this header; may be repeated.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = arguments::pair)]
     headers: Vec<(String, Value)>,
-    /// Also those whose x-death another broker or a publisher wrote, which may name any queue.
+    /// Include messages whose x-death header was written by another broker or a publisher, and so
+    /// may name any queue.
     #[arg(long)]
     foreign: bool,
-    /// Say how many would go where, and move none.
+    /// Show how many messages would go to each queue, without moving any.
     #[arg(long)]
     dry_run: bool,
 }
@@ -91,12 +96,12 @@ fn path(queue: &VhostResource, endpoint: &str) -> String {
     format!("{}/{endpoint}", queue.path("queues"))
 }
 
-/// Pauses a queue, or lets it deliver again.
+/// Pauses or resumes deliveries from a queue.
 pub fn set_paused(context: &Context, queue: &VhostResource, paused: bool) -> Result<(), Failure> {
     let (method, action) = if paused {
-        (Method::Put, "is paused")
+        (Method::Put, "paused")
     } else {
-        (Method::Delete, "delivers again")
+        (Method::Delete, "resumed")
     };
     context.send_change(
         method,
@@ -128,7 +133,7 @@ fn show(
     context.print_list(&response, &path, columns)
 }
 
-/// Shows parked messages, or deals with them.
+/// Shows, moves, returns or deletes parked messages.
 pub fn parked(context: &Context, options: &Parked) -> Result<(), Failure> {
     let queue = &options.shown.queue;
     if let Some(target) = &options.move_to {
@@ -163,7 +168,7 @@ pub fn move_to(context: &Context, options: &Move) -> Result<(), Failure> {
     post(context, &path(&options.queue, "move"), body, "moved")
 }
 
-/// Sends dead letters home.
+/// Returns dead letters to their source queues.
 pub fn return_dead_letters(context: &Context, options: &Return) -> Result<(), Failure> {
     let ms = |seconds: Option<u32>| seconds.map(|seconds| u64::from(seconds) * 1000);
     let body = json!({
@@ -202,7 +207,8 @@ fn send_bulk_request(
     })
 }
 
-/// Repeats a request from where its time ran out, and adds up the answers.
+/// Repeats a request from the returned `from` cursor until it completes, and sums the counts in the
+/// responses.
 fn send_with_cursor(
     mut body: Option<Value>,
     mut send: impl FnMut(&[(&str, &str)], Option<&Value>) -> Result<Value, Failure>,
@@ -237,7 +243,7 @@ fn print_counts(context: &Context, response: &Value, done: &str) -> Result<(), F
         let mut text = format!("{} {noun} {done}\n", response["messages"]);
         for (field, label) in [
             ("queues", "to queue"),
-            ("missing", "left here: there is no queue"),
+            ("missing", "not returned: missing queue"),
         ] {
             for (name, count) in response[field].as_object().into_iter().flatten() {
                 text += &format!("  {count} {label} '{}'\n", output::cell(&json!(name)));

@@ -1,4 +1,5 @@
-//! `warrenctl topic-permission`: which routing keys users may use with topic exchanges.
+//! `warrenctl topic-permission`: restricts the routing keys that users may publish and bind with on
+//! topic exchanges.
 
 use clap::Subcommand;
 use serde_json::json;
@@ -9,10 +10,10 @@ use crate::failure::Failure;
 
 const COLUMNS: [&str; 5] = ["vhost", "user", "exchange", "write", "read"];
 
-/// The verbs for topic permissions.
+/// Subcommands of `warrenctl topic-permission`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List topic permissions: all, those in a virtual host, or those of a user.
+    /// List all topic permissions, or those of one virtual host or user.
     #[command(after_help = "Example: warrenctl topic-permission list --vhost shop")]
     List(List),
     /// Set the routing keys that a user may publish and bind with.
@@ -20,56 +21,56 @@ pub enum Verb {
         after_help = "Example: warrenctl topic-permission set alice events --write '^{username}' --read '.*'"
     )]
     Set(Set),
-    /// Take a user's topic permissions in a virtual host away: any routing key may be used then.
+    /// Remove a user's topic permissions in a virtual host, which allows any routing key.
     #[command(
         after_help = "Example: warrenctl topic-permission clear alice --exchange events --yes"
     )]
     Clear(Clear),
 }
 
-/// Which topic permissions.
+/// Arguments of `topic-permission list`.
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Only in this virtual host.
+    /// List only topic permissions in this virtual host.
     #[arg(long, conflicts_with = "of_user")]
     vhost: Option<String>,
-    /// Only of this user.
+    /// List only topic permissions of this user.
     #[arg(long, value_name = "USER")]
     of_user: Option<String>,
 }
 
-/// A topic permission.
+/// Arguments of `topic-permission set`.
 #[derive(Debug, clap::Args)]
 pub struct Set {
-    /// The user.
+    /// User name.
     name: String,
-    /// The topic exchange.
+    /// Topic exchange.
     exchange: String,
-    /// The virtual host.
+    /// Virtual host.
     #[arg(long, default_value = "/")]
     vhost: String,
-    /// Routing keys that may be published with.
+    /// Pattern of the routing keys that the user may publish with.
     #[arg(long, default_value = "", value_name = "REGEX")]
     write: String,
-    /// Binding keys that may be bound with.
+    /// Pattern of the binding keys that the user may bind with.
     #[arg(long, default_value = "", value_name = "REGEX")]
     read: String,
 }
 
-/// Whose topic permissions.
+/// Arguments of `topic-permission clear`.
 #[derive(Debug, clap::Args)]
 pub struct Clear {
-    /// The user.
+    /// User name.
     name: String,
-    /// The virtual host.
+    /// Virtual host.
     #[arg(long, default_value = "/")]
     vhost: String,
-    /// Only of this exchange.
+    /// Remove only the topic permissions for this exchange.
     #[arg(long)]
     exchange: Option<String>,
 }
 
-/// Runs one verb.
+/// Runs a `topic-permission` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(List { vhost, of_user }) => list(context, vhost.as_deref(), of_user.as_deref()),
@@ -123,11 +124,11 @@ pub fn set(
     [write, read]: [&str; 2],
 ) -> Result<(), Failure> {
     let body = json!({"exchange": exchange, "write": write, "read": read});
-    let done = format!("topic permissions of user '{user}' for exchange '{exchange}' are set");
+    let done = format!("topic permissions of user '{user}' for exchange '{exchange}' set");
     context.send_change(Method::Put, &path(user, vhost), Some(&body), &done)
 }
 
-/// Takes topic permissions away without asking.
+/// Removes topic permissions without prompting.
 pub fn clear(
     context: &Context,
     user: &str,
@@ -140,6 +141,6 @@ pub fn clear(
         query: &query,
         ..Request::new(Method::Delete, &path)
     })?;
-    context.print_status(&format!("topic permissions of user '{user}' are gone"));
+    context.print_status(&format!("topic permissions of user '{user}' removed"));
     Ok(())
 }

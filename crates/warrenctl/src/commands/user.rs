@@ -1,4 +1,7 @@
-//! `warrenctl user`: users, their passwords and tags.
+//! `warrenctl user`: manages users, their passwords and their tags.
+//!
+//! The API's `PUT` replaces the whole user. Commands that change only the password or the tags
+//! therefore read the user first and send the other part back unchanged.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -8,7 +11,7 @@ use crate::client::{Method, Request, segment};
 use crate::failure::Failure;
 
 const COLUMNS: [&str; 2] = ["name", "tags"];
-/// Tags that permit something.
+/// Tags that grant privileges.
 const PRIVILEGE_TAGS: [&str; 5] = [
     "administrator",
     "monitoring",
@@ -16,10 +19,10 @@ const PRIVILEGE_TAGS: [&str; 5] = [
     "management",
     "impersonator",
 ];
-/// The tag that keeps a user from being changed by anything but an import.
+/// Tag that prevents a user from being changed except by an import.
 const PROTECTED: &str = "protected";
 
-/// The verbs for users.
+/// Subcommands of `warrenctl user`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List users.
@@ -28,18 +31,19 @@ pub enum Verb {
     /// Show a user.
     #[command(after_help = "Example: warrenctl user show alice")]
     Show(UserArg),
-    /// Make a user, or give a user that is there another password or other tags.
+    /// Create a user, or update the password and tags of an existing one.
     #[command(
         visible_alias = "add",
         after_help = "Example: warrenctl user declare alice --tags monitoring,management --password-stdin < secret.txt"
     )]
     Declare(Declare),
-    /// Give a user another password.
+    /// Change a user's password.
     #[command(
         after_help = "Example: warrenctl user change-password alice --password-stdin < secret.txt"
     )]
     ChangePassword(ChangePassword),
-    /// Set what a user may do in the API: administrator, monitoring, policymaker, management; none take all away.
+    /// Set a user's tags (administrator, monitoring, policymaker, management); an empty list
+    /// removes all tags.
     #[command(after_help = "Example: warrenctl user set-tags alice monitoring")]
     SetTags(SetTags),
     /// Delete a user and its permissions.
@@ -47,16 +51,16 @@ pub enum Verb {
     Delete(Delete),
 }
 
-/// Whether to lock everybody out if it comes to that.
+/// The `--force` flag, which overrides the protection of the last administrator.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub struct Force {
-    /// Even if no administrator is left who can log in.
+    /// Proceed even if no administrator would be able to log in afterwards.
     #[arg(long)]
     force: bool,
 }
 
 impl Force {
-    /// As the API takes it.
+    /// Returns the corresponding API query parameters.
     pub fn query(self) -> &'static [(&'static str, &'static str)] {
         if self.force {
             &[("force", "true")]
@@ -66,55 +70,55 @@ impl Force {
     }
 }
 
-/// A user to be deleted.
+/// Arguments of `user delete`.
 #[derive(Debug, clap::Args)]
 pub struct Delete {
-    /// Its name.
+    /// User name.
     name: String,
     #[command(flatten)]
     force: Force,
 }
 
-/// A user.
+/// Argument that names a user.
 #[derive(Debug, clap::Args)]
 pub struct UserArg {
-    /// Its name.
+    /// User name.
     name: String,
 }
 
-/// A password, in one of its forms.
+/// Mutually exclusive ways to supply a password.
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
 pub struct Password {
-    /// The password; others on this machine can see it in the process list.
+    /// New password; visible to other local users in the process list.
     #[arg(long, value_name = "PASSWORD")]
     new_password: Option<String>,
-    /// Read the password from standard input, up to the end of its first line.
+    /// Read the password from the first line of standard input.
     #[arg(long)]
     password_stdin: bool,
-    /// The password's hash, as `warrenctl password hash` prints it.
+    /// Password hash, as printed by `warrenctl password hash`.
     #[arg(long, value_name = "HASH")]
     password_hash: Option<String>,
 }
 
-/// A user to be made.
+/// Arguments of `user declare`.
 #[derive(Debug, clap::Args)]
 pub struct Declare {
-    /// Its name.
+    /// User name.
     name: String,
     #[command(flatten)]
     password: Password,
-    /// Its tags.
+    /// Comma-separated user tags.
     #[arg(long, value_delimiter = ',')]
     tags: Vec<String>,
     #[command(flatten)]
     force: Force,
 }
 
-/// A user and its new password.
+/// Arguments of `user change-password`.
 #[derive(Debug, clap::Args)]
 pub struct ChangePassword {
-    /// Its name.
+    /// User name.
     name: String,
     #[command(flatten)]
     password: Password,
@@ -122,18 +126,18 @@ pub struct ChangePassword {
     force: Force,
 }
 
-/// A user and its tags.
+/// Arguments of `user set-tags`.
 #[derive(Debug, clap::Args)]
 pub struct SetTags {
-    /// Its name.
+    /// User name.
     name: String,
-    /// The tags.
+    /// Tags to set.
     tags: Vec<String>,
     #[command(flatten)]
     force: Force,
 }
 
-/// Runs one verb.
+/// Runs a `user` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List => list(context, &COLUMNS),
@@ -142,11 +146,11 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Declare(options) => {
             let mut body = json!({"tags": options.tags});
-            let mut done = format!("user '{}' is there", options.name);
+            let mut done = format!("user '{}' declared", options.name);
             if !add_password(&mut body, &options.password)? {
                 match context.client.get(&path(&options.name), &[]) {
                     Ok(existing) => keep_password(&mut body, &existing),
-                    // There is none: it is made without a password.
+                    // The user does not exist yet and is created without a password.
                     Err(Failure::Data(_)) => {}
                     Err(failure) => return Err(failure),
                 }
@@ -162,7 +166,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             let mut body = json!({});
             if !add_password(&mut body, &options.password)? {
                 let text =
-                    "no password is given; use --password-stdin, --new-password or --password-hash";
+                    "no password given; use --password-stdin, --new-password or --password-hash";
                 return Err(Failure::Usage(text.to_owned()));
             }
             update_password(context, &options.name, body, options.force)
@@ -175,12 +179,12 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     }
 }
 
-/// Where a user is in the API.
+/// Returns the API path of a user.
 pub fn path(name: &str) -> String {
     format!("/api/users/{}", segment(name))
 }
 
-/// Puts the password into what is sent, if one is given. Says whether one is.
+/// Adds the password or its hash to the request body. Returns whether one was supplied.
 fn add_password(body: &mut Value, password: &Password) -> Result<bool, Failure> {
     if let Some(hash) = &password.password_hash {
         body["password_hash"] = json!(hash);
@@ -194,32 +198,33 @@ fn add_password(body: &mut Value, password: &Password) -> Result<bool, Failure> 
     Ok(true)
 }
 
-/// Puts the hash of a known user's password into what is sent: without any, the API takes the password away, as RabbitMQ's does.
+/// Copies an existing user's password hash into the request body. Without it the API clears the
+/// password, as RabbitMQ's does.
 fn keep_password(body: &mut Value, existing: &Value) {
     for key in ["password_hash", "hashing_algorithm"] {
         body[key] = existing[key].clone();
     }
 }
 
-/// Lists users with these columns.
+/// Lists users with the given columns.
 pub fn list(context: &Context, columns: &[&str]) -> Result<(), Failure> {
     let response = context.client.get("/api/users", &[])?;
     context.print_list(&response, "/api/users", columns)
 }
 
-/// Makes a user with a password, or with its hash.
+/// Creates a user with a password or a password hash.
 pub fn add(context: &Context, name: &str, secret: &str, is_hash: bool) -> Result<(), Failure> {
-    // An existing user keeps tags and password: this is no way to change them.
+    // The `PUT` below would overwrite an existing user's tags and password.
     if context.client.get(&path(name), &[]).is_ok() {
-        return Err(Failure::Data(format!("user '{name}' exists already")));
+        return Err(Failure::Data(format!("user '{name}' already exists")));
     }
     let key = if is_hash { "password_hash" } else { "password" };
     let body = json!({"tags": [], key: secret});
-    let done = format!("user '{name}' is there");
+    let done = format!("user '{name}' created");
     context.send_change(Method::Put, &path(name), Some(&body), &done)
 }
 
-/// Gives a user another password.
+/// Changes a user's password.
 pub fn change_password(
     context: &Context,
     name: &str,
@@ -230,12 +235,12 @@ pub fn change_password(
     update_password(context, name, body, force)
 }
 
-/// Takes a user's password away, without asking.
+/// Removes a user's password without prompting.
 pub fn clear_password(context: &Context, name: &str, force: Force) -> Result<(), Failure> {
     update_password(context, name, json!({"password_hash": ""}), force)
 }
 
-/// Changes a user that is there, and keeps its tags.
+/// Updates an existing user's password, keeping the tags.
 fn update_password(
     context: &Context,
     name: &str,
@@ -244,7 +249,7 @@ fn update_password(
 ) -> Result<(), Failure> {
     let existing = context.client.get(&path(name), &[])?;
     body["tags"] = existing["tags"].clone();
-    let done = format!("the password of user '{name}' is changed");
+    let done = format!("password of user '{name}' changed");
     put(context, name, &body, force, &done)
 }
 
@@ -264,7 +269,7 @@ fn put(
     context.send_change_request(&request, done)
 }
 
-/// Sets a user's tags, and keeps its password.
+/// Sets a user's tags, keeping the password.
 pub fn set_tags(
     context: &Context,
     name: &str,
@@ -273,13 +278,13 @@ pub fn set_tags(
 ) -> Result<(), Failure> {
     let mut body = json!({"tags": tags});
     keep_password(&mut body, &context.client.get(&path(name), &[])?);
-    let done = format!("user '{name}' has the tags: {}", tags.join(", "));
+    let done = format!("tags of user '{name}' set to: {}", tags.join(", "));
     put(context, name, &body, force, &done)?;
     warn_about_unknown_tags(context, tags);
     Ok(())
 }
 
-/// Other tags are kept, as RabbitMQ does, and are misspelt ones more often than not.
+/// Warns about unrecognized tags. They are stored, as in RabbitMQ, but are usually typos.
 fn warn_about_unknown_tags(context: &Context, tags: &[String]) {
     let is_unknown = |tag: &&String| {
         !tag.is_empty() && *tag != PROTECTED && !PRIVILEGE_TAGS.contains(&tag.as_str())
@@ -287,19 +292,19 @@ fn warn_about_unknown_tags(context: &Context, tags: &[String]) {
     let unknown: Vec<&str> = tags.iter().filter(is_unknown).map(String::as_str).collect();
     if !unknown.is_empty() {
         context.print_status(&format!(
-            "these tags permit nothing: {}; those that do are {}",
+            "these tags grant no privileges: {}; the recognized tags are {}",
             unknown.join(", "),
             PRIVILEGE_TAGS.join(", ")
         ));
     }
 }
 
-/// Deletes a user without asking.
+/// Deletes a user without prompting.
 pub fn delete(context: &Context, name: &str, force: Force) -> Result<(), Failure> {
     let path = path(name);
     let request = Request {
         query: force.query(),
         ..Request::new(Method::Delete, &path)
     };
-    context.send_change_request(&request, &format!("user '{name}' is deleted"))
+    context.send_change_request(&request, &format!("user '{name}' deleted"))
 }

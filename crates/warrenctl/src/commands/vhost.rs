@@ -1,4 +1,4 @@
-//! `warrenctl vhost`: virtual hosts.
+//! `warrenctl vhost`: lists, shows, declares and deletes virtual hosts.
 
 use clap::Subcommand;
 use serde_json::json;
@@ -9,7 +9,7 @@ use crate::failure::Failure;
 
 const COLUMNS: [&str; 4] = ["name", "description", "tags", "default_queue_type"];
 
-/// The verbs for virtual hosts.
+/// Subcommands of `warrenctl vhost`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List virtual hosts.
@@ -18,44 +18,44 @@ pub enum Verb {
     /// Show a virtual host.
     #[command(after_help = "Example: warrenctl vhost show shop")]
     Show(VhostArg),
-    /// Make a virtual host; of one that is there, what is named changes.
+    /// Create a virtual host, or update the given settings of an existing one.
     #[command(
         visible_alias = "add",
         after_help = "Example: warrenctl vhost declare shop --description 'Orders and stock' --default-queue-type quorum"
     )]
     Declare(Declare),
-    /// Delete a virtual host and all that is in it.
+    /// Delete a virtual host and everything in it.
     #[command(after_help = "Example: warrenctl vhost delete shop --yes")]
     Delete(VhostArg),
 }
 
-/// A virtual host, and what is said of it.
+/// A virtual host's name and metadata.
 #[derive(Debug, clap::Args)]
 pub struct Declare {
-    /// Its name.
+    /// Virtual host name.
     pub name: String,
-    /// Its purpose.
+    /// Free-form description.
     #[arg(long)]
     description: Option<String>,
-    /// Its tags, for people.
+    /// Comma-separated informational tags.
     #[arg(long, value_delimiter = ',')]
     tags: Option<Vec<String>>,
-    /// The type of queues whose declaration names none: classic or quorum.
+    /// Type of queues declared without one: classic or quorum.
     #[arg(long, value_name = "TYPE")]
     default_queue_type: Option<String>,
-    /// Whether it cannot be deleted: true or false.
-    #[arg(long, value_name = "WHETHER")]
+    /// Protect the virtual host from deletion: true or false.
+    #[arg(long, value_name = "BOOL")]
     protected_from_deletion: Option<bool>,
 }
 
-/// A virtual host.
+/// Argument that names a virtual host.
 #[derive(Debug, clap::Args)]
 pub struct VhostArg {
-    /// Its name.
+    /// Virtual host name.
     name: String,
 }
 
-/// Runs one verb.
+/// Runs a `vhost` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List => list(context, &COLUMNS),
@@ -64,7 +64,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Declare(options) => declare(context, options),
         Verb::Delete(VhostArg { name }) => {
-            context.confirm(&format!("Delete vhost '{name}' and all that is in it"))?;
+            context.confirm(&format!("Delete vhost '{name}' and everything in it"))?;
             delete(context, name)
         }
     }
@@ -74,13 +74,13 @@ fn path(name: &str) -> String {
     format!("/api/vhosts/{}", segment(name))
 }
 
-/// Lists virtual hosts with these columns.
+/// Lists virtual hosts with the given columns.
 pub fn list(context: &Context, columns: &[&str]) -> Result<(), Failure> {
     let response = context.client.get("/api/vhosts", &[])?;
     context.print_list(&response, "/api/vhosts", columns)
 }
 
-/// Makes a virtual host, or changes what is said of it.
+/// Creates a virtual host or updates its metadata.
 pub fn declare(context: &Context, options: &Declare) -> Result<(), Failure> {
     let mut body = json!({});
     if let Some(description) = &options.description {
@@ -95,18 +95,18 @@ pub fn declare(context: &Context, options: &Declare) -> Result<(), Failure> {
     if let Some(is_protected) = options.protected_from_deletion {
         body["protected_from_deletion"] = json!(is_protected);
     }
-    let done = format!("vhost '{}' is there", options.name);
+    let done = format!("vhost '{}' declared", options.name);
     context.send_change(Method::Put, &path(&options.name), Some(&body), &done)
 }
 
-/// Changes what is said of a virtual host that must be there.
+/// Updates the metadata of a virtual host. Fails if it does not exist.
 pub fn update(context: &Context, options: &Declare) -> Result<(), Failure> {
     context.client.get(&path(&options.name), &[])?;
     declare(context, options)
 }
 
-/// Deletes a virtual host without asking.
+/// Deletes a virtual host without prompting.
 pub fn delete(context: &Context, name: &str) -> Result<(), Failure> {
-    let done = format!("vhost '{name}' is deleted");
+    let done = format!("vhost '{name}' deleted");
     context.send_change(Method::Delete, &path(name), None, &done)
 }

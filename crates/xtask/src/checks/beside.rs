@@ -1,4 +1,5 @@
-//! Commands that run beside others: their output goes to a file, and is shown when they have ended.
+//! Background jobs for the checks. A job writes its output to a log file, which is printed when the
+//! job has finished.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -10,10 +11,10 @@ use anyhow::{Context as _, Result, bail};
 use crate::cluster::process::ProcessIdentity;
 use crate::repository::Repository;
 
-/// Enough for the summaries of pytest and of the simulator.
+/// Number of log lines included in a failure. Enough for the summaries of pytest and the simulator.
 const LAST_LINES: usize = 12;
 
-/// A command that runs meanwhile.
+/// A child process that runs in the background.
 pub struct BackgroundJob {
     name: String,
     log: PathBuf,
@@ -22,15 +23,16 @@ pub struct BackgroundJob {
 }
 
 impl BackgroundJob {
-    /// Starts a command. The name says what it is, for people and for its log in the target folder.
+    /// Starts `command`. `name` is used in messages and for the log file in the target directory.
     pub fn start(repository: &Repository, name: &str, command: &mut Command) -> Result<Self> {
         let log = repository.target().join(format!("{name}.log"));
-        let file = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
-        println!("{name} runs meanwhile, into {}", log.display());
+        let file =
+            File::create(&log).with_context(|| format!("failed to create {}", log.display()))?;
+        println!("{name} started in the background; log: {}", log.display());
         command.stdout(file.try_clone()?).stderr(file);
-        let child = command
-            .spawn()
-            .with_context(|| format!("cannot run {}", command.get_program().to_string_lossy()))?;
+        let child = command.spawn().with_context(|| {
+            format!("failed to run {}", command.get_program().to_string_lossy())
+        })?;
         Ok(Self {
             name: name.to_owned(),
             log,
@@ -39,14 +41,15 @@ impl BackgroundJob {
         })
     }
 
-    /// How long it ran until its last output: it may have ended long before anybody waits for it.
+    /// Returns the time from the job's start to its last output. The job may have exited long
+    /// before the caller waits for it.
     pub fn duration(&self) -> Duration {
         let written = fs::metadata(&self.log).and_then(|log| log.modified());
         let since = |time: SystemTime| time.duration_since(self.started_at).ok();
         written.ok().and_then(since).unwrap_or_default()
     }
 
-    /// Ends it, with all that it has started. False if it had ended by itself.
+    /// Kills the job and its descendants. Returns false if it had already exited.
     pub fn abort(&mut self) -> Result<bool> {
         let Some(running) = ProcessIdentity::from_pid(i32::try_from(self.child.id())?) else {
             return Ok(false);
@@ -56,36 +59,37 @@ impl BackgroundJob {
         Ok(true)
     }
 
-    /// Waits for its end, and shows what it has printed.
+    /// Waits for the job to exit and prints its log.
     pub fn finish(&mut self) -> Result<()> {
         let result = self.wait();
         println!("{}:\n{}", self.name, fs::read_to_string(&self.log)?);
         result
     }
 
-    /// Waits for its end. A failure has the last lines that it has printed.
+    /// Waits for the job to exit. On failure, the error includes the last lines of its log.
     pub fn wait(&mut self) -> Result<()> {
         let status = self.child.wait()?;
         if !status.success() {
             let log = fs::read_to_string(&self.log)?;
             let before = log.lines().count().saturating_sub(LAST_LINES);
             let last: Vec<&str> = log.lines().skip(before).collect();
-            bail!("{} ended with {status}\n{}", self.name, last.join("\n"));
+            bail!("{} failed with {status}\n{}", self.name, last.join("\n"));
         }
         Ok(())
     }
 }
 
-/// A command that gets only what processor time others leave, so that tests of real processes do
-/// not notice it.
+/// Returns a command that runs at idle priority, so that it does not disturb tests of real
+/// processes.
 pub fn idle_priority(repository: &Repository, program: impl AsRef<std::ffi::OsStr>) -> Command {
     let mut command = repository.command("chrt");
     command.args(["--idle", "0"]).arg(program);
     command
 }
 
-/// A command that has a loopback interface of its own and no other, so that servers can listen on
-/// ports that others have, too; none where the system does not allow it.
+/// Wraps `command` in a new network namespace that has only a loopback interface, so that its
+/// servers can use ports that are taken on the host. Returns `None` if the system does not allow
+/// this.
 pub fn in_network_namespace(command: &Command) -> Option<Command> {
     let unshared_shell = |args: &[&str]| {
         let mut unshare = Command::new("unshare");
@@ -162,7 +166,7 @@ mod tests {
         let script = "(sleep 60 & echo $! >pid; wait) & wait";
         let mut job = start_in(target.path(), script)?;
         let pid = fs::read_to_string(pipe)?.trim().parse()?;
-        let grandchild = ProcessIdentity::from_pid(pid).context("it has ended by itself")?;
+        let grandchild = ProcessIdentity::from_pid(pid).context("the grandchild exited early")?;
         assert!(job.abort()?);
         assert_eq!(wait_for_exit(&[grandchild], Duration::from_secs(20)), []);
         Ok(())
@@ -189,7 +193,7 @@ mod tests {
             .map_err(|error| error.to_string());
         let text = failed.err().unwrap_or_default();
         assert!(
-            text.starts_with("sh ended with exit status: 1\n88\n") && text.ends_with("\n99"),
+            text.starts_with("sh failed with exit status: 1\n88\n") && text.ends_with("\n99"),
             "{text}"
         );
         Ok(())

@@ -1,7 +1,7 @@
-//! The black-box tests: clients of several languages, driven by pytest, against the release binaries.
+//! The black-box step: pytest drives clients in several languages against the release binaries.
 //!
-//! The tests start their own cluster through this very program, so what they need from the build is
-//! built here first.
+//! The tests start their cluster through xtask, so everything that they need is built first. This
+//! module also fetches the third-party programs that they use.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,14 +16,16 @@ use crate::packages::{self, Requirement};
 use crate::repository::Repository;
 use crate::run;
 
-/// Packages of which the tests run single programs: RabbitMQ's administration tool, and Prometheus.
+/// Debian packages that are extracted but not installed. The tests run RabbitMQ's admin tool and
+/// Prometheus from them.
 const UNPACKED: [&str; 2] = ["rabbitmq-server", "prometheus"];
-/// The releases that `tests/blackbox/admin/test_moving.py` moves from.
+/// RabbitMQ versions that the migration tests migrate from.
 const RABBITMQ_VERSIONS: [&str; 2] = ["3.10.8", "4.2.5"];
-/// Names the folder with the system that `tests/blackbox/admin/test_package.py` installs on.
+/// Environment variable that names the Debian root file system on which the package tests install.
 const DEBIAN_ROOT_VARIABLE: &str = "WARREN_DEBIAN";
 
-/// Runs the tests that these arguments name, or all: in the order that they stand in, or in two processes as far as they bear it.
+/// Runs pytest once with `arguments`. Without arguments, runs all untimed tests, in parallel where
+/// possible.
 pub fn run(repository: &Repository, arguments: &[String]) -> Result<()> {
     packages::ensure(&requirements())?;
     repository.build()?;
@@ -51,8 +53,10 @@ pub fn run(repository: &Repository, arguments: &[String]) -> Result<()> {
     run::execute(pytest().args(arguments))
 }
 
-/// The Rust client. Cargo is asked for it only once: later it would wait for the unit tests, which
-/// are compiled in the same folder meanwhile.
+/// Builds the Rust test client and returns its path.
+///
+/// The result is cached, because a later cargo call would block on the unit tests, which compile
+/// concurrently in the same target directory.
 pub fn build_lapin_client(repository: &Repository) -> Result<&'static Path> {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     if let Some(built) = BUILT.get() {
@@ -62,11 +66,12 @@ pub fn build_lapin_client(repository: &Repository) -> Result<&'static Path> {
     Ok(BUILT.get_or_init(|| built))
 }
 
-/// pytest on these tests, which are told where the release binaries are.
+/// Returns a pytest command for `tests`, with the paths of the release binaries in its environment.
 pub fn pytest(repository: &Repository, python: &Path, tests: &str) -> Command {
     let mut pytest = repository.command(python);
     pytest.args(["-m", "pytest", tests]);
-    // Else each process compiles all that it imports, where the machine wants no bytecode among sources.
+    // Cache bytecode in the target directory. On a machine that disables bytecode files, every
+    // process would otherwise recompile all its imports.
     pytest
         .env_remove("PYTHONDONTWRITEBYTECODE")
         .env("PYTHONPYCACHEPREFIX", repository.target().join("bytecode"));
@@ -80,16 +85,18 @@ pub fn pytest(repository: &Repository, python: &Path, tests: &str) -> Command {
     pytest
 }
 
-/// Runs all but the timed tests. They wait most of the time: those of the shared cluster run beside
-/// those that start others, and then come those that want the machine for themselves.
-/// `tests/blackbox/conftest.py` knows each test's part.
+/// Runs all tests except the timed ones.
+///
+/// The tests mostly wait, so those that use the shared cluster run concurrently with those that
+/// start their own. Tests that need the whole machine run afterwards. The suite's `conftest.py`
+/// assigns each test to a part.
 fn run_all_parts(repository: &Repository, pytest: impl Fn() -> Command) -> Result<()> {
     let part = |name: &str| {
         let mut pytest = pytest();
         pytest.args(["--part", name]);
         pytest
     };
-    // Its cluster has the same ports as the shared one.
+    // This part's cluster uses the same ports as the shared cluster.
     let one = in_network_namespace(&part("one"));
     let mut concurrent = vec![
         ("shared", part("shared")),
@@ -121,7 +128,8 @@ fn unpack(into: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The system that the packages are tested on, unless that has to be this machine's.
+/// Returns the Debian root file system for the package tests, or `None` if they must use a copy of
+/// this machine.
 fn debian_root(repository: &Repository, parent: &Path) -> Option<PathBuf> {
     if let Some(chosen) = env::var_os(DEBIAN_ROOT_VARIABLE) {
         return Some(PathBuf::from(chosen));
@@ -129,45 +137,54 @@ fn debian_root(repository: &Repository, parent: &Path) -> Option<PathBuf> {
     match bootstrap_debian(repository, parent) {
         Ok(directory) => Some(directory),
         Err(error) => {
-            println!("missing: a clean Debian to test the packages on: {error:#}");
-            println!("their tests take a copy of this machine, or are skipped if they cannot");
+            println!("missing: a clean Debian system for the package tests: {error:#}");
+            println!(
+                "the package tests will use a copy of this machine, or be skipped if that fails"
+            );
             None
         }
     }
 }
 
-/// A minimal Debian in a folder, made once. It is of this machine's release, since the packages
-/// depend on the libraries that they were built with.
+/// Creates a minimal Debian root file system unless it already exists. It uses this machine's
+/// release, because the packages depend on the libraries that they were built against.
 fn bootstrap_debian(repository: &Repository, parent: &Path) -> Result<PathBuf> {
-    let release = fs::read_to_string("/etc/os-release").context("cannot read /etc/os-release")?;
+    let release =
+        fs::read_to_string("/etc/os-release").context("failed to read /etc/os-release")?;
     let codename = release
         .lines()
         .find_map(|line| line.strip_prefix("VERSION_CODENAME="))
-        .context("this machine's release has no code name")?;
+        .context("/etc/os-release has no VERSION_CODENAME")?;
     let directory = parent.join(format!("debian-{codename}"));
     if directory.is_dir() {
         return Ok(directory);
     }
-    ensure!(may_mount(), "making one takes root's right to mount");
-    let mirror = mirror(codename).with_context(|| format!("apt knows no Debian {codename}"))?;
+    ensure!(
+        may_mount(),
+        "debootstrap needs permission to mount; run as root"
+    );
+    let mirror =
+        mirror(codename).with_context(|| format!("apt has no source for Debian {codename}"))?;
     let partial = parent.join(format!("debian-{codename}.partial"));
     if partial.is_dir() {
         fs::remove_dir_all(&partial)?;
     }
     fs::create_dir_all(&partial)?;
-    // With mounts of its own, so that one that is interrupted leaves none in the target folder.
+    // Use a private mount namespace, so that an interrupted run leaves no mounts in the target
+    // directory.
     let mut debootstrap = repository.command("unshare");
     debootstrap.args(["--mount", "debootstrap", "--variant=minbase"]);
-    // The tests fetch nothing, and this is all that the package wants beyond the base.
+    // The tests download nothing, and procps is the package's only dependency outside the base
+    // system.
     debootstrap.args(["--include=procps", codename]);
     debootstrap.arg(&partial).arg(mirror);
     BackgroundJob::start(repository, "debootstrap", &mut debootstrap)?.wait()?;
-    // Only what is whole gets its name.
+    // Rename last, so that a partial system is never mistaken for a complete one.
     fs::rename(&partial, &directory)?;
     Ok(directory)
 }
 
-/// Where this machine's apt gets a release of Debian from.
+/// Returns the mirror that this machine's apt uses for a Debian release.
 fn mirror(codename: &str) -> Option<String> {
     let codename = format!("Codename: {codename}");
     let arguments = [
@@ -188,10 +205,10 @@ fn may_mount() -> bool {
 fn requirements() -> Vec<Requirement> {
     let mut required = vec![
         crate::dist::requirement(),
-        Requirement::program("ip", "iproute2", "ip, for networks of the tests' own"),
+        Requirement::program("ip", "iproute2", "ip, for the tests' network namespaces"),
         Requirement::package("procps", "kill, which Warren's package depends on"),
         Requirement::program("node", "nodejs", "Node.js, for its client"),
-        Requirement::program("npm", "npm", "npm, for the client of Node.js"),
+        Requirement::program("npm", "npm", "npm, for the Node.js client"),
         Requirement::program(
             "javac",
             "default-jdk-headless",
@@ -200,13 +217,17 @@ fn requirements() -> Vec<Requirement> {
         Requirement::package("librabbitmq-client-java", "the Java client"),
         Requirement::program("go", "golang-go", "Go, for its client"),
         Requirement::package("golang-github-rabbitmq-amqp091-go-dev", "the Go client"),
-        Requirement::program("chromium", "chromium", "Chromium, for the web page"),
-        Requirement::package("fonts-inter", "a font for the page's screenshots"),
+        Requirement::program(
+            "chromium",
+            "chromium",
+            "Chromium, for the management UI tests",
+        ),
+        Requirement::package("fonts-inter", "a font for the management UI screenshots"),
         Requirement::package("amqp-tools", "the C client"),
         Requirement::program("dpkg-deb", "dpkg", "dpkg, to unpack packages"),
     ];
-    // The package starts nothing and does not become the machine's init, but apt would remove
-    // elogind for it.
+    // Installing systemd starts nothing and does not replace the machine's init, but apt would
+    // remove elogind.
     if !Requirement::package("elogind", "logins without systemd").present {
         let purpose = "systemd-analyze, to check the unit";
         required.push(Requirement::program("systemd-analyze", "systemd", purpose));
@@ -214,7 +235,7 @@ fn requirements() -> Vec<Requirement> {
     if may_mount() {
         required.push(Requirement::package(
             "debootstrap",
-            "the maker of a clean Debian",
+            "debootstrap, to create a clean Debian system",
         ));
     }
     required

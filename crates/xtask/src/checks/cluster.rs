@@ -1,7 +1,8 @@
-//! A newcomer's first steps with Warren: `cargo xtask cluster` with its options and actions, as a
-//! command, and the server without any argument.
+//! The cluster step: tests the commands that a new user runs first. These are `cargo xtask cluster`
+//! with its options and actions, and the server without arguments.
 //!
-//! All of it is on the ports that the configuration files name, which must be free: whoever has one is told.
+//! The nodes use the ports from the sample configuration. If a port is taken, the error names the
+//! process that holds it.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
@@ -21,12 +22,12 @@ use crate::cluster::{health, ports, proof};
 use crate::repository::Repository;
 use crate::run;
 
-/// A cluster that starts proves itself within the deadlines of the command, which are shorter.
+/// Timeout for a cluster to start and pass its smoke test. The command's own timeouts are shorter.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
-/// For what takes a moment.
+/// Timeout for operations that normally finish at once.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Checks it all.
+/// Tests a three-node cluster, a single node, and the server without a configuration file.
 pub fn check(repository: &Repository) -> Result<()> {
     repository.build()?;
     let test = ClusterCommandTest {
@@ -42,7 +43,7 @@ pub fn check(repository: &Repository) -> Result<()> {
     check_default_config(repository)
 }
 
-/// The command, and the data folder that it is tried with.
+/// Runs `cargo xtask cluster` commands against one data directory.
 struct ClusterCommandTest<'a> {
     repository: &'a Repository,
     data: PathBuf,
@@ -61,7 +62,7 @@ impl ClusterCommandTest<'_> {
         run::execute(&mut self.command(args))
     }
 
-    /// Three nodes stay until Ctrl-C, while one of them is killed and started again from elsewhere.
+    /// Runs three nodes until Ctrl-C, while separate commands kill and restart one of them.
     fn three_nodes(&self) -> Result<()> {
         self.run(&["--check", "--fresh", "--no-build"])?;
         self.ensure_stopped("--check")?;
@@ -75,12 +76,13 @@ impl ClusterCommandTest<'_> {
         let status = cluster.interrupt()?;
         result?;
         if !status.success() {
-            bail!("cargo xtask cluster ended with {status} after Ctrl-C");
+            bail!("cargo xtask cluster exited with {status} after Ctrl-C");
         }
         self.ensure_stopped("Ctrl-C")
     }
 
-    /// The command again, while the nodes run already: it starts none, says so, and leaves them running.
+    /// Runs the command again while the nodes are running. It must report that it started no node,
+    /// and leave them all running.
     fn second_invocation(&self) -> Result<()> {
         let other = Foreground::start(self.command(&["--no-build"]))?;
         let printed = other.wait_for_line("Ctrl-C stops none", STARTUP_TIMEOUT);
@@ -88,7 +90,7 @@ impl ClusterCommandTest<'_> {
         printed?;
         let cluster = Cluster::existing(self.repository, self.data.clone())?;
         if cluster.running().len() < cluster.nodes.len() {
-            bail!("nodes have ended with a command that did not start them");
+            bail!("a second `cargo xtask cluster` stopped nodes that it did not start");
         }
         Ok(())
     }
@@ -102,7 +104,7 @@ impl ClusterCommandTest<'_> {
         let cluster = Cluster::existing(self.repository, self.data.clone())?;
         if let Some((node, record)) = cluster.running().first() {
             bail!(
-                "{} runs on after {after}, as process {}",
+                "{} is still running after {after} (process {})",
                 node.name,
                 record.pid
             );
@@ -111,7 +113,7 @@ impl ClusterCommandTest<'_> {
     }
 }
 
-/// A command that stays until it is interrupted, and the lines that it prints.
+/// A child process that runs until it is interrupted, and the lines of its stdout.
 struct Foreground {
     child: Child,
     lines: Receiver<String>,
@@ -123,20 +125,23 @@ impl Foreground {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
-            .context("cannot run xtask")?;
-        let output = child.stdout.take().context("it has no output")?;
+            .context("failed to run xtask")?;
+        let output = child
+            .stdout
+            .take()
+            .context("failed to capture the output of xtask")?;
         let (sender, lines) = mpsc::channel();
         std::thread::spawn(move || {
             for line in BufReader::new(output).lines().map_while(Result::ok) {
                 println!("{line}");
-                // Nobody waits for lines any more once it is being ended.
+                // The receiver is dropped while the process is shutting down.
                 let _ = sender.send(line);
             }
         });
         Ok(Self { child, lines })
     }
 
-    /// Waits until it has printed a line with this text.
+    /// Waits until the process prints a line that contains `text`.
     fn wait_for_line(&self, text: &str, timeout: Duration) -> Result<()> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -150,23 +155,24 @@ impl Foreground {
         }
     }
 
-    /// Ctrl-C; how it ended then.
+    /// Sends SIGINT and returns the exit status.
     fn interrupt(mut self) -> Result<ExitStatus> {
         signal_and_wait(&mut self.child, Signal::SIGINT)
     }
 }
 
-/// The server as it is without a configuration: a node of its own on node 1's ports, with its data beside whoever has started it.
+/// Tests the server without a configuration file. It must run as a single node on node 1's ports
+/// and store its data in the working directory.
 pub(super) fn check_default_config(repository: &Repository) -> Result<()> {
     let directory = repository.target().join("bare");
     if directory.exists() {
         fs::remove_dir_all(&directory)
-            .with_context(|| format!("cannot remove {}", directory.display()))?;
+            .with_context(|| format!("failed to remove {}", directory.display()))?;
     }
     let cluster = Cluster::new(repository, directory, 1)?;
     let node = cluster.node(1)?;
     fs::create_dir_all(&node.data)
-        .with_context(|| format!("cannot make {}", node.data.display()))?;
+        .with_context(|| format!("failed to create {}", node.data.display()))?;
     ports::ensure_free(&[node])?;
     println!("$ cd {} && warren", node.data.display());
     let mut server = [NodeProcess::new(
@@ -179,10 +185,10 @@ pub(super) fn check_default_config(repository: &Repository) -> Result<()> {
     let status = signal_and_wait(&mut server.into_child(), Signal::SIGTERM)?;
     smoke_test?;
     if !status.success() {
-        bail!("warren ended with {status} after SIGTERM");
+        bail!("warren exited with {status} after SIGTERM");
     }
     if !node.data.join("warren-data").is_dir() {
-        bail!("warren has made no warren-data in the folder that it was started in");
+        bail!("warren did not create warren-data in its working directory");
     }
     Ok(())
 }
@@ -195,16 +201,17 @@ fn start_without_config(repository: &Repository, node: &Node) -> Result<Child> {
         .stdout(log.try_clone()?)
         .stderr(log)
         .spawn()
-        .context("cannot run warren")
+        .context("failed to run warren")
 }
 
-/// Sends a signal and waits for the end, which is enforced when time is up.
+/// Sends `signal` and waits for the child to exit. Kills it and returns an error after the timeout.
 fn signal_and_wait(child: &mut Child, signal: Signal) -> Result<ExitStatus> {
     if let Some(status) = child.try_wait()? {
         return Ok(status);
     }
-    // Uncollected as yet, so that its id is its own.
-    kill(Pid::from_raw(i32::try_from(child.id())?), signal).context("cannot signal it")?;
+    // The child has not been reaped, so its process id cannot have been reused.
+    kill(Pid::from_raw(i32::try_from(child.id())?), signal)
+        .context("failed to signal the child process")?;
     let deadline = Instant::now() + SHORT_TIMEOUT;
     loop {
         if let Some(status) = child.try_wait()? {
@@ -214,7 +221,7 @@ fn signal_and_wait(child: &mut Child, signal: Signal) -> Result<ExitStatus> {
             child.kill()?;
             child.wait()?;
             bail!(
-                "process {} did not end within {} s of {signal}",
+                "process {} did not exit within {} s of {signal}",
                 child.id(),
                 SHORT_TIMEOUT.as_secs()
             );

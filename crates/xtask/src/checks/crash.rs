@@ -1,4 +1,5 @@
-//! The crash test: `warren-crash`, built and run on the release binary or on another one.
+//! The crash steps: build `warren-crash` and run it against the release server, another server
+//! binary, or a server with a mutant.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,47 +10,49 @@ use crate::packages::{self, Requirement};
 use crate::repository::Repository;
 use crate::run;
 
-/// Options of the step crash.
+/// Options of the crash step.
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Options of the step crash")]
+#[command(next_help_heading = "Options of the crash step")]
 pub struct Options {
-    /// How long faults and load go on; fractions are fine.
+    /// Duration of load and faults in minutes; fractions are allowed.
     #[arg(long, default_value = "2")]
     minutes: String,
-    /// Seed of the faults; a random one by default, and printed.
+    /// Seed for the fault schedule [default: random, and printed].
     #[arg(long)]
     seed: Option<u64>,
-    /// Kinds of faults, of kill, stop, partition and restart; or none.
+    /// Fault kinds: any of kill, stop, partition and restart, or none.
     #[arg(long, value_name = "KIND,…")]
     kinds: Option<String>,
-    /// Seconds from one fault's recovery to the next fault, about.
+    /// Approximate seconds between recovery from one fault and the next fault.
     #[arg(long, value_name = "SECONDS")]
     interval: Option<String>,
-    /// Messages a second, over all publishers.
+    /// Total messages per second across all publishers.
     #[arg(long)]
     rate: Option<String>,
-    /// Another warren binary than the one that is built.
+    /// Test this warren binary instead of the release build.
     #[arg(long, value_name = "PATH")]
     warren: Option<PathBuf>,
-    /// Where the nodes keep data and logs; crash in the target folder unless given.
+    /// Directory for the nodes' data and logs [default: target/crash].
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Write the report as JSON, too.
+    /// Also write the report to FILE as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Succeed if and only if there are violations, or violations of this class (such as lost): for a broker with a planted bug.
+    /// Succeed only if violations are found, optionally of one class (such as lost). Use this to
+    /// test a server with a mutant.
     #[arg(long, value_name = "CLASS", num_args = 0..=1, require_equals = true, default_missing_value = "any")]
     expect_failure: Option<String>,
 }
 
-/// The bug that the crash test must find, and what comes of it.
+/// The mutant that the crash test must detect, and the class of violation that it causes.
 const MUTANT: (&str, &str) = ("confirm-before-commit", "lost");
 
-/// Builds what is needed, and runs the test.
+/// Builds the release binaries and runs the crash test.
 pub fn run(repository: &Repository, options: &Options) -> Result<()> {
     repository.build()?;
 
-    // Paths on the command line are relative to where the user is, which need not be the checkout's root.
+    // Paths on the command line are relative to where the user is, which need not be the checkout's
+    // root.
     let built = repository.binaries.join("warren");
     let data = repository.target().join("crash");
     let mut crash = crash_command(
@@ -79,7 +82,8 @@ pub fn run(repository: &Repository, options: &Options) -> Result<()> {
     run::execute(&mut crash)
 }
 
-/// Runs the test against a server that loses what it confirms when its node is killed, and succeeds if and only if the test says so.
+/// Runs the crash test against a mutant that loses confirmed messages when its node is killed.
+/// Succeeds only if the test reports the loss.
 pub fn check_detects_mutant(repository: &Repository) -> Result<()> {
     let (mutant, class) = MUTANT;
     repository.build()?;
@@ -92,7 +96,7 @@ pub fn check_detects_mutant(repository: &Repository) -> Result<()> {
     run::execute(&mut crash)
 }
 
-/// The test against this server, with its data there.
+/// Returns the `warren-crash` command for the server binary `warren` and the data directory `data`.
 fn crash_command(repository: &Repository, warren: &Path, data: &Path) -> Result<Command> {
     packages::ensure(&[
         Requirement::program("ip", "iproute2", "ip, for the nodes' networks"),

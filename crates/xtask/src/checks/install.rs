@@ -1,8 +1,9 @@
-//! `cargo install --git`, as the manual has it: the programs are built from what git has, without
-//! the checkout's settings, and the server then runs a node.
+//! The install step: runs `cargo install --git` as the manual describes, then starts the installed
+//! server.
 //!
-//! Two things differ, to take minutes instead of half an hour: Warren's own crates are not
-//! optimised, and dependencies are taken from other steps where cargo finds them to be the same.
+//! The binaries are built from a git commit, without the checkout's cargo configuration. Two
+//! shortcuts reduce the time from half an hour to minutes: Warren's own crates are not optimised,
+//! and dependencies compiled by other steps are reused where possible.
 
 use std::fs;
 use std::path::Path;
@@ -13,6 +14,7 @@ use super::cluster;
 use crate::repository::{Repository, unoptimised_args};
 use crate::run;
 
+/// Installs `warren` and `warrenctl` into the target directory and checks that they run.
 pub fn check(repository: &Repository) -> Result<()> {
     let directory = repository.target().join("install");
     let origin = directory.join("origin");
@@ -20,7 +22,8 @@ pub fn check(repository: &Repository) -> Result<()> {
     let target = directory.join("target");
     let mut server = repository.compiler_into(&target, &["install"])?;
     server.args(unoptimised_args(&repository.root, "release")?);
-    // By itself it wants other features of its dependencies, which would take minutes to optimise.
+    // Built alone, warrenctl enables different dependency features, and optimising those
+    // dependencies would take minutes.
     let mut tool = repository.compiler_into(&target, &["install", "--debug"])?;
     tool.args(unoptimised_args(&repository.root, "dev")?);
     for (mut install, program) in [(server, "warren"), (tool, "warrenctl")] {
@@ -40,12 +43,12 @@ pub fn check(repository: &Repository) -> Result<()> {
     cluster::check_default_config(&installed)
 }
 
-/// Makes a repository whose one commit has the checkout's files as they are now. The checkout's
-/// own may be shallow, which cargo cannot fetch from.
+/// Creates a bare repository at `origin` with one commit of the current working tree. The checkout
+/// itself may be a shallow clone, which cargo cannot fetch from.
 fn snapshot_working_tree(repository: &Repository, origin: &Path) -> Result<()> {
     if origin.exists() {
         fs::remove_dir_all(origin)
-            .with_context(|| format!("cannot remove {}", origin.display()))?;
+            .with_context(|| format!("failed to remove {}", origin.display()))?;
     }
     let mut init = repository.command("git");
     run::execute(init.args(["init", "--quiet", "--bare"]).arg(origin))?;

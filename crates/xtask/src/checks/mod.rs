@@ -1,8 +1,11 @@
-//! `cargo xtask test`: every check, from the quick to the slow.
+//! `cargo xtask test`: runs every check, fastest first.
 //!
-//! Lints and unit tests are compiled in the profile for development, with one choice of features.
-//! Tests of real processes take the release binaries, and the simulator is optimised like them. The
-//! runners print their own results; a step only adds its heading and its time.
+//! Each check is a `Step`. In a full run, CPU-bound steps run in the background at idle priority
+//! while the tests of real processes, which mostly wait, run in the foreground.
+//!
+//! Lints and unit tests are compiled in the dev profile with one fixed feature set. Tests of real
+//! processes use the release binaries, and the simulator is optimised in the same way. Each test
+//! runner prints its own results; this module adds only a heading and the duration of each step.
 
 mod beside;
 mod blackbox;
@@ -33,66 +36,68 @@ pub use rules::pure_packages;
     after_help = "Examples: cargo xtask test\n          cargo xtask test quick\n          cargo xtask test rules unit\n          cargo xtask test blackbox -- -k topic\n          cargo xtask test crash --minutes 10 --kinds kill,partition"
 )]
 pub struct Arguments {
-    /// Which steps to run; all of them unless named.
+    /// Steps to run [default: all].
     #[arg(value_enum)]
     steps: Vec<Step>,
-    /// Run the steps after one that failed, too.
+    /// Continue with the remaining steps after a failure.
     #[arg(long)]
     keep_going: bool,
-    /// Minutes that the steps before `timed` may take together. Only the simulator heeds it: it takes what the
-    /// others leave, and gives up fresh seeds first.
+    /// Time budget in minutes for all steps before `timed`. Only the simulator adapts to it: it
+    /// uses the time that the other steps leave, and drops fresh seeds first.
     #[arg(long, value_name = "MINUTES")]
     limit: Option<u16>,
     #[command(flatten)]
     crash: crash::Options,
-    /// Arguments for pytest in the step blackbox.
+    /// Arguments passed to pytest in the blackbox step.
     #[arg(last = true)]
     pytest: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Step {
-    /// The next six, which take less than two minutes once their dependencies are compiled.
+    /// The next six steps, which take under two minutes once dependencies are compiled.
     Quick,
-    /// Formatting.
+    /// Rust formatting.
     Fmt,
-    /// Which crate may depend on which, and what the pure crates may use.
+    /// Dependencies between crates, and the restrictions on pure crates.
     Rules,
-    /// Lints of the Python in `tests`.
+    /// Python lints for `tests`.
     Python,
-    /// Types, lints and formatting of the web page.
+    /// Type checks, lints and formatting of the management UI.
     Web,
-    /// Lints, in all targets; the fuzz targets among them.
+    /// Clippy on all targets, and a compile check of the fuzz targets.
     Clippy,
     /// Unit and property tests of the crates that do no I/O.
     Pure,
-    /// Compiles the unit tests.
+    /// Compile the unit tests.
     Compile,
     /// Unit and property tests of the other crates.
     Unit,
-    /// Examples in the documentation.
+    /// Documentation tests.
     Doc,
-    /// The promises of earlier releases: their stored data, commands, flags, routes, metrics and
+    /// Compatibility with earlier releases: stored data, commands, flags, routes, metrics and
     /// configuration.
     Released,
-    /// Compiles the Rust client of the black-box tests.
+    /// Compile the Rust client for the black-box tests.
     Programs,
-    /// The simulator: seeds that once failed, and a hundred short ones.
+    /// Simulator: regression seeds and 100 short seeds.
     Simulate,
-    /// `cargo xtask cluster` with all that it can do, and a server without a configuration.
+    /// `cargo xtask cluster` with its options and actions, and the server without a configuration
+    /// file.
     Cluster,
-    /// The black-box tests that bound latencies under load.
+    /// Black-box tests that check latency under load.
     Timed,
-    /// All other tests of real clients against real processes.
+    /// All other black-box tests: real clients against real server processes.
     Blackbox,
-    /// Three real processes under load, kills, stops, partitions and restarts, and every message accounted for.
+    /// Crash test: three real nodes under load, kills, pauses, partitions and restarts, with every
+    /// message accounted for.
     Crash,
-    /// The crash test against a server with a planted bug, which it must find.
+    /// Verify that the crash test detects a mutant in the server.
     CrashFinds,
-    /// `cargo install --git`, and a node of what it has installed.
+    /// Install with `cargo install --git` and run the installed server.
     Install,
-    /// The simulator: two minutes of seeds that are drawn from the commit's id, and some planted
-    /// bugs until each is found; less where `--limit` is near.
+    /// Simulator: two minutes of seeds derived from the commit id, then a sample of mutants.
+    /// Shortened to fit `--limit`.
     Fresh,
 }
 
@@ -105,16 +110,18 @@ const QUICK: [Step; 6] = [
     Step::Clippy,
     Step::Pure,
 ];
-/// This ends before anything runs side by side: cargo lets one build at a time into a folder.
+/// Steps that must finish before any background step starts, because cargo allows only one build at
+/// a time per target directory.
 const BEFORE_CONCURRENT: [Step; 1] = [Step::Programs];
-/// Steps in front, and those that begin beside them on the processor time that they leave, under
-/// the name of their log. The simulator begins late, so that a broken promise need not wait for it.
+/// Concurrent stages as (foreground steps, log name, background steps). Background steps use only
+/// idle CPU time. The simulator starts late, so that a compatibility failure is reported without
+/// waiting for it.
 const CONCURRENT_STAGES: [(&[Step], &str, &[Step]); 2] = [
     (&[Step::Released], "compiler", &[Step::Compile]),
     (&MOSTLY_IDLE, "simulator", &[Step::Simulate, Step::Fresh]),
 ];
-/// Tests of real processes, which wait much of the time, and what needs the ports or is compiled
-/// meanwhile.
+/// Tests of real processes, which mostly wait, and steps that need the same ports or are compiled
+/// in the meantime.
 const MOSTLY_IDLE: [Step; 7] = [
     Step::Blackbox,
     Step::Cluster,
@@ -124,7 +131,8 @@ const MOSTLY_IDLE: [Step; 7] = [
     Step::CrashFinds,
     Step::Install,
 ];
-/// Even work of the lowest priority triples latencies where processors share a core.
+/// Steps that run alone at the end. Even idle-priority work triples latencies when hardware threads
+/// share a core.
 const AFTER_CONCURRENT: [Step; 1] = [Step::Timed];
 
 impl Step {
@@ -173,7 +181,7 @@ impl Step {
     }
 }
 
-/// When all steps should have ended.
+/// The deadline for all steps, if `--limit` was given.
 #[derive(Debug, Clone, Copy)]
 struct TimeBudget(Option<Instant>);
 
@@ -182,7 +190,7 @@ impl TimeBudget {
         Self(minutes.map(|minutes| Instant::now() + Duration::from_secs(60 * u64::from(minutes))))
     }
 
-    /// Whole minutes until then, and no more than `wanted`.
+    /// Returns the whole minutes left until the deadline, capped at `wanted`.
     fn minutes_left(self, wanted: u64) -> u64 {
         self.0.map_or(wanted, |end| {
             let left = end.saturating_duration_since(Instant::now());
@@ -191,7 +199,8 @@ impl TimeBudget {
     }
 }
 
-/// Checks the fuzz targets, which are no part of the workspace: without the fuzzer, which takes a C++ compiler and a nightly Rust.
+/// Type-checks the fuzz targets, which are outside the workspace. The fuzzer is disabled because it
+/// needs a C++ compiler and nightly Rust.
 fn check_fuzz_targets(repository: &Repository) -> Result<()> {
     let mut check = repository.compiler(&["check", "--no-default-features"])?;
     check
@@ -201,13 +210,13 @@ fn check_fuzz_targets(repository: &Repository) -> Result<()> {
     run::execute(&mut check)
 }
 
-/// Runs the steps; fails at the first that fails, or with `--keep-going` at the end.
+/// Runs the steps. Stops at the first failure unless `--keep-going` is set.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let repository = Repository::find()?;
     let mut checks = StepRunner {
         repository: &repository,
         arguments,
-        xtask: std::env::current_exe().context("cannot tell where xtask itself is")?,
+        xtask: std::env::current_exe().context("failed to get the path of the xtask executable")?,
         limit: TimeBudget::within(arguments.limit),
         summary: Vec::new(),
         failures: Vec::new(),
@@ -224,11 +233,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// Steps under way, and what came of those that have ended.
+/// Runs steps and collects their results.
 struct StepRunner<'a> {
     repository: &'a Repository,
     arguments: &'a Arguments,
-    /// This program's path, from before a build has replaced its file.
+    /// Path of this executable, read before a build can replace the file.
     xtask: PathBuf,
     limit: TimeBudget,
     summary: Vec<String>,
@@ -236,7 +245,7 @@ struct StepRunner<'a> {
 }
 
 impl StepRunner<'_> {
-    /// All steps, those that compute beside those that wait.
+    /// Runs all steps, overlapping CPU-bound steps with those that mostly wait.
     fn run_all(&mut self) -> Result<()> {
         self.run_steps(&QUICK);
         self.run_steps(&BEFORE_CONCURRENT);
@@ -253,10 +262,11 @@ impl StepRunner<'_> {
         for (name, mut job) in background_jobs {
             if self.should_stop() && job.abort()? {
                 self.summary
-                    .push(summary_line(name, job.duration(), "given up"));
+                    .push(summary_line(name, job.duration(), "aborted"));
                 continue;
             }
-            // A failure stays at the end of the output, where people look for it.
+            // After a failure, do not print the job's log, so that the failure stays at the end of
+            // the output.
             let job_result = if self.should_stop() {
                 job.wait()
             } else {
@@ -269,7 +279,7 @@ impl StepRunner<'_> {
         Ok(())
     }
 
-    /// These steps, one after the other.
+    /// Runs `steps` in sequence.
     fn run_steps(&mut self, steps: &[Step]) {
         for step in steps {
             if self.should_stop() {
@@ -282,7 +292,7 @@ impl StepRunner<'_> {
         }
     }
 
-    /// Starts steps that run while others do.
+    /// Starts `steps` in a background xtask process at idle priority.
     fn start_in_background(&self, name: &str, steps: &[Step]) -> Result<BackgroundJob> {
         let mut command = beside::idle_priority(self.repository, &self.xtask);
         command.arg("test");
@@ -320,7 +330,11 @@ mod tests {
     fn minutes_left_is_capped_and_rounded_down() {
         assert_eq!(TimeBudget::within(None).minutes_left(5), 5);
         assert_eq!(TimeBudget::within(Some(60)).minutes_left(5), 5);
-        assert_eq!(TimeBudget::within(Some(4)).minutes_left(5), 3, "whole ones");
+        assert_eq!(
+            TimeBudget::within(Some(4)).minutes_left(5),
+            3,
+            "rounds down"
+        );
         assert_eq!(TimeBudget::within(Some(0)).minutes_left(5), 0);
     }
 

@@ -1,5 +1,7 @@
-//! Python for the tests: a virtual environment in the target folder with the versions of
-//! `tests/requirements.txt`, and the lints of what is written in it.
+//! Manages the Python virtual environment for the tests, and lints the Python code.
+//!
+//! The environment lives in the target directory and has the versions from
+//! `tests/requirements.txt`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +12,7 @@ use crate::packages::{self, Requirement};
 use crate::repository::Repository;
 use crate::run;
 
-/// Lints all files of the repository. Which rules hold, `tests/ruff.toml` says.
+/// Runs ruff on `tests` with the rules in `tests/ruff.toml`.
 pub fn lint(repository: &Repository) -> Result<()> {
     let python = environment(repository)?;
     let mut ruff = repository.command(python);
@@ -19,11 +21,12 @@ pub fn lint(repository: &Repository) -> Result<()> {
     run::execute(&mut ruff)
 }
 
-/// The virtual environment's Python; made anew when the requirements have changed.
+/// Returns the virtual environment's interpreter. Recreates the environment if the requirements
+/// have changed.
 pub fn environment(repository: &Repository) -> Result<PathBuf> {
     let requirements = repository.root.join("tests/requirements.txt");
     let wanted = fs::read_to_string(&requirements)
-        .with_context(|| format!("cannot read {}", requirements.display()))?;
+        .with_context(|| format!("failed to read {}", requirements.display()))?;
     let directory = repository.target().join("venv");
     let (python, stamp) = (
         directory.join("bin/python"),
@@ -39,12 +42,14 @@ pub fn environment(repository: &Repository) -> Result<PathBuf> {
             .arg(&directory),
     )?;
     install(repository, &python, &requirements)?;
-    fs::write(&stamp, wanted).with_context(|| format!("cannot write {}", stamp.display()))?;
+    fs::write(&stamp, wanted).with_context(|| format!("failed to write {}", stamp.display()))?;
     Ok(python)
 }
 
-/// A Python that can make environments. The system's comes first: one that is built on the spot,
-/// as by pyenv, lacks its optimisation by profile and takes a third longer.
+/// Finds a Python that can create virtual environments.
+///
+/// The system interpreter is preferred. A locally built one, such as pyenv's, lacks profile-guided
+/// optimisation and takes a third longer.
 fn interpreter() -> Result<&'static str> {
     let probe = "import sys, venv, ensurepip; assert sys.version_info >= (3, 11)";
     let is_usable = |python: &&str| run::capture(python, &["-c", probe]).is_some();
@@ -54,7 +59,7 @@ fn interpreter() -> Result<&'static str> {
     }
     let purpose = "Python with venv, for the tests";
     packages::ensure(&[Requirement::package("python3-venv", purpose)])?;
-    found().context("there is no Python 3.11 or newer with venv")
+    found().context("Python 3.11 or newer with venv was not found")
 }
 
 fn install(repository: &Repository, python: &Path, requirements: &Path) -> Result<()> {

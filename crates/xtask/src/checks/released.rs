@@ -1,6 +1,7 @@
-//! The promises of earlier releases, checked against the release binaries: `tests/released` has
-//! what they stored, their configuration, and what programs use. Their servers are built from their
-//! commits, since nodes are also upgraded one after the other.
+//! The released step: checks that the release binaries are compatible with earlier releases.
+//!
+//! `tests/released` holds each release's stored data, configuration and public interfaces. The old
+//! servers are built from their commits, so that rolling upgrades can be tested too.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use super::{blackbox, python};
 use crate::repository::Repository;
 use crate::run;
 
-/// Checks it for each release.
+/// Builds the server of each earlier release and runs the compatibility tests.
 pub fn check(repository: &Repository) -> Result<()> {
     let servers = repository.target().join("released");
     for commit in releases(&repository.root.join("tests/released"))? {
@@ -23,18 +24,18 @@ pub fn check(repository: &Repository) -> Result<()> {
     run::execute(pytest.env("WARREN_RELEASED", &servers))
 }
 
-/// The commits of all releases that there are promises of.
+/// Returns the commit ids of all releases that have compatibility data.
 fn releases(directory: &Path) -> Result<Vec<String>> {
-    let entries =
-        fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))?;
+    let entries = fs::read_dir(directory)
+        .with_context(|| format!("failed to read {}", directory.display()))?;
     let paths = entries.flatten().map(|entry| entry.path());
     let releases = paths.filter(|path| path.join("stored.json").is_file());
     let names = releases.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()));
     Ok(names.collect())
 }
 
-/// Builds the server of a release into a folder of that name, unless it is there. Most of what it
-/// depends on is taken from today's build.
+/// Builds a release's server as the file `commit` in `into`, unless it already exists. Most
+/// dependencies are reused from the current build.
 fn build_server(repository: &Repository, commit: &str, into: &Path) -> Result<()> {
     let server = into.join(commit);
     if server.is_file() {
@@ -43,10 +44,10 @@ fn build_server(repository: &Repository, commit: &str, into: &Path) -> Result<()
     let root = repository.root.to_string_lossy();
     let revision = format!("{commit}^{{commit}}");
     if run::capture("git", &["-C", &root, "cat-file", "-e", &revision]).is_none() {
-        println!("{commit} is not in this checkout's history: no nodes of it are upgraded");
+        println!("commit {commit} is not in this checkout's history; skipping its upgrade tests");
         return Ok(());
     }
-    fs::create_dir_all(into).with_context(|| format!("cannot make {}", into.display()))?;
+    fs::create_dir_all(into).with_context(|| format!("failed to create {}", into.display()))?;
     let checkout = into.join(format!("{commit}.checkout"));
     let git = |args: &[&str]| run::execute(repository.command("git").args(args).arg(&checkout));
     if checkout.exists() {
@@ -56,9 +57,9 @@ fn build_server(repository: &Repository, commit: &str, into: &Path) -> Result<()
     add.args(["worktree", "add", "--quiet", "--detach", "--force"]);
     run::execute(add.arg(&checkout).arg(commit))?;
     let built = repository.build_in_checkout(&checkout, "warren")?;
-    // Only what is whole gets its name.
+    // Rename last, so that a partial copy is never mistaken for a complete one.
     let copy: PathBuf = into.join(format!("{commit}.new"));
-    fs::copy(&built, &copy).with_context(|| format!("cannot copy {}", built.display()))?;
+    fs::copy(&built, &copy).with_context(|| format!("failed to copy {}", built.display()))?;
     fs::rename(&copy, &server)?;
     git(&["worktree", "remove", "--force"])
 }

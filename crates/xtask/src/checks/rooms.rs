@@ -1,11 +1,15 @@
-//! The direction of imports among the folders of `crates/node`, and that none adds to `Node`.
+//! Checks the layering of the node crate: each top-level module may import only the modules below
+//! it, and none may add methods to `Node`.
+//!
+//! The check is a text search. The rules step calls it.
 
 use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
-/// Each room, and the field and method of `Node` that lead into it. A room may use those before it.
+/// The layers from lowest to highest, each with the `Node` fields and methods that give access to
+/// it. A layer may use only earlier layers.
 const LAYERS: [(&str, &[&str]); 5] = [
     ("access", &[]),
     ("sessions", &["node.alarms()", "node.registry()"]),
@@ -14,13 +18,14 @@ const LAYERS: [(&str, &[&str]); 5] = [
     ("operators", &["node.history", "node.operators()"]),
 ];
 
-/// Imports that go the wrong way, and additions to `Node`. Tests may put any rooms together.
+/// Returns a message for each upward import and each `impl Node` block under `source`. Test code is
+/// exempt.
 pub fn violations(source: &Path) -> Result<Vec<String>> {
     let mut violations = Vec::new();
     for (rank, (layer, _)) in LAYERS.iter().enumerate() {
         let mut paths = vec![source.join(layer)];
         while let Some(path) = paths.pop() {
-            let read_error = || format!("cannot read {}", path.display());
+            let read_error = || format!("failed to read {}", path.display());
             if path.is_dir() {
                 let entries = fs::read_dir(&path).with_context(read_error)?;
                 paths.extend(entries.flatten().map(|entry| entry.path()));

@@ -1,8 +1,9 @@
-//! The floor plan as a check: which crate may depend on which, and what the pure crates may use.
+//! The rules step: checks the dependencies between crates and the restrictions on pure crates.
 //!
-//! The arrows are those of the layout: `A: B` says that A may depend on B, and on whatever B may
-//! depend on. There are none among session, routing, queue and placement. The calls allowed in a
-//! pure crate's code are clippy's matter, through a configuration that all of them share.
+//! A crate may depend on the crates listed for it in `ALLOWED_DEPENDENCIES`, and transitively on
+//! theirs. The session, routing, queue and placement crates must not depend on each other. Clippy
+//! restricts which functions a pure crate may call; this module checks that all pure crates share
+//! that clippy configuration.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +13,8 @@ use serde_json::Value;
 
 use crate::repository::Repository;
 
-/// Direct arrows of the layout, lower crates first.
+/// The workspace crates that each crate may depend on, lowest layer first. The relation is
+/// transitive.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-protocol", &[]),
     ("warren-model", &["warren-protocol"]),
@@ -40,7 +42,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "warren",
         &["warren-node", "warren-management", "warren-storage-rocksdb"],
     ),
-    // Files for operators; it knows nothing of ours.
+    // Generates certificate files and needs no other Warren crate.
     ("warren-certificates", &[]),
     (
         "warrenctl",
@@ -51,18 +53,19 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "warren-bench",
         &["warren-node", "warren-management", "warren-client"],
     ),
-    // It judges the server from outside, and knows only the wire.
+    // Checks the server from outside, using only the wire protocol.
     ("warren-crash", &["warren-client"]),
     ("xtask", &["warren-client", "warren-certificates"]),
     (
         "warren-simulations",
         &["warren-node", "warren-management", "warren-client"],
     ),
-    // A client like any other: it knows nothing of ours.
+    // A third-party client, which must not use any Warren crate.
     ("warren-client-lapin", &[]),
 ];
 
-/// The crates that do no I/O, read no clock, draw no randomness and iterate no randomly ordered map.
+/// The pure crates. They do no I/O, read no clock, use no randomness and never iterate over a
+/// randomly ordered map.
 const PURE: &[&str] = &[
     "warren-protocol",
     "warren-model",
@@ -72,7 +75,7 @@ const PURE: &[&str] = &[
     "warren-placement",
 ];
 
-/// The outside crates that a pure crate may use: nothing here reads a clock, draws randomness or
+/// Third-party crates that a pure crate may use. None of them reads a clock, uses randomness or
 /// does I/O by itself.
 const PURE_DEPENDENCIES: &[&str] = &[
     "blake3",
@@ -89,15 +92,16 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "thiserror",
 ];
 
-/// The configuration that forbids the rest.
+/// The clippy configuration that forbids impure calls.
 const PURE_CLIPPY: &str = "crates/xtask/pure-crates.clippy.toml";
 
-/// Cargo's arguments that name each pure crate behind this flag.
+/// Returns cargo arguments that repeat `flag` before the name of each pure crate.
 pub fn pure_packages(flag: &'static str) -> Vec<&'static str> {
     PURE.iter().flat_map(|name| [flag, name]).collect()
 }
 
-/// Checks the workspace's manifests.
+/// Checks the workspace manifests, the pure crates' clippy configuration and the layering of the
+/// node crate.
 pub fn check(repository: &Repository) -> Result<()> {
     let output = repository
         .cargo(&[
@@ -108,15 +112,15 @@ pub fn check(repository: &Repository) -> Result<()> {
             "--offline",
         ])
         .output()
-        .context("cannot run cargo metadata")?;
+        .context("failed to run cargo metadata")?;
     if !output.status.success() {
         bail!(
             "cargo metadata failed: {}",
             String::from_utf8_lossy(&output.stderr)
         );
     }
-    let metadata: Value =
-        serde_json::from_slice(&output.stdout).context("cargo metadata printed no JSON")?;
+    let metadata: Value = serde_json::from_slice(&output.stdout)
+        .context("failed to parse the output of cargo metadata")?;
     let dependencies = dependencies(&metadata)?;
     let mut violations = violations(&dependencies);
     violations.extend(check_clippy_links(repository)?);
@@ -124,24 +128,24 @@ pub fn check(repository: &Repository) -> Result<()> {
         &repository.root.join("crates/node/src"),
     )?);
     if !violations.is_empty() {
-        bail!("the floor plan is broken:\n  {}", violations.join("\n  "));
+        bail!("dependency rules violated:\n  {}", violations.join("\n  "));
     }
     println!(
-        "{} dependencies follow the arrows; {} pure crates share {PURE_CLIPPY}",
+        "{} dependencies follow the layering rules; {} pure crates share {PURE_CLIPPY}",
         dependencies.len(),
         PURE.len()
     );
     Ok(())
 }
 
-/// One line in a manifest.
+/// One dependency in a crate's manifest.
 #[derive(Debug, PartialEq, Eq)]
 struct Dependency {
     from: String,
     to: String,
-    /// Whether it is a crate of the workspace.
+    /// Whether `to` is a workspace crate.
     in_workspace: bool,
-    /// Whether only tests use it.
+    /// Whether this is a dev-dependency.
     dev: bool,
 }
 
@@ -175,7 +179,7 @@ fn dependencies(metadata: &Value) -> Result<Vec<Dependency>> {
         let name = text(package, "name");
         if !ALLOWED_DEPENDENCIES.iter().any(|(from, _)| *from == name) {
             bail!(
-                "the crate {name} has no place in the floor plan; give it one in crates/xtask/src/checks/rules.rs"
+                "crate {name} has no dependency rule; add it to ALLOWED_DEPENDENCIES in crates/xtask/src/checks/rules.rs"
             );
         }
     }
@@ -192,7 +196,8 @@ fn violations(dependencies: &[Dependency]) -> Vec<String> {
     } in dependencies
     {
         let allowed = match (in_workspace, dev) {
-            // Tests may use what is beside or above, but not what is built on the crate itself.
+            // Tests may use any workspace crate that is not itself layered on top of the tested
+            // crate.
             (true, true) => !transitive_dependencies(to).contains(from.as_str()),
             (true, false) => transitive_dependencies(from).contains(to.as_str()),
             (false, true) => true,
@@ -201,7 +206,7 @@ fn violations(dependencies: &[Dependency]) -> Vec<String> {
             }
         };
         if !allowed && *in_workspace {
-            violations.push(format!("{from} -> {to}: no such arrow in the layout"));
+            violations.push(format!("{from} -> {to}: dependency is not allowed"));
         } else if !allowed {
             violations.push(format!("{from} -> {to}: {from} is pure; if {to} is too, add it to PURE_DEPENDENCIES in crates/xtask/src/checks/rules.rs"));
         }
@@ -209,7 +214,7 @@ fn violations(dependencies: &[Dependency]) -> Vec<String> {
     violations
 }
 
-/// All crates that `name` may depend on.
+/// Returns all crates that `name` may depend on, directly or transitively.
 fn transitive_dependencies(name: &str) -> BTreeSet<&'static str> {
     let direct = ALLOWED_DEPENDENCIES
         .iter()
@@ -224,7 +229,7 @@ fn transitive_dependencies(name: &str) -> BTreeSet<&'static str> {
 
 fn check_clippy_links(repository: &Repository) -> Result<Vec<String>> {
     let shared = fs::read_to_string(repository.root.join(PURE_CLIPPY))
-        .with_context(|| format!("cannot read {PURE_CLIPPY}"))?;
+        .with_context(|| format!("failed to read {PURE_CLIPPY}"))?;
     let mut violations = Vec::new();
     for name in PURE {
         let path = format!("crates/{}/clippy.toml", name.trim_start_matches("warren-"));
@@ -272,7 +277,7 @@ mod tests {
         for (from, to) in bad {
             assert_eq!(
                 violations(&[dependency(from, to, true, false)]),
-                [format!("{from} -> {to}: no such arrow in the layout")]
+                [format!("{from} -> {to}: dependency is not allowed")]
             );
         }
     }

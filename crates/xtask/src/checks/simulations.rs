@@ -1,7 +1,11 @@
-//! The simulator in the checks: every seed that once failed, and the first ones; then fresh seeds, drawn from the commit's id, for some minutes, and a few planted
-//! bugs, drawn likewise, until each is found.
+//! The simulator steps.
 //!
-//! Each commit so has fresh seeds that none has had before, and its run can be repeated exactly: the seeds are printed, and the command that runs them again.
+//! The `simulate` step runs a fixed set of short seeds and every regression seed. The `fresh` step
+//! runs seeds derived from the commit id for a few minutes, then checks that a sample of mutants,
+//! chosen in the same way, is detected.
+//!
+//! Each commit is therefore tested with new seeds. The run is still reproducible, because the
+//! simulator prints the seeds and the command that repeats them.
 
 use anyhow::Result;
 
@@ -9,17 +13,19 @@ use super::TimeBudget;
 use crate::repository::Repository;
 use crate::simulate::simulate;
 
-/// Real minutes of fresh seeds.
+/// Wall-clock minutes to spend on fresh seeds.
 const FRESH_MINUTES: u64 = 2;
-/// Planted bugs: seeds that are known to find them are run first, so that each takes seconds.
+/// Number of mutants to sample. Seeds that are known to detect a mutant run first, so each takes
+/// only seconds.
 const MUTANT_SAMPLE_SIZE: &str = "6";
-/// So many must be left for planted bugs to be looked for at all.
+/// Mutants are skipped if fewer minutes than this remain.
 const MUTANTS_MIN_MINUTES: u64 = 2;
 
-/// Seeds that are run always beside those that once failed: short ones.
+/// Simulator arguments for the short seeds that always run in addition to the regression seeds.
 const FIRST_SEEDS: [&str; 5] = ["run", "--first", "6000000", "--seeds", "100"];
 
-/// The first short seeds, and those that once failed, as far as the limit allows.
+/// Runs the simulator's tests, the fixed short seeds and the regression seeds, as far as the time
+/// budget allows.
 pub fn run_fixed_seeds(repository: &Repository, limit: TimeBudget) -> Result<()> {
     repository.test_simulator()?;
     for args in [&FIRST_SEEDS[..], &["pinned"]] {
@@ -29,20 +35,23 @@ pub fn run_fixed_seeds(repository: &Repository, limit: TimeBudget) -> Result<()>
     Ok(())
 }
 
-/// Fresh seeds, and planted bugs, as far as the limit allows. They are samples of what never ends: on a slow machine they are fewer, and the output says so.
+/// Runs fresh seeds and a sample of mutants, as far as the time budget allows.
+///
+/// Both are only samples, so a slow machine runs fewer and reports that.
 pub fn run_fresh_seeds(repository: &Repository, limit: TimeBudget) -> Result<()> {
     let minutes = limit.minutes_left(FRESH_MINUTES);
-    println!("fresh seeds, for {minutes} of {FRESH_MINUTES} minutes");
+    println!("running fresh seeds for {minutes} of {FRESH_MINUTES} minutes");
     if minutes > 0 {
         simulate(repository, &["fresh", "--minutes", &minutes.to_string()])?;
     }
-    // They have no shorter limit of their own, which would pass while others have the processor.
+    // Mutants have no shorter limit of their own, because it could expire while other steps occupy
+    // the CPU.
     let left = limit.minutes_left(u16::MAX.into());
     if left < MUTANTS_MIN_MINUTES {
-        println!("no planted bugs, for lack of time; `cargo xtask test fresh` looks for them");
+        println!("mutants skipped: not enough time left; run them with `cargo xtask test fresh`");
         return Ok(());
     }
-    println!("a few planted bugs");
+    println!("running a sample of mutants");
     let few = ["mutants", "--short", "--few", MUTANT_SAMPLE_SIZE];
     simulate(
         repository,

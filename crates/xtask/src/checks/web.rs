@@ -1,4 +1,5 @@
-//! Types, lints and formatting of the web page, by the tools of `crates/management/package.json`.
+//! The web step: type-checks and lints the management UI and checks its formatting, using the tools
+//! in the management crate's `package.json`.
 
 use anyhow::Result;
 
@@ -11,7 +12,7 @@ pub fn lint(repository: &Repository) -> Result<()> {
     packages::ensure(&[Requirement::program(
         "npm",
         "npm",
-        "npm, to check the web page",
+        "npm, to check the management UI",
     )])?;
     let npm = |args: &[&str]| {
         let mut npm = repository.command("npm");

@@ -1,4 +1,5 @@
-//! Waiting until nodes route, with each node's own reason while it does not.
+//! Polls the nodes' health endpoint until they are ready to route messages, and prints each node's
+//! reason while it is not.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -11,14 +12,18 @@ use super::interrupt::Interrupt;
 use super::nodes::Node;
 use super::process::{NodeProcess, log_tail};
 
-/// A first start makes the cluster, elects leaders and may share two cores with a build.
+/// Startup timeout. A first start bootstraps the cluster and elects leaders, and may share two
+/// cores with a build.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(90);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often an unchanged reason is said again.
+/// Interval at which an unchanged reason is printed again.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Waits until every node says that it routes. Fails with the end of the log when one of `children` ends, or when time is up.
+/// Waits until every node reports that it is healthy.
+///
+/// Fails if one of `children` exits or the timeout expires. The error includes the end of the
+/// node's log.
 pub fn wait(nodes: &[&Node], children: &mut [NodeProcess], interrupt: &Interrupt) -> Result<()> {
     let begin = Instant::now();
     let mut last_printed: Vec<Option<(String, Instant)>> = nodes.iter().map(|_| None).collect();
@@ -38,7 +43,7 @@ pub fn wait(nodes: &[&Node], children: &mut [NodeProcess], interrupt: &Interrupt
                 .flatten()
             {
                 bail!(
-                    "{} ended ({status}); the end of {}:\n{}",
+                    "{} exited ({status}); last lines of {}:\n{}",
                     node.name,
                     node.log_file().display(),
                     log_tail(node)
@@ -48,7 +53,7 @@ pub fn wait(nodes: &[&Node], children: &mut [NodeProcess], interrupt: &Interrupt
                 Ok(()) => {
                     *ready = true;
                     println!(
-                        "{} routes after {:.1} s",
+                        "{} is ready after {:.1} s",
                         node.name,
                         begin.elapsed().as_secs_f64()
                     );
@@ -58,7 +63,7 @@ pub fn wait(nodes: &[&Node], children: &mut [NodeProcess], interrupt: &Interrupt
                         *last != reason || at.elapsed() > REMINDER_INTERVAL
                     });
                     if should_print {
-                        println!("{} does not route yet: {reason}", node.name);
+                        println!("{} is not ready yet: {reason}", node.name);
                         *last_printed = Some((reason, Instant::now()));
                     }
                 }
@@ -78,14 +83,14 @@ pub fn wait(nodes: &[&Node], children: &mut [NodeProcess], interrupt: &Interrupt
                 .iter()
                 .map(|node| {
                     format!(
-                        "the end of {}:\n{}",
+                        "last lines of {}:\n{}",
                         node.log_file().display(),
                         log_tail(node)
                     )
                 })
                 .collect();
             bail!(
-                "not all nodes route within {} s; {tails}",
+                "not all nodes were ready within {} s; {tails}",
                 STARTUP_TIMEOUT.as_secs()
             );
         }
@@ -97,9 +102,9 @@ fn check_health(node: &Node) -> Result<(), String> {
     match get(node.http, "/api/health") {
         Ok((200, _)) => Ok(()),
         Ok((status, body)) => {
-            Err(reason(&body).unwrap_or_else(|| format!("its health is {status}")))
+            Err(reason(&body).unwrap_or_else(|| format!("health check returned status {status}")))
         }
-        Err(_) => Err("it does not answer HTTP yet".to_owned()),
+        Err(_) => Err("no HTTP response yet".to_owned()),
     }
 }
 
@@ -108,7 +113,7 @@ fn reason(body: &str) -> Option<String> {
     body.get("reason")?.as_str().map(str::to_owned)
 }
 
-/// Status and body of a `GET` as guest.
+/// Sends a `GET` request as user guest and returns the status and body.
 pub fn get(http: SocketAddr, path: &str) -> Result<(u16, String)> {
     let agent: ureq::Agent = ureq::Agent::config_builder()
         .timeout_global(Some(REQUEST_TIMEOUT))

@@ -1,4 +1,4 @@
-//! Ctrl-C, and the signals that ask a program to end, as a flag: the nodes must be stopped before this program ends.
+//! Turns SIGINT, SIGTERM and SIGHUP into a flag, so that xtask can stop its nodes before it exits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,33 +6,34 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context as _, Result};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-/// The exit code that a shell reports for a program that Ctrl-C ended.
+/// The exit code that a shell reports for a process terminated by SIGINT.
 const EX_INTERRUPTED: u8 = 130;
 
-/// Whether one of the signals has come.
+/// A flag that is set when a termination signal arrives.
 pub struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    /// Watches for nothing: Ctrl-C ends this program at once, as it ends any.
+    /// Returns a flag that is never set. Signals keep their default action.
     pub fn none() -> Self {
         Self(Arc::default())
     }
 
-    /// Watches from now on.
+    /// Installs the signal handlers.
     pub fn watch() -> Result<Self> {
         let flag = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM, SIGHUP] {
-            signal_hook::flag::register(signal, flag.clone()).context("cannot watch for Ctrl-C")?;
+            signal_hook::flag::register(signal, flag.clone())
+                .context("failed to install the signal handler")?;
         }
         Ok(Self(flag))
     }
 
-    /// Whether a signal has come since.
+    /// Returns whether a signal has arrived.
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// An error if a signal has come since.
+    /// Returns an error if a signal has arrived.
     pub fn check(&self) -> Result<()> {
         if self.is_set() {
             return Err(crate::run::ExitError::error(EX_INTERRUPTED, "interrupted"));

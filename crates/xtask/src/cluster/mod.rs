@@ -1,10 +1,11 @@
-//! `cargo xtask cluster`: the cluster of `cluster-config/` on this machine.
+//! `cargo xtask cluster`: runs the cluster from `cluster-config/` on this machine.
 //!
-//! Flow of `cluster`: build, make the certificates that are missing, start the nodes ([`process`]),
-//! wait until they route ([`health`]), prove the main job ([`proof`]), then stay until Ctrl-C or
-//! leave them running (`--detach`). The running nodes are known from the data folder alone, by
-//! process id and start time: nothing is ever signalled that was not recorded there by this
-//! program.
+//! The command builds the binaries, creates missing certificates, starts the nodes ([`process`]),
+//! waits until they are ready ([`health`]) and runs a smoke test ([`proof`]). It then waits for
+//! Ctrl-C or, with `--detach`, exits and leaves the nodes running.
+//!
+//! Running nodes are identified only by the process id and start time recorded in the data
+//! directory. No other process is ever signalled.
 
 pub mod health;
 pub mod interrupt;
@@ -26,7 +27,7 @@ use interrupt::Interrupt;
 use nodes::{Cluster, DEFAULT_DATA_DIR, Node};
 use process::ProcessIdentity;
 
-/// How long a node may take to end after SIGTERM.
+/// How long a node may take to exit after SIGTERM.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options of `cluster`.
@@ -37,64 +38,64 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Arguments {
     #[command(subcommand)]
     action: Option<Action>,
-    /// How many nodes: a cluster of three, or one node that is a cluster of its own.
+    /// Number of nodes.
     #[arg(long, default_value = "3", value_parser = ["1", "3"])]
     nodes: String,
-    /// Where the nodes keep data, log and process id; warren-data in the checkout unless given.
+    /// Directory for the nodes' data, logs and pid files [default: warren-data in the checkout].
     #[arg(long, global = true, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Remove what an earlier cluster left in the data folder.
+    /// Delete the data of an earlier cluster first.
     #[arg(long)]
     fresh: bool,
-    /// Stop the nodes and end once the cluster has proved that it works.
+    /// Stop the nodes and exit after the smoke test.
     #[arg(long, conflicts_with = "detach")]
     check: bool,
-    /// Leave the nodes running and end once the cluster has proved that it works.
+    /// Leave the nodes running and exit after the smoke test.
     #[arg(long)]
     detach: bool,
-    /// Use the release binaries as they are.
+    /// Use the existing release binaries without building.
     #[arg(long)]
     no_build: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Stop all nodes that run.
+    /// Stop all running nodes.
     Down,
-    /// Kill a node the hard way (SIGKILL).
+    /// Kill a node (SIGKILL).
     Kill {
-        /// The node, as 2 or node2.
+        /// Node number or name, such as 2 or node2.
         #[arg(value_parser = parse_node_number)]
         node: usize,
     },
-    /// Stop a node in order (SIGTERM).
+    /// Stop a node gracefully (SIGTERM).
     Stop {
-        /// The node, as 2 or node2.
+        /// Node number or name, such as 2 or node2.
         #[arg(value_parser = parse_node_number)]
         node: usize,
     },
-    /// Start a node again, without building, and wait until it routes.
+    /// Restart a stopped node without building, and wait until it is ready.
     Start {
-        /// The node, as 2 or node2.
+        /// Node number or name, such as 2 or node2.
         #[arg(value_parser = parse_node_number)]
         node: usize,
     },
 }
 
-/// A node's number, by itself or in its name.
+/// Parses a node number from `2` or `node2`.
 fn parse_node_number(text: &str) -> Result<usize, String> {
     let digits = text.strip_prefix("node").unwrap_or(text);
     digits
         .parse()
-        .map_err(|_| "name a node as 2 or node2".to_owned())
+        .map_err(|_| "expected a node number or name, such as 2 or node2".to_owned())
 }
 
-/// Runs the cluster or one of its actions.
+/// Starts the cluster, or runs a subcommand on an existing one.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let repository = Repository::find()?;
     let data = match &arguments.data_dir {
         Some(directory) => std::path::absolute(directory)
-            .with_context(|| format!("unusable data folder {}", directory.display()))?,
+            .with_context(|| format!("invalid data directory {}", directory.display()))?,
         None => repository.root.join(DEFAULT_DATA_DIR),
     };
     match &arguments.action {
@@ -117,7 +118,7 @@ fn run_action(repository: &Repository, action: &Action, cluster: &Cluster) -> Re
             let running: Vec<(&Node, ProcessIdentity)> = cluster.running();
             if running.is_empty() {
                 println!(
-                    "no node of {} runs; --data-dir names another cluster's folder",
+                    "no nodes are running in {}; use --data-dir to select another cluster",
                     cluster.data.display()
                 );
             }
@@ -138,7 +139,7 @@ fn run_action(repository: &Repository, action: &Action, cluster: &Cluster) -> Re
         Action::Start { node } => {
             let node = cluster.node(*node)?;
             if let Some(record) = node.process() {
-                println!("{} already runs (process {})", node.name, record.pid);
+                println!("{} is already running (process {})", node.name, record.pid);
                 return Ok(());
             }
             ensure_certificates(repository, cluster)?;
@@ -153,7 +154,7 @@ fn run_action(repository: &Repository, action: &Action, cluster: &Cluster) -> Re
 fn running_process(node: &Node) -> Result<ProcessIdentity> {
     let text = || {
         format!(
-            "{} does not run, as far as {} says",
+            "{} is not running according to {}",
             node.name,
             node.pid_file().display()
         )
@@ -171,7 +172,7 @@ fn up(repository: &Repository, arguments: &Arguments, cluster: Cluster) -> Resul
 
     let running = cluster.running();
     for (node, record) in &running {
-        println!("{} already runs (process {})", node.name, record.pid);
+        println!("{} is already running (process {})", node.name, record.pid);
     }
     let starting: Vec<&Node> = cluster
         .nodes
@@ -195,12 +196,12 @@ fn up(repository: &Repository, arguments: &Arguments, cluster: Cluster) -> Resul
         });
     if arguments.detach && result.is_ok() {
         println!(
-            "\nThe nodes run on; `{}` stops them.",
+            "\nThe nodes are still running; stop them with `{}`.",
             cluster.command("down")
         );
         return Ok(());
     }
-    // Also those of them that were killed and started again from elsewhere since.
+    // Read the pid files again, because another command may have killed and restarted these nodes.
     let ours = starting
         .iter()
         .filter_map(|node| Some((*node, node.process()?)))
@@ -209,7 +210,8 @@ fn up(repository: &Repository, arguments: &Arguments, cluster: Cluster) -> Resul
     result.and(stopped)
 }
 
-/// The effect of Ctrl-C on the nodes, of which so many were started here.
+/// Returns the message that explains the effect of Ctrl-C, given the number of nodes that this
+/// command started.
 fn ctrl_c_hint(cluster: &Cluster, started: usize) -> String {
     match started {
         0 => format!(
@@ -225,7 +227,10 @@ fn ensure_certificates(repository: &Repository, cluster: &Cluster) -> Result<()>
     let names: Vec<String> = cluster.nodes.iter().map(|node| node.name.clone()).collect();
     let made = warren_certificates::ensure(&directory, &names, &[])?;
     if !made.names.is_empty() {
-        println!("made development certificates in {}", directory.display());
+        println!(
+            "created development certificates in {}",
+            directory.display()
+        );
     }
     Ok(())
 }
@@ -257,12 +262,13 @@ fn print_endpoints(repository: &Repository, cluster: &Cluster) {
         );
     }
     println!(
-        "  {} shows it",
+        "  inspect the cluster with {}",
         repository.binaries.join("warrenctl").display()
     );
 }
 
-/// Until Ctrl-C. A node that ends meanwhile is said, and left: killing nodes is what such a cluster is for.
+/// Blocks until Ctrl-C. A node that exits is reported but not restarted, because this cluster is
+/// meant for experiments such as killing nodes.
 fn wait_for_interrupt(
     cluster: &Cluster,
     children: &mut [process::NodeProcess],
@@ -272,7 +278,7 @@ fn wait_for_interrupt(
         for child in children.iter_mut() {
             if let Some(status) = child.take_exit_status()? {
                 println!(
-                    "{} ended ({status}); `{}` starts it again",
+                    "{} ended ({status}); restart it with `{}`",
                     child.name,
                     cluster.command(&format!("start {}", child.number))
                 );
@@ -284,7 +290,7 @@ fn wait_for_interrupt(
     Ok(())
 }
 
-/// SIGTERM to all at once, then SIGKILL to those that do not end in time.
+/// Sends SIGTERM to all nodes at once, then SIGKILL to those that do not exit in time.
 fn stop(nodes: Vec<(&Node, ProcessIdentity)>) -> Result<()> {
     for (_, record) in &nodes {
         record.signal(Signal::SIGTERM)?;
@@ -294,7 +300,7 @@ fn stop(nodes: Vec<(&Node, ProcessIdentity)>) -> Result<()> {
     for (node, record) in &nodes {
         if left.contains(record) {
             println!(
-                "{} did not end within {} s of SIGTERM; killing it",
+                "{} did not exit within {} s of SIGTERM; killing it",
                 node.name,
                 SHUTDOWN_TIMEOUT.as_secs()
             );
@@ -304,7 +310,7 @@ fn stop(nodes: Vec<(&Node, ProcessIdentity)>) -> Result<()> {
         }
     }
     if !process::wait_for_exit(&left, SHUTDOWN_TIMEOUT).is_empty() {
-        bail!("a killed node still runs; it may hang in the kernel");
+        bail!("a node is still running after SIGKILL; it may be blocked in the kernel");
     }
     Ok(())
 }

@@ -1,10 +1,11 @@
-//! The nodes by their configuration files, and the folder that holds what they leave behind.
+//! The nodes of a local cluster, loaded from their configuration files, and the layout of the
+//! cluster's data directory.
 //!
 //! ```text
-//! DIR/layout        how many nodes the cluster in this folder has: 1 or 3
-//! DIR/nodeN/        the node's data, and beside it
-//! DIR/nodeN/log     what it printed, over all its runs
-//! DIR/nodeN/pid     the running process: its id, and on the second line its start time
+//! DIR/layout        number of nodes: 1 or 3
+//! DIR/nodeN/        the node's data directory
+//! DIR/nodeN/log     the node's output, appended across restarts
+//! DIR/nodeN/pid     process id on the first line, start time on the second
 //! ```
 
 use std::fs;
@@ -17,40 +18,41 @@ use super::process::ProcessIdentity;
 use crate::repository::Repository;
 use crate::run::{EX_DATA, EX_USAGE, ExitError};
 
-/// One node as its configuration file has it.
+/// One node, as described by its configuration file.
 #[derive(Debug)]
 pub struct Node {
-    /// Its number, from 1.
+    /// Node number, starting at 1.
     pub number: usize,
-    /// Its name in the cluster.
+    /// Node name.
     pub name: String,
-    /// Its configuration file.
+    /// Path of the configuration file.
     pub config: PathBuf,
-    /// Its data folder.
+    /// Data directory.
     pub data: PathBuf,
-    /// Where clients connect.
+    /// AMQP listen address.
     pub amqp: SocketAddr,
-    /// Where the HTTP API is.
+    /// HTTP API listen address.
     pub http: SocketAddr,
-    /// Where the other nodes connect.
+    /// Listen address for peer links.
     pub cluster: SocketAddr,
 }
 
-/// Where clusters keep what they have, in the checkout, unless told otherwise.
+/// The default data directory, relative to the workspace root.
 pub const DEFAULT_DATA_DIR: &str = "warren-data";
 
-/// All nodes of one data folder.
+/// The nodes that share one data directory.
 pub struct Cluster {
-    /// The data folder.
+    /// The data directory.
     pub data: PathBuf,
-    /// Whether that is another than [`DEFAULT_DATA_DIR`], so that each command has to name it.
+    /// Whether `data` differs from [`DEFAULT_DATA_DIR`], so that suggested commands must include
+    /// `--data-dir`.
     has_custom_data_dir: bool,
-    /// The nodes in order.
+    /// The nodes, ordered by number.
     pub nodes: Vec<Node>,
 }
 
 impl Cluster {
-    /// A cluster of one or three nodes with its data in `data`.
+    /// Loads a cluster of one or three nodes that stores its data in `data`.
     pub fn new(repository: &Repository, data: PathBuf, size: usize) -> Result<Self> {
         let file = |number: usize| {
             if size == 1 {
@@ -73,13 +75,13 @@ impl Cluster {
         })
     }
 
-    /// The cluster whose data is in `data`.
+    /// Loads the cluster that is stored in `data`. Assumes three nodes if there is no layout file.
     pub fn existing(repository: &Repository, data: PathBuf) -> Result<Self> {
         let size = read_cluster_size(&data).unwrap_or(3);
         Self::new(repository, data, size)
     }
 
-    /// The command that its user types for `action`, such as `down`, on this cluster.
+    /// Returns the command line that runs `action`, such as `down`, on this cluster.
     pub fn command(&self, action: &str) -> String {
         let mut command = format!("cargo xtask cluster {action}");
         if self.has_custom_data_dir {
@@ -88,7 +90,10 @@ impl Cluster {
         command
     }
 
-    /// Makes the data folder ready: empty of an earlier cluster if `fresh`, and never holding two different clusters.
+    /// Creates the data directory, first deleting an earlier cluster if `fresh` is set.
+    ///
+    /// Fails if the directory holds unrelated files or, without `fresh`, a cluster of a different
+    /// size.
     pub fn prepare(&self, fresh: bool) -> Result<()> {
         let shown = self.data.display();
         let found = read_cluster_size(&self.data);
@@ -96,7 +101,7 @@ impl Cluster {
             && fs::read_dir(&self.data).is_ok_and(|mut entries| entries.next().is_some())
         {
             let text = format!(
-                "{shown} is not empty and holds no cluster of this program; give another --data-dir, or empty it"
+                "{shown} is not empty and was not created by xtask; empty it or use another --data-dir"
             );
             return Err(ExitError::error(EX_DATA, text));
         }
@@ -104,16 +109,16 @@ impl Cluster {
             self.wipe()?;
         } else if let Some(found) = found.filter(|found| *found != self.nodes.len()) {
             let text = format!(
-                "{shown} holds a cluster of {found}; give --nodes {found}, another --data-dir, or --fresh to remove it"
+                "{shown} holds a {found}-node cluster; use --nodes {found}, another --data-dir, or --fresh to delete it"
             );
             return Err(ExitError::error(EX_DATA, text));
         }
         for node in &self.nodes {
             fs::create_dir_all(&node.data)
-                .with_context(|| format!("cannot make {}", node.data.display()))?;
+                .with_context(|| format!("failed to create {}", node.data.display()))?;
         }
         fs::write(self.data.join("layout"), format!("{}\n", self.nodes.len()))
-            .with_context(|| format!("cannot write in {shown}"))
+            .with_context(|| format!("failed to write to {shown}"))
     }
 
     fn wipe(&self) -> Result<()> {
@@ -121,7 +126,7 @@ impl Cluster {
             let directory = self.data.join(format!("node{number}"));
             if let Some(record) = ProcessIdentity::load(&directory.join("pid")) {
                 let text = format!(
-                    "node{number} runs on {} (process {}); stop it with `{}` first",
+                    "node{number} is running in {} (process {}); stop it with `{}` first",
                     directory.display(),
                     record.pid,
                     self.command("down")
@@ -130,13 +135,13 @@ impl Cluster {
             }
             if directory.exists() {
                 fs::remove_dir_all(&directory)
-                    .with_context(|| format!("cannot remove {}", directory.display()))?;
+                    .with_context(|| format!("failed to remove {}", directory.display()))?;
             }
         }
         Ok(())
     }
 
-    /// The node with this number.
+    /// Returns the node with this number.
     pub fn node(&self, number: usize) -> Result<&Node> {
         let missing = || {
             ExitError::error(
@@ -153,7 +158,7 @@ impl Cluster {
             .ok_or_else(missing)
     }
 
-    /// The nodes that run, by their records.
+    /// Returns the running nodes according to their pid files.
     pub fn running(&self) -> Vec<(&Node, ProcessIdentity)> {
         self.nodes
             .iter()
@@ -174,22 +179,22 @@ fn read_cluster_size(data: &Path) -> Option<usize> {
 impl Node {
     fn load(number: usize, config: &Path, data: &Path) -> Result<Self> {
         let shown = config.display();
-        let text = fs::read_to_string(config).with_context(|| format!("cannot read {shown}"))?;
+        let text = fs::read_to_string(config).with_context(|| format!("failed to read {shown}"))?;
         let table: toml::Table = text
             .parse()
-            .with_context(|| format!("cannot understand {shown}"))?;
+            .with_context(|| format!("failed to parse {shown}"))?;
         let setting = |section: &str, key: &str| match table
             .get(section)
             .and_then(|section| section.get(key)?.as_str())
         {
             Some(value) => Ok(value.to_owned()),
-            None => bail!("{shown} has no text for {key} in [{section}]"),
+            None => bail!("{shown}: {key} in [{section}] is missing or not a string"),
         };
         let address = |section: &str| {
             let value = setting(section, "listen")?;
-            value
-                .parse::<SocketAddr>()
-                .with_context(|| format!("{shown}: listen in [{section}] is no address: {value}"))
+            value.parse::<SocketAddr>().with_context(|| {
+                format!("{shown}: listen in [{section}] is not a valid address: {value}")
+            })
         };
         Ok(Self {
             number,
@@ -202,17 +207,17 @@ impl Node {
         })
     }
 
-    /// Where its process is recorded.
+    /// Returns the path of the node's pid file.
     pub fn pid_file(&self) -> PathBuf {
         self.data.join("pid")
     }
 
-    /// Where its output goes.
+    /// Returns the path of the node's log.
     pub fn log_file(&self) -> PathBuf {
         self.data.join("log")
     }
 
-    /// Its process, if it runs.
+    /// Returns the node's process if it is running.
     pub fn process(&self) -> Option<ProcessIdentity> {
         ProcessIdentity::load(&self.pid_file())
     }

@@ -1,4 +1,5 @@
-//! Whether a node's ports are free, and who has them if not.
+//! Checks that a node's ports are free before it starts, and identifies the process that holds a
+//! busy port.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -10,10 +11,12 @@ use anyhow::Result;
 use super::nodes::Node;
 use crate::run::{EX_UNAVAILABLE, ExitError};
 
-/// How long ports may still be held by a node that has just been killed: a process counts as ended when its first thread has, before the others have let go of its sockets.
+/// How long to wait for a killed node to release its ports. A process appears dead once its main
+/// thread has exited, which can be before its other threads have closed the sockets.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An error that names the first port that stays taken, and by whom as far as that can be seen.
+/// Waits briefly for the nodes' ports to be free. The error names the first busy port and, if
+/// visible, the process that holds it.
 pub fn ensure_free(nodes: &[&Node]) -> Result<()> {
     let until = Instant::now() + RELEASE_TIMEOUT;
     loop {
@@ -42,14 +45,14 @@ fn check_free(nodes: &[&Node]) -> Result<()> {
             let cause = if error.kind() == ErrorKind::AddrInUse {
                 let holder = owning_process(address.port(), protocol);
                 format!(
-                    "is taken by {}",
+                    "is in use by {}",
                     holder.as_deref().unwrap_or("another program")
                 )
             } else {
                 format!("cannot be used: {error}")
             };
             let text = format!(
-                "{}'s {listener} address {address} ({protocol}) {cause}; end that program, or change {}",
+                "{}'s {listener} address {address} ({protocol}) {cause}; stop that program or edit {}",
                 node.name,
                 node.config.display()
             );
@@ -59,7 +62,7 @@ fn check_free(nodes: &[&Node]) -> Result<()> {
     Ok(())
 }
 
-/// The process that listens on a port, as far as `/proc` shows it to this user.
+/// Describes the process that listens on `port`, if `/proc` shows it to the current user.
 fn owning_process(port: u16, protocol: &str) -> Option<String> {
     let tables = [
         format!("/proc/net/{protocol}"),
@@ -103,7 +106,8 @@ fn owning_process(port: u16, protocol: &str) -> Option<String> {
     None
 }
 
-/// The socket inodes that a `/proc/net/{tcp,udp}` table has for a port: listening ones for TCP, all for UDP.
+/// Returns the socket inodes for `port` in a `/proc/net/{tcp,udp}` table: listening sockets for
+/// TCP, all sockets for UDP.
 fn inodes(table: &str, port: u16, protocol: &str) -> Vec<String> {
     const LISTEN: &str = "0A";
     let wanted = format!(":{port:04X}");
@@ -154,7 +158,7 @@ mod tests {
         let text = ensure_free(&[&node(taken)]).unwrap_err().to_string();
         assert!(
             text.starts_with(&format!(
-                "node1's AMQP address {taken} (tcp) is taken by process "
+                "node1's AMQP address {taken} (tcp) is in use by process "
             )),
             "{text}"
         );
@@ -163,7 +167,10 @@ mod tests {
             std::thread::sleep(Duration::from_millis(300));
             drop(listener);
         });
-        assert!(ensure_free(&[&node(taken)]).is_ok(), "it is let go of");
+        assert!(
+            ensure_free(&[&node(taken)]).is_ok(),
+            "the port is released within the timeout"
+        );
         releaser.join().unwrap();
     }
 }

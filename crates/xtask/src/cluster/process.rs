@@ -1,6 +1,7 @@
-//! Node processes: starting them, and knowing them again.
+//! Starts node processes and identifies them across xtask invocations.
 //!
-//! A process is its id *and* its start time: an id alone may belong to somebody else by the time it is used.
+//! A process is identified by its id *and* its start time, because the id alone may have been
+//! reused by the time a signal is sent.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::process::CommandExt as _;
@@ -17,23 +18,24 @@ use super::nodes::Node;
 use crate::repository::Repository;
 use crate::run::{EX_UNAVAILABLE, ExitError};
 
-/// A process that is known again after this program has ended.
+/// Identifies a process in a way that stays valid after xtask exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProcessIdentity {
     /// The process id.
     pub pid: i32,
-    /// When it started, in the kernel's ticks since boot.
+    /// Start time in clock ticks since boot.
     started: u64,
 }
 
 impl ProcessIdentity {
-    /// The process that now has this id, unless it has ended and only waits to be collected.
+    /// Returns the process that currently has this id, or `None` if there is none or it is a
+    /// zombie.
     pub fn from_pid(pid: i32) -> Option<Self> {
         let started = start_time(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)?;
         Some(Self { pid, started })
     }
 
-    /// The process recorded in a file, if it still runs.
+    /// Reads a pid file and returns the process if it is still running.
     pub fn load(path: &Path) -> Option<Self> {
         let text = fs::read_to_string(path).ok()?;
         let mut lines = text.lines();
@@ -44,36 +46,37 @@ impl ProcessIdentity {
         record.is_running().then_some(record)
     }
 
-    /// Writes it down.
+    /// Writes the pid file.
     pub fn save(&self, path: &Path) -> Result<()> {
         fs::write(path, format!("{}\n{}\n", self.pid, self.started))
-            .with_context(|| format!("cannot write {}", path.display()))
+            .with_context(|| format!("failed to write {}", path.display()))
     }
 
-    /// Whether the very same process still runs.
+    /// Returns whether this process, and not another with the same id, is still running.
     pub fn is_running(&self) -> bool {
         Self::from_pid(self.pid) == Some(*self)
     }
 
-    /// Sends a signal, unless it has ended.
+    /// Sends `signal` if the process is still running.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         if !self.is_running() {
             return Ok(());
         }
         match kill(Pid::from_raw(self.pid), signal) {
             Ok(()) | Err(Errno::ESRCH) => Ok(()),
-            Err(error) => {
-                Err(error).with_context(|| format!("cannot send {signal} to process {}", self.pid))
-            }
+            Err(error) => Err(error)
+                .with_context(|| format!("failed to send {signal} to process {}", self.pid)),
         }
     }
 
-    /// Kills it, and all that it has started. They have no process group of their own, which
-    /// Ctrl-C would not reach.
+    /// Kills the process and all its descendants.
+    ///
+    /// This walks the process tree because the processes share xtask's process group. Ctrl-C would
+    /// not reach a separate group.
     pub fn kill_with_descendants(&self) -> Result<()> {
-        // So that it starts no other child meanwhile.
+        // Stop the process first, so that it cannot start more children.
         self.signal(Signal::SIGSTOP)?;
-        let processes = fs::read_dir("/proc").context("cannot list the processes")?;
+        let processes = fs::read_dir("/proc").context("failed to list processes")?;
         let pids = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
         let children = pids.filter(|pid| parent_of(*pid) == Some(self.pid) && self.is_running());
         let killed = children
@@ -83,7 +86,7 @@ impl ProcessIdentity {
     }
 }
 
-/// The start time in a `/proc/PID/stat`, or `None` for a zombie.
+/// Parses the start time from `/proc/PID/stat`. Returns `None` for a zombie.
 fn start_time(stat: &str) -> Option<u64> {
     let fields = fields_after_name(stat)?;
     let (state, started) = (fields.first()?, fields.get(19)?);
@@ -99,13 +102,15 @@ fn parent_of(pid: i32) -> Option<i32> {
     fields_after_name(&stat)?.get(1)?.parse().ok()
 }
 
-/// The second field is the program's name in parentheses, and may hold anything.
+/// Splits the fields that follow the command name. The name is in parentheses and may contain any
+/// character.
 fn fields_after_name(stat: &str) -> Option<Vec<&str>> {
     let (_, rest) = stat.rsplit_once(')')?;
     Some(rest.split_whitespace().collect())
 }
 
-/// Waits until all have ended or time is up; returns those that still run.
+/// Waits until all processes have exited or `timeout` expires. Returns those that are still
+/// running.
 pub fn wait_for_exit(records: &[ProcessIdentity], timeout: Duration) -> Vec<ProcessIdentity> {
     let deadline = Instant::now() + timeout;
     loop {
@@ -121,7 +126,7 @@ pub fn wait_for_exit(records: &[ProcessIdentity], timeout: Duration) -> Vec<Proc
     }
 }
 
-/// A node that this very program has started.
+/// A node process that is a child of this xtask process.
 pub struct NodeProcess {
     /// The node's name.
     pub name: String,
@@ -132,7 +137,7 @@ pub struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// A process that this program has just started as this node.
+    /// Wraps a child process that was just started for `node`.
     pub fn new(node: &Node, child: Child) -> Self {
         Self {
             name: node.name.clone(),
@@ -142,12 +147,13 @@ impl NodeProcess {
         }
     }
 
-    /// The process itself.
+    /// Returns the child process.
     pub fn into_child(self) -> Child {
         self.child
     }
 
-    /// How it ended, once: `None` while it runs and after it has been said.
+    /// Returns the exit status once. Returns `None` while the process is running and on later
+    /// calls.
     pub fn take_exit_status(&mut self) -> Result<Option<ExitStatus>> {
         if self.exit_reported {
             return Ok(None);
@@ -155,30 +161,31 @@ impl NodeProcess {
         let status = self
             .child
             .try_wait()
-            .with_context(|| format!("cannot tell whether {} runs", self.name))?;
+            .with_context(|| format!("failed to get the status of {}", self.name))?;
         self.exit_reported = status.is_some();
         Ok(status)
     }
 }
 
-/// Starts a node, in a process group of its own so that Ctrl-C reaches this program alone, and records it.
+/// Starts a node and writes its pid file. The node gets its own process group, so that Ctrl-C
+/// reaches only xtask.
 pub fn start(repository: &Repository, node: &Node) -> Result<NodeProcess> {
     let binary = repository.binaries.join("warren");
     if !binary.is_file() {
         let text = format!(
-            "{} is not there; build it: cargo build --release -p warren -p warrenctl",
+            "{} does not exist; build it with: cargo build --release -p warren -p warrenctl",
             binary.display()
         );
         return Err(ExitError::error(EX_UNAVAILABLE, text));
     }
     fs::create_dir_all(&node.data)
-        .with_context(|| format!("cannot make {}", node.data.display()))?;
+        .with_context(|| format!("failed to create {}", node.data.display()))?;
     let log = node.log_file();
     let log = OpenOptions::new()
         .create(true)
         .append(true)
         .open(&log)
-        .with_context(|| format!("cannot write {}", log.display()))?;
+        .with_context(|| format!("failed to open {}", log.display()))?;
     let mut command = repository.command(&binary);
     command
         .arg("--config")
@@ -192,8 +199,9 @@ pub fn start(repository: &Repository, node: &Node) -> Result<NodeProcess> {
         .process_group(0);
     let mut child = command
         .spawn()
-        .with_context(|| format!("cannot run {}", binary.display()))?;
-    // Uncollected until `ended` asks, so its id cannot have passed to another process.
+        .with_context(|| format!("failed to run {}", binary.display()))?;
+    // The child is not reaped until `take_exit_status` is called, so its id cannot have been
+    // reused.
     let recorded = i32::try_from(child.id())
         .ok()
         .and_then(ProcessIdentity::from_pid)
@@ -204,12 +212,12 @@ pub fn start(repository: &Repository, node: &Node) -> Result<NodeProcess> {
             let _ = child.wait();
             return Err(error);
         }
-        println!("{} starts as process {}", node.name, record.pid);
+        println!("{} started as process {}", node.name, record.pid);
     }
     Ok(NodeProcess::new(node, child))
 }
 
-/// The last lines of a node's log.
+/// Returns the last lines of a node's log, indented.
 pub fn log_tail(node: &Node) -> String {
     const LINES: usize = 20;
     let text = fs::read(node.log_file())

@@ -1,7 +1,8 @@
-//! The main job, once through all nodes: declared on one node, published on the next, consumed on the third, and all routing tables equal.
+//! Smoke test for a running cluster: declares a queue on one node, publishes on a second, consumes
+//! on a third, and checks that all routing tables are equal.
 //!
-//! The objects that it declares are removed again, also when it fails; names are new each time, so
-//! that it may run on a cluster in use.
+//! The test deletes its exchange and queue even if it fails, and uses unique names, so it is safe
+//! to run on a cluster that is in use.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -17,11 +18,11 @@ const KEY: &str = "proof";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Proves it, printing each step with its time.
+/// Runs the smoke test and prints each step with its duration.
 pub fn run(nodes: &[&Node]) -> Result<()> {
     let [first, .., last] = nodes else {
         let [only] = nodes else {
-            bail!("there is no node to prove anything with")
+            bail!("the smoke test needs at least one node")
         };
         return run_on_nodes(only, only, only, nodes);
     };
@@ -29,7 +30,7 @@ pub fn run(nodes: &[&Node]) -> Result<()> {
 }
 
 fn run_on_nodes(declarer: &Node, publisher: &Node, consumer: &Node, all: &[&Node]) -> Result<()> {
-    println!("\nproof of the main job:");
+    println!("\nsmoke test:");
     let unique = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
@@ -37,10 +38,11 @@ fn run_on_nodes(declarer: &Node, publisher: &Node, consumer: &Node, all: &[&Node
     let name = format!("xtask.proof.{}.{unique}", std::process::id());
     let mut declaring = connect(declarer).with_context(|| error_context("connect", declarer))?;
     let delivered = round_trip(&mut declaring, &name, declarer, publisher, consumer);
-    // After a failure the channel may be gone, and the failure says more than what follows from it.
+    // After a failure the channel may be closed, so report the original error before any cleanup
+    // error.
     let removed = remove(&mut declaring, &name);
     delivered?;
-    removed.context("the proof's exchange and queue cannot be removed")?;
+    removed.context("failed to delete the smoke test's exchange and queue")?;
     declaring
         .close()
         .with_context(|| error_context("close", declarer))?;
@@ -67,14 +69,14 @@ fn round_trip(
 
     publish(publisher, name).with_context(|| error_context("publish", publisher))?;
     step(format!(
-        "published through {}, and had it confirmed",
+        "published through {} and received the confirm",
         publisher.name
     ));
 
     let body = receive(consumer, name).with_context(|| error_context("consume", consumer))?;
     if body != name.as_bytes() {
         bail!(
-            "{} delivered another message than the one published: {}",
+            "{} delivered a different message from the one published: {}",
             consumer.name,
             String::from_utf8_lossy(&body)
         );
@@ -84,7 +86,7 @@ fn round_trip(
 }
 
 fn error_context(verb: &str, node: &Node) -> String {
-    format!("cannot {verb} through {} at {}", node.name, node.amqp)
+    format!("failed to {verb} through {} at {}", node.name, node.amqp)
 }
 
 fn connect(node: &Node) -> Result<Connection, warren_client::Error> {
@@ -97,7 +99,7 @@ fn declare(declaring: &mut Connection, name: &str) -> Result<()> {
     Ok(declaring.call(request::bind(name, name, KEY))?)
 }
 
-/// Publishes the name as a message that must be routed, and waits until it is confirmed.
+/// Publishes `name` as the body of a mandatory message and waits for the confirm.
 fn publish(node: &Node, name: &str) -> Result<()> {
     let mut connection = connect(node)?;
     connection.call(request::confirm())?;
@@ -106,28 +108,28 @@ fn publish(node: &Node, name: &str) -> Result<()> {
     connection.send(&frames)?;
     let event = connection.event("basic.ack")?;
     if let Event::Returned(_) = event {
-        bail!("it found no queue for the message: its routing table lacks the binding");
+        bail!("the message was returned: the node's routing table lacks the binding");
     }
     if !matches!(event, Event::Confirm { refused: false, .. }) {
-        bail!("it answered the publish with {event:?}");
+        bail!("expected basic.ack, received {event:?}");
     }
     Ok(connection.close()?)
 }
 
-/// Consumes until one message has come, and acknowledges it.
+/// Consumes one message, acknowledges it and returns its body.
 fn receive(node: &Node, queue: &str) -> Result<Vec<u8>> {
     let mut connection = connect(node)?;
     connection.call(request::consume(queue, "", false))?;
     let event = connection.event("basic.deliver")?;
     let Event::Delivered(delivery) = event else {
-        bail!("it sent {event:?} instead of basic.deliver")
+        bail!("expected basic.deliver, received {event:?}")
     };
     connection.send(&request::frame(request::ack(delivery.tag, false)))?;
-    // Not `close`, which would pass over a second delivery of the one message.
+    // Close by hand, because `close` would ignore a duplicate delivery.
     connection.send(&request::frame(request::close()))?;
     let event = connection.event("connection.close-ok")?;
     if event != Event::Reply(ReplyMethod::Other("connection.close-ok")) {
-        bail!("it sent {event:?} instead of connection.close-ok");
+        bail!("expected connection.close-ok, received {event:?}");
     }
     Ok(delivery.body)
 }
@@ -137,7 +139,7 @@ fn remove(declaring: &mut Connection, name: &str) -> Result<()> {
     Ok(declaring.call(request::delete_exchange(name))?)
 }
 
-/// One node's routing table: the log index it stands for, and its digest.
+/// The digest of one node's routing table and the log index at which it was computed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Digest {
     node: String,
@@ -145,7 +147,8 @@ struct Digest {
     digest: String,
 }
 
-/// Digests say something only at equal index, so the nodes are asked until they are there together.
+/// Polls the nodes until all report the same applied index, because digests are comparable only at
+/// equal indexes.
 fn compare_digests(nodes: &[&Node]) -> Result<()> {
     let begin = Instant::now();
     loop {
@@ -155,14 +158,14 @@ fn compare_digests(nodes: &[&Node]) -> Result<()> {
             .collect::<Result<_>>()?;
         if let Some((index, digest)) = common_digest(&digests)? {
             println!(
-                "  routing tables are equal on all {} at applied index {index}: digest {digest}",
+                "  routing tables match on all {} node(s) at applied index {index}: digest {digest}",
                 nodes.len()
             );
             return Ok(());
         }
         if begin.elapsed() > DIGEST_TIMEOUT {
             bail!(
-                "the nodes are not at the same applied index within {} s: {digests:?}",
+                "the nodes did not reach the same applied index within {} s: {digests:?}",
                 DIGEST_TIMEOUT.as_secs()
             );
         }
@@ -170,7 +173,8 @@ fn compare_digests(nodes: &[&Node]) -> Result<()> {
     }
 }
 
-/// Index and digest if all are equal, `None` if the indices are not yet, an error if two differ at the same index.
+/// Returns the common index and digest, or `None` if the indexes still differ. Different digests at
+/// the same index are an error.
 fn common_digest(digests: &[Digest]) -> Result<Option<(u64, String)>> {
     for (position, one) in digests.iter().enumerate() {
         for other in digests.iter().skip(position + 1) {
@@ -187,7 +191,7 @@ fn common_digest(digests: &[Digest]) -> Result<Option<(u64, String)>> {
         }
     }
     let Some(first) = digests.first() else {
-        bail!("no node was asked for its digest")
+        bail!("no digests to compare")
     };
     Ok(digests
         .iter()
@@ -198,7 +202,7 @@ fn common_digest(digests: &[Digest]) -> Result<Option<(u64, String)>> {
 fn fetch_digest(node: &Node) -> Result<Digest> {
     const PATH: &str = "/api/routing/digest";
     let (status, body) = health::get(node.http, PATH)
-        .with_context(|| format!("cannot ask {} for its digest", node.name))?;
+        .with_context(|| format!("failed to fetch the routing digest from {}", node.name))?;
     let response: Value = serde_json::from_str(&body).unwrap_or_default();
     match (
         response.get("applied_index").and_then(Value::as_u64),
@@ -209,7 +213,7 @@ fn fetch_digest(node: &Node) -> Result<Digest> {
             index,
             digest: digest.to_owned(),
         }),
-        _ => bail!("{} answered {PATH} with {status}: {body}", node.name),
+        _ => bail!("{} responded to {PATH} with {status}: {body}", node.name),
     }
 }
 

@@ -1,12 +1,17 @@
-//! Queues obey their rules.
+//! The `queue-rules` invariant: queues obey their settings.
 //!
-//! Through every fault: no message is lost between a queue and its dead-letter queue, none is
-//! delivered after its death, before its time or while an operator withholds it, a refusal stays
-//! one, and a queue that refuses publishes holds no more than its limit. While the client keeps its
-//! connection: dead letters and priorities keep their order. In calm: messages are not late, and
-//! come once.
+//! Under all faults:
 //!
-//! One client does all of a trial, one step after the other, so "after" needs no clock.
+//! - No message is lost between a queue and its dead-letter queue.
+//! - No message is delivered from its queue after it was dead-lettered, before it is due, or while
+//!   an operator withholds it.
+//! - A nacked message is not delivered, and a queue that rejects publishes stays within its limit.
+//!
+//! While the client keeps its connection, dead letters and priorities keep their order. In steady
+//! state, messages are neither late nor duplicated.
+//!
+//! One client performs all steps of a scenario in sequence, so the order of events is known without
+//! a clock.
 
 use super::{Breach, Deadline, Verdict};
 use crate::message::MessageId;
@@ -14,32 +19,33 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Dead letters whose target is out of reach for longer are refused and sent again, and later ones
-/// may overtake them.
+/// Dead letters stay in order only within this time. If the target is unreachable for longer, they
+/// are refused and resent, and later ones may overtake them.
 const IN_ORDER_WITHIN: Duration = Duration::from_secs(4);
 
-/// The promises of a rule, beside those of all.
+/// The guarantees of one queue setting, in addition to those that always apply.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Guarantees {
     pub(crate) order: ArrivalOrder,
-    /// Messages arrive without a client's help when their time has come.
+    /// Messages arrive when they are due, without any client action.
     pub(crate) is_punctual: bool,
-    /// Refused messages are dead-lettered, and no others.
+    /// Exactly the nacked messages are dead-lettered.
     pub(crate) dead_letters_nacked: bool,
-    /// A fault may cost messages, or refuse one that has arrived. Both count only in calm.
+    /// A fault may lose messages, or nack one that was enqueued. Both are violations only in steady
+    /// state.
     pub(crate) may_lose: bool,
-    /// The queue refuses publishes beyond this.
+    /// The queue nacks publishes beyond this limit.
     pub(crate) limit: Option<LengthLimit>,
 }
 
-/// The order in which messages arrive.
+/// The order in which messages must arrive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum ArrivalOrder {
     #[default]
     Any,
-    /// By publish, within [`IN_ORDER_WITHIN`].
+    /// Publish order, for messages that arrive within [`IN_ORDER_WITHIN`].
     DeadLetter,
-    /// By priority, then by publish.
+    /// Priority order, then publish order.
     Queue,
 }
 
@@ -49,11 +55,12 @@ pub(crate) enum LengthLimit {
     Bytes(usize),
 }
 
-/// A delivery from a queue in which messages end.
+/// A delivery from one of the queues in which a scenario's messages end up.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Arrival {
     pub(crate) id: MessageId,
-    /// The queue is another than the one that it was published to.
+    /// Whether the message came from a dead-letter queue instead of the queue that it was published
+    /// to.
     pub(crate) is_dead_letter: bool,
     pub(crate) redelivered: bool,
 }
@@ -62,27 +69,27 @@ pub(crate) struct Arrival {
 struct TrackedMessage {
     deadline: Deadline,
     priority: u8,
-    /// Confirmed or refused.
+    /// Whether the publish was acked or nacked. `None` while it is unconfirmed.
     is_acked: Option<bool>,
 }
 
-/// The messages of one trial, on their way from a publish to their last queue.
+/// Tracks the messages of one scenario from their publish to their final queue.
 #[derive(Debug, Default)]
 pub struct SettingsChecker {
     guarantees: Guarantees,
-    /// An operator keeps messages from arriving.
+    /// Whether messages must not arrive yet, because an operator action is outstanding.
     pub(crate) is_withheld: bool,
     sent: BTreeMap<MessageId, TrackedMessage>,
-    /// Messages, and whether they came as dead letters.
+    /// The messages that have arrived, and whether they arrived as dead letters.
     arrived: BTreeSet<(MessageId, bool)>,
-    /// The arrived message that is last in the order.
+    /// The arrived message that sorts last in the expected order.
     last: Option<(Reverse<u8>, MessageId)>,
-    /// The sizes of bodies that were all ready after the last publish.
+    /// Body sizes of the messages that were all ready at once after the last publish.
     were_ready: Vec<usize>,
 }
 
 impl SettingsChecker {
-    /// Its name.
+    /// The invariant's name.
     pub const NAME: &str = "queue-rules";
 
     pub(crate) fn new(guarantees: Guarantees) -> Self {
@@ -92,7 +99,7 @@ impl SettingsChecker {
         }
     }
 
-    /// A message is published that is to arrive after `span`.
+    /// Records the publish of a message that is due after `delay`.
     pub(crate) fn published(
         &mut self,
         id: MessageId,
@@ -122,7 +129,8 @@ impl SettingsChecker {
         }
     }
 
-    /// An operator has let the messages go. None is late for the time before.
+    /// Records that an operator has released the messages. Time spent withheld does not count as
+    /// lateness.
     pub(crate) fn released(&mut self, now: Duration) {
         for TrackedMessage { deadline, .. } in self.sent.values_mut() {
             let from = now.saturating_sub(deadline.delay);
@@ -132,16 +140,17 @@ impl SettingsChecker {
         }
     }
 
-    /// A get that was lost holds its message for a while, and the next one overtakes it.
+    /// Stops checking order. The message of a lost `basic.get` stays unacked for a while, and later
+    /// messages overtake it.
     pub(crate) fn connection_lost(&mut self) {
         self.guarantees.order = ArrivalOrder::Any;
     }
 
-    /// A message is delivered from the queue that it was published to.
+    /// Checks a delivery from the original queue: the message must not have been dead-lettered.
     pub(crate) fn check_not_dead_lettered(&self, id: MessageId) -> Verdict {
         if self.arrived.contains(&(id, true)) {
             return Breach::always(format!(
-                "{id} came from its queue after it was dead-lettered"
+                "{id} was delivered from its queue after it was dead-lettered"
             ));
         }
         Ok(())
@@ -152,7 +161,7 @@ impl SettingsChecker {
             id, is_dead_letter, ..
         } = arrival;
         let Some(sent) = self.sent.get(&id) else {
-            return Breach::always(format!("{id} was never published here"));
+            return Breach::always(format!("{id} was never published to this queue"));
         };
         let (deadline, is_acked, position) =
             (sent.deadline, sent.is_acked, (Reverse(sent.priority), id));
@@ -163,10 +172,10 @@ impl SettingsChecker {
             if arrival.redelivered {
                 return Ok(());
             }
-            return Breach::in_steady_state(deadline.requested_at, format!("{id} came twice"));
+            return Breach::in_steady_state(deadline.requested_at, format!("{id} arrived twice"));
         }
         if self.is_withheld {
-            return Breach::always(format!("{id} came before the operator let it"));
+            return Breach::always(format!("{id} arrived before the operator released it"));
         }
         deadline.check_not_early(id, now)?;
         match (
@@ -175,11 +184,12 @@ impl SettingsChecker {
         ) {
             (Some(false), false) if self.guarantees.may_lose => Breach::in_steady_state(
                 deadline.requested_at,
-                format!("{id} was refused, and delivered"),
+                format!("{id} was nacked but delivered"),
             ),
-            (Some(false), false) => Breach::always(format!("{id} was refused, and delivered")),
-            (Some(true), true) => Breach::always(format!("{id} was confirmed, and dead-lettered")),
-            // A message that was held for a while did not count for the limit then.
+            (Some(false), false) => Breach::always(format!("{id} was nacked but delivered")),
+            (Some(true), true) => Breach::always(format!("{id} was confirmed but dead-lettered")),
+            // A redelivered message was unacked for a while, and did not count towards the limit
+            // then.
             (Some(true), false) if !arrival.redelivered => self.check_limit(id),
             (Some(_) | None, _) => Ok(()),
         }?;
@@ -195,7 +205,7 @@ impl SettingsChecker {
         };
         if ready > max {
             return Breach::always(format!(
-                "{ready} {unit} were ready with {id}, and {max} may be"
+                "{ready} {unit} were ready including {id}; the limit is {max}"
             ));
         }
         Ok(())
@@ -209,12 +219,12 @@ impl SettingsChecker {
         };
         self.last = self.last.max(Some(position));
         match self.last.filter(|last| is_guaranteed && *last != position) {
-            Some((_, later)) => Breach::always(format!("{} came after {later}", position.1)),
+            Some((_, later)) => Breach::always(format!("{} arrived after {later}", position.1)),
             None => Ok(()),
         }
     }
 
-    /// Everything that was in the last queues at this time has arrived.
+    /// Checks that no message is overdue, given that the final queues were emptied at `at`.
     pub(crate) fn check_none_overdue(&self, at: Duration) -> Verdict {
         let is_due = |sent: &TrackedMessage| {
             sent.is_acked == Some(true) || self.guarantees.dead_letters_nacked
@@ -222,7 +232,7 @@ impl SettingsChecker {
         self.outstanding()
             .filter(|(_, sent)| self.guarantees.is_punctual && !self.is_withheld && is_due(sent))
             .try_for_each(|(id, sent)| {
-                // A publish is also refused for want of a leader, and is in no queue then.
+                // A publish is also nacked if there is no leader, and is then in no queue.
                 let may_be_lost = self.guarantees.may_lose || sent.is_acked == Some(false);
                 let since = may_be_lost.then_some(sent.deadline.requested_at);
                 sent.deadline.check_not_late(id, at).map_err(|late| Breach {
@@ -232,7 +242,7 @@ impl SettingsChecker {
             })
     }
 
-    /// A confirmed message that has not arrived.
+    /// Returns a confirmed message that has not arrived, if any.
     pub(crate) fn missing(&self) -> Option<MessageId> {
         let missing = self.outstanding().find(|(_, s)| s.is_acked == Some(true));
         missing.map(|(id, _)| *id)

@@ -1,3 +1,5 @@
+//! Unit tests for the checker of queue settings.
+
 use super::*;
 
 const ALIVE: bool = false;
@@ -14,7 +16,8 @@ fn id(number: u32) -> MessageId {
     }
 }
 
-/// Messages 1 to 4 are confirmed and 5 is refused. All are due at 2 s, and 4 has a higher priority.
+/// Returns a checker in which messages 1 to 4 are confirmed and 5 is nacked. All are due at 2 s,
+/// and 4 has a higher priority.
 fn checker_with(change: impl FnOnce(&mut Guarantees)) -> SettingsChecker {
     let mut guarantees = Guarantees::default();
     change(&mut guarantees);

@@ -1,4 +1,5 @@
-//! The rules that are tried by following messages: the queues that each takes, and its promises.
+//! The queue settings that are tested by tracing messages, with the queues that each needs and the
+//! guarantees that it gives.
 
 use super::{WAIT, WAIT_MS};
 use crate::invariants::{ArrivalOrder, Guarantees, LengthLimit};
@@ -7,35 +8,35 @@ use crate::workloads::WorkloadContext;
 use std::time::Duration;
 use warren_protocol::OwnedTable;
 
-/// A limit that a few bodies reach.
+/// A byte limit that a few messages reach.
 const BYTES_MAX: u16 = 300;
 const PRIORITY_MAX: u8 = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Case {
     Ttl,
-    /// Each message has its own time to live.
+    /// Each message has its own TTL.
     ExactExpiry,
     /// Each message has its own delay.
     Delay,
-    /// The same, through an exchange of the type `x-delayed-message`.
+    /// Each message has its own delay, applied by an `x-delayed-message` exchange.
     DelayingExchange,
-    /// The queue is not durable.
+    /// TTL on a non-durable queue.
     TtlInMemory,
-    /// Dead letters count for the length of their queue until their target has them.
+    /// Dead letters count towards their queue's length until the target has confirmed them.
     AtLeastOnce,
     AtMostOnce,
-    /// The time to live comes when the messages are there.
+    /// A policy sets the TTL after the messages have been enqueued.
     Policy,
     Rejection,
     DeliveryLimit,
     DropHead,
     DropBytes,
-    /// Dead letters wait for a target that refuses them, so a leader is likely to die with some.
+    /// The target nacks dead letters, so some are likely to be pending when a leader fails.
     FullTarget,
-    /// The full target has `reject-publish-dlx`.
+    /// The target is full and has `reject-publish-dlx`.
     PassedOn,
-    /// Dead letters have no target at first.
+    /// The dead-letter target does not exist at first, so messages are parked.
     Parking,
     RejectPublish,
     RejectBytes,
@@ -43,9 +44,9 @@ pub(super) enum Case {
     ClassicPriorities,
     QuorumPriorities,
     Pause,
-    /// A commit stands for a confirm, and a rollback for a refusal.
+    /// A commit counts as a confirm, and a rollback as a nack.
     Transactions,
-    /// Some acknowledgements are rolled back, and their messages have to come again.
+    /// Some acks are rolled back, and their messages must be redelivered.
     RolledBackAcks,
 }
 
@@ -78,8 +79,8 @@ impl Case {
         RolledBackAcks,
     ];
 
-    /// The arguments of its queues. Messages are published to the first, and the dead letters of
-    /// each go to the next.
+    /// Returns the arguments of the case's queues. Messages are published to the first queue, and
+    /// each queue dead-letters to the next.
     pub(super) fn queues(self) -> Vec<OwnedTable> {
         let plain = OwnedTable::new;
         let with = |key, number: i32| plain().put(key, number).clone();
@@ -144,12 +145,12 @@ impl Case {
         }
     }
 
-    /// Whether all messages die, so that none ends in the first queue.
+    /// Returns whether every message is dead-lettered, so that none remains in the first queue.
     pub(super) fn dead_letters_all(self) -> bool {
         self.queues().len() > 1 && !matches!(self, DropBytes | RejectPublishDlx)
     }
 
-    /// Whether messages are taken only when all are published.
+    /// Returns whether consuming starts only after all messages have been published.
     pub(super) fn consumes_after_publishing(self) -> bool {
         self.has_priorities() || self == Parking
     }
@@ -162,7 +163,7 @@ impl Case {
         matches!(self, ClassicPriorities | QuorumPriorities)
     }
 
-    /// The operator's action without which no message arrives.
+    /// Returns the operator action that is required before any message can arrive.
     pub(super) fn release(self) -> Option<OperatorAction> {
         let releases = [
             (Policy, OperatorAction::SetTtl(WAIT_MS)),
@@ -179,7 +180,7 @@ impl Case {
             .then(|| *ctx.pick(&[0, 1, 4, PRIORITY_MAX]))
     }
 
-    /// Draws the time that a message takes to its end.
+    /// Draws the time after which a message is due in its final queue.
     pub(super) fn delay(self, ctx: &mut WorkloadContext) -> Duration {
         if matches!(self, ExactExpiry | Delay | DelayingExchange) {
             Duration::from_millis(1 + ctx.below(2 * WAIT_MS as usize) as u64)

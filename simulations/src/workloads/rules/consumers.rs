@@ -1,4 +1,5 @@
-//! Trials of the rules for consumers and for the messages that they hold.
+//! Scenarios for consumer settings: single active consumer, consumer priority, consumer timeout and
+//! delayed retry.
 
 use super::{POLL_INTERVAL, Scenario, ScenarioResult, WAIT, WAIT_MS};
 use crate::client::{Client, Event};
@@ -7,11 +8,12 @@ use crate::workloads::WorkloadContext;
 use std::time::Duration;
 use warren_protocol::OwnedTable;
 
-/// A node tells a new leader how long a message was held, by a clock that may run 1 % fast.
+/// Tolerance for clock drift. A node reports to a new leader how long a message has been unacked,
+/// using a clock that may run 1 % fast.
 const DRIFT_MAX: Duration = Duration::from_millis(50);
 
-/// Two consumers that could take one message each, and settle none, get one between them. It holds
-/// while their node has no fault.
+/// Checks that two consumers, each with a prefetch of one and no acks, receive only one message in
+/// total. This holds while their node is fault-free.
 pub(super) async fn single_active(
     scenario: &Scenario,
     ctx: &mut WorkloadContext,
@@ -34,8 +36,9 @@ pub(super) async fn single_active(
     client.close().await
 }
 
-/// The consumer with the lower priority gets only what the other has no room for. It holds in calm:
-/// over a new link, consumers are attached one by one.
+/// Checks that the low-priority consumer receives a message only when the other's prefetch window
+/// is full. This holds only in steady state, because consumers reattach one at a time over a new
+/// link.
 pub(super) async fn priority(scenario: &Scenario, ctx: &mut WorkloadContext) -> ScenarioResult {
     let mut client = scenario.client(ctx, &OwnedTable::new()).await?;
     let since = scenario.oracle.now();
@@ -53,13 +56,13 @@ pub(super) async fn priority(scenario: &Scenario, ctx: &mut WorkloadContext) -> 
     if tags != ["high", "high", "low"] {
         scenario.report(Breach::in_steady_state(
             since,
-            format!("{tags:?} were served"),
+            format!("deliveries went to consumers {tags:?}"),
         ));
     }
     client.close().await
 }
 
-/// The consumer's tag of each delivery, until nothing has come for so long.
+/// Returns the consumer tag of each delivery, until none has arrived for `idle_timeout`.
 async fn collect_consumer_tags(
     client: &mut Client,
     idle_timeout: Duration,
@@ -73,10 +76,12 @@ async fn collect_consumer_tags(
     Ok(tags)
 }
 
-/// A consumer that holds a message is cancelled: not early while its node has no fault. In calm
-/// that is not late, and the message is ready again.
+/// Checks that a consumer is cancelled when it leaves a message unacked beyond its timeout.
+///
+/// The cancel must not be early while the consumer's node is fault-free. In steady state it must
+/// not be late, and the message must be ready again.
 pub(super) async fn timeout(scenario: &Scenario, ctx: &mut WorkloadContext) -> ScenarioResult {
-    const EVENT: &str = "the consumer's timeout";
+    const EVENT: &str = "the consumer timeout";
     let (mut client, oracle) = (
         scenario.client(ctx, &OwnedTable::new()).await?,
         &scenario.oracle,
@@ -112,14 +117,17 @@ pub(super) async fn timeout(scenario: &Scenario, ctx: &mut WorkloadContext) -> S
     if client.get(&scenario.queue, false).await?.is_none() {
         scenario.report(Breach::in_steady_state(
             since,
-            "the message did not go back".into(),
+            "the message was not requeued".into(),
         ));
     }
     client.close().await
 }
 
-/// A rejected message pauses, the second time for twice as long or by a multiplier. The pause is
-/// not short while the client's node has no fault, and not long in calm.
+/// Checks that a rejected message is delayed, the second time by twice as long or by the configured
+/// multiplier.
+///
+/// The delay must not be too short while the client's node is fault-free, nor too long in steady
+/// state.
 pub(super) async fn delayed_retry(
     scenario: &Scenario,
     ctx: &mut WorkloadContext,

@@ -1,4 +1,5 @@
-//! Publishes for a while, and follows each message to the queue that it ends in.
+//! The message trace scenario: publishes for a while and follows each message to its final queue,
+//! reconnecting after failures.
 
 use super::{Case, POLL_INTERVAL, Scenario, ScenarioResult, WAIT};
 use crate::client::{Client, Event, Incoming};
@@ -9,15 +10,15 @@ use crate::workloads::WorkloadContext;
 use std::time::Duration;
 use warren_protocol::{OwnedTable, Properties, ShortStr, Table};
 
-/// How long a trial publishes.
+/// How long the scenario publishes.
 const PUBLISH_DURATION: Duration = Duration::from_secs(3);
-/// A message is lost if it has not come after so long without a fault.
+/// A message counts as lost if it has not arrived after this long without a disturbance.
 const STEADY_AFTER: Duration = Duration::from_secs(22);
 
 struct MessageTrace<'a> {
     scenario: &'a Scenario,
     case: Case,
-    /// Names and arguments, in the order of [`Case::queues`].
+    /// Queue names and arguments, in the order of [`Case::queues`].
     queues: Vec<(String, OwnedTable)>,
     checker: SettingsChecker,
     publishes_until: Duration,
@@ -59,7 +60,7 @@ impl<'a> MessageTrace<'a> {
         }
     }
 
-    /// Goes on over a new connection until the trial is over, or that fails.
+    /// Continues the scenario on a new connection until it completes or the connection fails.
     async fn attempt(&mut self, ctx: &mut WorkloadContext) -> ScenarioResult {
         let (mut client, oracle) = (self.prepare(ctx).await?, &self.scenario.oracle);
         while oracle.now() < self.publishes_until {
@@ -76,7 +77,7 @@ impl<'a> MessageTrace<'a> {
             if oracle.is_steady_for(STEADY_AFTER)
                 && oracle.now() > self.publishes_until + STEADY_AFTER
             {
-                let description = format!("{id} was confirmed, and never came");
+                let description = format!("{id} was confirmed but never arrived");
                 self.scenario.report(Breach::always(description));
             }
             self.release(ctx, &mut client).await?;
@@ -116,11 +117,12 @@ impl<'a> MessageTrace<'a> {
         Ok(client)
     }
 
-    /// Has several batches under way, so that a leader is likely to die with one.
+    /// Publishes a burst with several batches in flight, so that a leader is likely to fail with
+    /// one outstanding.
     async fn publish(&mut self, ctx: &mut WorkloadContext, client: &mut Client) -> ScenarioResult {
         let (mut ids, oracle) = (Vec::new(), &self.scenario.oracle);
         if self.case == Case::TtlInMemory {
-            // It goes with its node.
+            // Redeclare the queue, because it may have been lost with its node.
             let (queue, arguments) = &self.queues[0];
             client.declare_as(queue, false, arguments).await?;
         }
@@ -172,8 +174,8 @@ impl<'a> MessageTrace<'a> {
             .await
     }
 
-    /// Lets the messages go, again and again: more may be parked since, and a pause that had no
-    /// answer may take effect late.
+    /// Performs the operator action that releases the messages. This is repeated, because more
+    /// messages may have been parked since, and a pause that timed out may take effect late.
     async fn release(&mut self, ctx: &WorkloadContext, client: &mut Client) -> ScenarioResult {
         let Some(action) = self.case.release() else {
             return Ok(());
@@ -190,7 +192,8 @@ impl<'a> MessageTrace<'a> {
         Ok(())
     }
 
-    /// Takes what has come to its end, then lets more die where that takes a client.
+    /// Consumes the messages that have reached their final queue. Then rejects messages in the
+    /// first queue, if the case needs that to dead-letter them.
     async fn consume(&mut self, ctx: &mut WorkloadContext, client: &mut Client) -> ScenarioResult {
         let (scenario, began) = (self.scenario, self.scenario.oracle.now());
         let ends = self.queues.iter().enumerate();
@@ -230,7 +233,7 @@ impl<'a> MessageTrace<'a> {
     }
 }
 
-/// The message is still held after the rollback, and goes back to its queue then.
+/// Acks a message and rolls the ack back. The message is then still unacked, and is requeued.
 async fn roll_back_ack(client: &mut Client, tag: u64) -> ScenarioResult {
     client.end_transaction(true).await?;
     client.ack(tag, false).await?;
@@ -241,7 +244,7 @@ async fn roll_back_ack(client: &mut Client, tag: u64) -> ScenarioResult {
 
 fn id_of(got: &Incoming) -> Result<MessageId, Breach> {
     MessageId::from_body(&got.body).ok_or_else(|| Breach {
-        description: "a body has changed".into(),
+        description: "a message body was modified".into(),
         steady_from: None,
     })
 }

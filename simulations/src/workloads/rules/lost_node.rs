@@ -1,8 +1,8 @@
-//! The trial of `x-consumer-disconnected-timeout`: a consumer holds a message for a while, and if
-//! its node is killed meanwhile, a client at another node looks for that message.
+//! The scenario for `x-consumer-disconnected-timeout`. A consumer leaves a message unacked for a
+//! while. If its node is killed in that time, a client on another node polls for the message.
 //!
-//! It does not come early while that node stays away and the queue keeps its leader, which alone
-//! knows who held it.
+//! The message must not arrive early while the killed node stays down and the queue keeps its
+//! leader. Only that leader knows which consumer had the message.
 
 use super::{POLL_INTERVAL, Scenario, ScenarioResult};
 use crate::client::{Client, ClientError, Event};
@@ -12,11 +12,12 @@ use std::time::Duration;
 use warren_model::command::QueueLocation;
 use warren_protocol::OwnedTable;
 
-const EVENT: &str = "the lost consumer's message";
-/// Longer than a node takes to be marked down, when the message would come without the rule.
+const EVENT: &str = "the disconnected consumer's message";
+/// Longer than it takes to mark a node down, which is when the message would be requeued without
+/// this setting.
 const TIMEOUT_MS: i32 = 5000;
 const TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS as u64);
-/// How long the consumer waits for a kill.
+/// How long the consumer waits for its node to be killed.
 const KILL_WAIT: Duration = Duration::from_secs(4);
 
 pub(super) async fn run(scenario: &Scenario, ctx: &mut WorkloadContext) -> ScenarioResult {
@@ -56,7 +57,7 @@ pub(super) async fn run(scenario: &Scenario, ctx: &mut WorkloadContext) -> Scena
     observer.close().await
 }
 
-/// Asks until the message comes, or the run ends.
+/// Polls until the message arrives or the run stops. Returns whether it arrived.
 async fn poll_for_message(
     scenario: &Scenario,
     observer: &mut Client,
@@ -73,7 +74,7 @@ async fn poll_for_message(
     Ok(false)
 }
 
-/// The node that leads the trial's queue in the latest term, and that term.
+/// Returns the node that leads the scenario's queue in the latest term, and that term.
 fn leader_of(scenario: &Scenario) -> Option<(usize, u64)> {
     let leaders = scenario
         .oracle

@@ -1,7 +1,8 @@
-//! Tries one rule after the other, each on queues of its own.
+//! The workload that tests queue settings. It runs one random scenario after another, each on new
+//! queues.
 //!
-//! Most rules are tried by following messages to their end, over as many connections as that takes
-//! (`journeys`, with the table in `cases`). The other trials end with their connection.
+//! Most scenarios trace messages to their final queue, reconnecting as often as necessary; `Case`
+//! lists them. The other scenarios end when their connection fails.
 
 mod cases;
 mod consumers;
@@ -18,10 +19,10 @@ use cases::Case;
 use std::time::Duration;
 use warren_protocol::OwnedTable;
 
-/// A time to live, a pause or a timeout.
+/// The duration that scenarios use for TTLs, delays and timeouts.
 const WAIT_MS: i32 = 1500;
 const WAIT: Duration = Duration::from_millis(WAIT_MS as u64);
-/// The pause between two looks for something that is to come.
+/// Interval for polling a queue.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type ScenarioResult<T = ()> = Result<T, ClientError>;
@@ -38,7 +39,7 @@ enum ScenarioKind {
     DisconnectedTimeout,
 }
 
-/// One try of a rule.
+/// One execution of a scenario.
 struct Scenario {
     kind: ScenarioKind,
     queue: String,
@@ -62,7 +63,10 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
             queue: format!("r.{}.{round}", ctx.host),
             oracle: ctx.oracle.clone(),
         };
-        let begins = format_args!("tries {:?} on '{}'", scenario.kind, scenario.queue);
+        let begins = format_args!(
+            "starts scenario {:?} on '{}'",
+            scenario.kind, scenario.queue
+        );
         scenario.oracle.record(&ctx.host, begins);
         let outcome = match scenario.kind {
             Trace(case) => journeys::run(&scenario, case, ctx).await,
@@ -81,7 +85,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
 }
 
 impl Scenario {
-    /// A client at any node that has declared the trial's queue, and gets confirms.
+    /// Connects to a random node, declares the scenario's queue and enables confirms.
     async fn client(
         &self,
         ctx: &mut WorkloadContext,
@@ -104,7 +108,8 @@ impl Scenario {
         }
     }
 
-    /// The same for a rule that holds while a client's node has no fault, whatever leaders do.
+    /// Reports a breach unless the client's node has been faulted since `since`. This is for
+    /// guarantees that must survive leader changes.
     fn report_unless_faulted(&self, client: &Client, since: Duration, verdict: Verdict) {
         if !self.oracle.was_faulted_since(client.node(), since) {
             self.report(verdict);

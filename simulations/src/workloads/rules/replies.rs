@@ -1,5 +1,5 @@
-//! The trial of direct reply-to, between two nodes: a reply reaches only its caller, and at most
-//! once. In calm it does reach it.
+//! The scenario for direct reply-to between two nodes. A reply must reach only its caller, at most
+//! once, and in steady state it must arrive.
 
 use super::{Scenario, ScenarioResult};
 use crate::client::Event;
@@ -39,14 +39,14 @@ pub(super) async fn run(scenario: &Scenario, ctx: &mut WorkloadContext) -> Scena
         if let Event::Delivered(reply) = event
             && !MessageId::from_body(&reply.body).is_some_and(|id| awaited.remove(&id))
         {
-            let description = "a reply came twice, or to another caller";
+            let description = "a reply was duplicated or delivered to the wrong caller";
             scenario.report(Breach::always(description.into()));
         }
     }
     if let Some(id) = awaited.first() {
         scenario.report(Breach::in_steady_state(
             since,
-            format!("the reply {id} never came"),
+            format!("reply {id} never arrived"),
         ));
     }
     caller.close().await

@@ -1,6 +1,8 @@
-//! The trial of `x-expires`: a queue never goes early after its last use, and in calm not late.
+//! The scenario for `x-expires`. An unused queue must never be deleted early, and in steady state
+//! it must not be deleted late.
 //!
-//! A mandatory publish is no use of a queue, and its return tells that the queue is gone.
+//! A mandatory publish does not count as using the queue, so its return shows that the queue has
+//! been deleted.
 
 use super::{POLL_INTERVAL, Scenario, ScenarioResult, WAIT, WAIT_MS};
 use crate::invariants::Deadline;
@@ -8,7 +10,7 @@ use crate::workloads::WorkloadContext;
 use std::time::Duration;
 use warren_protocol::OwnedTable;
 
-const EVENT: &str = "the queue's end";
+const EVENT: &str = "the queue's expiry";
 
 pub(super) async fn run(scenario: &Scenario, ctx: &mut WorkloadContext) -> ScenarioResult {
     let (queue, oracle) = (&scenario.queue, &scenario.oracle);
@@ -38,7 +40,8 @@ pub(super) async fn run(scenario: &Scenario, ctx: &mut WorkloadContext) -> Scena
         }
         deadline = used(requested_at);
     }
-    // A publish makes a new leader open the queue, which has to expire without that as well.
+    // A publish makes a new leader open the queue. The long pause checks that the queue also
+    // expires without one.
     let pause = *ctx.pick(&[2 * POLL_INTERVAL, WAIT + Deadline::LATE_MAX + POLL_INTERVAL]);
     loop {
         client.next_event(pause).await?;

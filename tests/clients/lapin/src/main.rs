@@ -1,4 +1,7 @@
-//! lapin: declares, binds and publishes with confirms at one node, consumes at another. Arguments: PUBLISH_URI CONSUME_URI QUEUE.
+//! Compatibility test for the lapin client. It declares, binds and publishes with confirms on one
+//! node, and consumes on another.
+//!
+//! Arguments: `PUBLISH_URI CONSUME_URI QUEUE`.
 
 use std::time::Duration;
 

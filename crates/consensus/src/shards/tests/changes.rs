@@ -1,4 +1,4 @@
-//! Replicas are added, replaced and removed.
+//! Tests of adding, replacing and removing replicas.
 
 use warren_model::NodeId;
 
@@ -6,7 +6,7 @@ use super::world::{SHARD, ShardCluster, eventually, ids, texts};
 use crate::ChangeError;
 
 async fn wait_for_voters(world: &ShardCluster, node: u64, expected: &[u64]) {
-    eventually("the replicas are these", || {
+    eventually("the voters are as expected", || {
         let status = world.at(node).status(SHARD)?;
         (status.voters == ids(expected) && status.learners.is_empty() && !status.changing)
             .then_some(())
@@ -20,7 +20,7 @@ async fn replica_set_grows_and_is_fully_replaced() {
     for n in 0..20 {
         world.propose(&format!("m{n}")).await;
     }
-    // New ones must be sent a view.
+    // Purge the log so that new replicas need a snapshot.
     world.at(1).release(SHARD, 10);
     for node in 2..=6 {
         world.start(node, None).await;
@@ -35,14 +35,14 @@ async fn replica_set_grows_and_is_fully_replaced() {
     }
     world.propose("by three").await;
     world.converged(&[1, 2, 3]).await;
-    // Now the first is one of three: it may go.
+    // Node 1 is now one of three replicas and can be removed.
     let began = tokio::time::Instant::now();
     world
         .at(1)
         .set_replicas(SHARD, ids(&[4, 5, 6]))
         .await
         .unwrap();
-    let (leader, term) = eventually("one of the others leads", || {
+    let (leader, term) = eventually("a new replica leads", || {
         let leading = (4..=6).filter_map(|node| Some((node, world.leading(node)?)));
         leading.max_by_key(|(_, term)| *term)
     })
@@ -54,7 +54,7 @@ async fn replica_set_grows_and_is_fully_replaced() {
         assert_eq!(world.at(node).status(SHARD), None);
     }
     assert!(world.at(leader).propose(SHARD, term, "by others".into()));
-    eventually("it is applied", || {
+    eventually("the entry is applied", || {
         let entries = world.seen(leader).entries;
         (entries.last().unwrap().2 == "by others").then_some(())
     })
@@ -64,7 +64,7 @@ async fn replica_set_grows_and_is_fully_replaced() {
     for node in 4..=6 {
         wait_for_voters(&world, node, &[4, 5, 6]).await;
     }
-    // A node that was a replica once becomes one again, with an empty log.
+    // A former replica is added again, with an empty log.
     world.reopen(1).await;
     assert_eq!(world.at(1).read(SHARD, 15).unwrap(), None);
     let (leader, _) = world.leader_among(&[4, 5, 6]).await;
@@ -80,12 +80,12 @@ async fn replica_set_grows_and_is_fully_replaced() {
     }
     let entries = world.converged(&both).await;
     assert_eq!(texts(&entries).last().unwrap(), "by others");
-    // And after a restart its log is read as it is.
+    // Its restarted log is still readable after a power loss.
     world.power_off(1).await;
     world.start(1, None).await;
     let (leader, term) = world.leader_among(&both).await;
     assert!(world.at(leader).propose(SHARD, term, "by both".into()));
-    eventually("both have it", || {
+    eventually("both replicas applied the entry", || {
         let has = |node: &u64| world.seen(*node).entries.last().unwrap().2 == "by both";
         both.iter().all(has).then_some(())
     })
@@ -93,7 +93,7 @@ async fn replica_set_grows_and_is_fully_replaced() {
     world.converged(&both).await;
 }
 
-/// Three replicas, of which the first is off and the third leads.
+/// Returns three replicas, of which node 1 is powered off and node 3 leads.
 async fn cluster_with_node_1_off() -> ShardCluster {
     let mut world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     world.propose("to all").await;
@@ -106,7 +106,7 @@ async fn cluster_with_node_1_off() -> ShardCluster {
     world
 }
 
-/// A fourth node takes the place of the second replica, and has what the first one lacks.
+/// Replaces node 2 with node 4, and commits an entry that node 1 lacks.
 async fn replace_node_2(world: &mut ShardCluster) {
     world.start(4, None).await;
     world
@@ -118,7 +118,8 @@ async fn replace_node_2(world: &mut ShardCluster) {
     world.converged(&[3, 4]).await;
 }
 
-/// The first two replicas were a majority once, and are none while the others are off. With those, all goes on with what they have.
+/// Asserts that nodes 1 and 2, a majority of the old replica set, elect no leader while the others
+/// are off, and that no entry is lost when the others return.
 async fn assert_old_majority_cannot_lead(mut world: ShardCluster) {
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
     assert_eq!((world.leading(1), world.leading(2)), (None, None));
@@ -130,8 +131,8 @@ async fn assert_old_majority_cannot_lead(mut world: ShardCluster) {
     assert_eq!(texts(&entries).last().unwrap(), "to the new ones");
 }
 
-/// A replica that was removed has nothing any more, and would vote for anybody: with one that slept
-/// through the change it would be a majority of the earlier replicas.
+/// A removed replica has an empty log and would vote for any candidate. Together with a replica
+/// that missed the change, it would form a majority of the old replica set.
 #[tokio::test(start_paused = true)]
 async fn removed_replica_does_not_elect_stale_candidate() {
     let mut world = cluster_with_node_1_off().await;
@@ -166,13 +167,13 @@ async fn invalid_replica_changes_are_refused() {
         world.at(leader).set_replicas(nowhere, ids(&[1])).await,
         Err(ChangeError::NotOpen { shard: nowhere })
     );
-    // The same again changes nothing.
+    // Setting the current replica set has no effect.
     world
         .at(leader)
         .set_replicas(SHARD, ids(&[3, 2, 1, 2]))
         .await
         .unwrap();
-    // A replica that never answers: given up in time, and undone by the next change.
+    // Adding an unresponsive replica times out, and the next change removes it.
     let shards = world.at(leader).clone();
     let change = tokio::spawn(async move { shards.set_replicas(SHARD, ids(&[1, 2, 3, 9])).await });
     let error = change.await.unwrap().unwrap_err();
@@ -187,7 +188,7 @@ async fn invalid_replica_changes_are_refused() {
     for node in 1..=3 {
         wait_for_voters(&world, node, &[1, 2, 3]).await;
     }
-    // A dead one is replaced.
+    // A dead replica can be replaced.
     let dead = leader % 3 + 1;
     world.power_off(dead).await;
     world.start(4, None).await;
@@ -205,9 +206,9 @@ async fn invalid_replica_changes_are_refused() {
     assert_eq!(texts(&world.converged(&three).await), ["goes on", "after"]);
 }
 
-/// The remnant of a replica that was being removed when the power went takes part in nothing: with
-/// one that slept through the change it would be a majority of the earlier replicas, and lead
-/// without what the others have.
+/// A replica whose removal was interrupted by a power loss must not participate. Together with a
+/// replica that missed the change, it would form a majority of the old replica set and lead without
+/// the newer entries.
 #[tokio::test(start_paused = true)]
 async fn interrupted_removal_leaves_no_replica() {
     let mut interrupted = 0;
@@ -215,7 +216,7 @@ async fn interrupted_removal_leaves_no_replica() {
         let mut world = cluster_with_node_1_off().await;
         let through = world.converged(&[2, 3]).await[0].0;
         world.at(2).release(SHARD, through);
-        eventually("its state is stored", || {
+        eventually("the state is checkpointed", || {
             let status = world.at(2).status(SHARD).unwrap();
             status.checkpointed.map(|_| ())
         })

@@ -1,4 +1,4 @@
-//! Proposals, and leaders that come and go.
+//! Tests of proposals, leader failure and leadership transfer.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ async fn proposals_are_applied_on_all_replicas_in_order() {
     for payload in &expected {
         assert!(world.at(leader).propose(SHARD, term, bytes(payload)));
     }
-    eventually("all is applied", || {
+    eventually("all entries are applied", || {
         let all = |node: &u64| world.seen(*node).entries.len() == expected.len();
         [1, 2, 3].iter().all(all).then_some(())
     })
@@ -61,7 +61,7 @@ async fn large_entries_replicate_intact() {
         let payload = vec![at as u8 + 1; size];
         assert!(world.at(leader).propose(SHARD, term, payload.into()));
     }
-    eventually("all is applied", || {
+    eventually("all entries are applied", || {
         let all = |node: &u64| world.seen(*node).entries.len() == sizes.len();
         [1, 2, 3].iter().all(all).then_some(())
     })
@@ -95,11 +95,11 @@ async fn successor_is_elected_soon_after_leader_dies() {
         assert_eq!(
             taken,
             in_flight.iter().take(taken.len()).collect::<Vec<_>>(),
-            "what is applied is a beginning"
+            "the applied entries are a prefix of the proposed ones"
         );
         world.start(leader, None).await;
         world.converged(&[1, 2, 3]).await;
-        // Until then it does not vote.
+        // A restarted replica does not vote for one lease period.
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     println!("from the kill to the next entry: at most {slowest:?}");
@@ -120,9 +120,9 @@ async fn partitioned_leader_steps_down_and_loses_its_proposals() {
     world.isolate(old);
     assert!(world.at(old).propose(SHARD, term, bytes("lost")));
     let mut had_lease = true;
-    let elected = eventually("another leads", || {
+    let elected = eventually("another node leads", || {
         let still = world.at(old).has_leader_lease(SHARD, lease);
-        assert!(had_lease || !still, "what is not backed stays so");
+        assert!(had_lease || !still, "an expired lease stays expired");
         had_lease = still;
         let led = |node: &&u64| world.leading(**node).is_some();
         others.iter().find(led).copied()
@@ -133,7 +133,7 @@ async fn partitioned_leader_steps_down_and_loses_its_proposals() {
     assert!(newer > term);
     assert!(world.at(elected).propose(SHARD, newer, bytes("kept")));
     world.net.heal();
-    eventually("it is told that it follows", || {
+    eventually("the old leader is notified that it follows", || {
         let last = world.seen(old).leadership.last().copied();
         let follows = Leadership::Following {
             term: newer,
@@ -147,8 +147,9 @@ async fn partitioned_leader_steps_down_and_loses_its_proposals() {
     assert_eq!(texts(&entries), ["before", "kept", "after"]);
 }
 
-/// openraft refuses entries once no majority has answered for a lease, but leads on: the replica must hear of it, and what comes
-/// behind what was refused must not be stored, though a majority is there again.
+/// When no quorum has responded for a lease period, openraft rejects entries but remains leader.
+/// The replica must be notified, and entries after the rejected one must not be stored even if the
+/// quorum returns.
 #[tokio::test(start_paused = true)]
 async fn rejected_entry_fences_term() {
     let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
@@ -159,18 +160,22 @@ async fn rejected_entry_fences_term() {
                 .at(old)
                 .propose(SHARD, term, bytes(&format!("{round} 0")))
         );
-        eventually("it is applied", || {
+        eventually("the entry is applied", || {
             let (_, replica) = world.nodes[&old].running.as_ref().unwrap();
             (replica.seen.lock().entries.len() == round + 1).then_some(())
         })
         .await;
         world.isolate(old);
         let lease = Duration::from_millis(200);
-        eventually("no majority has answered for a lease", || {
+        eventually("the leader lease expires", || {
             (!world.at(old).has_leader_lease(SHARD, lease)).then_some(())
         })
         .await;
-        assert_eq!(world.leading(old), Some(term), "nobody was elected yet");
+        assert_eq!(
+            world.leading(old),
+            Some(term),
+            "no successor is elected yet"
+        );
         for n in 1..=50 {
             assert!(
                 world
@@ -179,7 +184,7 @@ async fn rejected_entry_fences_term() {
             );
         }
         world.net.heal();
-        eventually("it hears of it", || {
+        eventually("the old leader steps down", || {
             world.leading(old).is_none().then_some(())
         })
         .await;
@@ -191,8 +196,8 @@ async fn rejected_entry_fences_term() {
     }
 }
 
-/// Of five voters two may have an entry that is neither committed nor lost: the one that proposed
-/// it has another leader's in its place, and is sent it again by a third leader.
+/// With five voters, two can hold an entry that is neither committed nor lost. Its proposer has it
+/// overwritten by a second leader, and then receives it again from a third.
 #[tokio::test(start_paused = true)]
 async fn overwritten_entry_returns_intact_to_its_proposer() {
     let all = [1, 2, 3, 4, 5];
@@ -202,10 +207,10 @@ async fn overwritten_entry_returns_intact_to_its_proposer() {
     let (first, term) = world.leader().await;
     let others: Vec<u64> = all.into_iter().filter(|node| *node != first).collect();
     let [second, rest @ ..] = &others[..] else {
-        panic!("there are five");
+        panic!("expected five nodes");
     };
     let [a, b, c] = rest[..] else {
-        panic!("there are five");
+        panic!("expected five nodes");
     };
     let at = world.seen(first).last.unwrap() + 1;
     let stored = |node: u64, payload: &str| {
@@ -213,7 +218,8 @@ async fn overwritten_entry_returns_intact_to_its_proposer() {
         (found == Some(bytes(payload))).then_some(())
     };
 
-    // The entry reaches one other; the rest elect a leader that none of them hears of entries from.
+    // The entry reaches one follower. The other three elect a leader whose entries reach none of
+    // them.
     for (from, to) in [(a, b), (a, c), (b, c)] {
         world.net.drop_entries(NodeId(from), NodeId(to));
     }
@@ -221,8 +227,8 @@ async fn overwritten_entry_returns_intact_to_its_proposer() {
         .net
         .link_only(&[(first, *second), (a, b), (a, c), (b, c)]);
     assert!(world.at(first).propose(SHARD, term, bytes("kept")));
-    eventually("another has it", || stored(*second, "kept")).await;
-    let third = eventually("the rest have a leader", || {
+    eventually("one follower has the entry", || stored(*second, "kept")).await;
+    let third = eventually("the other three have a leader", || {
         let leads = |node: &&u64| {
             let status = world.at(**node).status(SHARD).unwrap();
             status.term > term && status.leader == Some(NodeId(**node))
@@ -232,21 +238,27 @@ async fn overwritten_entry_returns_intact_to_its_proposer() {
     .await;
 
     world.net.link_only(&[(first, third)]);
-    eventually("its own took the place of the entry", || stored(first, "")).await;
+    eventually("the second leader overwrites the entry", || {
+        stored(first, "")
+    })
+    .await;
 
     world.net.stop_dropping_entries();
     let rest: Vec<u64> = rest.iter().copied().filter(|node| *node != third).collect();
     let majority = [(*second, rest[0]), (*second, rest[1]), (rest[0], rest[1])];
     world.net.link_only(&majority);
-    eventually("who has the entry leads", || world.leading(*second)).await;
+    eventually("the follower with the entry leads", || {
+        world.leading(*second)
+    })
+    .await;
 
     world.net.heal();
     let entries = world.converged(&all).await;
     assert_eq!(texts(&entries), ["before", "kept"]);
 }
 
-/// A replica that has backed a leader and was restarted at once must not help another to be elected
-/// while the leader counts on it.
+/// A replica that acknowledges a leader and immediately restarts must not help elect another during
+/// that leader's lease.
 #[tokio::test(start_paused = true)]
 async fn restarted_replica_honours_leader_lease() {
     let mut world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
@@ -255,7 +267,7 @@ async fn restarted_replica_honours_leader_lease() {
     for round in 0..10 {
         let (leader, term) = world.leader().await;
         let (second, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-        // The third waits for a leader only; the second alone backs this one.
+        // The third node has no leader; only the second acknowledges the current one.
         world.net.cut(NodeId(leader), NodeId(third));
         tokio::time::sleep(Duration::from_millis(300 + round * 7)).await;
         world.kill(second).await;
@@ -268,7 +280,7 @@ async fn restarted_replica_honours_leader_lease() {
                 .any(|node| world.leading(node).is_some_and(|newer| newer > term));
             assert!(
                 !(other && world.at(leader).has_leader_lease(SHARD, lease)),
-                "round {round}: two lead"
+                "round {round}: two leaders at once"
             );
             elections += usize::from(other);
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -278,7 +290,7 @@ async fn restarted_replica_honours_leader_lease() {
     }
     assert!(
         elections > 0,
-        "nobody else was ever elected: nothing was tested"
+        "no successor was ever elected, so nothing was tested"
     );
 }
 
@@ -292,7 +304,7 @@ async fn leadership_transfers_under_load() {
         let shards = world.at(leader).clone();
         let transfer = tokio::spawn(async move { shards.transfer(SHARD, NodeId(to)).await });
         let began = Instant::now();
-        let newer = eventually("the other one leads", || {
+        let newer = eventually("the successor leads", || {
             if world
                 .at(leader)
                 .propose(SHARD, term, bytes(&format!("m{number}")))
@@ -313,7 +325,7 @@ async fn leadership_transfers_under_load() {
             let payload = format!("m{n}");
             !entries.iter().any(|(_, _, p)| *p == payload)
         });
-        // The last ones may have come too late; the next round begins behind them.
+        // The last proposals may have missed the term, so only a suffix may be lost.
         let gone: Vec<_> = gone.collect();
         assert!(
             gone.is_empty() || entries.last().unwrap().2 == format!("m{}", gone[0] - 1),
@@ -350,7 +362,7 @@ async fn leadership_transfers_under_load() {
     );
 }
 
-/// A far replica always lacks the entries that are on their way to it.
+/// A high-latency replica always lags by the entries in flight to it.
 #[tokio::test(start_paused = true)]
 async fn busy_shard_transfers_to_high_latency_replica() {
     let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
@@ -360,7 +372,7 @@ async fn busy_shard_transfers_to_high_latency_replica() {
         .net
         .set_extra_latency(NodeId(far), Duration::from_millis(30));
     let (began, mut transfer) = (Instant::now(), None);
-    eventually("the far one leads", || {
+    eventually("the high-latency replica leads", || {
         let shards = world.at(leader);
         for _ in 0..4 {
             let _ = shards.propose(SHARD, term, bytes("x"));
@@ -369,7 +381,7 @@ async fn busy_shard_transfers_to_high_latency_replica() {
             let status = shards.status(SHARD).unwrap();
             let known = status.replicas.iter().find(|r| r.node == NodeId(far));
             let lacks = status.last_log.unwrap() - known.unwrap().matched.unwrap();
-            assert!(lacks > 64, "it lacks {lacks} entries only");
+            assert!(lacks > 64, "the replica lags by only {lacks} entries");
             let shards = shards.clone();
             transfer = Some(tokio::spawn(async move {
                 shards.transfer(SHARD, NodeId(far)).await
@@ -389,12 +401,12 @@ async fn disk_failure_stops_only_that_replica() {
     world.nodes[&leader].disk.fail_syncs(1);
     let term = world.leading(leader).unwrap();
     assert!(world.at(leader).propose(SHARD, term, bytes("lost or not")));
-    let failure = eventually("it says so", || {
+    let failure = eventually("the status reports the failure", || {
         world.at(leader).status(SHARD).unwrap().failure
     })
     .await;
     assert!(!failure.is_empty());
-    eventually("it is told that it leads no more", || {
+    eventually("the failed replica steps down", || {
         world.leading(leader).is_none().then_some(())
     })
     .await;
@@ -405,7 +417,7 @@ async fn disk_failure_stops_only_that_replica() {
         .collect();
     let (next, term) = world.leader_among(&others).await;
     assert!(world.at(next).propose(SHARD, term, bytes("after")));
-    eventually("it is applied", || {
+    eventually("the entry is applied", || {
         let entries = world.seen(next).entries;
         entries.iter().any(|(_, _, p)| p == "after").then_some(())
     })
@@ -413,7 +425,7 @@ async fn disk_failure_stops_only_that_replica() {
     world.converged(&others).await;
 }
 
-/// Committed entries that openraft does not get count as applied with it.
+/// openraft on its own would count missing committed entries as applied.
 #[tokio::test(start_paused = true)]
 async fn missing_committed_entry_stops_replica_with_its_index() {
     let all = [1, 2, 3, 4, 5];
@@ -423,12 +435,15 @@ async fn missing_committed_entry_stops_replica_with_its_index() {
     let (leader, term) = world.leader().await;
     let one = leader % 5 + 1;
     let at = world.seen(leader).last.unwrap() + 1;
-    // Two of five have it: it is not committed yet.
+    // Only two of five nodes have the entry, so it is not committed yet.
     world.net.link_only(&[(leader, one)]);
     assert!(world.at(leader).propose(SHARD, term, bytes("missing")));
-    eventually("it is stored", || world.at(one).read(SHARD, at).unwrap()).await;
+    eventually("the entry is stored", || {
+        world.at(one).read(SHARD, at).unwrap()
+    })
+    .await;
     let (done, removed) = tokio::sync::oneshot::channel();
-    // The store counts from 1.
+    // Store indexes start at 1.
     let log = world.nodes[&one].log.as_ref().unwrap();
     log.truncate_after(
         u64::from(SHARD.0) + 1,
@@ -437,7 +452,10 @@ async fn missing_committed_entry_stops_replica_with_its_index() {
     );
     removed.await.unwrap().unwrap();
     world.net.heal();
-    let failure = eventually("it stops", || world.at(one).status(SHARD).unwrap().failure).await;
+    let failure = eventually("the replica stops", || {
+        world.at(one).status(SHARD).unwrap().failure
+    })
+    .await;
     let named = format!("log entry {} of group", at + 1);
     assert!(failure.contains(&named), "{failure}");
     let others: Vec<u64> = all.into_iter().filter(|node| *node != one).collect();
@@ -445,15 +463,14 @@ async fn missing_committed_entry_stops_replica_with_its_index() {
     assert_eq!(texts(&entries), ["before", "missing"]);
 }
 
-/// A task that has done much in one turn is to give way, and is told by each channel that it is not
-/// ready.
+/// Once a task has exhausted its cooperative budget, every tokio channel returns `Pending` to it.
 #[tokio::test(start_paused = true)]
 async fn proposals_keep_order_with_exhausted_task_budget() {
     let world = ShardCluster::bootstrapped(&[1]).await;
     let (leader, term) = world.leader().await;
     use_up_budget().await;
     assert!(world.at(leader).propose(SHARD, term, bytes("first")));
-    // Its next turn, before any other task has had one.
+    // Simulate the task's next poll, before any other task has run.
     let next = async { world.at(leader).propose(SHARD, term, bytes("second")) };
     assert!(unconstrained(next).await);
     eventually("both are applied", || {
@@ -468,9 +485,9 @@ async fn heartbeat_is_sent_with_exhausted_task_budget() {
     let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
     let (leader, _) = world.leader().await;
     let sent = || world.net.bytes(TrafficClass::ShardHeartbeat);
-    // Between two that come by themselves.
+    // Wait until just after a periodic heartbeat.
     let before = sent();
-    eventually("one is sent", || (sent() > before).then_some(())).await;
+    eventually("a heartbeat is sent", || (sent() > before).then_some(())).await;
     tokio::time::sleep(Duration::from_millis(10)).await;
     let before = sent();
     use_up_budget().await;
@@ -489,11 +506,11 @@ async fn followers_learn_commit_without_extra_request() {
         node.disk.set_sync_delay(Duration::from_millis(50));
     }
     assert!(world.at(leader).propose(SHARD, term, bytes("second")));
-    // It is sent by then, and not committed.
+    // By then the entry is sent but not committed.
     tokio::time::sleep(Duration::from_millis(20)).await;
     let sent = world.net.bytes(TrafficClass::Shard);
     let has_both = |node| texts(&world.seen(node).entries) == ["first", "second"];
-    eventually("all have applied it", || {
+    eventually("all replicas applied the entry", || {
         (1..=3).all(has_both).then_some(())
     })
     .await;

@@ -1,5 +1,5 @@
-//! All replicas apply the same entries, and a prefix of those that a leader proposed in a term,
-//! whatever the network does.
+//! Randomised fault tests. Under any fault, all replicas apply identical entries, and those of each
+//! term are a prefix of the leader's proposals.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use warren_model::NodeId;
 
 use super::world::{SHARD, ShardCluster, bytes};
 
-/// Proposes on every node that leads, and notes what was taken in which term.
+/// Proposes on every node that leads, and counts the accepted proposals per term.
 fn propose(world: &ShardCluster, proposed: &mut BTreeMap<u64, u64>) {
     for node in world.running() {
         let Some(term) = world.leading(node) else {
@@ -57,7 +57,8 @@ async fn run(seed: u64) -> (usize, u64) {
                     .release(SHARD, last.saturating_sub(rng.random_range(0..20)));
             }
         }
-        // Around the lease, where a leader is refused and another is not elected yet.
+        // Run for about one lease period, to hit the window in which the old leader's entries are
+        // rejected and no successor is elected yet.
         for _ in 0..rng.random_range(10..120) {
             propose(&world, &mut proposed);
             tokio::time::sleep(Duration::from_millis(rng.random_range(1..6))).await;
@@ -79,7 +80,7 @@ async fn run(seed: u64) -> (usize, u64) {
         assert_eq!(*payload, format!("{term} {number}"), "seed {seed}: a gap");
         *number += 1;
     }
-    // Entries taken in the last term are applied, unless the replica heard that it lost the term.
+    // Every proposal accepted in the last term is applied, since its leader never lost that term.
     let (_, last) = world.leader().await;
     assert_eq!(applied.get(&last), proposed.get(&last), "seed {seed}");
     let lost = proposed

@@ -1,5 +1,5 @@
-//! A replica of a shard's state, as a node has one: a task with a channel, a state that is a list,
-//! checkpoints in a store.
+//! A test `Replica` structured like a node's: a task behind a channel, with checkpoints in a state
+//! store. Its state is the list of applied entries.
 
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ use warren_storage::{Scan, Space, StateStore, StorageError, Write};
 
 use crate::{Committed, Leadership, Replica};
 
-/// The calls that a replica got and its state, in the order of its channel.
+/// A replica's state and the calls it has processed, in channel order.
 #[derive(Default, Clone, Debug)]
 pub(super) struct ReplicaState {
-    /// Payloads with their index and term, of the state's whole life.
+    /// Index, term and payload of every applied entry, including those from before a restart.
     pub(super) entries: Vec<(u64, u64, Bytes)>,
-    /// The index given last.
+    /// The last applied index.
     pub(super) last: Option<u64>,
-    /// The index that this process began with.
+    /// The index restored when this process started.
     pub(super) began_at: Option<u64>,
     pub(super) leadership: Vec<Leadership>,
     pub(super) checkpoints: u64,
@@ -28,7 +28,7 @@ pub(super) struct ReplicaState {
 }
 
 impl ReplicaState {
-    /// The term to propose in, if it leads.
+    /// Returns the term to propose in, if the replica leads.
     pub(super) fn leading(&self) -> Option<u64> {
         match self.leadership.last()? {
             Leadership::Leading { term } => Some(*term),
@@ -56,7 +56,8 @@ enum Call {
     Leadership(Leadership),
 }
 
-/// Keys: shard, then `p`: position, `e` index: entry, `s` key: staged.
+/// Builds a key from the shard and a kind: `p` for the position, `l` for the last index, `e` and an
+/// index for an entry, `s` and a key for a staged record.
 fn key(shard: ShardId, kind: u8, rest: &[u8]) -> Bytes {
     [&shard.0.to_be_bytes()[..], &[kind], rest].concat().into()
 }
@@ -118,7 +119,10 @@ fn handle(shard: ShardId, store: &dyn StateStore, seen: &Mutex<ReplicaState>, ca
         Call::Apply(entries) => {
             for entry in entries {
                 let expected = seen.last.map_or(0, |last| last + 1);
-                assert_eq!(entry.index, expected, "entries come in order, each once");
+                assert_eq!(
+                    entry.index, expected,
+                    "entries must arrive in order, each once"
+                );
                 seen.last = Some(entry.index);
                 if !entry.payload.is_empty() {
                     seen.entries.push((entry.index, entry.term, entry.payload));
@@ -201,9 +205,15 @@ fn handle(shard: ShardId, store: &dyn StateStore, seen: &Mutex<ReplicaState>, ca
             drop(done.send(written.and_then(|()| store.sync())));
         }
         Call::Leadership(leadership) => {
-            assert_ne!(seen.leadership.last(), Some(&leadership), "told twice");
+            assert_ne!(
+                seen.leadership.last(),
+                Some(&leadership),
+                "leadership was reported twice"
+            );
             if let (Some(before), Leadership::Leading { term }) = (seen.leading(), leadership) {
-                panic!("it is to lead in term {term} and was not told that it lost {before}");
+                panic!(
+                    "became leader in term {term} without being notified of losing term {before}"
+                );
             }
             seen.leadership.push(leadership);
         }

@@ -1,4 +1,5 @@
-//! Groups of shards on several nodes, in virtual time, over a network that can be cut and disks that lose what was not synced.
+//! Tests of shard groups on several nodes, in virtual time, with a network that can be partitioned
+//! and disks that lose unsynced writes.
 
 mod changes;
 mod disks;

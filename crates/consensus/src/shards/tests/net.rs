@@ -1,5 +1,5 @@
-//! A network in virtual time: every class between two nodes is ordered, takes a while, and can be
-//! cut.
+//! A simulated network in virtual time. Each traffic class between two nodes is ordered, has a
+//! latency, and can be partitioned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::Shards;
 use crate::wire::{ReplySender, Wire};
 
 const LATENCY: Duration = Duration::from_micros(500);
-/// After so long without a sign of the other side a link is down.
+/// Time without traffic after which a link counts as down.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 #[derive(Default)]
@@ -29,16 +29,16 @@ type Queue = mpsc::UnboundedSender<(Instant, TrafficClass, Frame, oneshot::Sende
 #[derive(Default)]
 struct State {
     nodes: BTreeMap<NodeId, Shards>,
-    /// Pairs, lesser id first, that nothing passes between, and since when.
+    /// Partitioned pairs, lower id first, with the time the partition began.
     cut: BTreeMap<(NodeId, NodeId), Instant>,
-    /// Pairs that entries get lost between; votes and heartbeats pass.
+    /// Pairs between which entries are dropped. Votes and heartbeats still pass.
     dropping_entries: BTreeSet<(NodeId, NodeId)>,
-    /// Nodes whose process is gone, and since when.
+    /// Stopped nodes, with the time they stopped.
     gone: BTreeMap<NodeId, Instant>,
     queues: BTreeMap<(NodeId, NodeId, u8), Queue>,
-    /// The extra delay to these nodes and back, each way.
+    /// Extra one-way latency to and from these nodes.
     extra_latency: BTreeMap<NodeId, Duration>,
-    /// Bytes that were sent on each class.
+    /// Bytes sent per traffic class.
     sent: BTreeMap<u8, usize>,
 }
 
@@ -73,7 +73,7 @@ impl Net {
         self.link_up(|_, _| true, node);
     }
 
-    /// The node's process is gone: the others notice later.
+    /// Removes a stopped node. Its peers notice only after the idle timeout.
     pub(super) fn remove(&self, node: NodeId) {
         let mut state = self.state.lock();
         state.nodes.remove(&node);
@@ -88,7 +88,7 @@ impl Net {
             .or_insert_with(Instant::now);
     }
 
-    /// Leaves only these pairs linked.
+    /// Partitions all pairs except `pairs`.
     pub(super) fn link_only(&self, pairs: &[(u64, u64)]) {
         let linked: BTreeSet<_> = pairs
             .iter()
@@ -110,17 +110,17 @@ impl Net {
         }
     }
 
-    /// Entries get lost between two nodes from now on; votes and heartbeats pass.
+    /// Drops entries between two nodes from now on. Votes and heartbeats still pass.
     pub(super) fn drop_entries(&self, a: NodeId, b: NodeId) {
         self.state.lock().dropping_entries.insert(pair(a, b));
     }
 
-    /// Entries pass everywhere again.
+    /// Stops dropping entries.
     pub(super) fn stop_dropping_entries(&self) {
         self.state.lock().dropping_entries.clear();
     }
 
-    /// It takes so much longer to a node, and back, from now on.
+    /// Adds latency to all traffic to and from `node`.
     pub(super) fn set_extra_latency(&self, node: NodeId, by: Duration) {
         self.state.lock().extra_latency.insert(node, by);
     }
@@ -245,7 +245,7 @@ struct Endpoint {
 
 impl Wire for Endpoint {
     fn send(&self, _: NodeId, class: TrafficClass, _: Frame) {
-        panic!("a message on {class:?}: shards send none");
+        panic!("unexpected message on {class:?}: shard groups send only requests");
     }
 
     fn request(
@@ -271,7 +271,7 @@ impl Wire for Endpoint {
                 } else {
                     match tokio::time::timeout_at(step, &mut received).await {
                         Ok(Ok(frame)) => return Ok(frame),
-                        // Lost on the way: nothing comes before the deadline.
+                        // The request or its reply was dropped, so wait for the timeout.
                         Ok(Err(_)) => lost = true,
                         Err(_) => {}
                     }

@@ -1,4 +1,4 @@
-//! Checkpoints, purges, restarts, and views for those who lack what was purged.
+//! Tests of checkpoints, purges, restarts, and snapshots for replicas that lack purged entries.
 
 use super::world::{SHARD, ShardCluster, bytes, eventually, texts};
 
@@ -12,7 +12,7 @@ async fn restart_resumes_from_checkpoint() {
     let through = entries[29].0;
     for node in [1, 2, 3] {
         world.at(node).release(SHARD, through);
-        let status = eventually("it is purged", || {
+        let status = eventually("the log is purged", || {
             let status = world.at(node).status(SHARD).unwrap();
             (status.purged == Some(through)).then_some(status)
         })
@@ -69,7 +69,7 @@ async fn replica_behind_purged_log_gets_snapshot() {
     world.propose("early").await;
     world.converged(&[1, 2, 3]).await;
     world.power_off(away).await;
-    // A view of more than one part.
+    // Make the snapshot larger than one part.
     for n in 0..20 {
         world.propose(&format!("{n} {}", "x".repeat(50_000))).await;
     }
@@ -80,7 +80,7 @@ async fn replica_behind_purged_log_gets_snapshot() {
         world.at(node).release(SHARD, last);
     }
     for node in world.running() {
-        eventually("it is purged", || {
+        eventually("the log is purged", || {
             let status = world.at(node).status(SHARD).unwrap();
             (status.purged == Some(last)).then_some(())
         })
@@ -91,13 +91,13 @@ async fn replica_behind_purged_log_gets_snapshot() {
     let entries = world.converged(&[1, 2, 3]).await;
     assert_eq!(entries.len(), 22);
     assert_eq!(world.seen(away).installs, 1);
-    eventually("the leader knows that it has it", || {
+    eventually("the leader sees that the replica caught up", || {
         let replicas = world.at(leader).status(SHARD).unwrap().replicas;
         let away = replicas.iter().find(|replica| replica.node.0 == away)?;
         (away.matched == world.seen(leader).last).then_some(())
     })
     .await;
-    // The state that it got is durable, and the log goes on behind it.
+    // The installed snapshot is durable, and the log continues after it.
     world.power_off(away).await;
     world.start(away, None).await;
     world.propose("later").await;
@@ -112,7 +112,7 @@ async fn open_fails_when_state_is_behind_purged_log() {
         world.propose(&format!("m{n}")).await;
     }
     world.at(1).release(SHARD, 5);
-    eventually("it is purged", || {
+    eventually("the log is purged", || {
         let status = world.at(1).status(SHARD).unwrap();
         (status.purged == Some(5)).then_some(())
     })
@@ -121,13 +121,13 @@ async fn open_fails_when_state_is_behind_purged_log() {
     let storage = std::sync::Arc::new(world.nodes[&1].disk.open());
     let config = crate::ShardsConfig::new(warren_model::NodeId(1), 1);
     let shards = crate::Shards::new(config, crate::DataGenerations::unchecked(storage));
-    // A replica of nothing.
+    // A replica with no state.
     let other = warren_storage::memory::Disk::new();
     let empty = warren_storage::Storage::state(&other.open());
     let replica = super::list_replica::ListReplica::open(SHARD, empty);
     let error = shards.open(SHARD, replica, None).await.unwrap_err();
     assert!(
-        error.to_string().contains("its log begins behind"),
+        error.to_string().contains("log is purged through"),
         "{error}"
     );
 }
@@ -156,5 +156,9 @@ async fn halted_replica_keeps_data_and_is_inactive_until_restart() {
     world.propose("heard").await;
     let entries = texts(&world.converged(&[leader, halted]).await);
     assert_eq!(entries[..10], payloads);
-    assert_eq!(world.seen(halted).installs, 0, "its log was there");
+    assert_eq!(
+        world.seen(halted).installs,
+        0,
+        "the log was kept, so no snapshot was needed"
+    );
 }

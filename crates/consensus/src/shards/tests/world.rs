@@ -1,4 +1,5 @@
-//! Nodes with one shard each: their disks, their processes, and what they have in common.
+//! The fixture for shard tests: nodes that each run one shard group, with simulated disks and a
+//! shared network.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ pub(super) struct ShardCluster {
 
 pub(super) struct Node {
     pub(super) disk: Disk,
-    /// As its process has it.
+    /// The log store opened by the node's current process.
     pub(super) log: Option<Arc<dyn LogStore>>,
     pub(super) running: Option<(Shards, Arc<ListReplica>)>,
 }
@@ -49,7 +50,8 @@ pub(super) fn ids(nodes: &[u64]) -> Vec<NodeId> {
 
 impl ShardCluster {
     pub(super) fn new() -> Self {
-        // Shows the story with RUST_LOG=warren_consensus=debug; a second test finds it set up.
+        // Set RUST_LOG=warren_consensus=debug to see the logs. This fails harmlessly if another
+        // test has already installed a subscriber.
         drop(
             tracing_subscriber::fmt()
                 .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
@@ -64,7 +66,7 @@ impl ShardCluster {
         }
     }
 
-    /// Nodes that found the shard together; one leads.
+    /// Bootstraps the shard on `nodes` and waits for a leader.
     pub(super) async fn bootstrapped(nodes: &[u64]) -> Self {
         let mut world = Self::new();
         for node in nodes {
@@ -74,7 +76,7 @@ impl ShardCluster {
         world
     }
 
-    /// Starts a node, with the disk that it had.
+    /// Starts a node on its existing disk, or on a new one.
     pub(super) async fn start(&mut self, node: u64, bootstrap_members: Option<&[u64]>) {
         self.starts += 1;
         let seed = self.seed * 1_000 + self.starts;
@@ -97,14 +99,14 @@ impl ShardCluster {
         entry.running = Some((shards, replica));
     }
 
-    /// Opens the shard on a running node where it was closed.
+    /// Reopens the shard on a running node.
     pub(super) async fn reopen(&mut self, node: u64) {
         let entry = self.nodes.get_mut(&node).unwrap();
         let (shards, replica) = entry.running.as_mut().unwrap();
         shards.open(SHARD, replica.clone(), None).await.unwrap();
     }
 
-    /// Kills a node's process; the disk keeps what it has.
+    /// Kills a node's process. Its disk keeps unsynced writes.
     pub(super) async fn kill(&mut self, node: u64) {
         let entry = self.nodes.get_mut(&node).unwrap();
         self.net.remove(NodeId(node));
@@ -117,7 +119,7 @@ impl ShardCluster {
         self.kill(node).await;
     }
 
-    /// Cuts a node off from all others.
+    /// Partitions a node from all others.
     pub(super) fn isolate(&self, node: u64) {
         for other in self.net.nodes() {
             if other != NodeId(node) {
@@ -141,7 +143,7 @@ impl ShardCluster {
             .clone()
     }
 
-    /// The term that a node was told to lead in.
+    /// Returns the term in which a node's replica leads.
     pub(super) fn leading(&self, node: u64) -> Option<u64> {
         let (_, replica) = self.nodes[&node].running.as_ref().unwrap();
         replica.seen.lock().leading()
@@ -152,13 +154,13 @@ impl ShardCluster {
         running.map(|(node, _)| *node).collect()
     }
 
-    /// The node that was told to lead in the newest term, and the term, once all running nodes agree.
+    /// Waits until all running nodes agree on a leader, and returns it with its term.
     pub(super) async fn leader(&self) -> (u64, u64) {
         self.leader_among(&self.running()).await
     }
 
     pub(super) async fn leader_among(&self, nodes: &[u64]) -> (u64, u64) {
-        eventually("a replica leads and all know", || {
+        eventually("all replicas agree on a leader", || {
             let leading = nodes
                 .iter()
                 .filter_map(|node| Some((self.leading(*node)?, *node)));
@@ -174,14 +176,14 @@ impl ShardCluster {
         .await
     }
 
-    /// Proposes on the leader, and waits until it is applied there.
+    /// Proposes on the leader and waits until the entry is applied there, retrying if it is lost.
     pub(super) async fn propose(&self, payload: &str) {
         let until = Instant::now() + TIMEOUT;
         loop {
             let (leader, term) = self.leader().await;
             if self.at(leader).propose(SHARD, term, bytes(payload)) {
                 let (_, replica) = self.nodes[&leader].running.as_ref().unwrap();
-                let applied = eventually("it is applied or lost", || {
+                let applied = eventually("the entry is applied or lost", || {
                     let seen = replica.seen.lock();
                     let newest = seen.entries.iter().rev().take(100);
                     let applied = newest.into_iter().any(|(_, _, p)| p == payload);
@@ -192,13 +194,17 @@ impl ShardCluster {
                     return;
                 }
             }
-            assert!(Instant::now() < until, "{payload} was not taken");
+            assert!(
+                Instant::now() < until,
+                "proposal {payload} was not accepted"
+            );
         }
     }
 
-    /// Waits until all these have applied the same, and returns it.
+    /// Waits until `nodes` have applied up to one index, asserts that their entries are equal, and
+    /// returns them.
     pub(super) async fn converged(&self, nodes: &[u64]) -> Vec<(u64, u64, Bytes)> {
-        eventually("all have applied the same", || {
+        eventually("all replicas reach one applied index", || {
             let last = |node: &u64| {
                 let (_, replica) = self.nodes[node].running.as_ref().unwrap();
                 replica.seen.lock().last
@@ -236,7 +242,7 @@ pub(super) async fn eventually<T>(description: &str, mut check: impl FnMut() -> 
         }
         assert!(
             Instant::now() < until,
-            "not within {TIMEOUT:?}: {description}"
+            "timed out after {TIMEOUT:?}: {description}"
         );
         tokio::time::sleep(Duration::from_millis(2)).await;
     }

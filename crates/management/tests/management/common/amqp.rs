@@ -1,4 +1,4 @@
-//! A session of a node in this process, spoken to in AMQP.
+//! A minimal AMQP client for tests, connected to an in-process node through an in-memory pipe.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,17 +17,17 @@ pub struct AmqpClient {
 }
 
 impl AmqpClient {
-    /// Logs in as guest, to the virtual host `/`, and opens channel 1.
+    /// Logs in as guest on the virtual host `/` and opens channel 1.
     pub async fn open(node: &Arc<Node>) -> Self {
         Self::open_from(node, "127.0.0.1:5").await
     }
 
-    /// The same from this address, to the node's own.
+    /// Like `open`, with the given peer address.
     pub async fn open_from(node: &Arc<Node>, peer: &str) -> Self {
         Self::open_as(node, peer, ["guest", "guest"]).await
     }
 
-    /// The same as another user, whose name and password these are.
+    /// Like `open_from`, with the given user name and password.
     pub async fn open_as(node: &Arc<Node>, peer: &str, [user, password]: [&str; 2]) -> Self {
         let (stream, server_end) = tokio::io::duplex(1 << 16);
         let origin = ConnectionOrigin {
@@ -66,7 +66,7 @@ impl AmqpClient {
         amqp
     }
 
-    /// Sends a method on the channel; the next one that comes must be its reply.
+    /// Sends a method on channel 1 and asserts that the next frame is `reply`.
     pub async fn call<'a>(&mut self, method: impl Into<Method<'a>>, reply: &str) {
         self.send(1, method).await;
         self.expect(reply).await;
@@ -78,12 +78,13 @@ impl AmqpClient {
         self.stream.write_all(&bytes).await.unwrap();
     }
 
-    /// Sends what is written already.
+    /// Sends frames that are already encoded.
     pub async fn write(&mut self, bytes: &[u8]) {
         self.stream.write_all(bytes).await.unwrap();
     }
 
-    /// Waits for this method on any channel, and leaves out all frames before it.
+    /// Waits for the method `name` on any channel, discarding earlier frames, and returns its
+    /// `Debug` output.
     pub async fn wait_for(&mut self, name: &str) -> String {
         loop {
             if let Some(frame) = parse_frame(&self.incoming, 0).unwrap() {

@@ -1,4 +1,5 @@
-//! A cluster of one node in this process, with its storage in memory, and requests to its API.
+//! Test harness: an in-process single-node cluster with in-memory storage, and a client that calls
+//! its router directly.
 #![allow(dead_code, clippy::unwrap_used, missing_docs)]
 
 pub mod amqp;
@@ -45,7 +46,8 @@ fn tls(name: &str) -> Tls {
     .unwrap()
 }
 
-/// Starts a node that is alone in its cluster; `peers` are others that it waits for before it founds one.
+/// Starts a single node. `peers` names other bootstrap members, which the node waits for before it
+/// forms a cluster.
 pub async fn start(peers: &[&str]) -> Arc<Node> {
     start_with(peers, Settings::default()).await
 }
@@ -55,7 +57,7 @@ async fn start_with(peers: &[&str], settings: Settings) -> Arc<Node> {
         name: "node1".into(),
         address: "127.0.0.1:1".into(),
     };
-    // Nobody is there.
+    // No node listens at this address.
     let others = peers.iter().map(|name| PeerAddress {
         name: (*name).to_owned(),
         address: "127.0.0.1:9".into(),
@@ -94,7 +96,8 @@ async fn start_with(peers: &[&str], settings: Settings) -> Arc<Node> {
     .unwrap()
 }
 
-/// An API, and who asks.
+/// A client for a node's API, with the credentials, peer address and extra header that its requests
+/// carry.
 #[derive(Clone)]
 pub struct Api {
     pub node: Arc<Node>,
@@ -104,22 +107,22 @@ pub struct Api {
     header: Option<(String, String)>,
 }
 
-/// The API of a node that routes.
+/// Starts a node and waits until it can route and all shards have a leader.
 pub async fn ready() -> Api {
     ready_with(Settings::default()).await
 }
 
-/// The same with other limits.
+/// Like `ready`, with custom settings.
 pub async fn ready_with(settings: Settings) -> Api {
     let node = start_with(&[], settings).await;
     assert!(
         node.metadata().wait_routable(TIMEOUT).await,
-        "the node routes: {:?}",
+        "the node did not become routable: {:?}",
         node.metadata().status()
     );
-    // The founder's user comes after its lease.
+    // The bootstrap member creates the first user after it obtains its lease.
     let deadline = tokio::time::Instant::now() + TIMEOUT;
-    // Then its shards get their leaders.
+    // The shards then elect their leaders.
     let is_ready = || {
         let table = node.metadata().table().read();
         let ownership = node.queue_leaders(&table);
@@ -128,7 +131,10 @@ pub async fn ready_with(settings: Settings) -> Api {
         led && table.permission("guest", "/").is_some()
     };
     while !is_ready() {
-        assert!(tokio::time::Instant::now() < deadline, "guest is made");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "timed out waiting for the guest user and the shard leaders"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     Api::for_node(node)
@@ -194,19 +200,20 @@ impl Api {
         let value = if bytes.is_empty() {
             Value::Null
         } else {
-            serde_json::from_slice(&bytes).unwrap_or_else(|_| panic!("no JSON: {bytes:?}"))
+            serde_json::from_slice(&bytes)
+                .unwrap_or_else(|_| panic!("response is not JSON: {bytes:?}"))
         };
         (head.status, head.headers, value)
     }
 
-    /// The body of a GET that must succeed.
+    /// Sends a GET, asserts success and returns the body.
     pub async fn get(&self, path: &str) -> Value {
         let (status, _, body) = self.send(Method::GET, path, "").await;
         assert_eq!(status, 200, "{path}: {body}");
         body
     }
 
-    /// Status and body of a GET.
+    /// Sends a GET and returns the status and body.
     pub async fn try_get(&self, path: &str) -> (u16, Value) {
         let (status, _, body) = self.send(Method::GET, path, "").await;
         (status.as_u16(), body)
@@ -219,7 +226,7 @@ impl Api {
             .as_u16()
     }
 
-    /// The reason why a PUT is refused with 400.
+    /// Sends a PUT, asserts that it fails with 400, and returns the reason.
     pub async fn put_expecting_400(&self, path: &str, body: Value) -> String {
         let (status, _, response) = self.send(Method::PUT, path, body.to_string()).await;
         assert_eq!(
@@ -239,7 +246,7 @@ impl Api {
         self.send(Method::DELETE, path, "").await.0.as_u16()
     }
 
-    /// Requests with a header.
+    /// Returns a client whose requests carry an extra header.
     pub fn with_header(&self, header: &str, value: &str) -> Self {
         Self {
             header: Some((header.to_owned(), value.to_owned())),
@@ -247,12 +254,12 @@ impl Api {
         }
     }
 
-    /// A DELETE with a header.
+    /// Sends a DELETE with an extra header.
     pub async fn delete_with(&self, path: &str, header: &str, value: &str) -> u16 {
         self.with_header(header, value).delete(path).await
     }
 
-    /// Status and body of a GET of a whole path.
+    /// Sends a GET to an absolute path and returns the status and the body as text.
     pub async fn raw(&self, path: &str) -> (u16, String) {
         let mut request = Request::builder().uri(path);
         if let Some(authorization) = &self.authorization {
@@ -266,7 +273,7 @@ impl Api {
         (head.status.as_u16(), text)
     }
 
-    /// The text at a whole path.
+    /// Sends a GET to an absolute path, asserts success and returns the body as text.
     pub async fn text(&self, path: &str) -> String {
         let (status, text) = self.raw(path).await;
         assert_eq!(status, 200, "{path}: {text}");

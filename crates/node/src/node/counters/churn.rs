@@ -1,8 +1,11 @@
-//! How many connections, channels and queues have come and gone, and how fast lately: RabbitMQ's `churn_rates`.
+//! Counts and rates of opened and closed connections, channels and queues, like RabbitMQ's
+//! `churn_rates`.
 //!
-//! Connections, channels and declarations are counted where their clients are. Queues are created and deleted on all nodes at once, so that the metadata
-//! group's leader alone counts them: the sum over the cluster is right, whichever node leads.
-//! Cost: a lock for each of these; nothing a message.
+//! Connections, channels and declarations are counted on the client's node. Queue creation and
+//! deletion are applied on every node, so only the metadata leader counts them. The cluster-wide
+//! sum is then correct whichever node leads.
+//!
+//! Cost: one lock per event; nothing per message.
 
 use crate::node::counters::meter::{MessageStats, Meter, count_and_rate};
 use parking_lot::Mutex;
@@ -16,13 +19,13 @@ pub(crate) enum ChurnEvent {
     ConnectionClosed,
     ChannelOpened,
     ChannelClosed,
-    /// Somebody asked for a queue who may, whether it was there or not.
+    /// An authorized queue declaration, whether or not the queue existed.
     QueueDeclared,
     QueueCreated,
     QueueDeleted,
 }
 
-/// RabbitMQ's names, in the order of [`ChurnEvent`].
+/// RabbitMQ's names for the events, in the order of [`ChurnEvent`].
 const NAMES: [&str; 7] = [
     "connection_created",
     "connection_closed",
@@ -44,7 +47,7 @@ impl Sub for ChurnCounts {
     }
 }
 
-/// A node's counts since it was started.
+/// A node's churn counters since startup.
 #[derive(Debug)]
 pub(crate) struct Churn(Mutex<Meter<ChurnCounts>>);
 
@@ -61,7 +64,7 @@ impl Churn {
         }
     }
 
-    /// By RabbitMQ's names, also of what never happened.
+    /// Returns all counters, including zero ones, keyed by RabbitMQ's names.
     pub(crate) fn stats(&self) -> MessageStats {
         let mut meter = self.0.lock();
         let (recent, over) = meter.recent(Instant::now());

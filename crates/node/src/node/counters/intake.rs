@@ -1,23 +1,26 @@
-//! Totals of all that a node's clients publish, for metrics. A session counts by itself and adds
-//! that to its node's totals once a turn; a small message costs a comparison and four additions.
+//! Totals of all messages published through a node, for metrics.
+//!
+//! Each session counts locally and adds to the node's totals once per iteration. A small message
+//! costs one comparison and four additions.
 
 use std::ops::AddAssign;
 
-/// Publishes that were routed, to however many queues.
+/// Totals of routed publishes, including those that reached no queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PublishTotals {
     /// Publishes on channels in confirm mode.
     pub to_confirm: u64,
-    /// One for each queue that a publish went to.
+    /// Routed messages, counted once per destination queue.
     pub routed: u64,
-    /// Bytes of bodies.
+    /// Total size of the message bodies.
     pub bytes: u64,
-    /// Publishes by the first of [`PublishTotals::SIZES`] that their body fits in, and then all others.
+    /// A histogram of body sizes: one bucket for each of [`PublishTotals::SIZES`], then one for
+    /// larger bodies.
     pub by_size: [u64; Self::SIZES.len() + 1],
 }
 
 impl PublishTotals {
-    /// RabbitMQ's bounds of sizes in bytes, spelt as its dashboard asks for them.
+    /// RabbitMQ's bucket bounds in bytes, each with the label that its dashboard expects.
     pub const SIZES: [(usize, &str); 8] = [
         (100, "100.0"),
         (1_000, "1000.0"),

@@ -1,4 +1,4 @@
-//! How long something takes, as a histogram that is cheap to add to and never locked.
+//! Lock-free latency histograms, used for commit latency metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,22 +9,22 @@ const BOUNDS: [u64; 13] = [
     5_000_000,
 ];
 
-/// Counts by how long it took.
+/// A latency histogram with fixed buckets.
 #[derive(Debug, Default)]
 pub(crate) struct Histogram {
-    /// The last one is for what took longer than all bounds.
+    /// The last bucket counts samples above the highest bound.
     buckets: [AtomicU64; BOUNDS.len() + 1],
     sum_micros: AtomicU64,
 }
 
-/// A histogram's reading.
+/// A snapshot of a latency histogram.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Latency {
-    /// Upper bounds in seconds, and how many took at most as long.
+    /// Each bucket's upper bound in seconds, with its cumulative count.
     pub buckets: Vec<(f64, u64)>,
-    /// How many there were.
+    /// Number of samples.
     pub count: u64,
-    /// How long they took in all, in seconds.
+    /// Sum of all samples, in seconds.
     pub sum: f64,
 }
 
@@ -55,12 +55,12 @@ impl Histogram {
     }
 }
 
-/// How long it takes until what was proposed is committed, and applied where that is waited for.
+/// Time from proposal until commit, including application where the proposer waits for it.
 #[derive(Debug, Default)]
 pub(crate) struct CommitLatency {
-    /// Changes that clients ask for, until every node that may route has made them.
+    /// Metadata changes requested by clients, until every routing node has applied them.
     pub(crate) metadata: Histogram,
-    /// Entries of the shards that this node leads, until it applies them.
+    /// Entries of the shards that this node leads, until it has applied them.
     pub(crate) shards: Histogram,
 }
 

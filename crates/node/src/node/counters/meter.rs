@@ -1,7 +1,8 @@
-//! Counts with a rate: messages since ever, and how many came lately.
+//! Counters that report both a total and a recent rate.
 //!
-//! A meter is told the time whenever something happens anyway, and keeps its counts of two earlier moments at least [`PERIOD`] apart; the rate is what has
-//! come since the earlier one. So nothing ticks for what is idle, and a rate covers 5 to 10 seconds while somebody looks or messages flow.
+//! A meter is advanced only when it is updated or read, so idle objects need no timer. It keeps two
+//! earlier samples, at least [`PERIOD`] apart, and computes the rate since the older one. While the
+//! meter is updated or read regularly, the rate covers the last 5 to 10 seconds.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -10,23 +11,23 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_session::MessageCounts;
 
-/// Between two moments that are remembered.
+/// Minimum time between samples.
 pub(crate) const PERIOD: Duration = Duration::from_secs(5);
 
-/// A number of messages, and how many a second lately.
+/// A counter's total and its recent rate.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CountAndRate {
-    /// Since its object came into being.
+    /// The count since the object was created.
     pub total: u64,
-    /// A second.
+    /// The recent rate per second.
     pub rate: f64,
 }
 
-/// Messages by the names of RabbitMQ's `message_stats`, without what never happened.
+/// Message counters keyed by the names in RabbitMQ's `message_stats`. Zero counters are omitted.
 pub type MessageStats = BTreeMap<String, CountAndRate>;
 
-/// Adds what another object did.
+/// Adds the totals and rates in `more` to `to`.
 pub fn add_stats(to: &mut MessageStats, more: &MessageStats) {
     for (name, counter) in more {
         let sum = to.entry(name.clone()).or_default();
@@ -35,7 +36,7 @@ pub fn add_stats(to: &mut MessageStats, more: &MessageStats) {
     }
 }
 
-/// Totals and rates of counts, of which `recent` came in the time `over`.
+/// Builds statistics from the total `counts` and the `recent` counts during the last `over`.
 pub(crate) fn stats(
     counts: &MessageCounts,
     recent: &MessageCounts,
@@ -49,11 +50,13 @@ pub(crate) fn stats(
 }
 
 pub(crate) fn count_and_rate(total: u64, recent: u64, over: Duration) -> CountAndRate {
-    // Else the first message of a meter that is 80 ms old would show as 13 a second.
+    // Use a window of at least one second. Otherwise the first message of an 80 ms old meter would
+    // show as 13 per second.
     let rate = recent as f64 / over.as_secs_f64().max(1.0);
     CountAndRate { total, rate }
 }
 
+/// Current counts, plus two earlier samples from which rates are computed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Meter<T> {
     pub(crate) total: T,
@@ -62,7 +65,7 @@ pub(crate) struct Meter<T> {
 }
 
 impl<T: Copy + Default + Sub<Output = T>> Default for Meter<T> {
-    /// Counts from now on.
+    /// Starts counting at the current time.
     fn default() -> Self {
         Self::new(Instant::now())
     }
@@ -78,7 +81,8 @@ impl<T: Copy + Default + Sub<Output = T>> Meter<T> {
         }
     }
 
-    /// Time has come: remembers the counts if the last time is long enough ago. Before anything is counted.
+    /// Takes a sample if [`PERIOD`] has passed since the last one, and returns whether it did. Call
+    /// this before updating the counts.
     #[inline]
     pub(crate) fn tick(&mut self, at: Instant) -> bool {
         let due = at.saturating_duration_since(self.last.0) >= PERIOD;
@@ -88,7 +92,7 @@ impl<T: Copy + Default + Sub<Output = T>> Meter<T> {
         due
     }
 
-    /// The recent counts, and the time that they cover.
+    /// Returns the recent counts and the duration that they cover.
     pub(crate) fn recent(&mut self, at: Instant) -> (T, Duration) {
         self.tick(at);
         let (since, counts) = self.previous;
@@ -119,7 +123,7 @@ mod tests {
         let start = Instant::now();
         let mut meter = Meter::new(start);
         let at = |seconds| start + Duration::from_secs(seconds);
-        // 100 a second for a minute.
+        // 100 per second for a minute.
         for second in 1..=60 {
             meter.tick(at(second));
             meter.total += published(100);
@@ -128,7 +132,7 @@ mod tests {
         assert_eq!(stats["publish"].total, 6000);
         assert!((90.0..=120.0).contains(&stats["publish"].rate), "{stats:?}");
         assert!(!stats.contains_key("ack"), "{stats:?}");
-        // Nobody looks and nothing happens, then somebody looks twice.
+        // Ten idle minutes without reads, followed by two reads.
         assert!(meter.stats(at(660))["publish"].rate < 2.0);
         let idle = CountAndRate {
             total: 6000,

@@ -1,4 +1,4 @@
-//! The counts that sessions and lanes add to as they work. Operators read them.
+//! Node-wide statistics. Sessions and workers update them, and the admin API and metrics read them.
 
 pub(crate) mod churn;
 pub(crate) mod intake;
@@ -17,11 +17,11 @@ use tokio::time::Instant;
 use traffic::ExchangeTraffic;
 use warren_session::MessageCounts;
 
-/// A node's counts since its start.
+/// A node's counters since startup.
 pub struct Counters {
     pub(crate) churn: Churn,
     pub(crate) commits: Arc<CommitLatency>,
-    /// By exchange.
+    /// Publish counts per exchange.
     pub(crate) traffic: ExchangeTraffic,
     messages: Mutex<Meter<MessageCounts>>,
     publish_totals: Mutex<PublishTotals>,
@@ -38,13 +38,13 @@ impl Counters {
         }
     }
 
-    /// The time that its clients' changes of the table took, and the entries of the shards it
-    /// leads.
+    /// Returns the commit latencies of metadata changes proposed on this node, and of entries in
+    /// the shards that it leads.
     pub fn commit_latency(&self) -> (Latency, Latency) {
         (self.commits.metadata.read(), self.commits.shards.read())
     }
 
-    /// Totals of all that its clients have published.
+    /// Returns the totals of all messages published through this node.
     pub fn publish_totals(&self) -> PublishTotals {
         *self.publish_totals.lock()
     }

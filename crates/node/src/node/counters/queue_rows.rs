@@ -1,7 +1,7 @@
-//! Queues' numbers as they cross between nodes, and as listings get them.
+//! Per-queue statistics for listings, and their encoding between nodes.
 //!
-//! The asking node names the form of the rows: none for the first one, which is all that nodes of
-//! releases before level 3 know.
+//! The requesting node selects the row format with a tag. An empty tag selects the original format,
+//! which is the only one that releases before feature level 3 support.
 
 use crate::node::counters::meter::{MessageStats, count_and_rate};
 use bytes::Bytes;
@@ -13,19 +13,19 @@ use warren_model::{FeatureLevel, QueueId, ShardId};
 use warren_queue::MessageCounts;
 use warren_queue::numbers::{Flow, FlowStats, QueueGauges};
 
-/// A lane's report on one of its queues.
+/// A worker's statistics for one queue.
 pub(crate) type QueueStatsEntry = (QueueId, MessageCounts, QueueStats);
 
-/// The report of a lane, or of a whole node, on its queues.
+/// The queue statistics of one worker or one node.
 #[derive(Debug, Default)]
 pub(crate) struct QueueStatsReport {
-    /// Shards that are led there. Of the queues of others nothing is said, whatever they hold.
+    /// The shards that the reporter leads. The report says nothing about queues in other shards.
     pub(crate) led_shards: Vec<ShardId>,
-    /// Queues that are in use.
+    /// The queues that are in use.
     pub(crate) queues: Vec<QueueStatsEntry>,
 }
 
-/// How many messages went through a queue at its present owner and how many lately, and how it is.
+/// A queue's message totals and rates on its current leader, and its current state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct QueueStats(FlowStats);
 
@@ -36,7 +36,7 @@ impl From<FlowStats> for QueueStats {
 }
 
 impl QueueStats {
-    /// By RabbitMQ's names.
+    /// Returns the message counters, keyed by RabbitMQ's names.
     pub fn messages(&self) -> MessageStats {
         let over = Duration::from_millis(self.0.over_ms);
         let named = |flow: &Flow| flow.named().chain([("deliver_get", flow.deliver_get())]);
@@ -52,7 +52,7 @@ impl QueueStats {
         &self.0.total
     }
 
-    /// How the queue is now.
+    /// Returns the queue's current state.
     pub fn details(&self) -> &QueueGauges {
         &self.0.details
     }
@@ -68,7 +68,8 @@ struct Row<S> {
     stats: S,
 }
 
-/// Publishes, deliveries, redeliveries and acknowledgements: in all, and in the last `over_ms`.
+/// The original format: publishes, deliveries, redeliveries and acknowledgements, in total and
+/// during the last `over_ms`.
 #[derive(Archive, Serialize, Deserialize)]
 struct StatsV1 {
     flows: [[u64; 4]; 2],
@@ -134,7 +135,7 @@ impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
     }
 }
 
-/// The name of the newest form that all nodes of a cluster know.
+/// Returns the tag of the newest row format that the cluster's feature level allows.
 pub(crate) fn format_tag(level: FeatureLevel) -> Bytes {
     Bytes::from_static(if level >= FeatureLevel::QUEUE_SETTINGS {
         &[2]

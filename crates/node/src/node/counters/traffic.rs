@@ -1,8 +1,12 @@
-//! How many messages go into exchanges and from there to queues: RabbitMQ's `publish_in` and `publish_out`.
+//! Per-exchange message counts, like RabbitMQ's `publish_in` and `publish_out`.
 //!
-//! A session counts in memory of its own ([`SessionTraffic`]), and adds that to what its node knows ([`ExchangeTraffic`]) once a turn. A message counts with the exchange that it was published
-//! to, not with those that it passes after that. An exchange's counts end with it: a new one of the same name begins anew.
-//! Cost: two additions a message; a lock for each exchange and turn; a few hundred bytes for each exchange that was ever published to.
+//! Each session counts locally in a [`SessionTraffic`] and adds to the node's [`ExchangeTraffic`]
+//! once per iteration. A message counts only for the exchange that it was published to, not for
+//! exchanges that it passes through later. Deleting an exchange discards its counts, so a new
+//! exchange of the same name starts at zero.
+//!
+//! Cost: two additions per message, one lock per exchange and iteration, and a few hundred bytes
+//! for each exchange that has been published to.
 
 use crate::node::counters::intake::PublishTotals;
 use crate::node::counters::meter::{MessageStats, Meter, count_and_rate};
@@ -12,10 +16,10 @@ use std::ops::{AddAssign, Bound, Sub};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// A session remembers so many exchanges at most; then it begins anew.
+/// A session's exchange cache is cleared when it exceeds this size.
 const CACHED_EXCHANGES_MAX: usize = 4096;
 
-/// Messages into an exchange, and out of it: one for each queue.
+/// Messages into and out of an exchange. Outgoing messages count once per queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ExchangeCounts {
     published_in: u64,
@@ -40,15 +44,16 @@ impl AddAssign for ExchangeCounts {
     }
 }
 
-/// An exchange's counts at a node; none when it is deleted.
+/// An exchange's counts on this node; `None` after the exchange is deleted.
 type ExchangeMeter = Mutex<Option<Meter<ExchangeCounts>>>;
 
-/// The exchanges of a node's clients, by virtual host and name.
+/// The counts of the exchanges that this node's clients publish to, keyed by virtual host and name.
 #[derive(Debug, Default)]
 pub(crate) struct ExchangeTraffic(RwLock<BTreeMap<(String, String), Arc<ExchangeMeter>>>);
 
 impl ExchangeTraffic {
-    /// The account of an exchange that is in the table as long as the caller holds that.
+    /// Returns an exchange's meter, creating it if needed. The exchange must be in the routing
+    /// table, and the caller must hold the table's lock.
     fn account(&self, vhost: &str, exchange: &str) -> Arc<ExchangeMeter> {
         let key = (vhost.to_owned(), exchange.to_owned());
         if let Some(account) = self.0.read().get(&key) {
@@ -58,7 +63,7 @@ impl ExchangeTraffic {
         self.0.write().entry(key).or_insert_with(new).clone()
     }
 
-    /// An exchange was deleted.
+    /// Discards the counts of a deleted exchange.
     pub(crate) fn remove(&self, vhost: &str, exchange: &str) {
         let key = (vhost.to_owned(), exchange.to_owned());
         if let Some(account) = self.0.write().remove(&key) {
@@ -66,7 +71,7 @@ impl ExchangeTraffic {
         }
     }
 
-    /// Only exchanges for which `is_there` holds are left.
+    /// Discards the counts of all exchanges for which `exists` returns false.
     pub(crate) fn retain(&self, exists: impl Fn(&str, &str) -> bool) {
         self.0.write().retain(|(vhost, exchange), account| {
             let stays = exists(vhost, exchange);
@@ -77,7 +82,7 @@ impl ExchangeTraffic {
         });
     }
 
-    /// At most so many exchanges behind this one, in order, with their counts by RabbitMQ's names.
+    /// Returns the statistics of up to `limit` exchanges that sort after `after`, in order.
     pub(crate) fn stats_after(
         &self,
         after: Option<(String, String)>,
@@ -91,7 +96,7 @@ impl ExchangeTraffic {
             .collect()
     }
 
-    /// One exchange's counts, if it was ever published to.
+    /// Returns one exchange's statistics, which are empty if it was never published to.
     pub(crate) fn stats_of(&self, vhost: &str, exchange: &str) -> MessageStats {
         let key = (vhost.to_owned(), exchange.to_owned());
         let account = self.0.read().get(&key).cloned();
@@ -115,27 +120,28 @@ fn stats(account: &ExchangeMeter) -> MessageStats {
     .collect()
 }
 
-/// A session's publishes to an exchange.
+/// A session's counts for one exchange.
 #[derive(Debug)]
 struct SessionExchange {
     account: Arc<ExchangeMeter>,
-    /// Not in the account yet.
+    /// Counts not yet added to the shared meter.
     unflushed: ExchangeCounts,
 }
 
-/// A session's publishes to exchanges.
+/// A session's local publish counts.
 #[derive(Debug, Default)]
 pub(crate) struct SessionTraffic {
     exchanges: Vec<SessionExchange>,
     numbers: HashMap<Box<[u8]>, u32>,
-    /// Those with counts that are not in their accounts yet.
+    /// Indexes of the exchanges that have unflushed counts.
     dirty: Vec<u32>,
-    /// Not in the node's totals yet.
+    /// Totals not yet added to the node's.
     pub(crate) totals: PublishTotals,
 }
 
 impl SessionTraffic {
-    /// The number that an exchange is counted by. It must be in the table, which the caller holds.
+    /// Returns the index under which an exchange is counted. The exchange must be in the routing
+    /// table, and the caller must hold the table's lock.
     pub(crate) fn exchange_index(
         &mut self,
         traffic: &ExchangeTraffic,
@@ -158,7 +164,7 @@ impl SessionTraffic {
         number
     }
 
-    /// A message went to an exchange, and from there to so many queues.
+    /// Counts a message that `exchange` routed to `queues` queues.
     #[inline]
     pub(crate) fn count(&mut self, exchange: u32, queues: usize) {
         let Some(entry) = self.exchanges.get_mut(exchange as usize) else {
@@ -173,7 +179,8 @@ impl SessionTraffic {
         };
     }
 
-    /// Adds what was counted to the node's accounts. False if the session has to look for its routes anew: an exchange is gone, or too many are remembered.
+    /// Adds the local counts to the node's meters. Returns false if the session must clear its
+    /// route cache, because an exchange was deleted or too many are cached.
     #[must_use]
     pub(crate) fn flush(&mut self, at: Instant) -> bool {
         let mut is_cache_valid = true;
@@ -226,7 +233,10 @@ mod tests {
         let x = one.exchange_index(&traffic, "/", b"x");
         one.count(x, 5);
         traffic.remove("/", "x");
-        assert!(!one.flush(now), "its routes may be the old exchange's");
+        assert!(
+            !one.flush(now),
+            "cached routes may refer to the deleted exchange"
+        );
         assert_eq!(totals(&traffic, "x"), None);
         let x = one.exchange_index(&traffic, "/", b"x");
         one.count(x, 1);
@@ -234,7 +244,7 @@ mod tests {
         assert_eq!(
             totals(&traffic, "x"),
             Some((1, 1)),
-            "a new one of that name"
+            "a recreated exchange starts at zero"
         );
         traffic.retain(|_, exchange| exchange == "y");
         assert_eq!(

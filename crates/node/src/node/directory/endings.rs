@@ -1,18 +1,20 @@
-//! The incarnations that have ended, and their sessions with them.
+//! Tracks which node incarnations have ended, so that workers can release their sessions.
 //!
-//! The table says that of the nodes that it has. But a node may be marked down and forgotten between
-//! two looks at it, and what its consumers held must go back all the same.
+//! The routing table records this only for nodes that it still contains. A node may be marked down
+//! and forgotten between two reads of the table, and its consumers' unacked messages must still be
+//! requeued.
 
 use std::collections::BTreeMap;
 use warren_model::{Incarnation, NodeId};
 use warren_routing::NodeRecord;
 
-/// The nodes that were up at the last look.
+/// The nodes that were up at the last update, with their incarnations.
 #[derive(Debug, Default)]
 pub(crate) struct IncarnationTracker(BTreeMap<NodeId, Incarnation>);
 
 impl IncarnationTracker {
-    /// The last incarnation that has ended, of each node that the table has now or has lost since.
+    /// Records the current nodes. Returns the last ended incarnation of each of them, and of each
+    /// node that was up at the previous update and has since been removed.
     pub(crate) fn update<'a>(
         &mut self,
         nodes: impl Iterator<Item = &'a NodeRecord>,

@@ -1,9 +1,12 @@
-//! The leader of each shard, as this node has heard.
+//! This node's record of each shard's leader.
 //!
-//! Flow: a lane that comes to lead a shard announces it to this node and to all that are linked; each node notes it and tells its sessions, which send again
-//! what has no outcome yet, and attach their consumers again, saying what they hold. When all of a node's sessions have done so, the node says so to the
-//! leader, which delivers nothing before all have.
-//! Invariant: terms only grow; a node that was a leader stays noted until a later one announces itself, since nobody knows better.
+//! A worker that becomes a shard's leader announces this locally and to all linked peers. Each node
+//! records the leader and notifies its sessions. They resend everything that has no outcome yet,
+//! and reattach their consumers with their unacked messages. Once all its sessions have done so,
+//! the node reports to the leader, which delivers nothing until every node has reported.
+//!
+//! Invariant: the recorded term never decreases. A remote leader stays recorded until a later one
+//! announces itself, because no better information exists.
 
 use crate::node::Node;
 use crate::wire::NodeMessage;
@@ -11,21 +14,21 @@ use parking_lot::RwLock;
 use std::sync::{Arc, Weak};
 use warren_model::{NodeId, ShardId};
 
-/// A shard's leader.
+/// A shard's leader and its term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct AnnouncedLeader {
     pub(crate) term: u64,
     pub(crate) node: NodeId,
 }
 
-/// The leaders by shard.
+/// The latest announced leader of each shard, indexed by shard.
 #[derive(Debug, Default)]
 pub(crate) struct ShardLeaders(RwLock<Vec<LeaderSlot>>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct LeaderSlot {
-    /// It outlasts its leader: one that was cut off announces an earlier term when it is linked
-    /// again, and would tell consumers that they do not hold their messages.
+    /// Kept after the leader resigns. A partitioned former leader announces its older term when it
+    /// reconnects; if that were accepted, it would make consumers lose their unacked messages.
     term: u64,
     node: Option<NodeId>,
 }
@@ -42,7 +45,7 @@ impl ShardLeaders {
         self.0.read().get(usize::from(shard.0))?.leader()
     }
 
-    /// Notes a leader; false if a later one is or was known.
+    /// Records a leader. Returns false if a later term has already been seen.
     pub(crate) fn record(
         &self,
         shard: ShardId,
@@ -61,7 +64,7 @@ impl ShardLeaders {
         true
     }
 
-    /// This node leads no more: nobody is known to.
+    /// Clears the shard's leader if it is still `leader`. Called when this node steps down.
     pub(crate) fn clear(&self, shard: ShardId, leader: AnnouncedLeader) {
         if let Some(slot) = self.0.write().get_mut(usize::from(shard.0))
             && slot.leader() == Some(leader)
@@ -70,7 +73,7 @@ impl ShardLeaders {
         }
     }
 
-    /// Shards that a node leads.
+    /// Returns the shards that a node leads, with their terms.
     pub(crate) fn led_by(&self, node: NodeId) -> Vec<(ShardId, u64)> {
         let leaders = self.0.read();
         let led = |(at, slot): (usize, &LeaderSlot)| {
@@ -81,7 +84,8 @@ impl ShardLeaders {
     }
 }
 
-/// Held by each session that has not yet attached its consumers to a shard's new leader; the leader hears when the last one is dropped.
+/// Shared by all sessions that have yet to reattach their consumers to a shard's new leader.
+/// Dropping the last reference notifies the leader.
 #[derive(Debug)]
 pub(crate) struct ReattachGuard {
     pub(crate) node: Weak<Node>,
@@ -103,20 +107,21 @@ impl Drop for ReattachGuard {
     }
 }
 
-/// A shard has a leader: itself announced it. Tells the sessions.
+/// Handles a leader's announcement and notifies the sessions, unless it is stale.
 pub(crate) fn handle_announcement(node: &Arc<Node>, shard: ShardId, leader: AnnouncedLeader) {
     if node.leaders().record(shard, leader) {
         notify_sessions(node, shard, leader);
     }
 }
 
-/// This node leads a shard: says so everywhere.
+/// Announces to local sessions and all linked peers that this node leads a shard.
 pub(crate) fn announce(node: &Arc<Node>, shard: ShardId, term: u64) {
     let leader = AnnouncedLeader {
         term,
         node: node.id(),
     };
-    // Before the look at the links: one that comes up behind it is told only what is noted.
+    // Record before reading the peer list: a peer that links afterwards is sent only the recorded
+    // leaders.
     let is_latest = node.leaders().record(shard, leader);
     node.send_to_linked(&NodeMessage::LeaderElected { shard, term });
     if is_latest {
@@ -148,7 +153,10 @@ mod tests {
             scope.spawn(|| announce(&node, led.0, led.1));
             let until = Instant::now() + TEST_TIMEOUT;
             while !is_recorded() {
-                assert!(Instant::now() < until, "the links were looked at first");
+                assert!(
+                    Instant::now() < until,
+                    "the peer list was read before the leader was recorded"
+                );
                 std::thread::yield_now();
             }
         });
@@ -164,7 +172,7 @@ mod tests {
         assert!(leaders.record(ShardId(2), leader(4, 1)));
         assert!(
             leaders.record(ShardId(2), leader(4, 1)),
-            "it may say so again"
+            "a repeated announcement is accepted"
         );
         assert!(!leaders.record(ShardId(2), leader(3, 2)));
         leaders.clear(ShardId(2), leader(3, 1));

@@ -1,6 +1,9 @@
-//! The node and lane that serve a queue: [`assignment`] has it by the ring, [`leaders`] by the leaders'
-//! own word, and [`queue_leaders`] puts both together for listings. [`new_queues`] get their places
-//! by the ring. [`incarnations`] says whose sessions are over.
+//! The directory of which node and worker serve each queue.
+//!
+//! [`assignment`] derives preferred leaders from the placement ring, [`leaders`] tracks the shard
+//! leaders that have announced themselves, and [`queue_leaders`] combines both for listings.
+//! [`new_queues`] chooses the location of a new queue. [`incarnations`] tracks which incarnations,
+//! and so which sessions, have ended.
 
 pub(crate) mod endings;
 pub(crate) mod leaders;

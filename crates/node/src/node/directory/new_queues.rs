@@ -1,7 +1,8 @@
-//! The place of a queue that is about to be declared, unless its connection's node keeps it.
+//! Chooses the location of a new queue that is not pinned to its connection's node.
 //!
-//! A durable or lazy one gets a shard, another one a node's memory. Its name chooses among all, unless
-//! its [`Locator`] chooses a node first. A queue keeps its place, also when its shard's leader changes.
+//! A durable or lazy queue goes to a shard; any other queue goes to a node's memory. The queue's
+//! name is hashed over all candidates, unless its [`Locator`] selects a node first. A queue keeps
+//! its location, even when its shard's leader changes.
 
 use crate::node::directory::owners::RingAssignment;
 use warren_model::command::{DeclareQueue, QueueLocation};
@@ -10,8 +11,8 @@ use warren_placement::{choose, shard_of};
 use warren_routing::{Locator, Table};
 
 impl RingAssignment {
-    /// The place of a queue that is declared at the node `here`, whatever place it has now. None while no node is up that
-    /// could take it.
+    /// Returns the location for a queue declared on `local_node`, ignoring the location in `queue`.
+    /// Returns `None` while no eligible node is up.
     pub(crate) fn locate_new_queue(
         &self,
         table: &Table,
@@ -37,7 +38,7 @@ impl RingAssignment {
     }
 }
 
-/// One of the shards, which are given by the nodes that should lead them.
+/// Chooses a shard by first choosing a node. `leaders` holds each shard's preferred leader.
 fn choose_shard(
     strategy: Locator,
     local_node: NodeId,
@@ -55,7 +56,8 @@ fn choose_shard(
     choose("shard", &queue.vhost, &queue.name, &candidates)
 }
 
-/// One of the nodes that could take a queue. If `here` is none of them, any is as good as another.
+/// Chooses one of the eligible `nodes`. A client-local queue falls back to hashing if `local_node`
+/// is not among them.
 fn choose_node(
     strategy: Locator,
     local_node: NodeId,
@@ -73,7 +75,8 @@ mod tests {
     use super::*;
     use warren_model::SessionId;
 
-    /// Hundreds of queues in each of four shards, of which node 1 leads three and node 2 the last.
+    /// Returns the queue count of four shards, in hundreds. Node 1 leads the first three and node 2
+    /// the last.
     fn spread(strategy: Locator, local_node: u64) -> [usize; 4] {
         let leaders = [1, 1, 1, 2].map(|node| Some(NodeId(node)));
         let mut counts = [0; 4];

@@ -1,33 +1,36 @@
-//! Ownership by the ring: places of non-replicated queues, and the preferred leaders of shards. A
-//! shard's current leader stands in [`crate::node::directory::leaders`].
+//! Assignments derived from the placement ring: the nodes of non-replicated queues, the preferred
+//! leaders of shards, and the worker for each queue. The actual shard leaders are tracked in
+//! [`crate::node::directory::leaders`].
 
 use std::sync::Arc;
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};
 use warren_placement::{Member, Ring};
 use warren_routing::Table;
 
-/// Tasks a node among which its queues are divided. Equal on all nodes, since sessions address lanes.
+/// Number of queue workers per node. It must be equal on all nodes, because sessions address remote
+/// workers by index.
 pub(crate) const WORKER_COUNT: u8 = 4;
 
-/// A lane of a node.
+/// Identifies a queue worker in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct WorkerAddress {
     pub(crate) node: NodeId,
     pub(crate) worker: u8,
 }
 
-/// The lane of a shard's queues.
+/// Returns the index of the worker that serves a shard's queues.
 pub(crate) fn worker_index_of_shard(shard: ShardId) -> u8 {
     (shard.0 % u16::from(WORKER_COUNT)) as u8
 }
 
-/// The lane of a queue that is not replicated.
+/// Returns the index of the worker that serves a non-replicated queue.
 pub(crate) fn worker_index_of_queue(queue: QueueId) -> u8 {
-    // Ids made by one log entry differ in their low bits, those of different entries in the others.
+    // Mix all bits: ids from one log entry differ in the low bits, and ids from different entries
+    // in the high bits.
     (queue.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u8 % WORKER_COUNT
 }
 
-/// Owners of all shards in one epoch of the ring.
+/// The ring, each shard's preferred leader, and the nodes that are up, for one ring epoch.
 #[derive(Debug)]
 pub(crate) struct RingAssignment {
     pub(crate) epoch: u64,
@@ -64,7 +67,7 @@ impl RingAssignment {
         self.preferred_leaders.len() as u16
     }
 
-    /// The node that should lead a shard.
+    /// Returns a shard's preferred leader.
     pub(crate) fn preferred_leader(&self, shard: ShardId) -> Option<NodeId> {
         self.preferred_leaders
             .get(usize::from(shard.0))
@@ -76,13 +79,13 @@ impl RingAssignment {
         self.up.iter().find(|(n, _)| *n == node).map(|(_, i)| *i)
     }
 
-    /// The node with this incarnation, if that is in service.
+    /// Returns `node` if it is up with this incarnation.
     pub(crate) fn node_if_up(&self, node: NodeId, incarnation: Incarnation) -> Option<NodeId> {
         (self.incarnation(node) == Some(incarnation)).then_some(node)
     }
 }
 
-/// The ring of the nodes that take their share: a node that is drained gets nothing, unless no other one is there.
+/// Builds the placement ring. Draining nodes are excluded, unless all nodes are draining.
 fn ring_of(table: &Table) -> Ring {
     let is_eligible = |node: NodeId| !table.is_draining(node);
     let any = table.nodes().any(|n| is_eligible(n.id));
@@ -94,15 +97,18 @@ fn ring_of(table: &Table) -> Ring {
     }))
 }
 
-/// The node that should lead a shard that is placed: the replica that it was given to, else the
-/// first one, of those that are up and not drained, or, if all are, of those that are up. A node
-/// without a replica cannot lead, whatever it was given.
+/// Returns the preferred leader of a placed shard.
+///
+/// Among the replicas that are up and not draining, this is the one that an operator selected, or
+/// else the first. If all are draining, it is the first replica that is up. A node without a
+/// replica is never chosen, even if an operator selected it.
 pub(crate) fn preferred_leader(table: &Table, shard: ShardId) -> Option<NodeId> {
     let is_up = |node| table.node(node).is_some_and(|record| record.up);
     preferred_leader_among(table, shard, is_up)
 }
 
-/// The node that should lead a shard if these nodes are up, whatever the table says of them.
+/// Returns a shard's preferred leader, using `up` instead of the routing table to decide which
+/// nodes are up.
 pub fn preferred_leader_among(
     table: &Table,
     shard: ShardId,
@@ -119,7 +125,7 @@ pub fn preferred_leader_among(
         .or_else(|| replicas.iter().copied().find(is_up))
 }
 
-/// The owners as of the newest epoch that somebody asked about.
+/// Caches the assignment of the most recently requested ring epoch.
 #[derive(Debug)]
 pub(crate) struct AssignmentCache(parking_lot::RwLock<Arc<RingAssignment>>);
 
@@ -130,7 +136,7 @@ impl AssignmentCache {
         )))
     }
 
-    /// Owners that belong to `table`, which the caller has locked for reading.
+    /// Returns the assignment for `table`, which the caller has locked for reading.
     pub(crate) fn get(&self, table: &Table) -> Arc<RingAssignment> {
         let current = self.0.read();
         if current.epoch == table.epoch() && (current.shards() > 0 || table.cluster().is_none()) {

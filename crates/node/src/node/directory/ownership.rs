@@ -1,40 +1,41 @@
-//! The HTTP API's questions to a node beyond its table: who owns what.
+//! A snapshot of which node leads each queue and shard, for the HTTP API.
 
 use crate::node::directory::owners::RingAssignment;
 use std::sync::Arc;
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, ShardId};
 
-/// The owners of queues and shards in one epoch of the ring.
+/// The leaders of queues and shards in one ring epoch.
 #[derive(Clone, Debug)]
 pub struct LeaderDirectory {
     pub(crate) assignment: Arc<RingAssignment>,
-    /// Leaders of the shards, by number.
+    /// The current leader of each shard, indexed by shard.
     pub(crate) leaders: Vec<Option<NodeId>>,
 }
 
 impl LeaderDirectory {
-    /// The epoch of the ring.
+    /// Returns the ring epoch.
     pub fn epoch(&self) -> u64 {
         self.assignment.epoch
     }
 
-    /// The cluster's number of shards; 0 while it is not founded.
+    /// Returns the number of shards, which is 0 before the cluster is bootstrapped.
     pub fn shards(&self) -> u16 {
         self.assignment.shards()
     }
 
-    /// The leader of each shard, by number, as far as is known.
+    /// Returns each shard's leader, if known, in shard order.
     pub fn shard_leaders(&self) -> impl Iterator<Item = Option<NodeId>> + '_ {
         self.leaders.iter().copied()
     }
 
-    /// The node that should lead each shard, by number; none while no node that could is up.
+    /// Returns each shard's preferred leader in shard order, or `None` where no eligible node is
+    /// up.
     pub fn preferred(&self) -> impl Iterator<Item = Option<NodeId>> + '_ {
         (0..self.assignment.shards()).map(|shard| self.assignment.preferred_leader(ShardId(shard)))
     }
 
-    /// The node that serves a place now, if one that is up does.
+    /// Returns the node that currently serves the queues at `location`, if there is one.
     pub fn leader_of(&self, location: QueueLocation) -> Option<NodeId> {
         match location {
             QueueLocation::Shard(shard) => {

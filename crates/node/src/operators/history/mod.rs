@@ -1,10 +1,11 @@
-//! The cluster's last ten minutes: rates and lengths of all queues together, of virtual hosts and
-//! of single queues.
+//! The last ten minutes of message rates and queue lengths, for the whole cluster, for virtual
+//! hosts and for individual queues.
 //!
-//! Flow: every [`PERIOD`] each node asks all nodes for a [`reading`] and keeps their sum, so that
-//! the past stays whole when a node dies. Rates are differences of counters: their area is the
-//! number of messages. Cost: a node tells of its [`BUSIEST`] queues and virtual hosts only, however
-//! many it has.
+//! Every [`PERIOD`], each node requests a [`reading`] from all nodes and stores their sum, so the
+//! history stays complete when a node dies. Rates are differences of counters, so the area under a
+//! rate equals the number of messages.
+//!
+//! Cost: a node reports only its [`BUSIEST`] queues and virtual hosts, however many it has.
 
 mod reading;
 
@@ -21,29 +22,30 @@ use tokio::time::Instant;
 use warren_model::{FeatureLevel, NodeId};
 
 const PERIOD: Duration = Duration::from_secs(5);
-/// Ten minutes, with both ends.
+/// Ten minutes of samples, including both endpoints.
 const SAMPLES: usize = 121;
 const BUSIEST: usize = 100;
 const READING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The numbers of one queue or of several at one time.
+/// The rates and lengths of one queue, or their sum over several, at one point in time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueueMetrics {
-    /// Messages that came in, a second.
+    /// Messages published per second.
     pub publish: f32,
-    /// Messages that were delivered or got, a second.
+    /// Messages delivered or fetched with `basic.get` per second.
     pub deliver: f32,
-    /// Messages that wait for a consumer.
+    /// Messages ready for delivery.
     pub ready: u64,
-    /// Messages that consumers hold.
+    /// Messages delivered but not yet acknowledged.
     pub unacked: u64,
-    /// Consumers of a single queue. Sums have none.
+    /// Number of consumers of a single queue; 0 in sums.
     pub consumers: u32,
 }
 
 impl QueueMetrics {
-    /// The messages that are there or passed in a period: the measure of being busy.
+    /// Returns a measure of activity: the messages in the queue plus those that passed through it
+    /// in one period.
     pub fn weight(&self) -> f32 {
         (self.ready + self.unacked) as f32 + (self.publish + self.deliver) * PERIOD.as_secs_f32()
     }
@@ -58,12 +60,12 @@ impl AddAssign for QueueMetrics {
     }
 }
 
-/// The figures of the busiest objects of a kind.
+/// The metrics of the busiest queues or virtual hosts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TopObjects<K: Ord> {
-    /// Objects that were neither idle nor left out.
+    /// The metrics of the retained objects. Idle objects are omitted.
     pub kept: BTreeMap<K, QueueMetrics>,
-    /// Whether any object was left out although it was not idle.
+    /// Whether any active object was omitted.
     cut: bool,
 }
 
@@ -86,37 +88,38 @@ impl<K: Ord + Clone> TopObjects<K> {
         }
     }
 
-    /// An object's figures; none if it may have been left out.
+    /// Returns an object's metrics, or `None` if it may have been omitted despite being active.
     pub fn get(&self, key: &K) -> Option<QueueMetrics> {
         let idle = (!self.cut).then(QueueMetrics::default);
         self.kept.get(key).copied().or(idle)
     }
 }
 
-/// The load on a node.
+/// A node's CPU usage and link latencies.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeLoad {
-    /// Seconds of processor time a second.
+    /// CPU seconds used per second.
     pub processors_used: f32,
-    /// Round trips of its links, by the other node's name.
+    /// Round-trip time of each peer link, keyed by peer name.
     pub round_trips_ms: BTreeMap<String, f32>,
 }
 
-/// The cluster at one time.
+/// The cluster's metrics at one point in time.
 #[derive(Debug)]
 pub struct HistorySample {
-    /// The time when it was taken.
+    /// When the sample was taken.
     pub at: Instant,
-    /// Whether a node's part is missing, or a shard had not exactly one leader to count it.
+    /// Whether a node's reading is missing, or some shard was not reported by exactly one leader.
     pub partial: bool,
-    /// All queues. Rates are the clients': a publish counts once, however many queues it reaches.
+    /// Totals over all queues. Rates are measured at the clients, so a publish counts once however
+    /// many queues it reaches.
     pub all: QueueMetrics,
-    /// Sums of queues by the name of their virtual host.
+    /// Totals per virtual host, keyed by name.
     pub vhosts: TopObjects<String>,
-    /// Queues by their id.
+    /// Metrics per queue, keyed by id.
     pub queues: TopObjects<u64>,
-    /// The nodes that answered.
+    /// The load of each node that responded.
     pub loads: Vec<(NodeId, NodeLoad)>,
 }
 
@@ -128,16 +131,18 @@ pub(crate) struct History {
 }
 
 impl Admin<'_> {
-    /// The samples that are kept, the oldest first.
+    /// Returns the stored samples, oldest first.
     pub fn history(self) -> Vec<Arc<HistorySample>> {
         self.node.history.samples.lock().iter().cloned().collect()
     }
 
-    /// Takes samples until it is dropped. Of several callers, one records at a time.
+    /// Records samples until the future is dropped. If there are several callers, only one records
+    /// at a time.
     pub async fn record_history(self) {
         let _guard = self.node.history.recorder.lock().await;
         loop {
-            // Nodes whose clocks agree ask at the same time, and share their readings.
+            // Align to the wall clock, so that nodes with synchronized clocks sample together and
+            // share cached readings.
             let now = SystemTime::now().duration_since(UNIX_EPOCH);
             let past_ms = now.unwrap_or_default().as_millis() % PERIOD.as_millis();
             tokio::time::sleep(PERIOD - Duration::from_millis(past_ms as u64)).await;

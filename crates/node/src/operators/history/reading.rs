@@ -1,4 +1,5 @@
-//! One node's part of a sample: its counters now, against those of its last reading.
+//! One node's contribution to a history sample, computed from the change in its counters since the
+//! previous reading.
 
 use super::{HistorySample, NodeLoad, QueueMetrics, TopObjects};
 use crate::QueueStats;
@@ -9,14 +10,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::QueueId;
 
-/// A reading serves all nodes that ask within this time, so that queues are counted once a period.
+/// A reading is reused for all requests within this time, so that queues are counted once per
+/// period.
 const READING_TTL: Duration = Duration::from_secs(3);
-/// Queues that are looked up in the table at a time.
+/// Number of queues looked up per acquisition of the routing table lock.
 const CHUNK: usize = 512;
-/// Linux tells processor time in these units, whatever the kernel's own tick.
+/// Linux reports CPU time in these units, regardless of the kernel's tick rate.
 const TICKS_PER_SECOND: f32 = 100.0;
 
-/// A node's answer to the question for its part.
+/// A node's contribution to a history sample.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct NodeReading {
@@ -36,7 +38,7 @@ impl NodeReading {
     }
 }
 
-/// Messages so far, of a queue or of all clients.
+/// Cumulative message counts of one queue or of all clients.
 #[derive(Clone, Copy, Default, PartialEq)]
 struct FlowTotals {
     publish: u64,
@@ -52,7 +54,7 @@ impl FlowTotals {
     }
 }
 
-/// The last reading, and the counters that it was made of.
+/// The previous reading and the counter values that it was computed from.
 #[derive(Default)]
 pub(super) struct LastReading {
     at: Option<Instant>,
@@ -139,7 +141,7 @@ impl Admin<'_> {
 }
 
 fn rates(now: FlowTotals, before: FlowTotals, seconds: f32) -> QueueMetrics {
-    // A queue counts from zero again when its leadership has left and come back.
+    // A queue's counters restart at zero when its leadership moves away and returns.
     let rate = |now: u64, before| now.checked_sub(before).unwrap_or(now) as f32 / seconds;
     QueueMetrics {
         publish: rate(now.publish, before.publish),
@@ -148,8 +150,7 @@ fn rates(now: FlowTotals, before: FlowTotals, seconds: f32) -> QueueMetrics {
     }
 }
 
-/// The processor time of this process, in user and kernel mode: fields 14 and 15 of
-/// proc_pid_stat(5).
+/// Returns this process's CPU time in user and kernel mode: fields 14 and 15 of proc_pid_stat(5).
 fn cpu_ticks() -> Option<u64> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let (_, after_name) = stat.rsplit_once(')')?;

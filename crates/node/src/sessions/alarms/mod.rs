@@ -1,8 +1,9 @@
-//! Alarms: while any node of the cluster is low on memory or disk, publishers are blocked on every node.
+//! Resource alarms. While any node is low on memory or disk, publishers are blocked on every node.
 //!
-//! Flow: a node notices its own state ([`watermarks`]), tells its sessions and all linked nodes,
-//! and tells a node that is linked anew. A peer's report counts while it is linked.
-//! Cost: whether there is any alarm is one load.
+//! A node detects its own alarms ([`watermarks`]) and reports them to its sessions, to all linked
+//! peers, and to each peer that links later. A peer's report is valid only while its link is up.
+//!
+//! Cost: checking for an alarm is one atomic load.
 
 pub(crate) mod watermarks;
 
@@ -17,17 +18,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use warren_model::NodeId;
 
-/// Says how many bytes are free where the node keeps its data; `None` if that cannot be told now.
+/// A callback that returns the free bytes on the data volume, or `None` if they cannot be
+/// determined.
 #[derive(Clone)]
 pub struct FreeDiskProbe(Arc<dyn Fn() -> Option<u64> + Send + Sync>);
 
 impl FreeDiskProbe {
-    /// Asks `ask` each time.
+    /// Wraps `probe`, which is called for every measurement.
     pub fn new(probe: impl Fn() -> Option<u64> + Send + Sync + 'static) -> Self {
         Self(Arc::new(probe))
     }
 
-    /// Bytes that are free, if that can be told now.
+    /// Returns the free bytes, if they can be determined.
     pub fn free_bytes(&self) -> Option<u64> {
         (self.0)()
     }
@@ -35,16 +37,16 @@ impl FreeDiskProbe {
 
 impl fmt::Debug for FreeDiskProbe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("FreeDisk")
+        f.write_str("FreeDiskProbe")
     }
 }
 
 /// The resources that a node is low on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LowResources {
-    /// Its queues hold more in memory than they may.
+    /// The node's queues exceed the memory watermark.
     pub memory: bool,
-    /// Less space is free than must be.
+    /// Free disk space is below the disk watermark.
     pub disk: bool,
 }
 
@@ -81,12 +83,13 @@ impl ClusterAlarms {
 }
 
 impl AlarmState {
-    /// Whether publishers are blocked.
+    /// Returns whether publishers are blocked.
     pub(crate) fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }
 
-    /// Changes what is known; returns the reason to block publishers (or not any more), if that has changed.
+    /// Applies `change`. If the blocking reason changed, returns the new one, where `Some(None)`
+    /// means unblocked.
     fn change(&self, change: impl FnOnce(&mut ClusterAlarms)) -> Option<Option<&'static str>> {
         let mut state = self.state.lock();
         let before = state.reason();
@@ -97,29 +100,29 @@ impl AlarmState {
     }
 }
 
-/// A node's alarms, and the limits that raise them.
+/// Handle to a node's alarms and watermarks.
 #[derive(Clone, Copy)]
 pub struct Alarms<'a> {
     pub(crate) node: &'a Arc<Node>,
 }
 
 impl Alarms<'_> {
-    /// Whether publishers are blocked: this node or another one is low on something.
+    /// Returns whether publishers are blocked by an alarm on any node.
     pub fn is_active(self) -> bool {
         self.node.alarm_state.any()
     }
 
-    /// Why publishers are blocked, as clients are told.
+    /// Returns the blocking reason that is sent to clients, if an alarm is active.
     pub fn alarm_reason(self) -> Option<&'static str> {
         self.node.alarm_state.state.lock().reason()
     }
 
-    /// The resources that this node itself is low on.
+    /// Returns the resources that this node is low on.
     pub fn low(self) -> LowResources {
         self.node.alarm_state.state.lock().own
     }
 
-    /// This node has become low on something, or is not any more.
+    /// Updates this node's alarms and notifies peers and sessions of any change.
     pub(crate) fn set_low(self, change: impl FnOnce(&mut LowResources)) {
         let changed = self.node.alarm_state.change(|state| change(&mut state.own));
         let to_all = |low: &LowResources| self.node.send_to_linked(&alarm_message(*low));
@@ -130,7 +133,7 @@ impl Alarms<'_> {
         self.block_or_unblock(changed);
     }
 
-    /// A linked node says what it is low on; `None`: the link is gone.
+    /// Stores a peer's alarms. `None` means that its link was lost.
     pub(crate) fn set_peer_alarms(self, peer: NodeId, low: Option<LowResources>) {
         let changed = self.node.alarm_state.change(|state| {
             match low.filter(|low| low.any()) {
@@ -141,7 +144,7 @@ impl Alarms<'_> {
         self.block_or_unblock(changed);
     }
 
-    /// Tells a node that is linked now.
+    /// Sends this node's alarms to a newly linked peer.
     pub(crate) fn send_alarms_to(self, peer: NodeId) {
         let to_peer = |low: &LowResources| self.node.send_to_node(peer, alarm_message(*low));
         self.node.alarm_state.broadcaster.resend(to_peer);
@@ -151,14 +154,14 @@ impl Alarms<'_> {
         match changed {
             None => {}
             Some(None) => {
-                tracing::info!("no node is low on memory or disk any more: publishers go on");
+                tracing::info!("all resource alarms cleared; unblocking publishers");
                 self.node
                     .broadcast_to_sessions(|| InboxMessage::Alarm(None));
             }
             Some(Some(reason)) => {
                 tracing::warn!(
                     reason,
-                    "publishers are blocked: this node or another one is low on something"
+                    "resource alarm on this node or a peer; blocking publishers"
                 );
                 self.node
                     .broadcast_to_sessions(|| InboxMessage::Alarm(Some(reason.to_owned())));

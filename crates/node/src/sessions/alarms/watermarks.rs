@@ -1,6 +1,7 @@
-//! A node's own memory and disk against their limits, which an operator may change while it runs.
+//! Compares this node's memory use and free disk space with their watermarks, and raises or clears
+//! its alarms. Operators can change the watermarks at runtime.
 //!
-//! Cost: a change of the bytes in memory is one addition and two loads.
+//! Cost: accounting for a change in memory is one atomic addition and two loads.
 
 use crate::access::audit::{self, Actor};
 use crate::config::Settings;
@@ -15,10 +16,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
 
-/// How often free disk space is looked at.
+/// How often free disk space is checked.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// No node's process is smaller. RabbitMQ's watermark bounds the whole process, so its users set a
-/// tiny one to block publishers: here that counts as 0.
+/// The minimum size of a node's process. RabbitMQ's watermark covers the whole process, so
+/// operators set a tiny one to block publishers. A watermark below this size is therefore treated
+/// as 0.
 const PROCESS_BYTES_MIN: u64 = 16 << 20;
 
 /// An amount of memory or disk space.
@@ -27,17 +29,18 @@ const PROCESS_BYTES_MIN: u64 = 16 << 20;
 pub enum WatermarkAmount {
     /// In bytes.
     Bytes(u64),
-    /// As a multiple of the memory that the node's process may take.
+    /// As a multiple of the memory available to the process.
     OfMemory(f64),
 }
 
-/// New limits of a node. They last until it is started again.
+/// New watermarks for a node, effective until it restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WatermarkUpdate {
-    /// Publishers are blocked when messages take so much memory; below 16 MiB, at once.
+    /// Publishers are blocked when messages use this much memory. A value below 16 MiB blocks them
+    /// immediately.
     pub memory: Option<WatermarkAmount>,
-    /// Publishers are blocked when less is free on the disk.
+    /// Publishers are blocked when free disk space falls below this.
     pub disk_free: Option<WatermarkAmount>,
 }
 
@@ -67,7 +70,7 @@ impl Watermarks {
         self.disk_free_limit.load(SeqCst)
     }
 
-    /// Whether the memory alarm is to begin or to end. It ends a tenth below its limit.
+    /// Returns whether the memory alarm must be raised or cleared. It clears 10% below the limit.
     fn has_crossed(&self) -> bool {
         let (bytes, limit) = (self.queued_bytes.load(SeqCst), self.memory_limit());
         if self.is_low_on_memory.load(SeqCst) {
@@ -79,19 +82,19 @@ impl Watermarks {
 }
 
 impl Alarms<'_> {
-    /// Record bytes in this node's queues.
+    /// Returns the message bytes that this node holds in memory.
     pub fn queued_bytes(self) -> u64 {
         self.node.watermarks.queued_bytes.load(SeqCst)
     }
 
-    /// The bytes of a lane or a connection have changed.
+    /// Records that a worker's or connection's memory use changed from `before` to `after` bytes.
     pub(crate) fn account_memory(self, before: u64, after: u64) {
         let bytes = &self.node.watermarks.queued_bytes;
         bytes.fetch_add(after.wrapping_sub(before), SeqCst);
         check_memory(self.node);
     }
 
-    /// Changes the limits of the node of this id and name. False if it does not answer in time.
+    /// Changes the watermarks of the given node. Returns false on timeout.
     pub async fn set_watermarks(
         self,
         actor: &Actor,
@@ -113,7 +116,7 @@ impl Alarms<'_> {
     }
 }
 
-/// Changes this node's limits. Its alarms have followed when this returns.
+/// Changes this node's watermarks and updates its alarms before returning.
 pub(crate) fn set(node: &Arc<Node>, new: WatermarkUpdate) {
     let bytes = |amount| match amount {
         WatermarkAmount::Bytes(bytes) => bytes,
@@ -128,18 +131,15 @@ pub(crate) fn set(node: &Arc<Node>, new: WatermarkUpdate) {
         watermarks.disk_free_limit.store(limit, SeqCst);
     }
     let (memory, disk_free) = (watermarks.memory_limit(), watermarks.disk_free_limit());
-    tracing::info!(
-        memory,
-        disk_free,
-        "an operator has set the limits of alarms"
-    );
+    tracing::info!(memory, disk_free, "alarm watermarks changed by an operator");
     check_memory(node);
     check_disk(node);
 }
 
 fn check_memory(node: &Arc<Node>) {
     let watermarks = &node.watermarks;
-    // Asked again under the alarms' lock and after it, since other threads count meanwhile.
+    // Check again under the alarm lock and after releasing it, because other threads update the
+    // count concurrently.
     while watermarks.has_crossed() {
         node.alarms().set_low(|low| {
             if !watermarks.has_crossed() {
@@ -148,9 +148,13 @@ fn check_memory(node: &Arc<Node>) {
             low.memory = !watermarks.is_low_on_memory.fetch_not(SeqCst);
             let (bytes, limit) = (node.alarms().queued_bytes(), watermarks.memory_limit());
             if low.memory {
-                tracing::warn!(bytes, limit, "this node's queues hold too much in memory");
+                tracing::warn!(
+                    bytes,
+                    limit,
+                    "memory alarm raised: queued messages reached the memory watermark"
+                );
             } else {
-                tracing::info!(bytes, limit, "this node's queues hold less again");
+                tracing::info!(bytes, limit, "memory alarm cleared");
             }
         });
     }
@@ -172,13 +176,13 @@ fn check_disk(node: &Arc<Node>) {
                 free,
                 limit,
                 low = low.disk,
-                "free disk space has crossed its limit"
+                "disk alarm changed: free space crossed the disk watermark"
             );
         }
     });
 }
 
-/// Watches free disk space until the node stops.
+/// Checks free disk space periodically until the node stops.
 pub(crate) async fn watch_disk(node: Arc<Node>) {
     while node.config().free_disk.is_some() && !node.is_stopping() {
         check_disk(&node);

@@ -1,4 +1,7 @@
-//! A session's requests and consumers when the owner of their queue is lost or changes.
+//! Failover of a session's requests and consumers when a queue leader is lost or changes.
+//!
+//! Requests are resent to the new leader. Consumers of replicated queues are reattached and keep
+//! their unacked messages; other consumers lose theirs.
 
 use super::{ATTACHMENT_SHIFT, Attachment, Client, PendingQueueRequest, ResponseAction, Retries};
 use crate::node::COMMAND_TIMEOUT;
@@ -11,7 +14,8 @@ use warren_routing::QUORUM;
 use warren_session::Session;
 
 impl Client {
-    /// The link to a node broke, or the node is gone: nothing that is under way there will be answered.
+    /// Handles the loss of a node or of its link. Requests in flight to that node will get no
+    /// response.
     pub(crate) fn node_lost(&mut self, session: &mut Session, node: NodeId) {
         self.publisher.node_lost(node);
         for attachment in self.attachments.values_mut() {
@@ -30,14 +34,16 @@ impl Client {
             }
         }
         self.advance_fences(session, |_, at| at == node);
-        // Consumers of replicated queues are attached again when a leader is there, and keep what they hold.
+        // Consumers of replicated queues keep their unacked messages and are reattached when a
+        // leader is announced.
         self.detach(session, |a| {
             a.shard().is_none() && a.address.is_some_and(|address| address.node == node)
         });
         self.cancel_unavailable_consumers(session);
     }
 
-    /// A shard has a leader, a new one or over a new link: it is sent what has no outcome yet, and consumers are attached there with what they hold.
+    /// Handles a shard leader's announcement, after an election or a reconnect. Resends all work
+    /// that has no outcome, and reattaches consumers with their unacked messages.
     pub(crate) fn leader_announced(&mut self, session: &mut Session, shard: ShardId, term: u64) {
         if !self.publisher.leader_announced(shard, term) {
             return;
@@ -70,7 +76,7 @@ impl Client {
                 self.reattach(consumer, unacked.into_iter().collect());
             }
         }
-        // Requests that went to an earlier leader, or wait for one.
+        // Resend requests that went to an earlier leader or were waiting for one.
         for id in to_resend {
             if let Some(request) = self.pending.remove(&id) {
                 self.send_request(id, request);
@@ -78,14 +84,15 @@ impl Client {
         }
     }
 
-    /// Whether a consumer has asked to be cancelled when a leader of this term takes over.
+    /// Returns whether a consumer asked to be cancelled on failover and `term` is later than that
+    /// of its first leader.
     fn is_cancelled_by_term(&self, consumer: u32, term: u64) -> bool {
         let ends =
             |a: &Attachment| a.is_consuming && a.cancel_after_term.is_some_and(|last| last < term);
         self.attachments.get(&consumer).is_some_and(ends) && !self.is_pending(consumer)
     }
 
-    /// The new leader hears only of what the consumer holds.
+    /// Cancels a consumer. The new leader is informed only of its unacked messages.
     fn cancel_for_failover(
         &mut self,
         session: &mut Session,
@@ -99,7 +106,7 @@ impl Client {
         session.cancel_consumer(consumer, self);
     }
 
-    /// Whether an owner has yet to answer that it takes this consumer.
+    /// Returns whether the consumer's initial request still awaits a response.
     fn is_pending(&self, consumer: u32) -> bool {
         let mut requests = self.pending.values();
         requests.any(
@@ -107,7 +114,7 @@ impl Client {
         )
     }
 
-    /// Attaches a consumer of a replicated queue to the shard's leader, with what it holds.
+    /// Reattaches a consumer of a replicated queue to the shard leader, with its unacked messages.
     pub(super) fn reattach(&mut self, consumer: u32, mut unacked: BTreeMap<u32, Vec<UnackedAge>>) {
         let Some(attachment) = self.attachments.get(&consumer) else {
             return;
@@ -120,7 +127,8 @@ impl Client {
         self.send_reattach(consumer, holds);
     }
 
-    /// Tells a shard's leader what a consumer is and holds now, even if that is nothing.
+    /// Sends a consumer's current subscription and unacked messages to the shard leader, even if it
+    /// has neither.
     pub(super) fn force_reattach(&mut self, session: &Session, consumer: u32) {
         let holds = self
             .unacked_of(session, |c| c == consumer)
@@ -161,7 +169,8 @@ impl Client {
         }
     }
 
-    /// A leader says which messages a consumer does not hold, of those that it named in a request.
+    /// Handles a leader's notice that some messages claimed in a reattach request do not belong to
+    /// the consumer.
     pub(super) fn handle_rejected_claims(&self, session: &mut Session, request: u64, lost: &[u64]) {
         let mut attachments = self.attachments.iter();
         if let Some((consumer, attachment)) =
@@ -171,7 +180,8 @@ impl Client {
         }
     }
 
-    /// The ring has changed: consumers whose queue has another owner now are attached there.
+    /// Handles a membership change by reattaching or cancelling consumers whose queue's node is
+    /// gone.
     pub(crate) fn members_changed(&mut self, session: &mut Session) {
         let assignment = self.node.current_assignment();
         let is_lost = |a: &Attachment| match a.queue.location {
@@ -184,15 +194,16 @@ impl Client {
         self.cancel_unavailable_consumers(session);
     }
 
-    /// Cancels the consumers of classic queues that nobody can serve until a node is back, as
-    /// RabbitMQ does when a queue's node is down. Those of quorum queues wait, as they do there.
+    /// Cancels the consumers of classic queues that are unavailable until a node returns, as
+    /// RabbitMQ does when a queue's node is down. Consumers of quorum queues wait, also as in
+    /// RabbitMQ.
     pub(crate) fn cancel_unavailable_consumers(&mut self, session: &mut Session) {
         if !session.supports_cancel_notify() {
             return;
         }
         let is_unavailable = |a: &Attachment| {
-            // Nothing is delivered to one that is cut off. One that does not acknowledge stays
-            // while the shard has yet to hear of what it was given: its client would leave.
+            // A disconnected consumer receives nothing. Keep a no-ack consumer until the shard has
+            // committed its settlements, because its client would disconnect once cancelled.
             let has_unsettled = |shard| a.auto_settle && self.publisher.has_in_flight(shard);
             a.is_disconnected
                 && (a.shard())
@@ -200,7 +211,7 @@ impl Client {
         };
         let is_cancellable = |a: &Attachment| {
             let table = self.node.metadata().table().read();
-            // An auto-delete queue would go with its consumer, and its messages too.
+            // Cancelling would delete an auto-delete queue along with its messages.
             (table.queue_by_id(a.queue.id)).is_some_and(|q| q.kind != QUORUM && !q.auto_delete)
         };
         let unavailable: BTreeSet<u32> = (self.attachments.iter())
@@ -228,7 +239,7 @@ impl Client {
             .collect();
         consumers.sort_unstable();
         for consumer in consumers {
-            // Grants that are under way to the owner that was are lost.
+            // Prefetch permits in flight to the former leader are lost.
             session.return_permits(consumer, u32::MAX, self);
             let pending = self.is_pending(consumer);
             let Some(attachment) = self.attachments.get_mut(&consumer) else {
@@ -262,7 +273,7 @@ impl Client {
         }
     }
 
-    /// The messages that some of a session's consumers hold.
+    /// Returns the unacked messages of the consumers selected by `wanted`.
     pub(super) fn unacked_of(
         &self,
         session: &Session,

@@ -1,4 +1,5 @@
-//! A session's calls to its node: checks on the local table, publishes, requests, settlements.
+//! Implements the host interface through which the AMQP session calls the node: authentication,
+//! checks against the local routing table, publishes, queue requests and settlements.
 
 use super::publish::PublishTiming;
 use super::requests::refusal_for;
@@ -48,10 +49,11 @@ impl Host for Client {
                 let (node, inbox) = (self.node.clone(), self.inbox.clone());
                 tokio::spawn(async move {
                     let verdict = tokio::select! {
-                        // A guess counts, however soon its client leaves.
+                        // Poll the login first, so that a guess is counted even if the client
+                        // disconnects immediately.
                         biased;
                         verdict = node.access().check_login(check) => verdict,
-                        // A client that has left needs no verdict.
+                        // The client has disconnected and needs no result.
                         () = inbox.closed() => return,
                     };
                     let _ = inbox.send(InboxMessage::LoginChecked(verdict));
@@ -124,7 +126,7 @@ impl Host for Client {
         }
         Err(Refusal::new(
             320,
-            "this node has lost contact with the majority of the cluster and does not know what is there; connect to another node",
+            "this node has lost contact with the majority of the cluster and its definitions may be stale; connect to another node",
         ))
     }
 
@@ -260,7 +262,7 @@ impl Host for Client {
         }
         match self.node.locate_new_queue(&table, queue) {
             Some(place) => place,
-            // The table refuses a shard before the cluster is founded.
+            // The routing table refuses a shard location before the cluster is bootstrapped.
             None if queue.durable => QueueLocation::Shard(ShardId(0)),
             None => own,
         }
@@ -376,7 +378,8 @@ impl Host for Client {
                 let auto_settle =
                     subscription.no_ack && matches!(queue.location, QueueLocation::Shard(_));
                 subscription.no_ack &= !auto_settle;
-                // A failover must not take the last consumer from a queue that would go with it.
+                // A failover must not cancel the last consumer of an auto-delete queue, which would
+                // delete the queue.
                 let ends_with_leader = ends_with_leader && !self.is_auto_delete(queue);
                 let attachment = Attachment {
                     queue,
@@ -456,7 +459,7 @@ impl Host for Client {
                     last_get: (0, 0),
                 });
                 let settles_first = no_ack && matches!(queue.location, QueueLocation::Shard(_));
-                // Leaders of older releases would not look after a message that it holds.
+                // Leaders of older releases would not track a message held by a no-ack getter.
                 let no_ack = no_ack && (!settles_first || self.supports_queue_settings());
                 let on_response = if settles_first {
                     ResponseAction::SettleGet
@@ -506,7 +509,8 @@ impl Host for Client {
         let Some(attachment) = self.attachments.get(&consumer) else {
             return;
         };
-        // Held from an owner that was lost since: it is not held any more.
+        // Ignore settlements from an earlier attachment: that leader was lost, so the message is no
+        // longer unacked.
         let target = match attachment.shard() {
             Some(shard) => Some(BatchTarget::Shard(shard)),
             None => attachment.address.map(BatchTarget::Worker),
@@ -557,7 +561,7 @@ impl Host for Client {
 
     fn forget(&mut self, consumer: u32) {
         self.attachments.remove(&consumer);
-        // Asked again as it was, this would claim messages that have gone back since.
+        // If retried unchanged, the request would claim messages that have since been requeued.
         for request in self.pending.values_mut() {
             if let QueueRequestKind::Reattach {
                 consumer: attached,
@@ -579,7 +583,7 @@ impl Client {
         (table.queue_by_id(queue.id)).is_some_and(|queue| queue.auto_delete)
     }
 
-    /// A refusal by permissions, once the audit log has been told.
+    /// Records a permission refusal in the audit log and returns it.
     pub(super) fn audit_refusal(&self, action: &str, object: &str, refusal: Refusal) -> Refusal {
         audit::change_refused(&self.actor(), action, &self.vhost, object, &refusal.text);
         refusal
@@ -624,7 +628,7 @@ impl Client {
             .check_binding(&table, &self.user, &self.vhost, command)
     }
 
-    /// Checks the permissions that the look-ups before a request have not.
+    /// Checks the permissions that the lookups preceding a request did not cover.
     fn may_request(&self, request: &HostRequest) -> Result<(), Refusal> {
         match request {
             HostRequest::Propose(Command::DeleteExchange { name, .. }) => {
@@ -647,9 +651,11 @@ impl Client {
         }
     }
 
-    /// The effect that a command about a record would have. Only the log can say that it does
-    /// nothing if this table may be old, or others route without the record's latest change: the
-    /// client will take it that all nodes know it.
+    /// Predicts the effect of a command on one record from the local routing table.
+    ///
+    /// The command is reported as a no-op only if this table is current and every routing node has
+    /// applied the record's latest change, because the client will assume that all nodes know it.
+    /// Otherwise the command must go through the log.
     fn check(
         &self,
         record: impl FnOnce() -> Result<Vec<u8>, Refusal>,

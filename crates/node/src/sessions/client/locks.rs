@@ -1,8 +1,9 @@
-//! Declares of exclusive queues whose owner may be lost with its node.
+//! Handles declares of an exclusive queue whose owning connection may have died with its node.
 //!
-//! A client whose node dies is at another one within milliseconds, and declares its exclusive
-//! queues again. They are its old connection's until that node is marked down, and many clients
-//! give up at a 405. So the refusal waits until the owner's node gives a sign of life.
+//! A client whose node dies reconnects to another node within milliseconds and redeclares its
+//! exclusive queues. They belong to its old connection until the dead node is marked down, and many
+//! clients treat the resulting 405 as fatal. The refusal is therefore delayed until the owner's
+//! node shows a sign of life or the queue is deleted.
 
 use super::Client;
 use crate::node::Node;
@@ -12,12 +13,13 @@ use tokio::time::{sleep, timeout};
 use warren_model::{NodeId, QueueId};
 use warren_session::HostReply;
 
-/// Longer than it takes to mark a silent node down, with an election before.
+/// Longer than an election plus the time to mark an unresponsive node down.
 const LOCK_WAIT_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Client {
-    /// The queue of this name and its owner's node, if it is exclusive to a connection elsewhere.
+    /// Returns the queue's id and its owner's node if it is exclusive to a connection on another
+    /// node.
     pub(super) fn remote_lock(&self, name: &str) -> Option<(QueueId, NodeId)> {
         let table = self.node.metadata().table().read();
         let queue = table.queue(&self.vhost, name)?;
@@ -25,7 +27,7 @@ impl Client {
         (owner != self.node.id()).then_some((queue.id, owner))
     }
 
-    /// Answers once it is known whether the queue of this name stays locked.
+    /// Replies to the session once it is known whether the queue stays locked.
     pub(super) fn await_lock(&self, channel: u16, id: u64, name: &str) {
         let (node, inbox, lock) = (
             self.node.clone(),
@@ -34,7 +36,7 @@ impl Client {
         );
         tokio::spawn(async move {
             if let Some((queue, owner)) = lock {
-                // At the deadline the table decides as it is.
+                // On timeout, the current routing table decides.
                 let _ = timeout(
                     LOCK_WAIT_TIMEOUT,
                     wait_until_deleted_or_owner_alive(&node, queue, owner),
@@ -49,7 +51,7 @@ impl Client {
 
 async fn wait_until_deleted_or_owner_alive(node: &Node, queue: QueueId, owner: NodeId) {
     let received = || node.transport()?.datagrams_received(owner);
-    // Datagrams that were on their way are no sign of life.
+    // Wait first: datagrams that were already in flight do not prove that the node is alive.
     sleep(POLL_INTERVAL).await;
     let mut before = received();
     while node.metadata().table().read().queue_by_id(queue).is_some() {
@@ -57,7 +59,7 @@ async fn wait_until_deleted_or_owner_alive(node: &Node, queue: QueueId, owner: N
         match (before, received()) {
             (Some(before), Some(now)) if now > before => return,
             (Some(before), Some(now)) if now == before => {}
-            // Another link may be that of a new process, which deletes its old queues.
+            // A different link may belong to a restarted process, which will delete its old queues.
             _ => before = None,
         }
     }

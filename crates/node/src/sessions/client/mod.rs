@@ -1,9 +1,10 @@
-//! The node's side of one AMQP session: its requests, its consumers and its [`Publisher`].
+//! The node's side of one AMQP session: its requests to queues, its consumers and its
+//! [`Publisher`].
 //!
-//! Flow: the session calls [`Host`] while it digests input. Publishes and settlements are gathered,
-//! and sent by [`Client::flush`] at the end of the turn or before a request, so that an owner sees
-//! all of them in their order. Consumers of replicated queues are attached to each next leader with
-//! what they hold.
+//! The session calls [`Host`] while it processes input. Publishes and settlements are batched, and
+//! [`Client::flush`] sends them at the end of the iteration or before a request, so that a queue
+//! leader sees everything in order. After a leader change, consumers of replicated queues are
+//! reattached with their unacked messages.
 
 mod failover;
 mod host;
@@ -43,16 +44,20 @@ use warren_model::{
 };
 use warren_session::{ConsumerDelivery, Host as _, Phase, Session};
 
-/// Between tries to find a queue's owner after it was lost or has moved.
+/// Delay between attempts to reach a queue leader that was lost or has moved.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Positions are 48 bits; above them is the number of the consumer's attachment, so that settlements of an earlier one are known.
+/// Queue positions use 48 bits. The bits above hold the attachment epoch, which identifies
+/// settlements from an earlier attachment.
 const ATTACHMENT_SHIFT: u32 = 48;
 
-/// A message that a client without acknowledgements got from a replicated queue, while it is being settled. The client is given it when that is in the log: then it is gone wherever
-/// one looks, and no change of leader can lose or double it.
+/// A message fetched from a replicated queue by a `basic.get` in no-ack mode, waiting for its
+/// settlement to commit.
+///
+/// The client receives the message only after the commit. By then it is removed from the queue for
+/// all observers, so a leader change can neither lose nor duplicate it.
 struct PendingGet {
     channel: u16,
-    /// The request's.
+    /// The request id.
     id: u64,
     block: Bytes,
     offset: u32,
@@ -61,38 +66,42 @@ struct PendingGet {
     remaining: u64,
 }
 
-/// A consumer, or what a channel got from a queue, as its owner knows it.
+/// A consumer's registration with its queue leader. A channel's gets from one queue share a
+/// pseudo-consumer, called a getter.
 struct Attachment {
     queue: QueueRef,
-    /// Where it is attached now; `None` while the owner is lost.
+    /// The worker that the consumer is attached to; `None` while the leader is lost.
     address: Option<WorkerAddress>,
     subscription: Subscription,
     terms: ConsumerOptions,
-    /// Whether it is the active one, if its queue has a single active consumer.
+    /// Whether this is the active consumer, if the queue uses single active consumer.
     single_active: Option<bool>,
     tag: Vec<u8>,
-    /// Counts attachments: see [`ATTACHMENT_SHIFT`].
+    /// Incremented each time the consumer is detached; see [`ATTACHMENT_SHIFT`].
     epoch: u64,
-    /// It is a consumer, not a getter.
+    /// True for a consumer, false for a getter or a cancelled consumer.
     is_consuming: bool,
-    /// Of a replicated queue: the leader's term that it is attached to. Late messages from leaders
-    /// of earlier terms do not count.
+    /// For a replicated queue, the term of the leader that the consumer is attached to. Late
+    /// messages from earlier terms are ignored.
     term: u64,
-    /// Of a replicated queue, by a consumer that does not acknowledge: what was written to the client is acknowledged for it, so that a leader that dies does
-    /// not take along the knowledge that it was delivered.
+    /// Set for a no-ack consumer of a replicated queue. The session acknowledges each message after
+    /// writing it to the client, so that the record of the delivery survives the leader's failure.
     auto_settle: bool,
-    /// Of a consumer that is to be cancelled by a failover: the term of the leader that it began with.
+    /// For a consumer that is cancelled on failover, the term of its first leader.
     cancel_after_term: Option<u64>,
-    /// Of a replicated queue: the link to its leader broke, and no leader has announced itself since.
+    /// For a replicated queue, whether the link to the leader was lost and no leader has been
+    /// announced since.
     is_disconnected: bool,
-    /// The request by which it was last attached again. A leader may add to its answer.
+    /// Id of the latest reattach request. The leader may send more than one response to it.
     reattach_request: u64,
-    /// Of a getter: the request that was last answered with a message, and that one's position.
+    /// For a getter, the id of the last request that returned a message, and that message's
+    /// position.
     last_get: (u64, u64),
 }
 
 impl Attachment {
-    /// Its consumer does not hold the messages at these positions of the queue.
+    /// Notifies the session that the consumer no longer holds the messages at these queue
+    /// positions.
     fn report_lost(&self, session: &mut Session, consumer: u32, positions: &[u64]) {
         let epoch_bits = self.epoch << ATTACHMENT_SHIFT;
         let lost: Vec<u64> = positions
@@ -110,10 +119,10 @@ impl Attachment {
     }
 }
 
-/// A request that an owner is to answer.
+/// A request that awaits a response from a queue leader.
 struct PendingQueueRequest {
     to: Option<WorkerAddress>,
-    /// It has been on its way to an owner.
+    /// Whether the request has been sent to a leader at least once.
     sent: bool,
     retries: Retries,
     channel: u16,
@@ -124,38 +133,41 @@ struct PendingQueueRequest {
 }
 
 impl PendingQueueRequest {
-    /// Whether the session refuses it when nobody answers in time. What attaches a consumer again is asked until its queue answers or goes.
+    /// Returns whether the request is refused when it times out. A reattach is instead retried
+    /// until the queue responds or is deleted.
     fn can_time_out(&self) -> bool {
         self.kind.can_time_out() && !matches!(self.on_response, ResponseAction::Reattached(_))
     }
 }
 
-/// The purpose of an owner's answer.
+/// How to handle a queue leader's response.
 #[derive(Clone)]
 enum ResponseAction {
     Reply,
-    /// A get from a replicated queue whose client does not acknowledge: see [`Take`].
+    /// Completes a no-ack get from a replicated queue; see [`PendingGet`].
     SettleGet,
-    /// The deletion of the queue of this name, which had so many messages as its owner began with it: that may be lost before it can answer.
+    /// Completes the deletion of the queue `name`. `messages` is the length that the leader
+    /// reported when it began, kept in case the leader is lost before its final response.
     Delete {
         name: String,
         messages: u64,
     },
-    /// A consumer whose owner was lost is attached again.
+    /// Completes the reattachment of a consumer whose leader was lost.
     Reattached(u32),
 }
 
-/// A request that is answered when several lanes have answered.
+/// A request that completes when several workers have responded.
 struct Fence {
-    /// Lanes that have not answered yet, by the id that they were asked with.
+    /// The node of each worker that has yet to respond, keyed by request id.
     pending: BTreeMap<u64, NodeId>,
     channel: u16,
     id: u64,
 }
 
-/// Marks the ids of requests that no channel waits for.
+/// Marks the ids of internal requests, for which no channel is waiting.
 const INTERNAL_REQUEST: u64 = 1 << 63;
 
+/// The node-side state of one AMQP session.
 pub(crate) struct Client {
     node: Arc<Node>,
     id: SessionId,
@@ -164,35 +176,35 @@ pub(crate) struct Client {
     vhost: String,
     user: String,
     permissions: Permissions,
-    /// Its share of the usage that limits count, while it is open.
+    /// This connection's entry in the usage counts, while it is open.
     usage: Option<CountedConnection>,
-    /// Whether this node may route now; asked anew each turn.
+    /// Whether this node may route. Refreshed in each iteration.
     routable: bool,
-    /// The turn's beginning, since the node's start.
+    /// Start of the current iteration, in milliseconds since the node started.
     now_ms: u64,
     unroutable_since: Option<Instant>,
     publisher: Publisher,
     transactions: Transactions,
-    /// By consumer.
+    /// Direct reply-to addresses, keyed by consumer.
     reply_addresses: BTreeMap<u32, ReplyAddress>,
     /// Bytes of direct replies in the inbox.
     reply_bytes: Arc<AtomicU64>,
-    /// By the id of their request.
+    /// Gets that await their settlement, keyed by request id.
     pending_gets: BTreeMap<u64, PendingGet>,
     attachments: HashMap<u32, Attachment>,
     pending: BTreeMap<u64, PendingQueueRequest>,
-    /// Of them, those that are sent to an owner only once this batch has an outcome: it has
-    /// publishes of this session that the answer is to count with.
+    /// Pending requests that are held back until the given batch has an outcome, because their
+    /// response must reflect the publishes in it.
     held_back: BTreeMap<u64, (ShardId, u64)>,
-    /// The fence that ends the connection, while it waits for those.
+    /// Id of the fence that closes the connection, while it waits for unfinished requests.
     closing_fence: Option<u64>,
     fences: Vec<Fence>,
     last_internal_request: u64,
-    /// Has declared an exclusive queue.
+    /// Whether the session has declared an exclusive queue.
     exclusive: bool,
-    /// Proposals that are under way.
+    /// Counts in-flight proposals.
     proposals: Arc<InFlightCounter>,
-    /// While the client does not read: credit that its consumers have due.
+    /// Credit withheld from each consumer while the client is not reading.
     withheld: Option<BTreeMap<u32, u32>>,
 }
 
@@ -232,7 +244,7 @@ impl Client {
         }
     }
 
-    /// The client's identity, for the audit log.
+    /// Returns the client's identity for the audit log.
     pub(crate) fn actor(&self) -> Actor {
         Actor {
             user: self.user.clone(),
@@ -241,7 +253,7 @@ impl Client {
         }
     }
 
-    /// The session's number.
+    /// Returns the session number.
     pub(crate) fn number(&self) -> u64 {
         self.id.number
     }
@@ -250,7 +262,7 @@ impl Client {
         &mut self.publisher
     }
 
-    /// Called at the start of each turn.
+    /// Refreshes the cached time and lease state at the start of an iteration.
     pub(crate) fn refresh(&mut self) {
         self.now_ms = self.node.started().elapsed().as_millis() as u64;
         self.routable = self.node.metadata().may_route();
@@ -259,12 +271,13 @@ impl Client {
         }
     }
 
-    /// Whether publishes are taken now.
+    /// Returns whether publishes are currently accepted.
     pub(crate) fn can_publish(&self) -> bool {
         self.routable && !self.node.alarms().is_active()
     }
 
-    /// Keeps the account of connections and channels: after a turn, so that a close has counted before the client is told of it.
+    /// Updates the connection and channel counts. Called before output is written, so that a close
+    /// is counted before the client learns of it.
     pub(crate) fn update_usage(&mut self, session: &Session) {
         let in_use = &self.node.access.usage;
         let changed = match (&mut self.usage, session.phase()) {
@@ -298,8 +311,8 @@ impl Client {
         true
     }
 
-    /// The table came as a whole: the session's user or virtual host may have been deleted
-    /// meanwhile.
+    /// Handles a routing table snapshot, in which the session's user or virtual host may have been
+    /// deleted.
     pub(crate) fn table_replaced(&mut self, session: &mut Session) {
         let (user, vhost) = (session.user().to_owned(), session.vhost().to_owned());
         let (has_user, has_vhost) = {
@@ -314,7 +327,7 @@ impl Client {
         }
     }
 
-    /// Messages for the session's consumers.
+    /// Passes deliveries from a queue leader to the session's consumers.
     pub(crate) fn handle_deliveries(&mut self, session: &mut Session, deliveries: &Deliveries) {
         let mut attached: Option<(u32, u64, bool)> = None;
         let term = deliveries.term;
@@ -357,13 +370,13 @@ impl Client {
                     }
                 }
                 Err(error) => {
-                    tracing::error!(%error, session = %self.id, "a delivery could not be read")
+                    tracing::error!(%error, session = %self.id, "failed to decode a delivery")
                 }
             }
         }
     }
 
-    /// The session's consumers, for operators.
+    /// Lists the session's consumers for the admin API.
     pub(crate) fn consumers(&self, session: &Session) -> Vec<ConsumerInfo> {
         let consumers = session.consumers();
         consumers
@@ -385,7 +398,7 @@ impl Client {
             .collect()
     }
 
-    /// Whether all nodes know what level 3 has added to the calls of sessions.
+    /// Returns whether all nodes support the session messages added in feature level 3.
     fn supports_queue_settings(&self) -> bool {
         self.node.metadata().table().level() >= warren_model::FeatureLevel::QUEUE_SETTINGS
     }
@@ -396,7 +409,8 @@ impl Client {
         }
     }
 
-    /// A queue has cancelled a consumer and taken these messages back; it may hold others yet.
+    /// Handles an acknowledgement timeout. The queue has cancelled the consumer and requeued these
+    /// messages; the consumer may still hold others.
     pub(crate) fn handle_ack_timeout(
         &mut self,
         session: &mut Session,
@@ -409,10 +423,11 @@ impl Client {
         };
         attachment.is_consuming = false;
         let queue = attachment.queue;
-        tracing::warn!(session = %self.id, user = self.user, timeout_ms, "a consumer did not acknowledge in time, and is cancelled");
+        tracing::warn!(session = %self.id, user = self.user, timeout_ms, "cancelling consumer: delivery acknowledgement timed out");
         attachment.report_lost(session, consumer, positions);
         if matches!(queue.location, QueueLocation::Shard(_)) {
-            // The word may be an earlier leader's, and the consumer attached to the next by now.
+            // The notice may come from an earlier leader, with the consumer already attached to its
+            // successor.
             self.force_reattach(session, consumer);
         }
         session.handle_consumer_timeout(consumer, timeout_ms, self);
@@ -423,8 +438,8 @@ impl Client {
         session.cancel_consumer(consumer, self);
     }
 
-    /// Whether the client takes what it is sent. While it does not, its consumers get no credit:
-    /// what waits for it stays within their windows.
+    /// Records whether the client is reading. While it is not, its consumers get no credit, so its
+    /// pending deliveries stay within their windows.
     pub(crate) fn set_reading(&mut self, is_reading: bool) {
         if !is_reading {
             self.withheld.get_or_insert_default();
@@ -453,13 +468,13 @@ impl Client {
             queue,
             action: call,
         };
-        // If the owner is lost, the consumer is attached anew.
+        // If the leader is lost, the consumer will be reattached.
         let _ = self
             .node
             .send_to_worker(address, ToQueueLeader::Consumer(call));
     }
 
-    /// The connection is over.
+    /// Releases the session's resources after the connection has ended.
     pub(crate) fn on_disconnect(&mut self) {
         self.finish_commits();
         self.flush();

@@ -1,4 +1,4 @@
-//! An AMQP session's use of its publisher: publishes go in, confirms come out.
+//! Connects an AMQP session to its publisher: passes publishes in and confirms out.
 
 use super::Client;
 use super::transactions::COMMITS;
@@ -7,7 +7,7 @@ use crate::sessions::publisher::{OutgoingMessage, PublishTag, Publisher, Publish
 use tokio::time::Instant;
 use warren_session::{Publish, PublishStatus, Session};
 
-/// The moment at which a publish goes to its queues.
+/// When a publish is sent to its queues.
 #[derive(Clone, Copy)]
 pub(super) enum PublishTiming {
     Now,
@@ -15,7 +15,7 @@ pub(super) enum PublishTiming {
 }
 
 impl Client {
-    /// Hands a publish to the publisher.
+    /// Passes a publish to the publisher, unless the node has no lease or an alarm is active.
     #[inline]
     pub(super) fn submit_publish(
         &mut self,
@@ -27,7 +27,7 @@ impl Client {
             if since.elapsed() < self.node.settings().unroutable_wait {
                 return PublishStatus::Busy;
             }
-            return PublishStatus::Unavailable("this node has lost contact with the majority of the cluster and does not route; connect to another node".into());
+            return PublishStatus::Unavailable("this node has lost contact with the majority of the cluster and cannot route; connect to another node".into());
         }
         if self.node.alarms().is_active() {
             return PublishStatus::Busy;
@@ -68,20 +68,22 @@ impl Client {
         }
     }
 
-    /// Sends what the turn has gathered.
+    /// Sends the publishes and settlements batched in this iteration.
     pub(crate) fn flush(&mut self) {
         self.transactions
             .send(&mut self.publisher, &self.vhost, Publisher::has_room);
         self.publisher.flush();
     }
 
-    /// The connection ends: commits that have begun go out whole, whatever the window.
+    /// Sends the rest of all started commits, ignoring the window, because the connection is
+    /// closing.
     pub(super) fn finish_commits(&mut self) {
         self.transactions
             .send(&mut self.publisher, &self.vhost, |_| true);
     }
 
-    /// Gives up what cannot be decided in time. Returns why the connection must end, if it must.
+    /// Nacks publishes that timed out waiting for a leader. Returns a reason if the connection must
+    /// be closed.
     pub(crate) fn expire_publishes(&mut self) -> Option<String> {
         self.publisher
             .expire_batches()
@@ -89,13 +91,13 @@ impl Client {
             .map(|why| why.to_string())
     }
 
-    /// The next moment at which a publish or a request may have to be given up.
+    /// Returns the earliest deadline of any pending publish or request.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let publishes = self.publisher.next_deadline();
         publishes.into_iter().chain(self.request_deadline()).min()
     }
 
-    /// Tells the session the outcomes that have come about.
+    /// Passes new outcomes of publishes, gets and commits to the session.
     pub(crate) fn dispatch_outcomes(&mut self, session: &mut Session) {
         self.send_held_back();
         for (id, is_settled) in self.publisher.receipts() {
@@ -103,7 +105,8 @@ impl Client {
                 self.complete_get(session, &get, is_settled);
             }
         }
-        // Frames that waited behind a get have been digested, and no other turn may follow.
+        // Frames that were queued behind a get have now been processed, and there may be no further
+        // iteration to flush them.
         self.flush();
         for (tag, is_accepted) in self.publisher.outcomes() {
             match tag.series {
@@ -112,7 +115,7 @@ impl Client {
             }
         }
         for reply in self.transactions.take_replies() {
-            // The connection holds the other end.
+            // The connection owns the receiver, so this cannot fail.
             let _ = self.inbox.send(reply);
         }
     }

@@ -1,16 +1,16 @@
-//! Purges and deletions that are asked again, of another leader or over a new link.
+//! Tracks retries of purges and deletions, which are resent after a leader change or a reconnect.
 //!
-//! Each may act as often as it was asked. So the client gets the answer to the last one: after an
-//! earlier answer it would go on, and a purge that waits at a new leader would take what the client
-//! publishes next. A question's id tells which one an answer is to.
+//! Every attempt may take effect, so the client gets its response only after the last one. With an
+//! earlier response the client would continue, and a purge still waiting at a new leader would
+//! remove its next publishes. The attempt number is encoded in the request id.
 
 use crate::wire::{QueueRequestKind, QueueResponse};
 
-/// The place of a repeat's number in a question's id: above the session's own count of requests,
-/// and below [`super::INTERNAL_REQUEST`].
+/// Bit position of the attempt number in a request id: above the session's request counter and
+/// below [`super::INTERNAL_REQUEST`].
 const SHIFT: u32 = 47;
 
-/// How often a request was asked again, and what came of the earlier times.
+/// A request's latest attempt number, and the messages purged by its attempts so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Retries {
     last: u16,
@@ -18,7 +18,7 @@ pub(super) struct Retries {
 }
 
 impl Retries {
-    /// The request is asked once more.
+    /// Counts another attempt, if the request is a purge or a deletion.
     pub(super) fn count(&mut self, kind: &QueueRequestKind) {
         if matches!(
             kind,
@@ -28,17 +28,18 @@ impl Retries {
         }
     }
 
-    /// The id of the question that asks this request now.
+    /// Returns the id to send for the current attempt of `request`.
     pub(super) fn id(self, request: u64) -> u64 {
         request | u64::from(self.last) << SHIFT
     }
 
-    /// The request and the repeat that a question's id stands for.
+    /// Splits an id into the request id and the attempt number.
     pub(super) fn split(id: u64) -> (u64, u16) {
         (id & !(u64::from(u16::MAX) << SHIFT), (id >> SHIFT) as u16)
     }
 
-    /// The answer for the client; none while a later question may still act.
+    /// Handles the response to one attempt. Returns the response for the client, or `None` while a
+    /// later attempt may still take effect.
     pub(super) fn handle_response(
         &mut self,
         kind: &QueueRequestKind,
@@ -50,7 +51,7 @@ impl Retries {
             self.purged = self.purged.saturating_add(*count);
             return is_last.then_some(QueueResponse::MessageCount(self.purged));
         }
-        // A deletion that is done leaves the later one nothing to do.
+        // A successful deletion is final, because later attempts have nothing left to delete.
         let had_no_effect = matches!(
             response,
             QueueResponse::Refused { .. } | QueueResponse::NotLeader
@@ -63,7 +64,7 @@ impl Retries {
 mod tests {
     use super::*;
 
-    /// The answers that a client gets if its request is asked twice, and answered so.
+    /// Returns the client-visible results of a request that is sent twice and gets these responses.
     fn client_results(kind: &QueueRequestKind, responses: [QueueResponse; 2]) -> [String; 2] {
         let mut retries = Retries::default();
         let first = retries.id(7);
@@ -84,7 +85,7 @@ mod tests {
         ];
         assert_eq!(
             client_results(&QueueRequestKind::Purge, responses),
-            ["None", "Some(Counted(6))"]
+            ["None", "Some(MessageCount(6))"]
         );
     }
 
@@ -103,7 +104,7 @@ mod tests {
         let responses = [refused, QueueResponse::MessageCount(2)];
         assert_eq!(
             client_results(&delete, responses),
-            ["None", "Some(Counted(2))"]
+            ["None", "Some(MessageCount(2))"]
         );
     }
 

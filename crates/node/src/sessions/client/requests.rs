@@ -1,4 +1,5 @@
-//! Requests of a session that queue owners answer.
+//! A session's requests to queue leaders: sending them, retrying them after a leader change, timing
+//! them out, and turning responses into replies to the client.
 
 use super::{
     ATTACHMENT_SHIFT, Attachment, Client, Fence, INTERNAL_REQUEST, PendingGet, PendingQueueRequest,
@@ -22,23 +23,25 @@ use warren_model::{
 };
 use warren_session::{GetDelivery, Host as _, HostReply, Session};
 
-/// Why a queue that is there cannot be asked, in the words that clients know.
+/// The refusal for a queue that exists but is unavailable, in wording that clients recognize from
+/// RabbitMQ.
 const QUEUE_DOWN: &str =
     "the home node of the durable queue is down or inaccessible; try again when it is back";
 
-/// The refusal of a purge or a deletion that an owner may have got: work that it has begun may be
-/// committed yet.
-const OUTCOME_UNKNOWN: &str = "the queue's owner did not answer in time; the queue may or may not be purged or deleted; connect to another node and look";
+/// The refusal for a purge or deletion that reached a leader without a response. The operation may
+/// still commit.
+const OUTCOME_UNKNOWN: &str = "timed out waiting for the queue leader; the queue may or may not be purged or deleted; connect to another node to check";
 
 impl Client {
-    /// Asks every lane that knows of this session whether it has dealt with what was sent before.
+    /// Sends a fence to every worker that knows this session, and replies once all have processed
+    /// the session's earlier messages. Channel 0 means that the connection is closing.
     pub(super) fn fence(&mut self, channel: u16, id: u64) {
         if channel == 0 {
             self.finish_commits();
         }
         self.flush();
         if channel == 0 && self.has_unfinished_requests() {
-            // The client's requests are done before its close is answered.
+            // Finish the client's requests before acknowledging its close.
             self.closing_fence = Some(id);
             return;
         }
@@ -76,7 +79,7 @@ impl Client {
                     .delete_exclusive(self.id, self.proposals.clone()),
             );
             tokio::spawn(async move {
-                // However it ends, the client is not kept waiting for longer than a command may take.
+                // Whatever the result, the client waits no longer than the command timeout.
                 let _ = tokio::time::timeout(COMMAND_TIMEOUT, deleted).await;
                 let _ = inbox.send(InboxMessage::Queue(ToSession::Response {
                     id: own,
@@ -99,8 +102,9 @@ impl Client {
         }
     }
 
-    /// A client need not wait for answers before it closes. Some requests wait for publishes, and a
-    /// new leader may turn some away, to be asked again.
+    /// Returns whether any request must complete before the connection closes. A client may close
+    /// without waiting for responses, while some requests are held back behind publishes and a new
+    /// leader may reject others for a retry.
     fn has_unfinished_requests(&self) -> bool {
         let may_be_retried = |request: &PendingQueueRequest| {
             request.kind.is_harmful_if_late() && request.kind.consumer().is_none()
@@ -108,7 +112,8 @@ impl Client {
         !self.held_back.is_empty() || self.pending.values().any(may_be_retried)
     }
 
-    /// Takes lanes that have answered, or never will, out of the fences; answers those that are done.
+    /// Removes workers that have responded or were lost from all fences, and replies to the fences
+    /// that are complete.
     pub(super) fn advance_fences(
         &mut self,
         session: &mut Session,
@@ -126,7 +131,7 @@ impl Client {
         }
     }
 
-    /// An owner's answer.
+    /// Handles a queue leader's response.
     pub(crate) fn handle_response(
         &mut self,
         session: &mut Session,
@@ -193,7 +198,8 @@ impl Client {
                     .get(&item.consumer)
                     .map_or((0, 0), |a| (a.epoch << ATTACHMENT_SHIFT, a.term));
                 if deliveries.term < term {
-                    // By an earlier leader; the one of now was asked, too.
+                    // This response is from an earlier leader. The request was also sent to the
+                    // current one.
                     self.pending.insert(id, request);
                     return;
                 }
@@ -244,12 +250,15 @@ impl Client {
         }
     }
 
-    /// A get that is asked again may be answered twice: by an earlier release, or if its getter was
-    /// attached anew in between. A second message would be held for as long as the channel lasts,
-    /// though its client never sees it.
+    /// Requeues the message of a duplicate response to a get.
+    ///
+    /// A retried get can be served twice, by an older release or if its getter was reattached in
+    /// between. The client never sees the second message, which would otherwise stay unacked until
+    /// the channel closes.
     fn requeue_duplicate_get(&mut self, id: u64, deliveries: &Deliveries) {
         for item in &deliveries.items {
-            // An earlier leader's deliveries are void, and both answers may bring one message.
+            // Deliveries from an earlier leader are void, and both responses may carry the same
+            // message.
             if let Some(attachment) = self.attachments.get(&item.consumer)
                 && deliveries.term >= attachment.term
                 && attachment.last_get != (id, item.position)
@@ -260,7 +269,7 @@ impl Client {
         }
     }
 
-    /// Settles what was got; see [`Take`].
+    /// Settles the message of a no-ack get; see [`PendingGet`].
     fn settle_get(&mut self, consumer: u32, take: PendingGet) {
         let Some(attachment) = self.attachments.get(&consumer) else {
             return;
@@ -278,7 +287,8 @@ impl Client {
         self.pending_gets.insert(take.id, take);
     }
 
-    /// Gives a client what it got, now that it is settled.
+    /// Completes a no-ack get: delivers the message if its settlement committed, and refuses the
+    /// get otherwise.
     pub(super) fn complete_get(
         &mut self,
         session: &mut Session,
@@ -307,8 +317,10 @@ impl Client {
         }
     }
 
-    /// Deletes a queue whose owner does not answer, whatever it holds, or that was deleted meanwhile: answered when no node routes to it any more.
-    /// `messages` is what an owner that began with it has said of it.
+    /// Deletes a queue through the metadata group alone, because its leader is unresponsive or the
+    /// queue is already gone locally. The reply is sent once no node routes to it.
+    ///
+    /// `messages` is the queue length reported by a leader that began the deletion.
     fn delete_without_leader(
         &mut self,
         channel: u16,
@@ -360,16 +372,16 @@ impl Client {
         self.send_request(id, request);
     }
 
-    /// The last batch under way with a publish to the queue, if the answer depends on that: a
-    /// replicated queue has a message once its log has it, and a channel's commands take effect
-    /// after its publishes.
+    /// Returns the last in-flight batch with a publish to the request's queue, if the response
+    /// depends on it. A replicated queue has a message only once it is committed, and a channel's
+    /// commands must take effect after its earlier publishes.
     fn publishes_before(&self, request: &PendingQueueRequest) -> Option<(ShardId, u64)> {
         let QueueLocation::Shard(shard) = request.queue.location else {
             return None;
         };
         match request.kind {
             QueueRequestKind::Count | QueueRequestKind::Get { .. } | QueueRequestKind::Purge => {}
-            // The owner takes a deletion's count when all before it is in the log.
+            // The leader counts a deletion's messages only after all earlier work is committed.
             QueueRequestKind::Delete { .. }
             | QueueRequestKind::Consume { .. }
             | QueueRequestKind::Reattach { .. }
@@ -383,11 +395,11 @@ impl Client {
         Some((shard, number))
     }
 
-    /// Asks what has waited for publishes that have an outcome by now.
+    /// Sends the held-back requests whose publishes now have an outcome.
     pub(super) fn send_held_back(&mut self) {
         let (publisher, pending) = (&self.publisher, &self.pending);
         let waits = |id: &u64, (shard, number): &(ShardId, u64)| {
-            // A request that was not answered in time is refused by now.
+            // A request that is no longer pending has timed out and been refused.
             pending.contains_key(id) && publisher.is_in_flight(*shard, *number)
         };
         let over = self.held_back.extract_if(.., |id, batch| !waits(id, batch));
@@ -404,8 +416,8 @@ impl Client {
         }
     }
 
-    /// The connection is over: purges take effect all the same, though not on publishes that are
-    /// still under way.
+    /// Sends held-back purges after the connection has ended. They still take effect, although not
+    /// on publishes that are in flight.
     pub(super) fn send_held_back_purges(&mut self) {
         for id in std::mem::take(&mut self.held_back).into_keys() {
             let purge = self
@@ -425,8 +437,8 @@ impl Client {
             self.pending.insert(id, request);
             return;
         }
-        // Over a new link it must not overtake its getter's settlements and what that holds: the
-        // leader would take all of that back.
+        // After a reconnect, a get must not overtake its getter's settlements and reattach request,
+        // or the leader would requeue all of the getter's unacked messages.
         if let QueueRequestKind::Get { consumer, .. } = request.kind
             && (self.attachments.get(&consumer)).is_some_and(|getter| getter.is_disconnected)
         {
@@ -473,7 +485,7 @@ impl Client {
         self.pending.insert(id, request);
     }
 
-    /// Tells an owner the terms of the consumer that it is asked for next, if it has any.
+    /// Sends a consumer's non-default options ahead of the request that attaches it.
     fn send_consumer_options(&self, address: WorkerAddress, request: &PendingQueueRequest) {
         if let Some(consumer) = request.kind.consumer()
             && let Some(&Attachment { terms, .. }) = self.attachments.get(&consumer)
@@ -491,7 +503,8 @@ impl Client {
         }
     }
 
-    /// Sends an addition to a question. If it is lost, so is the link, and both are sent again.
+    /// Sends a supplement to a request, without expecting a response. It can be lost only with the
+    /// link, and then both are resent.
     pub(super) fn send_supplement(
         &self,
         address: WorkerAddress,
@@ -509,7 +522,8 @@ impl Client {
             .send_to_worker(address, ToQueueLeader::Request(message));
     }
 
-    /// The owner cannot be reached, or is another one by now: tries again after a pause, until the deadline.
+    /// Schedules a retry, because the leader is unreachable or has changed. Retries continue until
+    /// the request's deadline.
     pub(super) fn schedule_retry(&mut self, id: u64, mut request: PendingQueueRequest) {
         request.to = None;
         self.pending.insert(id, request);
@@ -520,7 +534,7 @@ impl Client {
         });
     }
 
-    /// When something that was asked of an owner must be answered at the latest.
+    /// Returns the earliest deadline of the requests that can time out.
     pub(super) fn request_deadline(&self) -> Option<Instant> {
         let requests = self.pending.values();
         requests
@@ -529,7 +543,7 @@ impl Client {
             .min()
     }
 
-    /// Refuses what was asked of an owner that does not answer in time: one that leads and has no majority, for instance.
+    /// Refuses requests that have timed out, for example because their leader has lost its quorum.
     pub(crate) fn refuse_overdue(&mut self, session: &mut Session) {
         let now = Instant::now();
         let overdue = |a: &PendingQueueRequest| a.can_time_out() && a.deadline <= now;
@@ -576,7 +590,7 @@ impl Client {
             if gone {
                 return self.handle_cancelled(session, consumer);
             }
-            // Its queue is there, so the owner comes back or is replaced.
+            // The queue still exists, so its leader will return or be replaced.
             return self.send_request(
                 id,
                 PendingQueueRequest {
@@ -592,7 +606,8 @@ impl Client {
                 if_empty,
                 ..
             } if gone || !(if_unused || if_empty) => {
-                // Nobody holds contents that could be asked about. If it is gone here, others may route to it yet: the log's answer waits for them.
+                // No leader is available to report the contents. Even if the queue is gone locally,
+                // other nodes may still route to it, so go through the log, which waits for them.
                 if let ResponseAction::Delete { name, messages } = request.on_response {
                     let (channel, queue) = (request.channel, request.queue.id);
                     return self.delete_without_leader(channel, id, queue, name, messages);
@@ -613,7 +628,7 @@ impl Client {
             | QueueRequestKind::Admin(_)
             | QueueRequestKind::Fence => {
                 if let QueueRequestKind::Consume { consumer, .. } = request.kind {
-                    // Its owner may have it by now.
+                    // The leader may have registered the consumer.
                     self.release(consumer);
                 }
                 HostReply::Refused(if gone {
@@ -643,13 +658,14 @@ fn to_reply(response: QueueResponse) -> HostReply {
         QueueResponse::GetOk { .. }
         | QueueResponse::NotLeader
         | QueueResponse::Attached { .. }
-        | QueueResponse::Browsed { .. } => {
-            HostReply::Refused(Refusal::new(541, "unexpected answer of a queue's owner"))
-        }
+        | QueueResponse::Browsed { .. } => HostReply::Refused(Refusal::new(
+            541,
+            "unexpected response from the queue leader",
+        )),
     }
 }
 
-/// The result of a change whose outcome is nothing but that it is made.
+/// Reduces the result of a proposal to success or a refusal.
 pub(crate) fn into_refusal_result(result: Result<Proposed, ProposeError>) -> Result<(), Refusal> {
     match result.map(|proposed| proposed.outcome) {
         Ok(CommandOutcome::Refused(refusal)) => Err(refusal),
@@ -658,8 +674,9 @@ pub(crate) fn into_refusal_result(result: Result<Proposed, ProposeError>) -> Res
     }
 }
 
-/// A command that the cluster has not taken in time. Where nobody can say whether it will, the connection ends, as for publishes without an outcome: a channel's
-/// error would say that it was refused.
+/// Converts a failed proposal into a refusal. If the outcome is unknown, the connection is closed
+/// (320), as for publishes without an outcome, because a channel error would imply that the command
+/// was rejected.
 pub(super) fn refusal_for(error: &ProposeError) -> Refusal {
     if error.changed_nothing() {
         return Refusal::new(
@@ -667,5 +684,5 @@ pub(super) fn refusal_for(error: &ProposeError) -> Refusal {
             format!("the cluster could not agree on the change: {error}"),
         );
     }
-    Refusal::new(320, format!("{error}; connect to another node and look"))
+    Refusal::new(320, format!("{error}; connect to another node to check"))
 }

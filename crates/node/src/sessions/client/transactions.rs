@@ -1,6 +1,6 @@
-//! The publishes of a session's transactions, from their routing to the answer to their commit.
+//! Holds a session's transactional publishes from routing until the reply to their commit.
 //!
-//! A commit's messages go out as the publisher's window has room, however many they are.
+//! A commit's messages are sent as the publisher's window allows, however many there are.
 
 use crate::sessions::connection::InboxMessage;
 use crate::sessions::publisher::{PublishTag, Publisher, StagedMessage};
@@ -8,21 +8,21 @@ use std::collections::BTreeMap;
 use warren_model::{Refusal, planted};
 use warren_session::HostReply;
 
-/// The series of commits' tags, whose sequence is the request's id. No channel has this number.
+/// The tag series for commits, whose sequence is the request id. No channel has this number.
 pub(super) const COMMITS: u16 = 0;
 
 #[derive(Default)]
 pub(super) struct Transactions {
-    /// By channel.
+    /// Staged messages, keyed by channel.
     uncommitted: BTreeMap<u16, Vec<StagedMessage>>,
-    /// By the id of their request.
+    /// Commits in progress, keyed by request id.
     commits: BTreeMap<u64, Commit>,
 }
 
 struct Commit {
     channel: u16,
     unsent: std::vec::IntoIter<StagedMessage>,
-    /// Outcomes to come.
+    /// Number of outcomes still expected.
     outstanding: u64,
     all_accepted: bool,
 }
@@ -55,7 +55,7 @@ impl Transactions {
         );
     }
 
-    /// Publishes committed messages while `may` holds.
+    /// Publishes committed messages while `may_send` returns true.
     pub(super) fn send(
         &mut self,
         publisher: &mut Publisher,
@@ -82,7 +82,7 @@ impl Transactions {
         }
     }
 
-    /// Takes the commits that have all their outcomes, as answers for the session.
+    /// Removes the commits that have all their outcomes, and returns their replies for the session.
     pub(super) fn take_replies(&mut self) -> impl Iterator<Item = InboxMessage> {
         let done = self
             .commits

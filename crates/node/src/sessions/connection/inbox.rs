@@ -1,7 +1,8 @@
-//! Messages that reach a session other than from its client, and the order in which they are taken.
+//! A session's inbox: the messages that do not come from its client, and the order in which they
+//! are processed.
 //!
-//! While the client does not read, deliveries wait here, and nothing else does: a shard's new
-//! leader, an operator and the session's own deadlines wait for the rest of it.
+//! While the client is not reading, deliveries wait here. Other messages do not, because a shard's
+//! new leader, admin requests and the session's own timeouts depend on them.
 
 use crate::node::directory::leaders::ReattachGuard;
 use crate::node::inquiry::ConnectionDetail;
@@ -15,10 +16,10 @@ use tokio::sync::{mpsc, oneshot};
 use warren_model::NodeId;
 use warren_session::HostReply;
 
-/// Messages taken a turn.
+/// Maximum messages taken per iteration.
 const BATCH_MAX: usize = 64;
 
-/// A message that reaches a session other than from its client.
+/// A message to a session from the rest of the broker.
 #[derive(Debug)]
 pub(crate) enum InboxMessage {
     Queue(ToSession),
@@ -29,35 +30,37 @@ pub(crate) enum InboxMessage {
     },
     DirectReply(Box<DirectReply>),
     RetryRequest(u64),
-    /// The verdict on the client's login.
+    /// The result of verifying the client's login.
     LoginChecked(Result<(), String>),
     NodeLost(NodeId),
     MembersChanged,
-    /// A shard has a leader that wants to know what consumers hold: dropped when it has been told.
+    /// A shard has a leader that waits for consumers to reattach. The session drops the guard once
+    /// it has reattached them.
     LeaderAnnounced(Arc<ReattachGuard>),
-    /// An alarm starts, with its reason, or all have ended.
+    /// An alarm was raised with this reason, or all alarms were cleared (`None`).
     Alarm(Option<String>),
-    /// The connection is to end (320).
+    /// Close the connection with code 320 and this reason.
     Close(String),
-    /// An operator wants to know how it is.
+    /// An admin request for the connection's status.
     Describe(ConnectionDetail, oneshot::Sender<ConnectionStatus>),
-    /// The connection is to end if it is this user's.
+    /// Close the connection if it belongs to this user.
     UserDeleted(String),
-    /// The connection is to end if it uses this virtual host.
+    /// Close the connection if it uses this virtual host.
     VhostDeleted(String),
-    /// The connection is to end if the table, which came as a whole, lacks its user or its virtual
-    /// host.
+    /// The routing table was replaced by a snapshot. Close the connection if its user or virtual
+    /// host no longer exists.
     TableReplaced,
 }
 
-/// The handling of a message while the client does not read.
+/// How a message is handled while the client is not reading.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum InboxPolicy {
-    /// It waits for the client.
+    /// Deferred until the client reads again.
     Defer,
-    /// It is taken at once, before what waits: its order among that means nothing.
+    /// Processed immediately, ahead of deferred messages, because their relative order does not
+    /// matter.
     Overtake,
-    /// It is taken at once, after all that waits: what that says came before it.
+    /// Processed immediately, but after all deferred messages, because it may depend on them.
     Flush,
 }
 
@@ -72,7 +75,7 @@ impl InboxMessage {
                 | ToSession::Cancelled { .. },
             )
             | Self::DirectReply(_) => InboxPolicy::Defer,
-            // The client may go on publishing, and may have to before it reads.
+            // The client may keep publishing, and may need to before it reads again.
             Self::Queue(ToSession::Published { .. } | ToSession::Activity { .. })
             | Self::Close(_)
             | Self::Describe(..)
@@ -91,11 +94,11 @@ impl InboxMessage {
     }
 }
 
-/// A session's end of its inbox.
+/// The receiving end of a session's inbox.
 pub(super) struct SessionInbox {
     inbox: mpsc::UnboundedReceiver<InboxMessage>,
     fresh: Vec<InboxMessage>,
-    /// Messages that have come for a client that does not read.
+    /// Messages deferred because the client is not reading.
     deferred: VecDeque<InboxMessage>,
 }
 
@@ -108,7 +111,8 @@ impl SessionInbox {
         }
     }
 
-    /// Takes what is due; false if that is nothing. `reads`: the client takes what it is sent.
+    /// Appends the messages that are ready to `taken`, and returns whether there were any.
+    /// `is_reading` is whether the client keeps up with its output.
     pub(super) fn poll_take(
         &mut self,
         is_reading: bool,
@@ -125,7 +129,7 @@ impl SessionInbox {
             let count = self.deferred.len().min(BATCH_MAX);
             taken.extend(self.deferred.drain(..count));
             if self.deferred.is_empty() {
-                // A client that read nothing for long must not pin the room for ever.
+                // Free the capacity that accumulated while the client was not reading.
                 self.deferred = VecDeque::new();
             }
             return true;
@@ -196,15 +200,12 @@ mod tests {
             };
             taken.iter().map(name).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(
-            take(true, vec![delivery(1), queue_response()]),
-            "1 TakesAlong"
-        );
+        assert_eq!(take(true, vec![delivery(1), queue_response()]), "1 Flush");
         assert_eq!(take(false, vec![delivery(2), delivery(3)]), "");
         assert_eq!(take(false, vec![published()]), "published");
-        // The answer's content came after the deliveries, and may depend on them.
+        // The response was sent after the deliveries and may depend on them.
         let crossing = vec![delivery(4), queue_response(), delivery(5)];
-        assert_eq!(take(false, crossing), "2 3 4 TakesAlong");
+        assert_eq!(take(false, crossing), "2 3 4 Flush");
         assert_eq!(take(true, vec![delivery(6)]), "5");
         assert_eq!(take(true, vec![]), "6");
         assert_eq!(take(true, vec![]), "");

@@ -1,6 +1,7 @@
-//! Bytes on their way to the client: written as the stream takes it, then flushed. A stream may
-//! take bytes and keep them (TLS does while its socket is full), and goes on with them only when it
-//! is asked to.
+//! Writes a session's output to the client and flushes it.
+//!
+//! The flush is required because a stream may buffer bytes that it has accepted, as TLS does while
+//! its socket is full, and sends them only when polled again.
 
 use super::WRITE_HIGH;
 use std::io;
@@ -8,17 +9,17 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::AsyncWrite;
 
-/// How much of a session's output is written. The session appends to it, and only this takes from
-/// its front.
+/// Tracks how much of a session's output buffer has been written. The session appends to the
+/// buffer, and only this type removes bytes from its front.
 #[derive(Debug, Default)]
 pub(super) struct Output {
-    /// Bytes at its front that the stream has taken.
+    /// Bytes at the front of the buffer that the stream has accepted.
     written: usize,
-    /// The stream may still keep some of what it has taken.
+    /// Whether the stream may still be buffering accepted bytes.
     needs_flush: bool,
-    /// Bytes that the stream has taken since there was nothing to write.
+    /// Bytes that the stream has accepted since the buffer was last empty.
     accepted: usize,
-    /// Bytes of deliveries that have come since then.
+    /// Bytes of deliveries appended since the buffer was last empty.
     delivered: usize,
 }
 
@@ -27,28 +28,28 @@ pub(super) struct Output {
 pub(super) struct WriteProgress {
     pub(super) bytes: u64,
     pub(super) writes: u64,
-    /// It has taken the last that there was.
+    /// Whether this poll wrote the last pending byte.
     pub(super) drained: bool,
 }
 
 impl Output {
-    /// Bytes that wait to be written.
+    /// Returns the number of bytes waiting to be written.
     pub(super) fn pending(&self, out: &[u8]) -> usize {
         out.len() - self.written
     }
 
-    /// Of them, those that the client's own requests have led to, or a few more: deliveries are
-    /// bounded by what their queues' owners may send.
+    /// Returns an upper bound on the pending bytes that are responses to the client's requests.
+    /// Deliveries are excluded, because consumer credit already bounds them.
     pub(super) fn pending_responses(&self, out: &[u8]) -> usize {
         self.pending(out) - self.delivered.saturating_sub(self.accepted)
     }
 
-    /// So many bytes of deliveries were appended.
+    /// Records that `bytes` bytes of deliveries were appended.
     pub(super) fn record_deliveries(&mut self, bytes: usize) {
         self.delivered += bytes;
     }
 
-    /// Writes what the stream takes now, and has it pass on what it keeps.
+    /// Writes as much as the stream accepts, and flushes it once the buffer is empty.
     pub(super) fn poll_write<S: AsyncWrite + Unpin>(
         &mut self,
         stream: &mut S,
@@ -74,7 +75,7 @@ impl Output {
         if self.written == out.len() {
             out.clear();
             (self.written, self.accepted, self.delivered) = (0, 0, 0);
-            // A burst must not pin its peak for ever.
+            // Release the capacity left over from a burst.
             if out.capacity() > 4 * WRITE_HIGH {
                 out.shrink_to(WRITE_HIGH);
             }
@@ -98,8 +99,8 @@ mod tests {
     use super::*;
     use std::task::Waker;
 
-    /// Takes all that it is given, and passes it on when it is flushed and there is room, as TLS
-    /// does behind a full socket.
+    /// A stream that accepts every write but forwards it only when flushed while not full, like TLS
+    /// over a full socket.
     #[derive(Default)]
     struct BufferingStream {
         buffered: Vec<u8>,
@@ -141,7 +142,7 @@ mod tests {
         };
         let wrote = output.poll_write(&mut stream, &mut out, &mut cx).unwrap();
         assert!(wrote.drained && out.is_empty() && stream.forwarded.is_empty());
-        // The socket has room again, which wakes the connection; there is nothing more to write.
+        // The socket becomes writable and wakes the connection, which has nothing new to write.
         stream.is_full = false;
         let wrote = output.poll_write(&mut stream, &mut out, &mut cx).unwrap();
         assert_eq!(wrote, WriteProgress::default());

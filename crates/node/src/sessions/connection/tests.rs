@@ -1,4 +1,5 @@
-//! Clients of a node in this process that do not read, or go on writing.
+//! Connection tests against an in-process node, mostly with clients that stop reading or keep
+//! writing.
 
 use super::*;
 use crate::lanes::WorkerMessage;
@@ -9,10 +10,10 @@ use tokio::time::timeout;
 use warren_model::{QueueRef, SessionId};
 use warren_protocol::{ConnectionClose, QueuePurge};
 
-/// Well below what a new leader waits for nodes that are linked.
+/// Well below the time that a new leader waits for linked nodes.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Waits until a client that does not read is sent no more.
+/// Waits until output to a client that is not reading has stalled.
 async fn wait_until_stalled(node: &Arc<Node>) {
     let (mut last, mut stable_polls) = ((0, 0), 0);
     while stable_polls < 3 {
@@ -20,7 +21,10 @@ async fn wait_until_stalled(node: &Arc<Node>) {
             .registry()
             .describe(0, 9, ConnectionDetail::default(), SHORT_TIMEOUT);
         let described = described.await;
-        let live = described[0].live.as_ref().expect("an answer");
+        let live = described[0]
+            .live
+            .as_ref()
+            .expect("the connection should report its status");
         let queues = node.admin().local_queue_counts().await;
         let unacked = queues.values().map(|(counts, _)| counts.unacked).sum();
         let now = (live.pending, unacked);
@@ -44,7 +48,7 @@ async fn consumer_reattaches_while_client_is_not_reading() {
     client.consume("q").await;
     for _ in 0..3 {
         wait_until_stalled(&node).await;
-        // As when the leader was cut off for a moment.
+        // Simulate a brief loss of the link to the leader.
         let me = node.id();
         let (shard, term) = node.leaders().led_by(me)[0];
         node.broadcast_to_workers(|| WorkerMessage::PeerGone(me, None));
@@ -63,7 +67,7 @@ async fn consumer_reattaches_while_client_is_not_reading() {
         };
         timeout(SHORT_TIMEOUT, all_reattached)
             .await
-            .expect("the session answers");
+            .expect("the session should reattach");
     }
     let expected: Vec<u32> = (0..COUNT).collect();
     assert_eq!(client.delivered(COUNT as usize).await, expected);
@@ -78,7 +82,7 @@ async fn client_can_publish_while_not_reading() {
     client.publish("q", 300).await;
     client.consume("q").await;
     wait_until_stalled(&node).await;
-    // More than may be under way without an outcome.
+    // More than the publisher's in-flight window.
     client.publish("other", 300).await;
     assert_eq!(client.delivered(300).await.len(), 300);
 }
@@ -113,7 +117,7 @@ async fn commands_take_effect_after_earlier_publishes() {
 async fn client_that_keeps_writing_receives_close_reason() {
     let node = start().await;
     let mut client = TestClient::open(&node).await;
-    // No frame ends like this.
+    // A frame with an invalid end byte.
     client.write(&[1, 0, 1, 0, 0, 0, 1, 0, 0]).await;
     client.publish("q", 50).await;
     client.wait_for("connection.close").await;
@@ -122,7 +126,7 @@ async fn client_that_keeps_writing_receives_close_reason() {
     while node.session_count() > 0 {
         assert!(
             Instant::now() < until,
-            "a session waits for its client to leave"
+            "the session should end without waiting for the client"
         );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -157,7 +161,7 @@ async fn duplicate_get_response_is_requeued() {
         let queue = table.queue("/", "q").unwrap();
         (queue.id, queue.place)
     };
-    // The first session's first getter asks once more.
+    // Repeat the request of the first session's first getter.
     let request = QueueRequest {
         session: SessionId {
             node: node.id(),
@@ -184,5 +188,5 @@ async fn duplicate_get_response_is_requeued() {
     let is_back = async { while !client.get("q").await {} };
     timeout(SHORT_TIMEOUT, is_back)
         .await
-        .expect("the second message");
+        .expect("the second message should be requeued");
 }

@@ -1,8 +1,8 @@
-//! Batches on their way: numbering, sending, sending again, outcomes.
+//! Numbers, sends and resends a publisher's batches, and processes their outcomes.
 //!
-//! A batch for a lane is sent once and fails with its link. A batch for a shard is kept until its
-//! outcome is known, and goes again to each next leader, which knows by its number whether the log
-//! has it already.
+//! A batch for a worker's non-replicated queues is sent once and fails if its link is lost. A batch
+//! for a shard is kept until its outcome is known and is resent to each new leader, which uses the
+//! batch number to discard duplicates.
 
 use super::{BATCH_BYTES, BatchTarget, PublishTag, Publisher};
 use crate::node::directory::owners::WorkerAddress;
@@ -14,20 +14,20 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{NodeId, QueueId, ShardId, planted};
 
-/// A batch that a leader may have got is waited for so long.
+/// How long to wait for the outcome of a batch that a leader may have received.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A batch that was sent to a leader of this shard has had no outcome in time.
+/// A batch that was sent to a leader of this shard got no outcome in time.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
-    "shard {} has had no leader that could be reached for {} s: whether the last publishes count is unknown",
+    "shard {} has had no reachable leader for {} s; the outcome of the last publishes is unknown",
     (.0).0,
     OUTCOME_TIMEOUT.as_secs()
 )]
 pub(crate) struct OutcomeUnknown(ShardId);
 
-/// The items of a batch whose outcome is awaited, in order. Each lies beside its tag's fields,
-/// which takes a third less than beside a [`Tag`].
+/// The items of a batch that await an outcome, in order. Each item index is stored with its tag's
+/// fields inline, which takes a third less memory than a nested [`PublishTag`].
 #[derive(Default)]
 pub(super) struct TaggedItems(Vec<(u32, u16, u64)>);
 
@@ -51,7 +51,7 @@ impl TaggedItems {
     }
 }
 
-/// The next batch for one lane or shard.
+/// The batch being assembled for one worker or shard.
 pub(super) struct OutgoingBatch {
     pub(super) target: BatchTarget,
     pub(super) block: Vec<u8>,
@@ -73,7 +73,8 @@ impl OutgoingBatch {
         }
     }
 
-    /// Takes the publishes, and makes room for as many: the next batch will be about as large.
+    /// Takes the publishes and reserves capacity for the next batch, which will probably be of
+    /// similar size.
     fn take_publishes(&mut self) -> (Vec<u8>, Vec<PublishItem>, TaggedItems) {
         let block = std::mem::take(&mut self.block);
         let items = std::mem::take(&mut self.items);
@@ -83,24 +84,25 @@ impl OutgoingBatch {
     }
 }
 
-/// A batch for a lane without an outcome yet.
+/// A batch for a worker that awaits its outcome.
 pub(super) struct WorkerInFlight {
     node: NodeId,
     bytes: usize,
     tagged: TaggedItems,
 }
 
-/// A batch for a shard without an outcome yet.
+/// A batch for a shard that awaits its outcome.
 struct ShardInFlight {
     batch: ShardBatch,
     tagged: TaggedItems,
     receipts: Vec<u64>,
     since: Instant,
-    /// It was sent to a leader, so nobody but the log knows whether it counts.
+    /// Whether the batch was sent to a leader. If so, only the shard's log can determine its
+    /// outcome.
     sent: bool,
 }
 
-/// Batches of one shard, numbered without gaps.
+/// The in-flight batches for one shard, numbered without gaps.
 #[derive(Default)]
 pub(super) struct ShardBatches {
     last: u64,
@@ -108,7 +110,7 @@ pub(super) struct ShardBatches {
 }
 
 impl Publisher {
-    /// Sends what the turn has gathered.
+    /// Sends all batches assembled in this iteration.
     pub(crate) fn flush(&mut self) {
         for index in 0..self.outgoing.len() {
             self.flush_one(index);
@@ -156,7 +158,8 @@ impl Publisher {
         let out = &mut self.outgoing[index];
         if !out.settled.is_empty() {
             let items = std::mem::take(&mut out.settled);
-            // If the owner is lost, so is what was held there: it is delivered again.
+            // If the leader is lost, so is its record of unacked messages, and they are
+            // redelivered.
             let _ = self.node.send_to_worker(
                 address,
                 ToQueueLeader::Settle(SettlementBatch {
@@ -198,7 +201,8 @@ impl Publisher {
         self.send_batch(shard, number);
     }
 
-    /// Sends a batch to the shard's leader, if there is one; else it waits for the next.
+    /// Sends a batch to the shard's leader. If there is none, the batch waits for the next
+    /// announcement.
     fn send_batch(&mut self, shard: ShardId, number: u64) {
         let Some(address) = self.node.worker_for_shard(shard) else {
             return;
@@ -219,8 +223,8 @@ impl Publisher {
         in_flight.sent |= self.node.send_to_worker(address, message).is_ok();
     }
 
-    /// A shard has a leader, a new one or over a new link, which may lack the batches without an
-    /// outcome: sends them again, in order. False if another leader has announced itself since.
+    /// Resends a shard's in-flight batches, in order, after its leader was elected or reconnected.
+    /// Returns false if a leader of another term has been announced since.
     pub(crate) fn leader_announced(&mut self, shard: ShardId, term: u64) -> bool {
         if self
             .node
@@ -231,7 +235,8 @@ impl Publisher {
             return false;
         }
         self.flush();
-        // The shard's log counts this session's batches until its leader hears of the end.
+        // The shard's log tracks this session's batch numbers until its leader learns that the
+        // session has ended.
         if self.to_shards.contains_key(&shard) {
             self.contacted_workers
                 .extend(self.node.worker_for_shard(shard));
@@ -250,8 +255,8 @@ impl Publisher {
         true
     }
 
-    /// Refuses the batches that have waited too long for a leader. If a leader may have taken one,
-    /// nobody can say what became of it, and the session has to end.
+    /// Refuses batches that timed out waiting for a leader. Returns an error if a leader may have
+    /// received an overdue batch: its outcome is then unknown, and the session must end.
     pub(crate) fn expire_batches(&mut self) -> Result<(), OutcomeUnknown> {
         if self.to_shards.values().all(|to| to.in_flight.is_empty()) {
             return Ok(());
@@ -268,7 +273,8 @@ impl Publisher {
                 (!b.sent || planted!(RefusedButSent)) && now >= b.since + leader_wait
             });
             let Some((&from, _)) = unsent else { continue };
-            // None behind it was sent either: a leader would have been there for all.
+            // No later batch was sent either, because an available leader would have received them
+            // all.
             let refused = to.in_flight.split_off(&from);
             to.last = from - 1;
             for (_, batch) in refused {
@@ -281,7 +287,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// The moment at which [`Self::expire_batches`] is due.
+    /// Returns when [`Self::expire_batches`] must next be called.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let leader_wait = self.node.settings().unroutable_wait;
         let first = self
@@ -301,7 +307,8 @@ impl Publisher {
         first.chain(oldest).min()
     }
 
-    /// A batch's outcome: its items are taken but for those in `refused`, which ascend.
+    /// Handles a batch's outcome. All items were accepted except those in `refused`, which is
+    /// sorted.
     pub(crate) fn handle_outcome(&mut self, shard: Option<ShardId>, number: u64, refused: &[u32]) {
         let (bytes, tagged) = match shard {
             None => match self.in_flight.remove(&number) {
@@ -323,7 +330,7 @@ impl Publisher {
         self.outcomes.extend(tagged.outcomes(is_accepted));
     }
 
-    /// The link to a node broke: its lanes will not answer their batches.
+    /// Fails the in-flight batches for the workers of a node whose link was lost.
     pub(crate) fn node_lost(&mut self, node: NodeId) {
         let lost = self.in_flight.iter().filter(|(_, b)| b.node == node);
         for number in lost.map(|(n, _)| *n).collect::<Vec<_>>() {
@@ -338,20 +345,20 @@ impl Publisher {
         }
     }
 
-    /// The number of the last batch without an outcome that has a message for a replicated queue.
+    /// Returns the number of the last in-flight batch that has a message for a replicated queue.
     pub(crate) fn last_batch_for(&self, shard: ShardId, queue: QueueId) -> Option<u64> {
         let mut in_flight = self.to_shards.get(&shard)?.in_flight.iter().rev();
         let last = in_flight.find(|(_, sent)| sent.batch.items.iter().any(|i| i.queue == queue));
         last.map(|(number, _)| *number)
     }
 
-    /// Whether a shard's batch has no outcome yet.
+    /// Returns whether a shard's batch still awaits its outcome.
     pub(crate) fn is_in_flight(&self, shard: ShardId, number: u64) -> bool {
         let to = self.to_shards.get(&shard);
         to.is_some_and(|to| to.in_flight.contains_key(&number))
     }
 
-    /// Whether any batch for a shard has no outcome yet.
+    /// Returns whether any batch for a shard still awaits its outcome.
     pub(crate) fn has_in_flight(&self, shard: ShardId) -> bool {
         (self.to_shards.get(&shard)).is_some_and(|to| !to.in_flight.is_empty())
     }

@@ -1,19 +1,20 @@
-//! The routing keys that a message has besides its own: those in its headers `CC` and `BCC`.
+//! A message's additional routing keys, from its `CC` and `BCC` headers.
 //!
-//! They are written one after the other, each behind its length in one byte, so that a route can be
-//! remembered for all of them and none is allocated.
+//! The keys are packed into one buffer, each prefixed with a length byte. This lets them serve as
+//! one route cache key and avoids an allocation per key.
 
 use smallvec::SmallVec;
 use warren_model::Refusal;
 use warren_protocol::{Table, Value};
 
-/// Keys as they are written.
+/// Packed, length-prefixed routing keys.
 pub(super) type CcKeys = SmallVec<[u8; 128]>;
 
-/// The keys in a message's headers. A list item that is not text is passed over, as in RabbitMQ.
+/// Extracts the keys from a message's headers. As in RabbitMQ, array items that are not strings are
+/// ignored.
 ///
 /// # Errors
-/// If one of the two headers is no list (406).
+/// 406 if either header is not an array.
 pub(super) fn from_headers(headers: Table<'_>) -> Result<CcKeys, Refusal> {
     let mut packed = CcKeys::new();
     for name in ["CC", "BCC"] {
@@ -27,7 +28,7 @@ pub(super) fn from_headers(headers: Table<'_>) -> Result<CcKeys, Refusal> {
             )));
         };
         for entry in list.iter() {
-            // A longer key can match no binding key but by '#', and cannot have been meant.
+            // Skip longer keys: only '#' could match them, so they cannot be intentional.
             if let Value::LongStr(key) = entry
                 && let Ok(length) = u8::try_from(key.len())
             {
@@ -39,7 +40,7 @@ pub(super) fn from_headers(headers: Table<'_>) -> Result<CcKeys, Refusal> {
     Ok(packed)
 }
 
-/// The keys one by one.
+/// Iterates over packed keys.
 pub(super) fn keys(mut packed: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (length, rest) = packed.split_first()?;

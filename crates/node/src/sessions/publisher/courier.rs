@@ -1,10 +1,12 @@
-//! A task that carries the broker's own messages, such as dead letters, to queues.
+//! A task that publishes the broker's own messages, such as dead letters, directly to queues.
 //!
-//! Flow: [`InternalPublisher::send`] never waits. The task sends parcels in their order while its window has
-//! room, and reports each one's [`PublishResult`] once. It has a session only while it has work.
-//! Invariants: a queue gets parcels in the order in which they were sent, each once, through
-//! changes of its leader too. No permission is asked and no alarm holds a parcel back: the message
-//! is in the broker already. The caller bounds the parcels whose fate it has not heard yet.
+//! [`InternalPublisher::send`] never blocks. The task sends messages in order as its window allows,
+//! and reports each [`PublishResult`] exactly once. It holds a session only while it has work.
+//!
+//! Invariants:
+//! - A queue receives each message once and in order, even across leader changes.
+//! - Permissions and alarms do not apply, because the message is already in the broker.
+//! - The caller bounds the number of messages that await a result.
 
 use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
 use super::{PublishTag, Publisher};
@@ -17,39 +19,39 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use warren_model::QueueRef;
 
-/// A session without work ends after so long: each beginning and end costs entries in the logs.
+/// How long an idle session is kept, because opening and closing one adds entries to shard logs.
 const LINGER: Duration = Duration::from_secs(2);
-/// The pause after a session was interrupted, in which a node that waits for its sessions' end
-/// finds them gone.
+/// Delay before reopening an interrupted session, so that a node waiting for its sessions to end
+/// sees none.
 const REOPEN_DELAY: Duration = Duration::from_millis(100);
 
-/// A message to be carried.
+/// A message for the internal publisher, addressed to one queue.
 #[derive(Clone, Debug)]
 pub(crate) struct InternalMessage<T> {
-    /// Comes back with the fate.
+    /// Returned with the result.
     pub(crate) tag: T,
-    /// One whole record.
+    /// One complete encoded record.
     pub(crate) record: Bytes,
     pub(crate) to: QueueRef,
 }
 
-/// The end of a parcel's way.
+/// Result of an internal publish.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PublishResult {
-    /// Its queue has it, as a confirm would say.
+    /// The queue accepted the message, with the same guarantee as a publisher confirm.
     Accepted,
-    /// Its queue has refused it or was out of reach for too long, or this node was. The queue may
-    /// have it all the same.
+    /// The queue refused the message, or the queue or this node was unreachable for too long. The
+    /// queue may still have received it.
     Refused,
 }
 
-/// The sender's end. The task ends when this is dropped and all fates are reported.
+/// Handle to the publishing task. The task ends once this is dropped and all results are reported.
 #[derive(Debug)]
 pub(crate) struct InternalPublisher<T>(mpsc::UnboundedSender<InternalMessage<T>>);
 
 impl<T: Send + 'static> InternalPublisher<T> {
-    /// Starts the task on the caller's runtime. `report` is called there with the fates of a turn,
-    /// and must not block.
+    /// Starts the task on the caller's runtime. `report` is called from the task with each
+    /// iteration's results and must not block.
     pub(crate) fn start(
         node: Arc<Node>,
         report: impl FnMut(Vec<(T, PublishResult)>) + Send + 'static,
@@ -69,9 +71,9 @@ impl<T: Send + 'static> InternalPublisher<T> {
         Self(sender)
     }
 
-    /// Adds a parcel behind those that were sent before.
+    /// Queues a message behind those sent earlier.
     pub(crate) fn send(&self, message: InternalMessage<T>) {
-        // The task outlives this sender, unless the runtime ends.
+        // The task outlives this sender unless the runtime is shutting down.
         let _ = self.0.send(message);
     }
 }
@@ -85,7 +87,7 @@ struct PublisherTask<T> {
     waiting: VecDeque<InternalMessage<T>>,
     in_flight: BTreeMap<u64, T>,
     last_sequence: u64,
-    /// Not reported yet.
+    /// Results not yet reported.
     results: Vec<(T, PublishResult)>,
     unroutable_since: Option<Instant>,
 }
@@ -95,7 +97,7 @@ impl<T> PublisherTask<T> {
         while let Some(first) = self.messages.recv().await {
             self.waiting.push_back(first);
             if let Err(why) = self.serve(StandalonePublisher::open(&self.node)).await {
-                tracing::debug!(%why, "a courier's session has ended");
+                tracing::debug!(%why, "internal publisher session ended");
                 let lost = std::mem::take(&mut self.in_flight).into_values();
                 self.results
                     .extend(lost.map(|tag| (tag, PublishResult::Refused)));
@@ -106,7 +108,7 @@ impl<T> PublisherTask<T> {
         }
     }
 
-    /// Carries parcels until none has come for a while.
+    /// Publishes messages until the session has been idle for [`LINGER`].
     async fn serve(&mut self, mut session: StandalonePublisher) -> Result<(), SessionInterrupted> {
         let mut has_sender = true;
         loop {
@@ -130,7 +132,7 @@ impl<T> PublisherTask<T> {
         }
     }
 
-    /// Publishes the parcels that wait, as far as the lease and the window allow.
+    /// Publishes waiting messages as far as the lease and the window allow.
     fn dispatch(&mut self, publisher: &mut Publisher) {
         while let Ok(message) = self.messages.try_recv() {
             self.waiting.push_back(message);

@@ -1,14 +1,15 @@
-//! A publisher that knows no protocol: it routes messages, batches them for their queues' owners
-//! and tells what became of each.
+//! A protocol-independent publisher: routes messages, batches them for their queue leaders, and
+//! reports each outcome.
 //!
-//! Flow: [`Publisher::publish`] routes a message ([`routing`]) and writes its record once into the
-//! batch of each owner; [`Publisher::flush`] numbers and sends the batches ([`batches`]). The
-//! caller passes on what its inbox says of outcomes, leaders and lost nodes, and collects
-//! [`Publisher::outcomes`]. A connection does so itself; [`standalone`] does it for a task without
-//! one, such as a [`courier`] or a [`single`] publish. Settlements travel in the same batches, so
-//! that an owner sees a session's traffic in its order.
-//! Invariant: a publish with a tag gets one outcome for each of its queues, whether the owner
-//! answers, refuses or is lost.
+//! [`Publisher::publish`] routes a message ([`routing`]) and writes its record once into the batch
+//! for each destination. [`Publisher::flush`] numbers and sends the batches ([`batches`]). The
+//! caller forwards batch outcomes, leader announcements and lost nodes from its inbox, and collects
+//! [`Publisher::outcomes`]. A connection does this itself; [`standalone`] does it for tasks without
+//! a connection, such as the internal publisher ([`courier`]) or a [`single`] publish. Settlements
+//! travel in the same batches, so that a leader sees a session's traffic in order.
+//!
+//! Invariant: a tagged publish gets exactly one outcome per destination queue, whether the leader
+//! accepts it, refuses it or is lost.
 
 mod batches;
 mod copies;
@@ -40,52 +41,53 @@ use warren_model::{FeatureLevel, SessionId, ShardId};
 use warren_protocol::delivery_mode;
 use warren_routing::Route;
 
-/// A batch is sent before the end of the turn when it is this large.
+/// A batch that reaches this size is sent before the end of the iteration.
 const BATCH_BYTES: usize = 256 * 1024;
-/// A publisher's window: the bytes that may be without an outcome.
+/// A publisher's window: the maximum number of bytes without an outcome.
 const IN_FLIGHT_MAX: usize = 1024 * 1024;
 
-/// A message as its publisher gives it.
+/// A message to be published.
 #[derive(Clone, Copy, Debug)]
 pub struct OutgoingMessage<'a> {
-    /// The exchange's name, 255 bytes at most; empty for the default exchange.
+    /// The exchange name, at most 255 bytes; empty for the default exchange.
     pub exchange: &'a [u8],
-    /// The routing key, 255 bytes at most.
+    /// The routing key, at most 255 bytes.
     pub routing_key: &'a [u8],
-    /// The property list from its flags on.
+    /// The encoded properties, starting with the property flags.
     pub properties: &'a [u8],
     /// The body.
     pub body: &'a [u8],
 }
 
-/// The caller's name for a publish, which comes back with its outcomes.
+/// A caller-chosen identifier for a publish, returned with its outcomes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PublishTag {
-    /// One of several series that the caller numbers apart, such as AMQP's channels.
+    /// Distinguishes independently numbered sequences, such as AMQP channels.
     pub(crate) series: u16,
     pub(crate) sequence: u64,
 }
 
-/// The receiver of a batch.
+/// The destination of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum BatchTarget {
-    /// A lane, for queues that are not replicated.
+    /// A specific worker, for non-replicated queues.
     Worker(WorkerAddress),
-    /// The node that leads the shard at the time.
+    /// The shard's current leader.
     Shard(ShardId),
 }
 
-/// The queues of one message.
+/// The destination queues of one message.
 type Hops = SmallVec<[Hop; 4]>;
 
-/// One session's publishes, from their routing to their outcomes.
+/// Tracks one session's publishes from routing to outcome.
 pub(crate) struct Publisher {
     node: Arc<Node>,
     id: SessionId,
     cache: RouteCache,
     traffic: SessionTraffic,
     route: Route,
-    /// One for each target that was ever used: hops refer to them by index.
+    /// The next batch for each target that was ever used. Entries are never removed, because hops
+    /// refer to them by index.
     outgoing: Vec<OutgoingBatch>,
     in_flight: BTreeMap<u64, WorkerInFlight>,
     to_shards: BTreeMap<ShardId, ShardBatches>,
@@ -93,12 +95,12 @@ pub(crate) struct Publisher {
     last_batch: u64,
     outcomes: Vec<(PublishTag, bool)>,
     receipts: Vec<(u64, bool)>,
-    /// Lanes that know of this session.
+    /// The workers that hold state for this session.
     contacted_workers: BTreeSet<WorkerAddress>,
 }
 
 impl Publisher {
-    /// A publisher for a session that is registered with the node.
+    /// Creates a publisher for a session that is registered with the node.
     pub(crate) fn new(node: Arc<Node>, id: SessionId) -> Self {
         Self {
             node,
@@ -117,12 +119,13 @@ impl Publisher {
         }
     }
 
-    /// Whether the window has room. The caller takes no more messages from its source otherwise.
+    /// Returns whether the window has room. If not, the caller must stop taking messages from its
+    /// source.
     pub(crate) fn has_room(&self) -> bool {
         self.in_flight_bytes < IN_FLIGHT_MAX
     }
 
-    /// The outcomes since the last call, one for each publish and queue: true if it was taken.
+    /// Drains the outcomes since the last call, one per publish and queue. True means accepted.
     pub(crate) fn outcomes(&mut self) -> Drain<'_, (PublishTag, bool)> {
         self.outcomes.drain(..)
     }
@@ -134,7 +137,7 @@ impl Publisher {
         self.outgoing[index].settled.push(settled);
     }
 
-    /// Sends a settlement at once; `receipt` comes back through [`Self::receipts`].
+    /// Sends a settlement immediately. `receipt` is returned later through [`Self::receipts`].
     pub(crate) fn settle_with_receipt(
         &mut self,
         shard: ShardId,
@@ -147,33 +150,34 @@ impl Publisher {
         self.flush_one(index);
     }
 
-    /// The receipts since the last call: true if the log has the settlement, false if no leader was
-    /// there to take it.
+    /// Drains the receipts since the last call. True means that the settlement was committed, and
+    /// false that no leader was available.
     pub(crate) fn receipts(&mut self) -> Vec<(u64, bool)> {
         std::mem::take(&mut self.receipts)
     }
 
-    /// Notes a lane that hears of the session by other means than a batch.
+    /// Records a worker that learns of the session other than through a batch.
     pub(crate) fn add_contacted_worker(&mut self, address: WorkerAddress) {
         self.contacted_workers.insert(address);
     }
 
-    /// The lanes that know of the session.
+    /// Returns the workers that hold state for this session.
     pub(crate) fn contacted_workers(&self) -> &BTreeSet<WorkerAddress> {
         &self.contacted_workers
     }
 
-    /// Tells the lanes that the session is over.
+    /// Notifies the contacted workers that the session has ended.
     pub(crate) fn notify_session_end(&self) {
         for &address in &self.contacted_workers {
-            // A lane that is out of reach has let go of the session with its link.
+            // An unreachable worker released the session when its link was lost.
             let _ = self
                 .node
                 .send_to_worker(address, ToQueueLeader::SessionGone(self.id));
         }
     }
 
-    /// Puts a message into the batches of its queues' owners. Returns how many outcomes will come.
+    /// Adds a message to the batches for its destination queues. Returns the number of outcomes to
+    /// expect.
     #[inline]
     fn enqueue(
         &mut self,
@@ -203,7 +207,7 @@ impl Publisher {
         })
     }
 
-    /// The same for a whole record.
+    /// Like [`Self::enqueue`], for an already encoded record and one queue.
     fn enqueue_record(&mut self, record: &[u8], hop: Hop, tag: PublishTag) {
         let long_head = self.long_head_if_supported(RecordMetadata::of(record));
         self.enqueue_with(&[hop], Some(tag), |block| {
@@ -215,7 +219,8 @@ impl Publisher {
         });
     }
 
-    /// The same for the record that `write` appends, once for each owner.
+    /// Like [`Self::enqueue`], for the record that `write` appends. `write` is called once per
+    /// batch.
     #[inline]
     fn enqueue_with(
         &mut self,
@@ -223,7 +228,7 @@ impl Publisher {
         tag: Option<PublishTag>,
         write: impl Fn(&mut Vec<u8>),
     ) -> u32 {
-        // The record's offset and length in each batch that has it already.
+        // The record's offset and length in each batch that already contains it.
         let mut written: SmallVec<[(u16, (u32, u32)); 4]> = SmallVec::new();
         for hop in hops {
             let Some(index) = hop.outgoing else {
@@ -264,7 +269,7 @@ impl Publisher {
             .then_some(head)
     }
 
-    /// The index of a target's next batch.
+    /// Returns the index of a target's next batch, creating the batch if needed.
     fn outgoing_index(&mut self, target: BatchTarget) -> usize {
         let existing = self.outgoing.iter().position(|o| o.target == target);
         existing.unwrap_or_else(|| {

@@ -1,38 +1,41 @@
-//! A session's memory of where its publishes went: valid for one version of the routing table.
+//! A session's route cache, valid for one version of the routing table.
 //!
-//! The publisher's rights are part of it: permissions are in the table, so a change of them is
-//! another version.
-//! Cost: a publish with the same exchange and keys as the one before is three comparisons; any
-//! remembered one is a hash and a comparison; no allocation.
+//! Cached routes include the results of permission checks. This is safe because permissions are
+//! stored in the routing table, so changing them changes its version.
+//!
+//! Cost: a publish with the same exchange and keys as the previous one takes three comparisons, and
+//! any other hit takes a hash and a comparison. Hits do not allocate.
 
 use hashbrown::{DefaultHashBuilder, HashTable};
 use smallvec::SmallVec;
 use std::hash::BuildHasher;
 use warren_model::QueueId;
 
-/// More routes than this are not remembered: the table itself answers in about a microsecond.
+/// Maximum number of cached routes. A miss is cheap: the routing table takes about a microsecond.
 const ROUTES_MAX: usize = 16 * 1024;
-/// Nor are more queues than this, over all routes: a megabyte.
+/// Maximum number of destination queues over all cached routes, which is about a megabyte.
 const HOPS_MAX: usize = 64 * 1024;
-/// Routes with more bytes of further keys are not remembered.
+/// Routes with more bytes of `CC` and `BCC` keys than this are not cached.
 const CC_KEYS_BYTES_MAX: usize = 512;
 
-/// The inputs that decide where a publish goes, unless its route depends on more of the message.
+/// The inputs that determine a cacheable route. Routes that depend on other parts of the message
+/// are not cached.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct RouteKey<'a> {
     pub(super) exchange: &'a [u8],
     pub(super) key: &'a [u8],
-    /// Further routing keys, each behind its length in one byte.
+    /// Additional routing keys, each prefixed with a length byte.
     pub(super) cc_keys: &'a [u8],
 }
 
-/// One queue of a route.
+/// One destination queue of a route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Hop {
     pub(super) queue: QueueId,
-    /// Index of the session's outgoing batch for the queue's owner; `None` while no owner is up.
+    /// Index of the session's outgoing batch for the queue's leader; `None` while the queue's node
+    /// is down.
     pub(super) outgoing: Option<u16>,
-    /// It lies behind an exchange that delays.
+    /// Whether the queue is reached through a delayed-message exchange.
     pub(super) is_delayed: bool,
 }
 
@@ -46,19 +49,20 @@ struct CacheEntry {
     exchange_index: u32,
 }
 
-/// Where a publish goes.
+/// The destinations of a publish.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct CachedRoute<'a> {
     pub(super) hops: &'a [Hop],
-    /// Queues that are left out because the publisher may not write to them.
+    /// Number of queues skipped because the publisher lacks write permission.
     pub(super) denied: u32,
-    /// The number that the exchange is counted by.
+    /// The exchange's index in the session's traffic counters.
     pub(super) exchange_index: u32,
 }
 
 impl CacheEntry {
-    /// Empty parts are kept from `memcmp`: with AVX-512 it loads from their dangling pointers under
-    /// a mask, which is so slow that it takes a fifth of a node's time.
+    /// Compares keys without passing empty slices to `memcmp`. With AVX-512, `memcmp` does a masked
+    /// load from their dangling pointers, which is slow enough to take a fifth of a node's CPU
+    /// time.
     #[inline]
     fn matches(&self, route_key: RouteKey<'_>) -> bool {
         let same = |a: &[u8], b: &[u8]| a.len() == b.len() && (a.is_empty() || a == b);
@@ -92,12 +96,13 @@ pub(super) struct RouteCache {
     index: HashTable<u32>,
     hasher: DefaultHashBuilder,
     last: usize,
-    /// Of all routes.
+    /// Total number of hops in all cached routes.
     hops: usize,
 }
 
 impl RouteCache {
-    /// The remembered route for a publish, if the table is still the one that it was found in.
+    /// Returns the cached route for a publish. Clears the cache if the routing table version has
+    /// changed.
     #[inline]
     pub(super) fn find(
         &mut self,
@@ -229,7 +234,7 @@ mod tests {
         assert_eq!(
             cache.find(1, key_of(b"k", &long)),
             None,
-            "memory is bounded"
+            "oversized keys are not cached"
         );
     }
 }

@@ -1,6 +1,7 @@
-//! The way of a user's message to its queues: permissions, routes, `CC` and `BCC`.
+//! Routes a user's message to its queues: permission checks, route lookup, `CC` and `BCC`, and
+//! direct reply-to.
 //!
-//! Cost: a route and the permissions along it are looked up once for each version of the table.
+//! Cost: a route and its permissions are looked up once per routing table version, and then cached.
 
 use super::routes::{CachedRoute, Hop, RouteCache, RouteKey};
 use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, copies};
@@ -16,27 +17,28 @@ use warren_model::{FeatureLevel, NodeId, QueueId, Refusal};
 use warren_protocol::{Properties, SYNTAX_ERROR, property_flags};
 use warren_routing::Table;
 
-/// The user who publishes. A publisher has the same one all its life, since the routes that it
-/// remembers were found with that user's permissions.
+/// The user who publishes. It must not change during a publisher's lifetime, because cached routes
+/// reflect this user's permissions.
 pub(crate) struct PublishingUser<'a> {
     pub(crate) user: &'a str,
     pub(crate) vhost: &'a str,
     pub(crate) permissions: &'a Permissions,
-    /// For the audit log.
+    /// Returns the user's identity for the audit log.
     pub(crate) actor: &'a dyn Fn() -> Actor,
 }
 
-/// The part of a message's headers that affects its routing.
+/// The routing information taken from a message's headers.
 #[derive(Clone, Copy, Default)]
 pub(super) struct HeaderRouting<'a> {
-    /// The keys of `CC` and `BCC`.
+    /// The packed keys from `CC` and `BCC`.
     pub(super) cc_keys: &'a [u8],
     pub(super) flags: RecordFlags,
 }
 
 impl Publisher {
-    /// Routes a message and puts it into its batches. Returns how many outcomes will come if it has
-    /// a tag: 0 if it has no route. The caller sees to it that the node may route.
+    /// Routes a message and adds it to its batches. Returns the number of outcomes that a tagged
+    /// publish will get, which is 0 if it is unroutable. The caller must ensure that the node may
+    /// route.
     #[inline]
     pub(crate) fn publish(
         &mut self,
@@ -54,7 +56,8 @@ impl Publisher {
         )
     }
 
-    /// Calls `then` with the message as its queues get it, those queues, and what its headers add.
+    /// Routes a message and calls `then` with the message as its queues will receive it, those
+    /// queues, and the routing information from its headers.
     #[inline]
     pub(super) fn with_route<R>(
         &mut self,
@@ -91,7 +94,8 @@ impl Publisher {
         ))
     }
 
-    /// The flags of a message's record. Nodes of older releases would pass over them.
+    /// Returns the flags for a message's record. Flags are set only if all nodes support them,
+    /// because older releases would ignore them.
     fn flags(&self, hops: &[Hop], properties: &Properties<'_>) -> Result<RecordFlags, Refusal> {
         let headers = properties.headers.unwrap_or_default();
         let flags = RecordFlags::for_publish(headers, hops.iter().any(|hop| hop.is_delayed));
@@ -100,12 +104,12 @@ impl Publisher {
             (true, _) => Ok(flags),
             (false, None) => Ok(RecordFlags::default()),
             (false, Some(header)) => Err(Refusal::precondition_failed(format!(
-                "the header '{header}' takes a newer release on all nodes"
+                "the header '{header}' requires a newer release on all nodes"
             ))),
         }
     }
 
-    /// Gives a message to its queues and reply addresses. Returns how many outcomes will come.
+    /// Sends a message to its queues and reply addresses. Returns the number of outcomes to expect.
     #[inline]
     pub(super) fn dispatch(
         &mut self,
@@ -120,14 +124,16 @@ impl Publisher {
         } else {
             self.enqueue(message, flags, hops, tag)
         };
-        // No queue has an address for its name.
+        // No queue is named like a reply address, so a single key that matched a queue cannot be
+        // one.
         if queues > 0 && cc_keys.is_empty() {
             return queues;
         }
         queues + self.send_direct_replies(vhost, message, cc_keys, tag)
     }
 
-    /// The header `x-delay` counts only for queues behind an exchange that delays.
+    /// Enqueues a message with `x-delay`, which applies only to queues reached through a
+    /// delayed-message exchange.
     fn enqueue_delayed(
         &mut self,
         message: &OutgoingMessage<'_>,
@@ -171,7 +177,7 @@ impl Publisher {
         addresses.len() as u32
     }
 
-    /// Tells the node what was published to exchanges since the last time.
+    /// Adds the publish counts since the last call to the node's counters.
     pub(crate) fn count_traffic(&mut self, at: Instant) {
         self.node
             .counters()
@@ -181,8 +187,9 @@ impl Publisher {
         }
     }
 
-    /// The way of a message, if its author may use all of its keys: remembered, or found in the
-    /// routing table. It is written in place, since moving what was just written stalls.
+    /// Fills `hops` from the route cache or the routing table, provided that the user may use all
+    /// of the message's keys. `hops` is an output parameter because moving a freshly written value
+    /// stalls the CPU.
     #[inline]
     fn resolve_route(
         &mut self,
@@ -298,7 +305,8 @@ impl Publisher {
         }
     }
 
-    /// Whether the author may not write to a queue that a message was routed to.
+    /// Returns whether the user lacks write permission on a destination queue, and audits the
+    /// denial.
     fn is_denied(
         &self,
         publishing_user: &PublishingUser<'_>,
@@ -324,7 +332,8 @@ impl Publisher {
     }
 }
 
-/// The reply addresses among a message's keys, each once. The default exchange alone leads there.
+/// Returns the distinct reply addresses among a message's keys. They are reachable only through the
+/// default exchange.
 pub(super) fn reply_addresses<'a>(
     message: &OutgoingMessage<'a>,
     cc_keys: &'a [u8],

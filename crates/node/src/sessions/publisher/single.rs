@@ -1,6 +1,7 @@
-//! One message of a user who has no connection, as the HTTP API publishes it.
+//! Publishes one message for a user without an AMQP connection, for the HTTP API.
 //!
-//! Checks, permissions and counts are those of a mandatory publish on a channel with confirms.
+//! Validation, permissions and statistics are those of a mandatory publish on a channel in confirm
+//! mode.
 
 use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
 use super::{OutgoingMessage, PublishTag, PublishingUser};
@@ -13,31 +14,31 @@ use tokio::time::{Instant, sleep, timeout_at};
 use warren_model::Refusal;
 use warren_session::{MessageCounts, check_properties, check_size, with_reply_address};
 
-/// A content header's frame without its properties: class, weight and body size.
+/// Size of a content header frame without its properties: framing, class, weight and body size.
 const HEADER_FRAME_BYTES: usize = warren_protocol::FRAME_OVERHEAD + 12;
 
-/// The reason why a message is not known to be in its queues.
+/// The reason why a message was not confirmed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublishError {
-    /// The message is wrong, its exchange is missing, or the user may not publish it.
+    /// The message is invalid, its exchange does not exist, or the user may not publish it.
     #[error("{}", .0.text)]
     Refused(Refusal),
-    /// An alarm holds publishers back.
+    /// A resource alarm is blocking publishers.
     #[error("publishers are blocked: a node is low on memory or disk")]
     Blocked,
-    /// The node may not route.
-    #[error("this node has lost contact with the majority of the cluster and does not route")]
+    /// The node has no lease and cannot route.
+    #[error("this node has lost contact with the majority of the cluster and cannot route")]
     NoLease,
-    /// One of its queues has not taken it.
-    #[error("the message was not taken: a queue is full, or its owner cannot be reached now")]
+    /// A destination queue did not accept the message.
+    #[error("the message was not accepted: a queue is full, or its leader is unreachable")]
     Nacked,
-    /// No outcome has come, for this reason.
-    #[error("{0}; whether it was carried out is not known")]
+    /// No outcome arrived, for the given reason.
+    #[error("{0}; the outcome of the publish is unknown")]
     Unknown(String),
 }
 
-/// Publishes a message for a user who has logged in, and waits until its queues have it, for
-/// `patience` at most. False if it was routed to no queue.
+/// Publishes a message for an authenticated user and waits up to `timeout` for its queues to accept
+/// it. Returns false if the message was unroutable.
 ///
 /// # Errors
 /// See [`PublishError`].
@@ -75,7 +76,7 @@ pub async fn publish(
         Ok(Ok(false)) => Err(PublishError::Nacked),
         Ok(Err(why)) => Err(PublishError::Unknown(why.to_string())),
         Err(_) => Err(PublishError::Unknown(format!(
-            "nobody answered the request within {} s: the queue's owner may be out of reach",
+            "no response within {} s: the queue leader may be unreachable",
             timeout.as_secs()
         ))),
     }
@@ -96,7 +97,7 @@ fn check(
     }
     let limits = node.settings().limits;
     check_size(message.body.len() as u64, limits.message_max)?;
-    // Consumers get the properties in one frame.
+    // Consumers receive the properties in a single frame, so they must fit in one.
     let (frame, max) = (
         message.properties.len() + HEADER_FRAME_BYTES,
         limits.frame_max,
@@ -109,7 +110,7 @@ fn check(
     check_properties(message.properties, user, || may_impersonate(&table, user))
 }
 
-/// Returns how many outcomes will come.
+/// Routes and enqueues the message. Returns the number of outcomes to expect.
 fn start_publish(
     session: &mut StandalonePublisher,
     actor: &Actor,

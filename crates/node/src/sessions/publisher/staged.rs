@@ -1,4 +1,4 @@
-//! Messages that are routed now and enqueued later, as a transaction's are.
+//! Messages that are routed now and enqueued later, for transactions.
 
 use super::routes::Hop;
 use super::routing::{HeaderRouting, reply_addresses};
@@ -6,7 +6,7 @@ use super::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use warren_model::Refusal;
 use warren_model::head::RecordFlags;
 
-/// A message with its way. It is good for the publisher alone that made it.
+/// A routed message. It is valid only for the publisher that created it.
 pub(crate) struct StagedMessage {
     exchange: Box<[u8]>,
     routing_key: Box<[u8]>,
@@ -18,8 +18,8 @@ pub(crate) struct StagedMessage {
 }
 
 impl Publisher {
-    /// Checks and routes a message like [`Self::publish`], and returns it with the number of its
-    /// receivers. None if it has no route.
+    /// Validates and routes a message like [`Self::publish`], and returns it with its number of
+    /// destinations. Returns `None` if it is unroutable.
     pub(crate) fn stage(
         &mut self,
         publishing_user: &PublishingUser<'_>,
@@ -44,8 +44,8 @@ impl Publisher {
         )
     }
 
-    /// Publishes a message to those of its queues that are still there. Returns how many outcomes
-    /// will come.
+    /// Publishes a staged message to those of its queues that still exist. Returns the number of
+    /// outcomes to expect.
     pub(crate) fn publish_staged(
         &mut self,
         vhost: &str,

@@ -1,7 +1,8 @@
-//! A publisher with a session of its own, for a task that serves no connection.
+//! A publisher with its own session, for tasks that have no client connection.
 //!
-//! Invariant: its owner awaits [`StandalonePublisher::drive`] whenever it waits at all, since a shard's new
-//! leader delivers nothing until every session has heard of it.
+//! Invariant: whenever the owning task waits, it must also await [`StandalonePublisher::drive`],
+//! because a shard's new leader delivers nothing until every session has processed its
+//! announcement.
 
 use super::Publisher;
 use super::batches::OutcomeUnknown;
@@ -13,20 +14,20 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout_at;
 
-/// The pause between two looks at whether the node may route again.
+/// How often to check whether the node has regained its lease.
 pub(super) const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The session cannot go on, and the outcomes that it awaits stay unknown.
+/// The session has ended, and its pending outcomes are unknown.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SessionInterrupted {
-    /// The node stops, or was cut off.
+    /// The node is shutting down or was marked down.
     #[error("{0}")]
     Closed(String),
     #[error(transparent)]
     OutcomeUnknown(#[from] OutcomeUnknown),
 }
 
-/// The session ends when this is dropped.
+/// A publisher and its inbox. The session ends when this is dropped.
 pub(super) struct StandalonePublisher {
     pub(super) publisher: Publisher,
     inbox: mpsc::UnboundedReceiver<InboxMessage>,
@@ -39,7 +40,8 @@ impl StandalonePublisher {
         Self { publisher, inbox }
     }
 
-    /// Sends what was published, and waits until there may be outcomes. Safe to cancel.
+    /// Flushes pending publishes and waits until outcomes may be available. This method is cancel
+    /// safe.
     pub(super) async fn drive(&mut self) -> Result<(), SessionInterrupted> {
         self.publisher.flush();
         if !self.publisher.outcomes.is_empty() {
@@ -58,7 +60,7 @@ impl StandalonePublisher {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "all else concerns connections and consumers"
+        reason = "the other messages concern only connections and consumers"
     )]
     fn handle_message(&mut self, message: InboxMessage) -> Result<(), SessionInterrupted> {
         match message {

@@ -1,4 +1,4 @@
-//! Publishers against a node in this process.
+//! Publisher tests against an in-process node.
 
 use super::courier::{InternalMessage, InternalPublisher, PublishResult};
 use super::standalone::StandalonePublisher;
@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use warren_model::{QueueId, QueueRef};
 
-/// A node with the queues `a` and `b`, and a courier.
+/// A node with the queues `a` and `b`, and an internal publisher.
 struct Fixture {
     node: Arc<Node>,
     client: TestClient,
@@ -45,7 +45,7 @@ impl Fixture {
         }
     }
 
-    /// Sends 10 kB that begin with the tag.
+    /// Sends a 10 kB message whose body starts with `tag`.
     fn send(&self, tag: u32, to: QueueRef) {
         let mut body = tag.to_be_bytes().to_vec();
         body.resize(10_000, 0);
@@ -175,7 +175,10 @@ async fn resent_batch_is_applied_once() {
     let before = std::mem::take(&mut session.publisher.contacted_workers);
     session.publisher.leader_announced(shard, term);
     let after = &session.publisher.contacted_workers;
-    assert_eq!(*after, before, "each next leader hears of the end");
+    assert_eq!(
+        *after, before,
+        "each new leader must learn of the session's end"
+    );
     drop(session);
     assert!(fixture.client.get("a").await);
     assert!(!fixture.client.get("a").await);

@@ -1,4 +1,4 @@
-//! The causes for which messages leave and come back: in the log, and in their effects.
+//! Tests of the causes logged for removals and requeues, and of their effects.
 
 use super::rig::{GETTER, NODE, QUEUE, Rig, SESSION};
 use crate::calls::QueueRequestKind;
@@ -7,7 +7,8 @@ use crate::shard::{ApplyEffect, ShardState};
 use crate::testing::plain;
 use warren_model::{FeatureLevel, QueueSettings, Settlement};
 
-/// Positions and causes as a follower reads them, after a message has gone each way.
+/// Removes or requeues messages in several ways, and returns the positions and causes that a
+/// follower sees.
 fn causes_at(level: FeatureLevel) -> Vec<(u64, ChangeCause)> {
     let mut rig = Rig::replicated(QueueSettings::default());
     rig.now.level = level;

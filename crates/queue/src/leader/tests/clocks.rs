@@ -1,4 +1,4 @@
-//! Times that run on under the next leader.
+//! Tests of timers that continue across leader changes.
 
 use super::rig::{GETTER, QUEUE, Rig, SESSION};
 use crate::calls::{QueueRequest, QueueRequestKind, ToSession, UnackedAge};

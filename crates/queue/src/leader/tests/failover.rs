@@ -1,4 +1,4 @@
-//! A shard leader's promises about batches, consumers and deletions when leaders change.
+//! Tests of a shard leader's guarantees for batches, consumers and deletions across leader changes.
 
 use super::rig::{NODE, QUEUE, Rig, SESSION};
 use crate::calls::{QueueRequestKind, QueueResponse, UnackedAge};
@@ -39,7 +39,7 @@ fn batch_is_confirmed_after_apply_and_accepted_once_in_sequence() {
     );
     rig.elect();
     rig.finish_recovery();
-    assert_eq!(rig.send(3), None, "the one before is missing");
+    assert_eq!(rig.send(3), None, "the previous batch is missing");
     assert_eq!(
         [1, 2, 2, 3].map(|number| rig.send(number).is_some()),
         [true; 4]
@@ -52,7 +52,7 @@ fn batches_of_ended_sessions_are_ignored() {
     let mut rig = with_messages(1);
     rig.act(|leader, step| leader.session_gone(SESSION, step));
     rig.publish([plain(2)]);
-    assert_eq!(rig.env.log.len(), 1, "the log would not count it");
+    assert_eq!(rig.env.log.len(), 1, "the batch must not be proposed");
     rig.act(|leader, step| leader.incarnation_ended(NODE, SESSION.incarnation, step));
     assert_eq!((rig.send(1), rig.state.sessions().count()), (None, 0));
     assert_eq!(rig.ready(), [1]);
@@ -199,7 +199,7 @@ fn deleted_queues_are_pruned_from_session_list() {
     assert_eq!(
         rig.ready(),
         [1],
-        "the queue that is there stays on its list"
+        "the existing queue must stay in the session's list"
     );
 }
 
@@ -262,7 +262,11 @@ fn repeated_get_takes_one_message_unless_response_may_be_lost() {
     };
     assert!(rig.get().is_none());
     rig.publish([plain(1), plain(2), plain(3)]);
-    assert_eq!(again(&mut rig), None, "it has found the queue empty");
+    assert_eq!(
+        again(&mut rig),
+        None,
+        "the original get found the queue empty"
+    );
     assert_eq!(rig.get().map(|got| got.number), Some(1));
     assert_eq!(again(&mut rig), None);
     rig.act(|leader, step| leader.link_lost(NODE, step));
@@ -297,7 +301,7 @@ fn possibly_stale_purge_removes_nothing() {
     ));
 }
 
-/// Consumers 1 and 2 claim the same message, and 2 got it last.
+/// Consumers 1 and 2 claim the same message, which was delivered to consumer 2 last.
 #[test]
 fn later_delivery_wins_claim_in_any_order() {
     for (first, second) in [(1, 2), (2, 1)] {
@@ -324,7 +328,11 @@ fn later_delivery_wins_claim_in_any_order() {
             rig.consume(3, 0, 0);
             rig.release(1);
             assert_eq!(rig.delivered(), [], "{first}, {first_aged}");
-            assert_eq!(rig.reattach(1, None, &[1]), [1], "it is too late");
+            assert_eq!(
+                rig.reattach(1, None, &[1]),
+                [1],
+                "a claim after recovery must be rejected"
+            );
             rig.release(2);
             assert_eq!(rig.delivered(), [(3, 1)]);
         }

@@ -1,4 +1,4 @@
-//! A leader with a log, a store and sessions around it, all in memory and on a clock of their own.
+//! Leader tests, run against an in-memory log, store and session with a simulated clock.
 
 mod causes;
 mod clocks;

@@ -1,4 +1,5 @@
-//! Random rules, calls, waits, changes of leader and resends, against a queue that is a plain list.
+//! Model test: compares a leader with a plain list under random settings, requests, delays, leader
+//! changes and resends.
 
 use super::rig::{GETTER, QUEUE, Received, Rig};
 use crate::DeadLetterOutcome;

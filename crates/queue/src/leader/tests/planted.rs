@@ -1,9 +1,9 @@
-//! The leader's quick tests find each bug that can be planted in this crate.
+//! Checks that the leader's fast tests detect every mutant in this crate.
 
 use std::process::Command;
 use warren_model::planted::{self, Bug};
 
-/// A bug is planted for a whole process, so each gets one of its own.
+/// Selects the mutant. A mutant affects the whole process, so each runs in a process of its own.
 const MUTANT_ENV_VAR: &str = "WARREN_PLANTED_BUG";
 
 pub(super) fn enable_mutant_from_env() {

@@ -1,4 +1,4 @@
-//! The cost of reading a replicated queue's records, in order and out of it.
+//! Tests of the cost of reading a replicated queue's records, in order and out of order.
 
 use super::rig::Rig;
 use crate::testing::{TestMessage, plain};
@@ -7,7 +7,7 @@ use warren_model::{QueueSettings, Settlement};
 const COUNT: u64 = 20_000;
 const BYTES: usize = COUNT as usize * 1000;
 
-/// A queue with more bytes than it keeps in memory, in entries of 1 MB.
+/// Builds a queue that is larger than its memory limit, from entries of 1 MB.
 fn filled(shape: impl Fn(TestMessage) -> TestMessage) -> Rig {
     let mut rig = Rig::replicated(QueueSettings::default());
     let filler = "x".repeat(940);
@@ -17,7 +17,7 @@ fn filled(shape: impl Fn(TestMessage) -> TestMessage) -> Rig {
     rig
 }
 
-/// Neighbours are due far from each other.
+/// Adds a delay such that adjacent messages become due far apart.
 fn jittered(message: TestMessage) -> TestMessage {
     let delay_ms = 1000 + message.number * 7919 % 5003;
     message.with_header("x-delay", delay_ms as i64)
@@ -105,7 +105,7 @@ fn messages_over_memory_limit_stay_on_disk() {
         }
         bytes
     };
-    // The consumer holds one.
+    // One message is unacked, and stays in memory in addition to the limit.
     let each = kept(None, None) / 100;
     assert!(each > 0);
     assert_eq!(kept(Some(9), None), 10 * each);

@@ -1,4 +1,5 @@
-//! One queue under a leader that can be replaced. Consumers are numbers of one session.
+//! Test fixture: one queue under a replaceable leader, with an in-memory log and store. All
+//! consumers belong to one session and are identified by number.
 
 use crate::calls::*;
 use crate::entry::record_at;
@@ -28,7 +29,7 @@ pub(super) const SESSION: SessionId = SessionId {
     incarnation: Incarnation(1),
     number: 1,
 };
-/// The consumer that stands for gets.
+/// The consumer number used for gets.
 pub(super) const GETTER: u32 = 99;
 
 #[derive(Default)]
@@ -39,11 +40,12 @@ pub(super) struct TestEnv {
     pub(super) was_leader: bool,
     pub(super) activity: u64,
     pub(super) is_unlinked: bool,
-    /// All entries are in memory. Else none is, which is the longer way.
+    /// Whether all entries are cached in memory. Otherwise none is, and every read goes to the
+    /// disk.
     pub(super) is_warm: bool,
     pub(super) is_corrupt: bool,
     store: BTreeMap<u64, Bytes>,
-    /// Of entries and stored messages.
+    /// Bytes read from log entries and stored messages.
     pub(super) read_bytes: std::cell::Cell<usize>,
 }
 
@@ -95,10 +97,10 @@ pub(super) struct Rig {
     pub(super) out: LeaderOutput,
     pub(super) state: ShardState,
     pub(super) leader: QueueLeader,
-    /// Proposed entries wait for [`Rig::commit`].
+    /// If set, proposed entries wait for [`Rig::commit`].
     pub(super) is_stalled: bool,
     proposed: VecDeque<Bytes>,
-    /// A read waits for [`Rig::read`].
+    /// If set, reads wait for [`Rig::read`].
     pub(super) has_slow_disk: bool,
     pending_read: Option<DiskRead>,
     pub(super) reads: usize,
@@ -151,7 +153,7 @@ impl Rig {
         ]
     }
 
-    /// One turn with this call.
+    /// Runs one iteration that consists of `call`.
     pub(super) fn step<R>(
         &mut self,
         call: impl FnOnce(&mut QueueLeader, &mut StepContext<'_>) -> R,
@@ -177,7 +179,7 @@ impl Rig {
         result
     }
 
-    /// The same, and all that follows at once.
+    /// Runs `call`, then all commits, reads and iterations that follow without time passing.
     pub(super) fn act<R>(
         &mut self,
         call: impl FnOnce(&mut QueueLeader, &mut StepContext<'_>) -> R,
@@ -194,7 +196,7 @@ impl Rig {
                 return result;
             }
         }
-        panic!("the leader never rests");
+        panic!("the leader did not become idle");
     }
 
     fn record_event(&mut self, event: ToSession) {
@@ -236,7 +238,7 @@ impl Rig {
         }
     }
 
-    /// Applies the oldest entry under way.
+    /// Applies the oldest in-flight entry.
     pub(super) fn commit(&mut self) {
         let (entry, mut effects) = (self.proposed.pop_front().unwrap(), Vec::new());
         let index = self.env.log.len() as u64;
@@ -247,12 +249,12 @@ impl Rig {
         self.step(|leader, step| leader.handle_applied((leader.term(), &entry), &effects, step));
     }
 
-    /// Performs the read that is under way.
+    /// Performs the pending read.
     pub(super) fn read(&mut self) {
         self.read_while(|_| ());
     }
 
-    /// Performs the read that is under way, and lets something happen before its contents come.
+    /// Performs the pending read, and runs `meanwhile` before the leader receives the result.
     pub(super) fn read_while(&mut self, meanwhile: impl FnOnce(&mut Self)) {
         let wanted = self.pending_read.take().unwrap();
         let result = wanted.perform(|source| self.env.read(source));
@@ -261,7 +263,7 @@ impl Rig {
         self.step(|leader, step| leader.complete_read(&result, step));
     }
 
-    /// Time passes. The leader gets the turns that it has asked for, and no others.
+    /// Advances the clock, running only the iterations that the leader has scheduled.
     pub(super) fn advance(&mut self, ms: u64) {
         let end = self.now.monotonic + Duration::from_millis(ms);
         loop {
@@ -275,8 +277,8 @@ impl Rig {
         }
     }
 
-    /// The leader is lost with all that is not committed. Its successor has read the state from
-    /// disk.
+    /// Replaces the leader, discarding uncommitted entries. The new leader starts from the state
+    /// after an encode and decode round trip.
     pub(super) fn elect(&mut self) {
         let queues = self.state.queues().map(|(id, index)| {
             (
@@ -306,7 +308,7 @@ impl Rig {
         self.act(|leader, step| leader.node_reattached(NODE, step));
     }
 
-    /// Another leader takes over from one that has proposed everything, if the queue is replicated.
+    /// Lets the leader propose all pending changes, then replaces it if the queue is replicated.
     pub(super) fn fail_over(&mut self) {
         self.advance(5);
         if self.leader.term() > 0 {
@@ -347,14 +349,14 @@ impl Rig {
         self.act(|leader, step| leader.refresh_queue(QUEUE, step));
     }
 
-    /// Publishes one batch. Returns its refused items, if it has an outcome.
+    /// Publishes one batch. Returns its refused items, or `None` if it has no outcome yet.
     pub(super) fn publish(
         &mut self,
         messages: impl IntoIterator<Item = TestMessage>,
     ) -> Option<Vec<u32>> {
         let (mut block, mut items) = (Vec::new(), Vec::new());
         for message in messages {
-            // A queue that was upgraded has both forms.
+            // Mix both record formats, as in a queue that has been through an upgrade.
             let is_extended =
                 self.now.level >= FeatureLevel::HEADER_EXTENSIONS && message.number % 2 == 0;
             let record = if is_extended {
@@ -400,7 +402,7 @@ impl Rig {
         self.send(number)
     }
 
-    /// Sends a batch, once more perhaps.
+    /// Sends or resends the batch with this number.
     pub(super) fn send(&mut self, number: u64) -> Option<Vec<u32>> {
         let batch = self.batches[number as usize - 1].clone();
         self.outcomes.remove(&number);
@@ -457,7 +459,7 @@ impl Rig {
                 count: 7,
             };
             let Some(QueueResponse::Browsed { messages, .. }) = self.operate(browse) else {
-                panic!("no answer")
+                panic!("expected a browse response")
             };
             if messages.is_empty() {
                 return all;
@@ -466,7 +468,7 @@ impl Rig {
         }
     }
 
-    /// The numbers of the ready messages, in their order.
+    /// Returns the numbers of the ready messages, in delivery order.
     pub(super) fn ready(&mut self) -> Vec<u64> {
         self.browse(MessageSet::Ready)
             .iter()
@@ -531,7 +533,7 @@ impl Rig {
         });
     }
 
-    /// Consumer and number of the deliveries since this was last asked.
+    /// Returns the consumer and message number of each delivery since the last call.
     pub(super) fn delivered(&mut self) -> Vec<(u32, u64)> {
         self.received
             .drain(..)
@@ -539,7 +541,7 @@ impl Rig {
             .collect()
     }
 
-    /// Takes the dead letters that were sent, and tells the leader this fate of each.
+    /// Takes the emitted dead letters and reports `outcome` to the leader for each.
     pub(super) fn forward(&mut self, outcome: DeadLetterOutcome) -> Vec<(u64, DeathReason)> {
         let letters: Vec<DeadLetter> = self
             .out

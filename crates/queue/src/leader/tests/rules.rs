@@ -1,4 +1,4 @@
-//! Each rule of a queue, in memory and replicated, and through a change of leader.
+//! Tests of each queue setting, on unreplicated and replicated queues and across leader changes.
 
 use super::rig::{Rig, SESSION};
 use crate::DeadLetterOutcome;
@@ -159,7 +159,7 @@ fn dead_letters_stay_until_confirmed_and_keep_order() {
     }
     assert!(
         rig.out.dead_letters.is_empty(),
-        "another leader might deliver them yet"
+        "dead letters must wait for the log, or another leader could still deliver them"
     );
     rig.is_stalled = false;
     assert_eq!(rig.stats().1.dead_lettering, 3);

@@ -1,4 +1,4 @@
-//! Rules that meet in one queue.
+//! Tests of interactions between queue settings.
 
 use super::rig::Rig;
 use crate::DeadLetterOutcome;

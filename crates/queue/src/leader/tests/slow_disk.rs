@@ -1,4 +1,4 @@
-//! Work that goes on or waits while a read is under way, and reads that bring nothing.
+//! Tests of which work continues or waits while a read is in flight, and of failed reads.
 
 use super::rig::{GETTER, NODE, QUEUE, Rig, SESSION, prefetch};
 use crate::DeadLetterOutcome;
@@ -65,7 +65,7 @@ fn new_leader_enforces_byte_limit_only_after_recount() {
     rig.settle(&long, Settlement::Accept);
     rig.has_slow_disk = true;
     rig.fail_over();
-    // By its extent's average the one byte that is left would be five.
+    // The extent's average would estimate the one remaining byte as five.
     assert_eq!(rig.publish([2_000_000_000, 2].map(plain)), None);
     catch_up(&mut rig);
     assert_eq!(rig.outcomes.pop_last().unwrap().1, [1]);
@@ -189,7 +189,7 @@ fn get_repeated_over_new_link_waits_for_read() {
     assert_eq!(rig.get().map(|got| got.number), Some(1));
 }
 
-/// Adds a consumer that needs leave. Returns the call that gives it leave for one message.
+/// Adds a consumer that needs prefetch permits. Returns the control message that grants it one.
 fn consume_with_permits(rig: &mut Rig) -> ConsumerControl {
     let subscription = Subscription {
         needs_permits: true,
@@ -219,7 +219,7 @@ fn permits_are_requested_again_only_after_read() {
     assert_eq!(
         rig.other_events.len(),
         1,
-        "given back: {:?}",
+        "expected only the returned permit: {:?}",
         rig.other_events
     );
     catch_up(&mut rig);

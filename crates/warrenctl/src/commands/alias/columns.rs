@@ -1,4 +1,5 @@
-//! rabbitmqctl's columns: where in the API's answer each is found, or why it is not to be had.
+//! Maps the columns of rabbitmqctl's `list_*` commands to fields of the API responses, and explains
+//! the columns that Warren does not support.
 
 use serde_json::Value;
 
@@ -6,35 +7,35 @@ use super::super::listing;
 use crate::failure::Failure;
 use crate::output;
 
-/// Where a column comes from.
+/// The source of a column's value.
 #[derive(Debug, Clone, Copy)]
 pub enum ColumnSource {
-    /// The field of that name.
+    /// The API field with the same name.
     SameName,
-    /// Another field.
+    /// The API field at this path.
     Field(&'static str),
-    /// Always this.
+    /// A constant value.
     Constant(&'static str),
-    /// Tags in brackets, as rabbitmqctl writes them where it writes no JSON.
+    /// A list of tags, printed in brackets as rabbitmqctl does, except in JSON.
     Tags,
-    /// It has no equivalent; what there is instead.
+    /// No equivalent in Warren. Holds the reason or the alternative.
     Unsupported(&'static str),
 }
 
 use ColumnSource::{Constant, Field, SameName, Tags, Unsupported};
 
-/// One of rabbitmqctl's lists.
+/// The columns of one rabbitmqctl list command.
 pub struct Listing {
-    /// The columns shown if none are asked for.
+    /// Columns shown when none are requested.
     pub default_columns: &'static [&'static str],
     mappings: &'static [(&'static str, ColumnSource)],
 }
 
 const MIRRORS: ColumnSource =
-    Unsupported("no queue is mirrored; `quorum_status QUEUE` shows a queue's replicas");
-const NOT_COUNTED: ColumnSource = Unsupported("it is not counted");
+    Unsupported("queues are not mirrored; `quorum_status QUEUE` shows a queue's replicas");
+const NOT_COUNTED: ColumnSource = Unsupported("this statistic is not collected");
 
-/// `list_queues`.
+/// Columns of `list_queues`.
 pub const QUEUES: Listing = Listing {
     default_columns: &["name", "messages"],
     mappings: &[
@@ -93,7 +94,7 @@ pub const QUEUES: Listing = Listing {
     ],
 };
 
-/// `list_exchanges`.
+/// Columns of `list_exchanges`.
 pub const EXCHANGES: Listing = Listing {
     default_columns: &["name", "type"],
     mappings: &[
@@ -111,7 +112,7 @@ pub const EXCHANGES: Listing = Listing {
     ],
 };
 
-/// `list_bindings`.
+/// Columns of `list_bindings`.
 pub const BINDINGS: Listing = Listing {
     default_columns: &[
         "source_name",
@@ -136,7 +137,7 @@ pub const BINDINGS: Listing = Listing {
     ],
 };
 
-/// `list_connections`.
+/// Columns of `list_connections`.
 pub const CONNECTIONS: Listing = Listing {
     default_columns: &["user", "peer_host", "peer_port", "state"],
     mappings: &[
@@ -184,7 +185,7 @@ pub const CONNECTIONS: Listing = Listing {
     ],
 };
 
-/// `list_channels`.
+/// Columns of `list_channels`.
 pub const CHANNELS: Listing = Listing {
     default_columns: &["pid", "user", "consumer_count", "messages_unacknowledged"],
     mappings: &[
@@ -211,7 +212,7 @@ pub const CHANNELS: Listing = Listing {
     ],
 };
 
-/// `list_consumers`.
+/// Columns of `list_consumers`.
 pub const CONSUMERS: Listing = Listing {
     default_columns: &[
         "queue_name",
@@ -237,7 +238,7 @@ pub const CONSUMERS: Listing = Listing {
     ],
 };
 
-/// `list_vhosts`.
+/// Columns of `list_vhosts`.
 pub const VHOSTS: Listing = Listing {
     default_columns: &["name"],
     mappings: &[
@@ -252,37 +253,37 @@ pub const VHOSTS: Listing = Listing {
     ],
 };
 
-/// `list_users`.
+/// Columns of `list_users`.
 pub const USERS: Listing = Listing {
     default_columns: &["user", "tags"],
     mappings: &[("user", Field("name")), ("tags", Tags)],
 };
 
-/// `list_permissions`.
+/// Columns of `list_permissions`.
 pub const PERMISSIONS: Listing = Listing {
     default_columns: &["user", "configure", "write", "read"],
     mappings: &[],
 };
 
-/// `list_user_permissions`.
+/// Columns of `list_user_permissions`.
 pub const USER_PERMISSIONS: Listing = Listing {
     default_columns: &["vhost", "configure", "write", "read"],
     mappings: &[],
 };
 
-/// `list_topic_permissions`.
+/// Columns of `list_topic_permissions`.
 pub const TOPIC_PERMISSIONS: Listing = Listing {
     default_columns: &["user", "exchange", "write", "read"],
     mappings: &[],
 };
 
-/// `list_user_topic_permissions`.
+/// Columns of `list_user_topic_permissions`.
 pub const USER_TOPIC_PERMISSIONS: Listing = Listing {
     default_columns: &["vhost", "exchange", "write", "read"],
     mappings: &[],
 };
 
-/// `list_policies` and `list_operator_policies`.
+/// Columns of `list_policies` and `list_operator_policies`.
 pub const POLICIES: Listing = Listing {
     default_columns: &[
         "vhost",
@@ -295,37 +296,38 @@ pub const POLICIES: Listing = Listing {
     mappings: &[],
 };
 
-/// `list_parameters`.
+/// Columns of `list_parameters`.
 pub const PARAMETERS: Listing = Listing {
     default_columns: &["component", "name", "value"],
     mappings: &[],
 };
 
-/// `list_global_parameters`.
+/// Columns of `list_global_parameters`.
 pub const GLOBAL_PARAMETERS: Listing = Listing {
     default_columns: &["name", "value"],
     mappings: &[],
 };
 
-/// `list_vhost_limits`.
+/// Columns of `list_vhost_limits`.
 pub const VHOST_LIMITS: Listing = Listing {
     default_columns: &["vhost", "limits"],
     mappings: &[("limits", Field("value"))],
 };
 
-/// `list_user_limits`.
+/// Columns of `list_user_limits`.
 pub const USER_LIMITS: Listing = Listing {
     default_columns: &["user", "limits"],
     mappings: &[("limits", Field("value"))],
 };
 
-/// `list_feature_flags`.
+/// Columns of `list_feature_flags`.
 pub const FEATURE_FLAGS: Listing = Listing {
     default_columns: &["name", "state"],
     mappings: &[],
 };
 
-/// The fields that the rows of a list may have, even if none has them now; of the lists that are empty or lack fields now and then.
+/// Returns the API fields that rows at `path` can have. This allows columns to be validated when a
+/// list is empty or an optional field is absent.
 pub fn api_fields(path: &str) -> Vec<&'static str> {
     let lists = [
         ("queues", &QUEUES),
@@ -349,7 +351,7 @@ impl Listing {
         if let Some((_, source)) = mapping {
             return match source {
                 Unsupported(alternative) => Err(Failure::Usage(format!(
-                    "there is no '{column}' in Warren: {alternative}"
+                    "column '{column}' is not supported in Warren: {alternative}"
                 ))),
                 SameName | Field(_) | Constant(_) | Tags => Ok(*source),
             };
@@ -366,7 +368,8 @@ impl Listing {
         Ok(SameName)
     }
 
-    /// Rows that have these columns by these names. `plain`: for people, and not for JSON.
+    /// Converts API rows to rows with the given rabbitmqctl columns. `plain` selects text
+    /// formatting rather than JSON.
     pub fn project_rows(
         &self,
         columns: &[&str],

@@ -1,11 +1,12 @@
-//! rabbitmqctl's commands, as they are written.
+//! clap definitions of the rabbitmqctl-compatible commands and their arguments. The doc comments
+//! are the `--help` text; the parent module executes the commands.
 
 use clap::{Args, Subcommand};
 
 use super::super::user::Force;
 use super::super::{parameter, vhost};
 
-/// rabbitmqctl's commands.
+/// The rabbitmqctl-compatible commands.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 pub enum Command {
@@ -41,42 +42,43 @@ pub enum Command {
     /// List a user's permissions, as rabbitmqctl does.
     #[command(after_help = "Example: warrenctl list_user_permissions alice")]
     ListUserPermissions(NameArg),
-    /// Make a user; without a password, it is asked for, or read from standard input.
+    /// Create a user; if the password is omitted, it is prompted for or read from standard input.
     #[command(after_help = "Example: warrenctl add_user alice < secret.txt")]
     AddUser(NewUser),
     /// Delete a user.
     #[command(after_help = "Example: warrenctl delete_user alice")]
     DeleteUser(ChangedUser),
-    /// Give a user another password; without one, it is asked for, or read from standard input.
+    /// Change a user's password; if it is omitted, it is prompted for or read from standard input.
     #[command(after_help = "Example: warrenctl change_password alice < secret.txt")]
     ChangePassword(ChangePassword),
-    /// See whether a user can log in; without a password, it is asked for, or read from standard input.
+    /// Check whether a user can log in; if the password is omitted, it is prompted for or read from
+    /// standard input.
     #[command(after_help = "Example: warrenctl authenticate_user alice < secret.txt")]
     AuthenticateUser(Login),
-    /// Take a user's password away: it cannot log in with one any more.
+    /// Remove a user's password, which disables password login.
     #[command(after_help = "Example: warrenctl clear_password alice")]
     ClearPassword(ChangedUser),
     /// Set a user's tags.
     #[command(after_help = "Example: warrenctl set_user_tags alice monitoring")]
     SetUserTags(Tags),
-    /// Make a virtual host.
+    /// Create a virtual host.
     #[command(
         after_help = "Example: warrenctl add_vhost shop --description Orders --default-queue-type quorum"
     )]
     AddVhost(vhost::Declare),
-    /// Change what is said of a virtual host.
+    /// Update a virtual host's metadata.
     #[command(after_help = "Example: warrenctl update_vhost_metadata shop --tags production,eu")]
     UpdateVhostMetadata(vhost::Declare),
     /// Delete a virtual host.
     #[command(after_help = "Example: warrenctl delete_vhost shop")]
     DeleteVhost(NameArg),
-    /// Set what a user may do.
+    /// Set a user's permissions in a virtual host.
     #[command(after_help = "Example: warrenctl set_permissions -p shop alice '.*' '.*' '.*'")]
     SetPermissions(Permissions),
-    /// Set what a user may do in every virtual host that there is now.
+    /// Set a user's permissions in every existing virtual host.
     #[command(after_help = "Example: warrenctl set_permissions_globally alice '.*' '.*' '.*'")]
     SetPermissionsGlobally(GlobalPermissions),
-    /// Take a user's permissions away.
+    /// Revoke a user's permissions in a virtual host.
     #[command(after_help = "Example: warrenctl clear_permissions -p shop alice")]
     ClearPermissions(NameInVhost),
     /// List the topic permissions in a virtual host.
@@ -88,51 +90,51 @@ pub enum Command {
     /// Set the routing keys that a user may publish and bind with.
     #[command(after_help = "Example: warrenctl set_topic_permissions -p / alice events '^a' '.*'")]
     SetTopicPermissions(TopicPermissions),
-    /// Take a user's topic permissions away.
+    /// Remove a user's topic permissions.
     #[command(after_help = "Example: warrenctl clear_topic_permissions -p / alice events")]
     ClearTopicPermissions(ClearTopicPermissions),
     /// List policies.
     #[command(after_help = "Example: warrenctl list_policies -p /")]
     ListPolicies(Vhost),
-    /// Make or replace a policy.
+    /// Create or replace a policy.
     #[command(
         after_help = "Example: warrenctl set_policy -p / --apply-to exchanges lost '^events' '{\"alternate-exchange\": \"lost\"}'"
     )]
     SetPolicy(SetPolicy),
-    /// Take a policy away.
+    /// Delete a policy.
     #[command(after_help = "Example: warrenctl clear_policy -p / lost")]
     ClearPolicy(NameInVhost),
     /// List operator policies.
     #[command(after_help = "Example: warrenctl list_operator_policies -p /")]
     ListOperatorPolicies(Vhost),
-    /// Make or replace an operator policy.
+    /// Create or replace an operator policy.
     #[command(
         after_help = "Example: warrenctl set_operator_policy -p / --apply-to queues short '.*' '{\"max-length\": 1000}'"
     )]
     SetOperatorPolicy(SetPolicy),
-    /// Take an operator policy away.
+    /// Delete an operator policy.
     #[command(after_help = "Example: warrenctl clear_operator_policy -p / short")]
     ClearOperatorPolicy(NameInVhost),
-    /// List the limits of a virtual host, or of all.
+    /// List the limits of one or all virtual hosts.
     #[command(after_help = "Example: warrenctl list_vhost_limits --global")]
     ListVhostLimits(VhostLimits),
-    /// Set the limits of a virtual host; those that are not named are taken away.
+    /// Set the limits of a virtual host; omitted limits are removed.
     #[command(
         after_help = "Example: warrenctl set_vhost_limits -p shop '{\"max-connections\": 100, \"max-queues\": 50}'"
     )]
     SetVhostLimits(SetVhostLimits),
-    /// Take all limits of a virtual host away.
+    /// Remove all limits of a virtual host.
     #[command(after_help = "Example: warrenctl clear_vhost_limits -p shop")]
     ClearVhostLimits(Vhost),
-    /// List the limits of a user, or of all.
+    /// List the limits of one or all users.
     #[command(after_help = "Example: warrenctl list_user_limits --of-user alice")]
     ListUserLimits(UserLimits),
-    /// Set limits of a user.
+    /// Set a user's limits.
     #[command(
         after_help = "Example: warrenctl set_user_limits alice '{\"max-connections\": 5, \"max-channels\": 50}'"
     )]
     SetUserLimits(SetUserLimits),
-    /// Take a limit of a user away, or `all`.
+    /// Remove one of a user's limits, or `all`.
     #[command(after_help = "Example: warrenctl clear_user_limits alice max-channels")]
     ClearUserLimits(ClearUserLimits),
     /// List the parameters of a virtual host.
@@ -143,7 +145,7 @@ pub enum Command {
         after_help = "Example: warrenctl set_parameter -p / shovel move '{\"src-queue\": \"a\"}'"
     )]
     SetParameter(SetParameter),
-    /// Take a parameter of a virtual host away.
+    /// Remove a parameter of a virtual host.
     #[command(after_help = "Example: warrenctl clear_parameter -p / shovel move")]
     ClearParameter(ClearParameter),
     /// List global parameters.
@@ -152,16 +154,16 @@ pub enum Command {
     /// Set a global parameter.
     #[command(after_help = "Example: warrenctl set_global_parameter owner '\"orders\"'")]
     SetGlobalParameter(parameter::Set),
-    /// Take a global parameter away.
+    /// Remove a global parameter.
     #[command(after_help = "Example: warrenctl clear_global_parameter owner")]
     ClearGlobalParameter(NameArg),
-    /// Take all messages out of a queue.
+    /// Delete all ready messages from a queue.
     #[command(after_help = "Example: warrenctl purge_queue -p / orders")]
     PurgeQueue(QueueInVhost),
     /// Delete a queue.
     #[command(after_help = "Example: warrenctl delete_queue -p / orders --if-empty")]
     DeleteQueue(DeleteQueue),
-    /// Close a connection, by its name.
+    /// Close a connection by name.
     #[command(
         after_help = "Example: warrenctl close_connection '10.0.0.7:40012 -> 10.0.0.1:5672' 'go away'"
     )]
@@ -170,214 +172,213 @@ pub enum Command {
     #[command(after_help = "Example: warrenctl close_all_user_connections alice 'go away'")]
     CloseAllUserConnections(Close),
     /// Close all connections, or those in a virtual host.
-    #[command(after_help = "Example: warrenctl close_all_connections -p shop 'moving house'")]
+    #[command(after_help = "Example: warrenctl close_all_connections -p shop 'maintenance'")]
     CloseAllConnections(CloseAll),
-    /// Write all definitions to a file.
+    /// Export all definitions to a file.
     #[command(after_help = "Example: warrenctl export_definitions cluster.json")]
     ExportDefinitions(File),
     /// Import definitions from a file.
     #[command(after_help = "Example: warrenctl import_definitions cluster.json")]
     ImportDefinitions(Import),
-    /// Show where a queue's replicas are and who leads them, as rabbitmq-queues does.
+    /// Show a queue's replicas and their leader, as rabbitmq-queues does.
     #[command(after_help = "Example: warrenctl quorum_status -p / orders")]
     QuorumStatus(QueueInVhost),
     /// Show the nodes of the cluster.
     #[command(after_help = "Example: warrenctl cluster_status")]
     ClusterStatus,
-    /// Wait until the node serves.
+    /// Wait until the node is ready to serve clients.
     #[command(after_help = "Example: warrenctl await_startup --timeout 120")]
     AwaitStartup,
-    /// Wait until so many nodes are up.
+    /// Wait until at least COUNT nodes are up.
     #[command(after_help = "Example: warrenctl await_online_nodes 3 --timeout 120")]
     AwaitOnlineNodes(Count),
-    /// Take a node that is down out of the cluster for good.
+    /// Permanently remove a node that is down from the cluster.
     #[command(after_help = "Example: warrenctl forget_cluster_node node3")]
     ForgetClusterNode(NameArg),
-    /// List feature flags, of which there are none.
+    /// List feature flags; Warren has none.
     #[command(after_help = "Example: warrenctl list_feature_flags")]
     ListFeatureFlags,
-    /// Enable a feature flag; there is nothing to do for it.
+    /// Accepted for compatibility; Warren has no feature flags to enable.
     #[command(after_help = "Example: warrenctl enable_feature_flag all")]
     EnableFeatureFlag(NameArg),
-    /// Give the cluster another name.
+    /// Rename the cluster.
     #[command(after_help = "Example: warrenctl set_cluster_name shop")]
     SetClusterName(NameArg),
-    /// Set the memory that messages may take on a node, until it is started again; 0 blocks all
-    /// publishers.
+    /// Set the node's memory limit for messages until its next restart; 0 blocks all publishers.
     #[command(after_help = "Example: warrenctl set_vm_memory_high_watermark absolute 2GiB")]
     SetVmMemoryHighWatermark(Watermark),
-    /// Set the disk space that must be free on a node, until it is started again.
+    /// Set the node's minimum free disk space until its next restart.
     #[command(after_help = "Example: warrenctl set_disk_free_limit 5GB")]
     SetDiskFreeLimit(Watermark),
-    /// Say how a node joins instead.
+    /// Not supported; explains how to add a node.
     #[command(after_help = "Example: warrenctl join_cluster rabbit@node1")]
     JoinCluster(IgnoredArgs),
-    /// Say how a node is stopped instead.
+    /// Not supported; explains how to stop a node.
     #[command(after_help = "Example: warrenctl stop_app")]
     StopApp,
-    /// Say how a node is started instead.
+    /// Not supported; explains how to start a node.
     #[command(after_help = "Example: warrenctl start_app")]
     StartApp,
-    /// Say how a node is emptied instead.
+    /// Not supported; explains how to reset a node.
     #[command(after_help = "Example: warrenctl reset")]
     Reset,
-    /// Show the node's process.
+    /// Show the node's status.
     #[command(after_help = "Example: warrenctl status")]
     Status,
-    /// See whether the node answers and serves.
+    /// Check that the node is reachable and serving clients.
     #[command(after_help = "Example: warrenctl ping")]
     Ping,
-    /// See whether the node runs and serves, as rabbitmq-diagnostics does.
+    /// Check that the node is running and serving clients, as rabbitmq-diagnostics does.
     #[command(after_help = "Example: warrenctl check_running")]
     CheckRunning,
-    /// See whether the node is low on memory or disk, as rabbitmq-diagnostics does.
+    /// Check the node for memory and disk alarms, as rabbitmq-diagnostics does.
     #[command(after_help = "Example: warrenctl check_local_alarms")]
     CheckLocalAlarms,
     /// Print this program's version.
     #[command(after_help = "Example: warrenctl version")]
     Version,
-    /// Print everything that is known of the cluster, for whoever looks for a fault.
+    /// Print the cluster's status and all resource lists, for troubleshooting.
     #[command(after_help = "Example: warrenctl report > report.txt")]
     Report,
     /// Hash a password as RabbitMQ does, for definitions files.
     #[command(after_help = "Example: warrenctl hash_password < secret.txt")]
     HashPassword(Secret),
-    /// See whether the node's ports can be reached from here.
+    /// Check that the node's ports are reachable from this host.
     #[command(after_help = "Example: warrenctl check_port_connectivity")]
     CheckPortConnectivity,
-    /// See whether the others could not go on without the node, as rabbitmq-queues does.
+    /// Check whether stopping the node would cause a loss of quorum, as rabbitmq-queues does.
     #[command(after_help = "Example: warrenctl check_if_node_is_quorum_critical")]
     CheckIfNodeIsQuorumCritical,
-    /// Say where the configuration is instead.
+    /// Not supported; explains where to find the configuration.
     #[command(after_help = "Example: warrenctl environment")]
     Environment,
-    /// Say how messages are traced instead.
+    /// Not supported; names the alternatives to message tracing.
     #[command(after_help = "Example: warrenctl trace_on -p /")]
     TraceOn(IgnoredArgs),
-    /// Say how messages are traced instead, as well.
+    /// Not supported; message tracing is never enabled.
     #[command(after_help = "Example: warrenctl trace_off -p /")]
     TraceOff(IgnoredArgs),
 }
 
-/// Queues of a virtual host, and what to show of them.
+/// Arguments of `list_queues`.
 #[derive(Debug, Args)]
 pub struct Queues {
     #[command(flatten)]
     pub(super) columns: Columns,
-    /// Only those that the asked node leads.
+    /// List only queues led by this node.
     #[arg(long)]
     pub(super) local: bool,
-    /// Only those that have a leader.
+    /// List only queues that have a leader.
     #[arg(long, conflicts_with = "offline")]
     pub(super) online: bool,
-    /// Only those that have none.
+    /// List only queues that have no leader.
     #[arg(long)]
     pub(super) offline: bool,
 }
 
-/// Connections to close.
+/// Arguments of `close_all_connections`.
 #[derive(Debug, Args)]
 pub struct CloseAll {
-    /// Only those in this virtual host.
+    /// Close only connections in this virtual host.
     #[arg(short = 'p', long = "vhost")]
     pub(super) vhost: Option<String>,
-    /// Those of all virtual hosts; so it is without `--vhost`.
+    /// Close connections in all virtual hosts (the default without `--vhost`).
     #[arg(long, conflicts_with = "vhost")]
     pub(super) global: bool,
-    /// No more than so many; 0: any number.
+    /// Maximum number of connections to close; 0 means unlimited.
     #[arg(long, default_value_t = 0)]
     pub(super) limit: usize,
-    /// The reason that the clients are given.
+    /// Reason sent to the clients.
     pub(super) reason: String,
 }
 
-/// A password.
+/// Arguments of `hash_password`.
 #[derive(Debug, Args)]
 pub struct Secret {
-    /// The password; without it, it is asked for, or is the first line of standard input.
+    /// Password; if omitted, it is prompted for or read from the first line of standard input.
     pub(super) secret: Option<String>,
 }
 
-/// A virtual host.
+/// The `-p` option, which selects a virtual host.
 #[derive(Debug, Args)]
 pub struct Vhost {
-    /// The virtual host.
+    /// Virtual host.
     #[arg(short = 'p', long = "vhost", default_value = "/")]
     pub(super) vhost: String,
 }
 
-/// A virtual host and what to show of it.
+/// Arguments of the list commands that apply to one virtual host.
 #[derive(Debug, Args)]
 pub struct Columns {
     #[command(flatten)]
     pub(super) vhost: Vhost,
-    /// The columns to show.
+    /// Columns to show.
     #[arg(value_delimiter = ',')]
     pub(super) show: Vec<String>,
 }
 
-/// The columns to show.
+/// Arguments of the cluster-wide list commands.
 #[derive(Debug, Args)]
 pub struct AllColumns {
-    /// The columns to show.
+    /// Columns to show.
     #[arg(value_delimiter = ',')]
     pub(super) show: Vec<String>,
 }
 
-/// A name.
+/// A single name argument.
 #[derive(Debug, Args)]
 pub struct NameArg {
-    /// The name.
+    /// Name.
     pub(super) name: String,
 }
 
 /// A user and a password.
 #[derive(Debug, Args)]
 pub struct Login {
-    /// The user.
+    /// User name.
     pub(super) name: String,
-    /// The password.
+    /// Password.
     pub(super) secret: Option<String>,
 }
 
-/// A user to be made.
+/// Arguments of `add_user`.
 #[derive(Debug, Args)]
 pub struct NewUser {
     #[command(flatten)]
     pub(super) login: Login,
-    /// The password is a hash, as `hash_password` prints it.
+    /// Treat the password as a hash, as printed by `hash_password`.
     #[arg(long)]
     pub(super) pre_hashed_password: bool,
 }
 
-/// A number of nodes.
+/// Arguments of `await_online_nodes`.
 #[derive(Debug, Args)]
 pub struct Count {
-    /// So many at least.
+    /// Minimum number of running nodes.
     pub(super) count: usize,
 }
 
-/// A user and its tags.
+/// Arguments of `set_user_tags`.
 #[derive(Debug, Args)]
 pub struct Tags {
-    /// The user.
+    /// User name.
     pub(super) name: String,
-    /// Its tags.
+    /// Tags to set.
     pub(super) tags: Vec<String>,
     #[command(flatten)]
     pub(super) force: Force,
 }
 
-/// A user that is deleted, or loses its password.
+/// Arguments of `delete_user` and `clear_password`.
 #[derive(Debug, Args)]
 pub struct ChangedUser {
-    /// The user.
+    /// User name.
     pub(super) name: String,
     #[command(flatten)]
     pub(super) force: Force,
 }
 
-/// A user and its new password.
+/// Arguments of `change_password`.
 #[derive(Debug, Args)]
 pub struct ChangePassword {
     #[command(flatten)]
@@ -386,44 +387,44 @@ pub struct ChangePassword {
     pub(super) force: Force,
 }
 
-/// A user's topic permissions.
+/// Arguments of `set_topic_permissions`.
 #[derive(Debug, Args)]
 pub struct TopicPermissions {
     #[command(flatten)]
     pub(super) user: NameInVhost,
-    /// The topic exchange.
+    /// Topic exchange.
     pub(super) exchange: String,
-    /// Routing keys that may be published with.
+    /// Pattern of the routing keys that the user may publish with.
     pub(super) write: String,
-    /// Binding keys that may be bound with.
+    /// Pattern of the binding keys that the user may bind with.
     pub(super) read: String,
 }
 
-/// Whose topic permissions.
+/// Arguments of `clear_topic_permissions`.
 #[derive(Debug, Args)]
 pub struct ClearTopicPermissions {
     #[command(flatten)]
     pub(super) user: NameInVhost,
-    /// Only of this exchange.
+    /// Remove only the topic permissions for this exchange.
     pub(super) exchange: Option<String>,
 }
 
-/// A policy.
+/// Arguments of `set_policy` and `set_operator_policy`.
 #[derive(Debug, Args)]
 pub struct SetPolicy {
     #[command(flatten)]
     pub(super) vhost: Vhost,
-    /// Of several that match the one with the greatest priority applies.
+    /// Priority; if several policies match, the highest priority wins.
     #[arg(long, default_value_t = 0, allow_hyphen_values = true)]
     pub(super) priority: i64,
-    /// The kind of object that it applies to.
+    /// Kind of object that the policy applies to.
     #[arg(long, default_value = "all")]
     pub(super) apply_to: String,
-    /// Its name.
+    /// Policy name.
     pub(super) name: String,
-    /// Regular expression over names.
+    /// Regular expression matched against queue and exchange names.
     pub(super) pattern: String,
-    /// Its definition, in JSON.
+    /// Policy definition, as JSON.
     #[arg(value_parser = parameter::json_value)]
     pub(super) definition: serde_json::Value,
 }
@@ -433,80 +434,81 @@ pub struct SetPolicy {
 pub struct NameInVhost {
     #[command(flatten)]
     pub(super) vhost: Vhost,
-    /// Its name.
+    /// User or policy name.
     pub(super) name: String,
 }
 
-/// A parameter and its value.
+/// Arguments of `set_parameter`.
 #[derive(Debug, Args)]
 pub struct SetParameter {
     #[command(flatten)]
     pub(super) vhost: Vhost,
-    /// The component.
+    /// Component that the parameter belongs to.
     pub(super) component: String,
     #[command(flatten)]
     pub(super) set: parameter::Set,
 }
 
-/// A parameter.
+/// Arguments of `clear_parameter`.
 #[derive(Debug, Args)]
 pub struct ClearParameter {
     #[command(flatten)]
     pub(super) vhost: Vhost,
-    /// The component.
+    /// Component that the parameter belongs to.
     pub(super) component: String,
-    /// The name.
+    /// Parameter name.
     pub(super) name: String,
 }
 
-/// Whose limits to list.
+/// Arguments of `list_vhost_limits`.
 #[derive(Debug, Args)]
 pub struct VhostLimits {
     #[command(flatten)]
     pub(super) vhost: Vhost,
-    /// Of all virtual hosts.
+    /// List the limits of all virtual hosts.
     #[arg(long)]
     pub(super) global: bool,
 }
 
-/// A virtual host's limits.
+/// Arguments of `set_vhost_limits`.
 #[derive(Debug, Args)]
 pub struct SetVhostLimits {
     #[command(flatten)]
     pub(super) vhost: Vhost,
-    /// The limits, in JSON.
+    /// Limits, as a JSON object.
     #[arg(value_parser = parameter::json_value)]
     pub(super) limits: serde_json::Value,
 }
 
-/// Whose limits to list. rabbitmqctl's `--user` names who asks, here.
+/// Arguments of `list_user_limits`. rabbitmqctl's `--user` is `--of-user` here, because `--user`
+/// selects the login.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub struct UserLimits {
-    /// Of this user.
+    /// List only the limits of this user.
     #[arg(long, value_name = "NAME")]
     pub(super) of_user: Option<String>,
-    /// Of all users; so it is without `--of-user`.
+    /// List the limits of all users (the default without `--of-user`).
     #[arg(long)]
     pub(super) global: bool,
 }
 
-/// A user's limits.
+/// Arguments of `set_user_limits`.
 #[derive(Debug, Args)]
 pub struct SetUserLimits {
-    /// The user.
+    /// User name.
     pub(super) name: String,
-    /// The limits, in JSON.
+    /// Limits, as a JSON object.
     #[arg(value_parser = parameter::json_value)]
     pub(super) limits: serde_json::Value,
 }
 
-/// Which limits of a user go.
+/// Arguments of `clear_user_limits`.
 #[derive(Debug, Args)]
 pub struct ClearUserLimits {
-    /// The user.
+    /// User name.
     pub(super) name: String,
-    /// The limit, or `all`.
+    /// Limit to remove, or `all`.
     pub(super) limit: String,
 }
 
@@ -522,7 +524,7 @@ pub struct Permissions {
 /// A user's permissions in all virtual hosts.
 #[derive(Debug, Args)]
 pub struct GlobalPermissions {
-    /// The user.
+    /// User name.
     pub(super) name: String,
     #[command(flatten)]
     pub(super) patterns: Patterns,
@@ -531,11 +533,11 @@ pub struct GlobalPermissions {
 /// The patterns of a permission.
 #[derive(Debug, Args)]
 pub struct Patterns {
-    /// Names that may be declared and deleted.
+    /// Pattern of the resources that the user may declare and delete.
     configure: String,
-    /// Names that may be published to and bound.
+    /// Pattern of the resources that the user may publish to or use as a binding destination.
     write: String,
-    /// Names that may be consumed from and bound from.
+    /// Pattern of the resources that the user may consume from or use as a binding source.
     read: String,
 }
 
@@ -550,52 +552,52 @@ impl Patterns {
 pub struct QueueInVhost {
     #[command(flatten)]
     pub(super) vhost: Vhost,
-    /// The queue.
+    /// Queue name.
     pub(super) name: String,
 }
 
-/// A queue to be deleted.
+/// Arguments of `delete_queue`.
 #[derive(Debug, Args)]
 pub struct DeleteQueue {
     #[command(flatten)]
     pub(super) queue: QueueInVhost,
-    /// Only if it has no messages.
+    /// Delete the queue only if it has no messages.
     #[arg(short = 'e', long)]
     pub(super) if_empty: bool,
-    /// Only if it has no consumers.
+    /// Delete the queue only if it has no consumers.
     #[arg(short = 'u', long)]
     pub(super) if_unused: bool,
 }
 
-/// The connections to close.
+/// Arguments of `close_connection` and `close_all_user_connections`.
 #[derive(Debug, Args)]
 pub struct Close {
-    /// The connection, or the user.
+    /// Connection name or user name.
     pub(super) name: String,
-    /// The reason that the client is given.
+    /// Reason sent to the client.
     pub(super) reason: String,
 }
 
-/// A file.
+/// Arguments of `export_definitions`.
 #[derive(Debug, Args)]
 pub struct File {
-    /// The file; - is standard output.
+    /// Output file; use - for standard output.
     pub(super) file: std::path::PathBuf,
 }
 
-/// A file with definitions.
+/// Arguments of `import_definitions`.
 #[derive(Debug, Args)]
 pub struct Import {
-    /// The file; - is standard input.
+    /// Input file; use - for standard input.
     pub(super) file: std::path::PathBuf,
     #[command(flatten)]
     pub(super) force: Force,
 }
 
-/// Arguments that are ignored, since the command does nothing.
+/// Arguments of an unsupported command, which are accepted and ignored.
 #[derive(Debug, Args)]
 pub struct IgnoredArgs {
-    /// As rabbitmqctl takes them.
+    /// Accepted for compatibility with rabbitmqctl and ignored.
     #[arg(
         trailing_var_arg = true,
         allow_hyphen_values = true,
@@ -604,10 +606,10 @@ pub struct IgnoredArgs {
     rest: Vec<String>,
 }
 
-/// The limit of an alarm.
+/// The threshold of the memory or disk alarm.
 #[derive(Debug, Args)]
 pub struct Watermark {
-    /// Of memory: FRACTION, or `absolute SIZE`. Of the disk: SIZE, or `mem_relative FACTOR`.
+    /// For memory: FRACTION or `absolute SIZE`. For disk: SIZE or `mem_relative FACTOR`.
     #[arg(required = true, num_args = 1..=2)]
     pub limit: Vec<String>,
 }

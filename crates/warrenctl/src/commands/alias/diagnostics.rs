@@ -10,12 +10,12 @@ use super::{Command, Context, Options, listing, run};
 use crate::failure::Failure;
 use crate::output;
 
-/// How long a port may take to answer.
+/// Timeout for connecting to a listener.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Prints all lists, each under the command that shows it alone.
+/// Prints all status and list outputs, each under a heading with the command that produces it.
 pub fn report(context: &Context, options: &Options) -> Result<(), Failure> {
-    // A user who may not look is refused before anything is printed.
+    // Send this request first, so that an unauthorized user fails before anything is printed.
     let response = context.client.get("/api/vhosts", &[])?;
     let vhosts = listing::rows(&response, "/api/vhosts")?;
     let all = || AllColumns { show: Vec::new() };
@@ -62,19 +62,19 @@ pub fn report(context: &Context, options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Connects to each TCP port that the node listens on, from here.
+/// Connects from this host to each of the node's TCP listeners.
 pub fn check_ports(context: &Context) -> Result<(), Failure> {
     let overview = context.client.get("/api/overview", &[])?;
     let listeners = listing::rows(&overview["listeners"], "/api/overview")?;
     let tcp_listeners = listeners.iter().filter(|listener| {
-        // The nodes reach each other by UDP, which says nothing to a stranger.
+        // Peer links use UDP, which a TCP connect cannot probe.
         listener["node"] == overview["node"] && listener["protocol"] != "clustering"
     });
     let mut closed = Vec::new();
     for listener in tcp_listeners {
         let (protocol, port) = (output::cell(&listener["protocol"]), &listener["port"]);
         match probe_listener(&context.client.host(), listener) {
-            Ok(address) => context.print_status(&format!("{protocol}: {address} can be reached")),
+            Ok(address) => context.print_status(&format!("{protocol}: {address} is reachable")),
             Err(cause) => closed.push(format!("{protocol}, port {port}: {cause}")),
         }
     }
@@ -82,18 +82,17 @@ pub fn check_ports(context: &Context) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::Unhealthy(format!(
-        "cannot be reached: {}",
+        "unreachable listeners: {}",
         closed.join("; ")
     )))
 }
 
-/// Connects to a listener: at its own address, or, if it listens at any, at the host that was
-/// asked.
+/// Connects to a listener at its bound address, or at `host` if it is bound to a wildcard address.
 fn probe_listener(host: &str, listener: &Value) -> Result<SocketAddr, String> {
     let port = listener["port"]
         .as_u64()
         .and_then(|port| port.try_into().ok());
-    let port: u16 = port.ok_or("it names no port")?;
+    let port: u16 = port.ok_or("the listener has no port")?;
     let bound_ip = listener["ip_address"].as_str();
     let bound_ip = bound_ip.and_then(|address| address.parse::<IpAddr>().ok());
     let address = match bound_ip.filter(|address| !address.is_unspecified()) {
@@ -102,7 +101,7 @@ fn probe_listener(host: &str, listener: &Value) -> Result<SocketAddr, String> {
             .to_socket_addrs()
             .map_err(|error| error.to_string())?
             .next()
-            .ok_or("its host has no address")?,
+            .ok_or("the host name did not resolve")?,
     };
     let connected = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
     connected
@@ -124,7 +123,7 @@ mod tests {
             unreachable!("loopback has a free port");
         };
         let Ok(address) = open.local_addr() else {
-            unreachable!("it is bound");
+            unreachable!("the listener is bound");
         };
         let probe = |ip: &str| {
             probe_listener(

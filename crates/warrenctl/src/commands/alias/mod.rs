@@ -1,7 +1,11 @@
-//! The common commands by rabbitmqctl's names, with its options and its columns, for hands and scripts that know them. None of them asks back, as there.
+//! rabbitmqctl-compatible commands, with the same names, options and columns, for existing scripts
+//! and habits.
 //!
-//! Commands that rabbitmqctl runs through the node's Erlang cookie run here as the user that
-//! `--user` names.
+//! Most of them delegate to the native commands. As in rabbitmqctl, none prompts for confirmation.
+//! Commands with no equivalent in Warren fail with a message that names the alternative.
+//!
+//! rabbitmqctl authenticates with the Erlang cookie; these commands use the HTTP API as the user
+//! given by `--user`.
 
 mod columns;
 mod command;
@@ -44,7 +48,7 @@ impl Login {
     }
 }
 
-/// Runs a command.
+/// Runs a rabbitmqctl-compatible command.
 pub fn run(context: &Context, command: &Command, options: &Options) -> Result<(), Failure> {
     let context = &options.apply(context)?;
     let list = |path: &str, listing: &Listing, requested: &[String]| {
@@ -121,13 +125,11 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
             list("/api/global-parameters", &columns::GLOBAL_PARAMETERS, &[])
         }
         Command::ListFeatureFlags => {
-            context.print_status("there are no feature flags: what all nodes understand is the cluster's level, see `warrenctl cluster status`");
+            context.print_status("Warren has no feature flags; it uses a cluster-wide feature level, shown by `warrenctl cluster status`");
             list("/api/feature-flags", &columns::FEATURE_FLAGS, &[])
         }
         Command::EnableFeatureFlag(NameArg { name: _ }) => {
-            context.print_status(
-                "there are no feature flags: what all nodes understand is in use already",
-            );
+            context.print_status("Warren has no feature flags; features are enabled automatically once all nodes support them");
             Ok(())
         }
         Command::AddUser(NewUser {
@@ -256,16 +258,16 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         }
         Command::SetDiskFreeLimit(Watermark { limit }) => watermarks::set_disk_free(context, limit),
         Command::JoinCluster(_) => unsupported(
-            "a node joins by itself when it starts: `warrenctl cluster join NAME --address HOST:PORT --out FILE` writes its configuration",
+            "a node joins automatically when it starts; write its configuration with `warrenctl cluster join NAME --address HOST:PORT --out FILE`",
         ),
         Command::StopApp => unsupported(
-            "a node is stopped as a process: `warrenctl cluster drain NODE --wait` first, then end it with SIGTERM or `systemctl stop`",
+            "to stop a node, run `warrenctl cluster drain NODE --wait`, then stop the process with SIGTERM or `systemctl stop`",
         ),
         Command::StartApp => unsupported(
-            "a node is started as a process, `warren --config FILE`; `warrenctl cluster revive NODE --wait` gives it its share if it was drained",
+            "to start a node, run `warren --config FILE`; if it was drained, also run `warrenctl cluster revive NODE --wait`",
         ),
         Command::Reset => unsupported(
-            "a node leaves with `warrenctl cluster drain NODE --wait`, is stopped, and forgotten with `warrenctl cluster forget NODE`; then its data folder may go",
+            "to reset a node, run `warrenctl cluster drain NODE --wait`, stop it, run `warrenctl cluster forget NODE`, then delete its data directory",
         ),
         Command::Status => status(context),
         Command::CheckLocalAlarms => check::run(context, &check::Options::named("local-alarms")),
@@ -283,10 +285,10 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
             password::run(&password::Verb::Hash(hash))
         }
         Command::Environment => unsupported(
-            "a node's configuration is the file that its process names, `warren --config FILE`; `warrenctl node show` has the limits that follow from it",
+            "a node's configuration is in the file passed to `warren --config FILE`; `warrenctl node show` prints the resulting limits",
         ),
         Command::TraceOn(_) | Command::TraceOff(_) => unsupported(
-            "messages are not copied for tracing: `warrenctl routing explain` says where one would go, `warrenctl message get` looks into a queue",
+            "message tracing is not supported; use `warrenctl routing explain` to see how a message is routed, or `warrenctl message get` to inspect a queue",
         ),
     }
 }
@@ -335,7 +337,8 @@ fn set_policy(
     policy::put(context, kind, &policy, &body)
 }
 
-/// Lists what the answer has, by rabbitmqctl's names; as the API has it where JSON is asked for as elsewhere.
+/// Prints a list response with rabbitmqctl's column names. With `--output json` and no selected
+/// columns, prints the API's JSON unchanged.
 fn print_listing(
     context: &Context,
     options: &Options,
@@ -358,7 +361,7 @@ fn print_listing(
         requested.iter().map(String::as_str).collect()
     };
     let plain = context.format != Format::Json;
-    // The sort column need not be shown.
+    // Fetch the sort column even if it is not displayed.
     let sort = context.sort.as_deref();
     let mut fetched = columns.clone();
     fetched.extend(sort.map(output::sort_column));
@@ -369,7 +372,7 @@ fn print_listing(
     output::print_list(context.format, &rows, &columns, true, context.headings)
 }
 
-/// Refuses what Warren does otherwise.
+/// Fails with a usage error that names Warren's alternative to the command.
 fn unsupported(alternative: &str) -> Result<(), Failure> {
     Err(Failure::Usage(alternative.to_owned()))
 }
@@ -377,13 +380,14 @@ fn unsupported(alternative: &str) -> Result<(), Failure> {
 fn authenticate(context: &Context, login: &Login) -> Result<(), Failure> {
     let client = context.client.as_user(&login.name, &login.secret()?);
     match client.get("/api/whoami", &[]) {
-        // A user who may not use the API has logged in all the same, or would not be told that.
+        // This error is returned only after a successful login.
         Err(Failure::NoPermission(text)) if text.contains("Not management user") => {}
         Err(Failure::Login { .. }) => {
-            // The node tells nobody which of the two is wrong, but administrators may look.
+            // A failed login does not reveal whether the user exists, but an administrator can look
+            // that up.
             let user = context.client.get(&user::path(&login.name), &[]);
             let reason = match user {
-                Err(Failure::Data(_)) => format!("there is no user '{}'", login.name),
+                Err(Failure::Data(_)) => format!("user '{}' does not exist", login.name),
                 Ok(_) | Err(_) => format!("wrong password for '{}'", login.name),
             };
             return Err(Failure::NoPermission(reason));
@@ -396,7 +400,7 @@ fn authenticate(context: &Context, login: &Login) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The process of the node that is asked.
+/// Prints the selected node's status, with its versions and the cluster name.
 fn status(context: &Context) -> Result<(), Failure> {
     let overview = context.client.get("/api/overview", &[])?;
     let node = overview["node"].as_str().unwrap_or_default();

@@ -1,4 +1,7 @@
-//! The options that all of rabbitmqctl's commands have, with its meaning: `--quiet` keeps headings, `--silent` does without them.
+//! Options common to all rabbitmqctl-compatible commands.
+//!
+//! They keep rabbitmqctl's meaning: `--quiet` keeps table headers, whereas `--silent` omits them.
+//! They are accepted before or after the command name and rejected for native commands.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -11,48 +14,50 @@ use super::Command;
 use crate::cli::Format;
 use crate::failure::Failure;
 
-/// The extra options of rabbitmqctl's commands.
+/// Additional options of the rabbitmqctl-compatible commands.
 #[derive(Debug, Default, Args)]
 pub struct Options {
-    /// How to print lists: json, csv, table (divided by tabs) or pretty_table.
+    /// Output format: json, csv, table (tab-separated) or pretty_table.
     #[arg(long, value_enum)]
     formatter: Option<Formatter>,
-    /// No words and no headings.
+    /// Suppress status messages and table headers.
     #[arg(long, short)]
     silent: bool,
-    /// No headings.
+    /// Suppress table headers.
     #[arg(long)]
     no_table_headers: bool,
-    /// Ask the node of this name.
+    /// Send the command to this node.
     #[arg(long, short, value_name = "NODE")]
     node: Option<String>,
-    /// Give the node so long, as --deadline does; of await_startup and await_online_nodes, so
-    /// long in all.
+    /// Request timeout, like --deadline; for await_startup and await_online_nodes, the total time
+    /// to wait.
     #[arg(long, short, value_name = "SECONDS", value_parser = crate::cli::seconds)]
     pub timeout: Option<Duration>,
-    /// Whether the command line has --output.
+    /// Whether `--output` was given on the command line.
     #[arg(skip)]
     is_output_said: bool,
 }
 
-/// rabbitmqctl's names of formats.
+/// Output formats under their rabbitmqctl names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "snake_case")]
 enum Formatter {
-    /// The output, as JSON.
+    /// JSON.
     Json,
     /// Comma-separated values.
     Csv,
-    /// Divided by tabs.
+    /// Tab-separated columns.
     Table,
-    /// Aligned.
+    /// Aligned columns.
     PrettyTable,
 }
 
-/// The command line with these options at each of rabbitmqctl's commands, and before it, where only those who know rabbitmqctl look for them.
+/// Adds these options to every rabbitmqctl-compatible subcommand. They are also added, hidden, to
+/// the top level, because rabbitmqctl accepts them before the command name.
 pub fn add_common_options(command: clap::Command) -> clap::Command {
     let template = Options::augment_args(clap::Command::new("rabbitmqctl"));
-    // Only these go to the commands: with `augment_args` each would be described as the options are.
+    // Copy only the arguments: `augment_args` would also replace each subcommand's description with
+    // that of `Options`.
     let common_args: Vec<clap::Arg> = template.get_arguments().cloned().collect();
     let command = command.args(common_args.iter().map(|arg| arg.clone().hide(true)));
     command_names().into_iter().fold(command, |command, name| {
@@ -66,7 +71,7 @@ fn command_names() -> Vec<String> {
     names.collect()
 }
 
-/// These options as the command line gives them.
+/// Extracts these options from the matches. Fails if they are used with a native command.
 pub fn parse_common_options(matches: &clap::ArgMatches) -> Result<Options, clap::Error> {
     let before = Options::from_arg_matches(matches)?;
     match matches.subcommand() {
@@ -80,7 +85,7 @@ pub fn parse_common_options(matches: &clap::ArgMatches) -> Result<Options, clap:
         Some((name, _)) if before.is_given() => Err(clap::Error::raw(
             clap::error::ErrorKind::UnknownArgument,
             format!(
-                "--formatter, --silent, --no-table-headers, --node and --timeout go with rabbitmqctl's commands, of which `{name}` is none: \
+                "--formatter, --silent, --no-table-headers, --node and --timeout apply only to rabbitmqctl's commands, not to `{name}`; \
                  use --output, --quiet, --url and --deadline\n"
             ),
         )),
@@ -108,7 +113,7 @@ impl Options {
             || self.timeout.is_some()
     }
 
-    /// The same context, as they would have it.
+    /// Returns a copy of `context` with these options applied and confirmation prompts disabled.
     pub fn apply(&self, context: &Context) -> Result<Context, Failure> {
         let mut client = match &self.node {
             Some(node) => cluster::client_for_node(context, node)?,
@@ -118,7 +123,7 @@ impl Options {
             client = client.with_timeout(timeout);
         }
         let format = match self.formatter {
-            // Scripts that were written for rabbitmqctl cut its lists at tabs.
+            // Scripts written for rabbitmqctl split its output at tabs.
             None if !self.is_output_said && !std::io::stdout().is_terminal() => Format::Tabs,
             None => context.format,
             Some(Formatter::Json) => Format::Json,
@@ -137,7 +142,7 @@ impl Options {
         })
     }
 
-    /// Whether JSON has what is shown alone, as rabbitmqctl's has.
+    /// Returns whether JSON output includes only the displayed columns, as rabbitmqctl's does.
     pub fn restricts_json_columns(&self) -> bool {
         self.formatter.is_some()
     }

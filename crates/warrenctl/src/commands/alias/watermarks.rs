@@ -1,4 +1,4 @@
-//! The limits of the memory and disk alarms, as rabbitmqctl's users write them.
+//! Sets a node's memory and disk alarm thresholds, using rabbitmqctl's syntax and size units.
 
 use serde_json::{Value, json};
 
@@ -6,25 +6,25 @@ use super::super::Context;
 use crate::client::{Method, segment};
 use crate::failure::Failure;
 
-/// `set_vm_memory_high_watermark FRACTION`, or `absolute SIZE`.
+/// Implements `set_vm_memory_high_watermark FRACTION` and its `absolute SIZE` variant.
 pub fn set_memory(context: &Context, args: &[String]) -> Result<(), Failure> {
     let amount = match args {
         [fraction] => parse_memory_factor(fraction, 1.0),
         [kind, size] if kind == "absolute" => parse_size(size),
         _ => None,
     };
-    let usage = "give a part of the memory from 0 to 1, or `absolute` and a size such as 2GiB";
+    let usage = "expected a fraction of memory from 0 to 1, or `absolute` and a size such as 2GiB";
     set(context, "memory", amount, usage)
 }
 
-/// `set_disk_free_limit SIZE`, or `mem_relative FACTOR`.
+/// Implements `set_disk_free_limit SIZE` and its `mem_relative FACTOR` variant.
 pub fn set_disk_free(context: &Context, args: &[String]) -> Result<(), Failure> {
     let amount = match args {
         [size] => parse_size(size),
         [kind, factor] if kind == "mem_relative" => parse_memory_factor(factor, f64::MAX),
         _ => None,
     };
-    let usage = "give a size such as 5GB, or `mem_relative` and a factor such as 1.5";
+    let usage = "expected a size such as 5GB, or `mem_relative` and a factor such as 1.5";
     set(context, "disk_free", amount, usage)
 }
 
@@ -33,7 +33,7 @@ fn set(context: &Context, key: &str, amount: Option<Value>, usage: &str) -> Resu
     let overview = context.client.get("/api/overview", &[])?;
     let node = overview["node"].as_str().unwrap_or_default();
     let path = format!("/api/nodes/{}/watermarks", segment(node));
-    let done = format!("the limit holds on {node} until that is started again");
+    let done = format!("limit set on {node} until its next restart");
     context.send_change(Method::Put, &path, Some(&json!({key: amount})), &done)
 }
 
@@ -44,7 +44,7 @@ fn parse_memory_factor(text: &str, max: f64) -> Option<Value> {
         .then(|| json!({"of_memory": factor}))
 }
 
-/// RabbitMQ's units: `kB` is 1000 bytes; `k`, `Ki` and `kiB` are 1024.
+/// Parses a size with RabbitMQ's units: `kB` is 1000 bytes; `k`, `Ki` and `kiB` are 1024.
 fn parse_size(text: &str) -> Option<Value> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = text[digits.len()..].to_ascii_lowercase();

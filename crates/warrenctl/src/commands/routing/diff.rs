@@ -1,7 +1,9 @@
-//! `warrenctl routing diff`: what one node's routing table has and another's lacks, object by object, where the digest says only that they differ.
+//! `warrenctl routing diff`: lists the objects that are in one node's routing table but not in
+//! another's. `routing digest` only detects that tables differ.
 //!
-//! The node that is asked reads the tables of all and compares them. As with the digest, only tables at the same applied index must be equal: while the
-//! indices differ, a difference may be a change on its way, so the question is repeated for a while.
+//! The selected node fetches and compares all tables. Only tables at the same applied index must be
+//! equal. While the indexes differ, a difference may be a change that is still being applied, so
+//! the request is retried for up to `--wait` seconds.
 
 use std::time::{Duration, Instant};
 
@@ -15,22 +17,22 @@ use crate::failure::Failure;
 use crate::output::{self, Table};
 
 const PATH: &str = "/api/routing/diff";
-/// Large tables that differ take seconds to compare.
+/// Response timeout. Comparing large tables that differ takes seconds.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whose tables are compared.
+/// Arguments of `routing diff`.
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// Only these nodes; without any, all of them.
+    /// Nodes to compare; defaults to all.
     nodes: Vec<String>,
-    /// How many seconds to wait for all nodes to be at the same applied index.
+    /// Maximum time to wait for all nodes to reach the same applied index.
     #[arg(long, default_value_t = 5, value_name = "SECONDS")]
     wait: u64,
 }
 
-/// Runs the verb.
+/// Runs `routing diff`.
 pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
-    // A node that hangs is found out by a question that takes it no time.
+    // Send a cheap request first, so that a hung node fails within the short default timeout.
     context.client.get(digest::PATH, &[])?;
     let deadline = Instant::now() + Duration::from_secs(options.wait);
     let (shown, verdict) = loop {
@@ -44,12 +46,12 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     let (nodes, differences) = (rows(&shown, "nodes")?, rows(&shown, "differences")?);
     output::print(context.format, &shown, || table(nodes, differences))?;
     if shown["more"] == true {
-        context.print_status("there are more differences than are shown");
+        context.print_status("more differences exist than are shown");
     }
     verdict_to_result(verdict, options.wait)
 }
 
-/// The comparison that the asked node makes of all tables.
+/// Requests the comparison of all routing tables from the selected node.
 pub(super) fn fetch_diff(context: &Context) -> Result<Value, Failure> {
     context.client.send_request(&Request {
         timeout: Some(DIFF_TIMEOUT),
@@ -62,7 +64,7 @@ fn table(nodes: &[Value], differences: &[Value]) -> String {
     output::sort(&mut nodes, "node");
     let nodes = Table::from_objects(&["node", "applied_index", "digest", "error"], &nodes);
     if differences.is_empty() {
-        return format!("{nodes}\nno node has what another one lacks\n");
+        return format!("{nodes}\nno differences found\n");
     }
     let columns = ["kind", "object", "present_on", "absent_on"];
     let joined = |names: &Value| {
@@ -86,15 +88,15 @@ pub(super) fn rows<'a>(response: &'a Value, key: &str) -> Result<&'a [Value], Fa
 
 fn diff_verdict(response: &Value) -> Result<DigestVerdict, Failure> {
     let verdict = compare_digests(rows(response, "nodes")?);
-    // The node that was asked has compared more than digests.
+    // The node compared the objects themselves, so a difference counts even if the digests match.
     if verdict == DigestVerdict::Equal && !rows(response, "differences")?.is_empty() {
-        let message = "the nodes at the same applied index differ as shown";
+        let message = "nodes at the same applied index differ as shown";
         return Ok(DigestVerdict::Differ(message.to_owned()));
     }
     Ok(verdict)
 }
 
-/// Of an answer about all nodes, what concerns these: differences between them.
+/// Restricts a cluster-wide comparison to the differences between the named nodes.
 fn restrict_to_nodes(mut response: Value, names: &[String]) -> Result<Value, Failure> {
     if names.is_empty() {
         return Ok(response);
@@ -105,7 +107,7 @@ fn restrict_to_nodes(mut response: Value, names: &[String]) -> Result<Value, Fai
         .collect();
     if let Some(unknown) = names.iter().find(|name| !members.contains(name)) {
         return Err(Failure::Data(format!(
-            "no node '{unknown}' in the cluster; it has {}",
+            "no node '{unknown}' in the cluster; its members are {}",
             members.join(", ")
         )));
     }
@@ -163,7 +165,10 @@ mod tests {
         assert_eq!(other["equal"], json!(false));
         assert_eq!(other["differences"][0]["present_on"], json!(["b"]));
         let unknown = restrict(&["d"]).unwrap_err();
-        assert!(unknown.to_string().contains("it has a, b, c"), "{unknown}");
+        assert!(
+            unknown.to_string().contains("its members are a, b, c"),
+            "{unknown}"
+        );
     }
 
     #[test]

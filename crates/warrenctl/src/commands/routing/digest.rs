@@ -1,8 +1,10 @@
-//! `warrenctl routing digest`: proof that all nodes hold the same routing table, to the byte.
+//! `warrenctl routing digest`: verifies that all nodes have byte-identical routing tables.
 //!
-//! Digests say something only at equal applied index: under load the answers seldom meet at once, so the question is repeated until all indices are
-//! equal or time is up. Two nodes that differ at the same index are reported at once, whatever the others say, and so is a node that cannot be asked:
-//! the node that is asked has the others' digests over its links, as for `routing diff`.
+//! Digests are comparable only at the same applied index. Under load the nodes are rarely at the
+//! same index, so the request is retried until they are or `--wait` expires. Two nodes that differ
+//! at the same index are reported immediately, regardless of the other nodes, and so is an
+//! unreachable node. As for `routing diff`, the selected node collects the digests over its peer
+//! links.
 
 use std::time::{Duration, Instant};
 
@@ -12,33 +14,33 @@ use super::{Context, RETRY_DELAY, diff};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
-/// Where a node tells its digest.
+/// API path of a node's own digest.
 pub const PATH: &str = "/api/routing/digest";
 
-/// How long to ask.
+/// Arguments of `routing digest`.
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// How many seconds to wait for all nodes to be at the same applied index.
+    /// Maximum time to wait for all nodes to reach the same applied index.
     #[arg(long, default_value_t = 5, value_name = "SECONDS")]
     wait: u64,
 }
 
-/// The verdict of one round of questions.
+/// Result of one comparison of the nodes' digests.
 #[derive(Debug, PartialEq, Eq)]
 pub enum DigestVerdict {
-    /// All nodes are at the same index, and agree.
+    /// All nodes are at the same index and have the same digest.
     Equal,
-    /// Two nodes do not, and which.
+    /// Two nodes differ at the same index. Holds the description.
     Differ(String),
-    /// Nodes that cannot be asked.
+    /// Some nodes are unreachable. Holds their names.
     Unreachable(String),
     /// Not all nodes are at the same index.
     IndexesDiffer,
 }
 
-/// Runs the verb.
+/// Runs `routing digest`.
 pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
-    // A node that hangs is found out by a question that takes it no time.
+    // Send a cheap request first, so that a hung node fails within the short default timeout.
     context.client.get(PATH, &[])?;
     let deadline = Instant::now() + Duration::from_secs(options.wait);
     let (rows, verdict) = loop {
@@ -68,7 +70,7 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     verdict_to_result(verdict, options.wait)
 }
 
-/// Judges the nodes' rows: each has `node`, `applied_index` and `digest`.
+/// Compares the nodes' digests. Each row has `node`, `applied_index` and `digest`.
 pub fn compare_digests(rows: &[Value]) -> DigestVerdict {
     for (position, row) in rows.iter().enumerate() {
         let conflicting = rows.iter().skip(position + 1).find(|other| {
@@ -93,7 +95,7 @@ pub fn compare_digests(rows: &[Value]) -> DigestVerdict {
         .collect();
     match rows {
         _ if !unresponsive.is_empty() => DigestVerdict::Unreachable(unresponsive.join(", ")),
-        [] => DigestVerdict::Unreachable("any node, for the cluster has no members".to_owned()),
+        [] => DigestVerdict::Unreachable("any node (the cluster has no members)".to_owned()),
         [first, rest @ ..]
             if rest
                 .iter()
@@ -105,18 +107,18 @@ pub fn compare_digests(rows: &[Value]) -> DigestVerdict {
     }
 }
 
-/// The command's result, after so many seconds.
+/// Converts a verdict to the command's result. `waited_seconds` is used in the timeout message.
 pub fn verdict_to_result(verdict: DigestVerdict, waited_seconds: u64) -> Result<(), Failure> {
     match verdict {
         DigestVerdict::Equal => Ok(()),
         DigestVerdict::Differ(message) => Err(Failure::Software(format!(
-            "{message}; that must never be: keep the logs and data folders of both, and restart the one that differs from the majority on an empty data folder"
+            "{message}; this violates an invariant; save the logs and data directories of both nodes, then restart the one that differs from the majority with an empty data directory"
         ))),
         DigestVerdict::Unreachable(nodes) => Err(Failure::Unavailable(format!(
-            "cannot ask {nodes}; the nodes above that have a digest agree"
+            "failed to query {nodes}; no mismatch was found among the nodes that responded"
         ))),
         DigestVerdict::IndexesDiffer => Err(Failure::Unavailable(format!(
-            "the nodes were not at the same applied index within {waited_seconds} s; a node lags, or declarations come too fast: ask again, or --wait longer"
+            "the nodes did not reach the same applied index within {waited_seconds} s; a node is lagging or the topology is changing too fast; retry, or increase --wait"
         ))),
     }
 }

@@ -1,22 +1,22 @@
-//! `warrenctl routing explain`: the node's own account of how it would route a message. Nothing is published.
+//! `warrenctl routing explain`: shows how the node would route a message, without publishing it.
 
 use super::Context;
 use crate::failure::Failure;
 
-/// The message to explain.
+/// Arguments of `routing explain`.
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// The exchange; "" is the default exchange.
+    /// Exchange; "" is the default exchange.
     exchange: String,
-    /// The routing key.
+    /// Routing key.
     key: String,
-    /// The virtual host.
+    /// Virtual host.
     #[arg(long, default_value = "/")]
     vhost: String,
-    /// Whose publish it is: tells what its permissions refuse, and which queues they leave out.
+    /// Apply this user's permissions, showing any denial and the queues that they exclude.
     #[arg(long, value_name = "USER")]
     of_user: Option<String>,
-    /// A header of the message, as NAME=VALUE; may be repeated.
+    /// Message header; may be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = header)]
     header: Vec<String>,
 }
@@ -24,11 +24,11 @@ pub struct Options {
 fn header(text: &str) -> Result<String, String> {
     match text.split_once('=') {
         Some((name, _)) if !name.is_empty() => Ok(text.to_owned()),
-        Some(_) | None => Err("a header is NAME=VALUE".to_owned()),
+        Some(_) | None => Err("expected a header as NAME=VALUE".to_owned()),
     }
 }
 
-/// Runs the verb.
+/// Runs `routing explain`.
 pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     let mut query = vec![
         ("vhost", options.vhost.as_str()),
@@ -48,10 +48,10 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     context.print_object(&response)?;
     match response["error"].as_str().and_then(|e| e.split_once(" - ")) {
         Some(("NOT_FOUND", detail)) => Err(Failure::Data(format!(
-            "{detail}; `warrenctl exchange list --vhost {}` shows those that there are",
+            "{detail}; see `warrenctl exchange list --vhost {}`",
             options.vhost
         ))),
-        // Any other refusal is the answer to what was asked.
+        // Any other error is part of the explanation and not a failure of this command.
         Some(_) | None => Ok(()),
     }
 }

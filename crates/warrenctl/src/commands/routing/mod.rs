@@ -1,4 +1,5 @@
-//! `warrenctl routing`: whether all nodes route by the same table, and why a message goes where it goes.
+//! `warrenctl routing`: checks that all nodes have the same routing table, and explains how a
+//! message is routed.
 
 mod diff;
 mod digest;
@@ -11,22 +12,22 @@ use clap::Subcommand;
 use super::Context;
 use crate::failure::Failure;
 
-/// Between two looks at nodes that are not at the same applied index.
+/// Delay before retrying when the nodes are at different applied indexes.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The verbs for the routing table.
+/// Subcommands of `warrenctl routing`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Compare the digest of the routing table over all nodes at equal applied index.
+    /// Compare the routing table digests of all nodes at the same applied index.
     #[command(
-        after_help = "Exits with 70 when two nodes differ at the same applied index, with 69 when a node cannot be asked.
+        after_help = "Exits with 70 when two nodes differ at the same applied index, and with 69 when a node is unreachable.
 
 Example: warrenctl routing digest"
     )]
     Digest(digest::Options),
-    /// Show what one node's routing table has and another's lacks.
+    /// Show the objects that differ between the nodes' routing tables.
     #[command(
-        after_help = "Exits with 70 when two nodes differ at the same applied index, with 69 when a node cannot be asked.
+        after_help = "Exits with 70 when two nodes differ at the same applied index, and with 69 when a node is unreachable.
 
 Example: warrenctl routing diff node1 node3"
     )]
@@ -38,7 +39,7 @@ Example: warrenctl routing diff node1 node3"
     Explain(explain::Options),
 }
 
-/// Runs one verb.
+/// Runs a `routing` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::Digest(options) => digest::run(context, options),
