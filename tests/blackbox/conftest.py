@@ -8,9 +8,7 @@ and again, each node in its turn (see `restarts`). Not fit are those marked slow
 
 `--as-written` gives the scenarios that are cut short for CI their full sizes and durations (see `as_written`).
 
-`--part` runs a part of the tests: most wait more than they work, so that `cargo xtask test` runs those that spread operations over the shared cluster, those that send all
-to one node of another such cluster, those about administration, others that start clusters of their own, and those marked `waiting` side by side. Those marked `alone` would fail for each other's load: they come after.
-Those marked `timed` are a step of their own, beside which not even the simulator runs.
+`--suite` and `--part` select tests; `suites.py` defines both.
 """
 
 from __future__ import annotations
@@ -26,10 +24,8 @@ import pytest
 import targets
 from amqp import Channel, Connection
 from restarts import Restarts
+from suites import PARTS, SUITES, part_of, suite_of
 from targets import Api, ApiError, Target, eventually
-
-#: Long tests that run on the second cluster in both ways, so that the two are done at about the same time.
-EVENING_OUT = {"test_equal_nodes.py", "test_hash_stability.py", "test_restart_orders.py"}
 
 _count = itertools.count(1)
 _restarted = pytest.StashKey[int]()
@@ -38,7 +34,8 @@ _restarted = pytest.StashKey[int]()
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--restarts", action="store_true", help="restart nodes one after the other while the tests that are fit for it run")
     parser.addoption("--as-written", action="store_true", help="run the scenarios at their full sizes and durations")
-    parser.addoption("--part", choices=["shared", "one", "own", "admin", "waiting", "alone", "timed"], help="only the tests of this part")
+    parser.addoption("--part", choices=PARTS, help="only the tests of this part")
+    parser.addoption("--suite", choices=list(SUITES), help="only the tests of this suite")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -54,27 +51,15 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    part, restarts = config.getoption("part"), config.getoption("restarts")
+    suite, part, restarts = (config.getoption(name) for name in ("suite", "part", "restarts"))
 
     def chosen(item: pytest.Item) -> bool:
+        if suite and suite != suite_of(item):
+            return False
         return (not part or part == part_of(item)) and (not restarts or fit_for_restarts(item))
 
     config.hook.pytest_deselected(items=[item for item in items if not chosen(item)])
     items[:] = [item for item in items if chosen(item)]
-
-
-def part_of(item: pytest.Item) -> str:
-    """The part that a test belongs to."""
-    marked = [part for part in ("alone", "timed", "waiting") if item.get_closest_marker(part)]
-    if marked:
-        return marked[0]
-    if "target" in item.fixturenames:
-        parameters = item.callspec.params if hasattr(item, "callspec") else {}
-        if item.path.name in EVENING_OUT:
-            return "one"
-        # Where tests have a network of their own, clients cannot be fetched to be built.
-        return "one" if parameters.get("nodes") == "one" and "build" not in item.fixturenames else "shared"
-    return "admin" if item.path.parent.name == "admin" else "own"
 
 
 def fit_for_restarts(item: pytest.Item) -> bool:

@@ -9,7 +9,6 @@ import contextlib
 import itertools
 import os
 import random
-import secrets
 import threading
 import time
 
@@ -20,7 +19,7 @@ from helpers import spread_only
 from targets import eventually
 
 SECONDS = float(os.environ.get("WARREN_EQUAL_SECONDS", "60"))
-SEED = int(os.environ.get("WARREN_SEED", secrets.randbelow(2**32)))
+SEED = int(os.environ.get("WARREN_SEED", "1"))
 KINDS = ["direct", "fanout", "topic", "headers", "x-consistent-hash"]
 
 

@@ -124,7 +124,7 @@ def look(target: Target) -> dict[str, Any]:
     definitions = target.api(1).get("definitions")
     # What speaks of the release, not of what is defined.
     kinds = {kind: rows for kind, rows in definitions.items() if isinstance(rows, list)}
-    queues = {f"{queue['vhost']}|{queue['name']}": messages(target, queue) for queue in kinds["queues"]}
+    queues = {f"{queue['vhost']}|{queue['name']}": messages(target, queue) | undeliverable(target, queue) for queue in kinds["queues"]}
     return {"definitions": kinds, "queues": queues}
 
 
@@ -141,6 +141,12 @@ def messages(target: Target, queue: dict[str, Any]) -> dict[str, Any]:
     return {"messages": count, "redelivered": again, "sha256": seen.hexdigest()}
 
 
+def undeliverable(target: Target, queue: dict[str, Any]) -> dict[str, Any]:
+    """Returns the state that `basic.get` cannot show: delayed and parked messages, and a pause."""
+    shown = target.api(1).get("queues", queue["vhost"], queue["name"])
+    return {"state": {key: shown.get(key) for key in ("messages", "messages_delayed", "messages_parked", "paused")}}
+
+
 def lost(was: dict[str, Any], now: dict[str, Any]) -> list[str]:
     """What a release had, and a later one lacks, a line each. A later one may say more of a thing; what was said must still stand."""
     gone = []
@@ -149,7 +155,7 @@ def lost(was: dict[str, Any], now: dict[str, Any]) -> list[str]:
         gone += [f"{kind}: {row}" for row in rows if not any(row.items() <= other.items() for other in map(dict, there))]
     for name, queue in was["queues"].items():
         other = now["queues"].get(name, {"messages": 0, "redelivered": 0, "sha256": ""})
-        same = all(queue[part] == other[part] for part in ("messages", "sha256"))
+        same = all(queue[part] == other.get(part) for part in ("messages", "sha256", "state") if part in queue)
         if not same or other["redelivered"] < queue["redelivered"]:
             gone.append(f"messages of {name}: {queue} became {other}")
     return gone

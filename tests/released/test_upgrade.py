@@ -17,7 +17,9 @@ from release import FOLDER, nodes_of
 from stored import fill, look, lost
 from targets import Target, eventually
 
-RELEASES = sorted(path.parent for path in FOLDER.glob("*/stored.json"))
+#: `WARREN_UPGRADE_FROM` limits the releases, because each needs its own server build.
+CHOSEN = os.environ.get("WARREN_UPGRADE_FROM", "")
+RELEASES = [FOLDER / name for name in CHOSEN.split(",")] if CHOSEN else sorted(path.parent for path in FOLDER.glob("*/stored.json"))
 # So many that some keep their leader while the level rises.
 BACKLOGS = [f"backlog{number}" for number in range(8)]
 #: The level that has brought delays.
@@ -99,8 +101,10 @@ def test_nodes_are_upgraded_one_after_the_other(release: Path, tmp_path: Path) -
                 delays_are_refused(cluster, upgraded=cluster.all()[:number])
         drained(producers, consumers)
         accounts(producers, consumers, lived=False)
+        latest = max(member["level"] or 0 for member in cluster.view(1)["members"])
+        assert latest >= max(before, DELAYS)
         for number in cluster.all():
-            eventually(lambda: cluster.view(number)["level"] > before, 20, f"node {number} knows what is new")
+            eventually(lambda: cluster.view(number)["level"] == latest, 20, f"node {number} is at the latest feature level")
             delays_work(cluster, number)
         append(cluster, b"after")
         with Connection(cluster.amqp(1)) as connection:

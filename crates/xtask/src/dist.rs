@@ -54,10 +54,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         );
         return Err(ExitError::error(EX_USAGE, text));
     }
-    if arguments.binaries.is_none() {
-        repository.build()?;
-    }
-    let binaries = arguments.binaries.as_ref().unwrap_or(&repository.binaries);
+    let binaries = &match &arguments.binaries {
+        Some(directory) => directory.clone(),
+        None => repository.build_shipped()?,
+    };
     let default_out = repository.target().join("dist");
     let out = std::path::absolute(arguments.out.as_ref().unwrap_or(&default_out))?;
     fs::create_dir_all(&out).with_context(|| format!("failed to create {}", out.display()))?;

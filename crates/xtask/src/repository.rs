@@ -116,6 +116,30 @@ impl Repository {
         Ok(self.cargo(arguments))
     }
 
+    /// Returns a cargo command for a release build in development or CI. It marks the build so that
+    /// the compiler wrapper `.cargo/c++` compiles RocksDB quickly instead of optimizing it fully.
+    pub fn release_compiler(&self, arguments: &[&str]) -> Result<Command> {
+        let mut cargo = self.compiler(arguments)?;
+        mark_fast_build(&mut cargo);
+        Ok(cargo)
+    }
+
+    /// Builds the server and `warrenctl` as `cargo install` does, with a fully optimized RocksDB,
+    /// and returns their directory. It is separate from the development build's.
+    pub fn build_shipped(&self) -> Result<PathBuf> {
+        toolchain::ensure()?;
+        let target = self.target().join("shipped");
+        run::execute(&mut self.shipped_build_command(&target))?;
+        Ok(target.join("release"))
+    }
+
+    fn shipped_build_command(&self, target: &Path) -> Command {
+        let mut cargo = self.cargo(&["build", "--release", "--locked", "--target-dir"]);
+        cargo.arg(target);
+        cargo.env("CXX", "c++").env_remove("CARGO_BUILD_BUILD_DIR");
+        cargo
+    }
+
     /// Builds the release binaries, at most once per process.
     ///
     /// All of them are always built together. Cargo unifies dependency features across the selected
@@ -126,7 +150,7 @@ impl Repository {
         // same target directory.
         static BUILT: AtomicBool = AtomicBool::new(false);
         if !BUILT.load(Ordering::Relaxed) {
-            run::execute(self.compiler(&["build"])?.args(RELEASE_PACKAGES))?;
+            run::execute(self.release_compiler(&["build"])?.args(RELEASE_PACKAGES))?;
             BUILT.store(true, Ordering::Relaxed);
         }
         Ok(())
@@ -137,7 +161,10 @@ impl Repository {
     pub fn build_in_checkout(&self, checkout: &Path, program: &str) -> Result<PathBuf> {
         let target = checkout.join("target");
         let mut cargo = self.compiler_into(&target, &["build"])?;
+        mark_fast_build(&mut cargo);
         cargo.args(unoptimised_args(checkout, "release")?);
+        // An earlier release has its own profile. Match ours so that dependencies are reused.
+        cargo.arg("--config=profile.release.codegen-units=1");
         cargo.args(RELEASE_PACKAGES).args(["--bin", program]);
         // Run cargo from this checkout so that it uses our cargo configuration. With the other
         // checkout's, RocksDB and ring would be recompiled.
@@ -155,7 +182,9 @@ impl Repository {
     pub fn compiler_into(&self, target: &Path, arguments: &[&str]) -> Result<Command> {
         let mut cargo = self.compiler(arguments)?;
         cargo.arg("--target-dir").arg(target);
-        cargo.env("CARGO_BUILD_BUILD_DIR", self.target());
+        if std::env::var_os("CARGO_BUILD_BUILD_DIR").is_none() {
+            cargo.env("CARGO_BUILD_BUILD_DIR", self.target());
+        }
         // `cargo install` does not read `.cargo/config.toml`. Cargo has already set `CXX`, unless
         // xtask was run directly.
         if std::env::var_os("CXX").is_none() {
@@ -183,7 +212,7 @@ impl Repository {
     /// Builds the optimised simulator and returns its path. Optimisation pays for itself within a
     /// hundred seeds.
     pub fn build_simulator(&self) -> Result<PathBuf> {
-        let mut cargo = self.compiler(&["build", "--bin", "warren-simulations"])?;
+        let mut cargo = self.release_compiler(&["build", "--bin", "warren-simulations"])?;
         run::execute(cargo.args(RELEASE_PACKAGES).args(SIMULATOR_PACKAGE))?;
         Ok(self.binaries.join("warren-simulations"))
     }
@@ -210,6 +239,13 @@ impl Repository {
             .parent()
             .map_or_else(|| self.root.join("target"), Path::to_path_buf)
     }
+}
+
+/// Adds the marker that `.cargo/c++` looks for. It is passed in `CXXFLAGS` because cargo rebuilds
+/// RocksDB when that variable changes, so a plain release build never reuses the fast one.
+pub fn mark_fast_build(cargo: &mut Command) {
+    let flags = std::env::var("CXXFLAGS").unwrap_or_default();
+    cargo.env("CXXFLAGS", format!("{flags} -DWARREN_FAST_BUILD").trim());
 }
 
 /// Returns cargo arguments that disable optimisation of a checkout's own packages in `profile`, for
@@ -255,6 +291,26 @@ fn is_root(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn shipped_build_bypasses_the_compiler_wrapper() -> Result<()> {
+        let build = Repository::find()?.shipped_build_command(Path::new("shipped"));
+        let variable = |name: &str| build.get_envs().find(|(key, _)| *key == name)?.1;
+        assert_eq!(variable("CXX"), Some("c++".as_ref()));
+        assert_eq!(variable("CXXFLAGS"), None);
+        Ok(())
+    }
+
+    #[test]
+    fn install_command_in_manual_has_the_flags_of_packages() -> Result<()> {
+        let root = Repository::find()?.root;
+        let config: toml::Table =
+            std::fs::read_to_string(root.join(".cargo/config.toml"))?.parse()?;
+        let flags = &config["env"]["CXXFLAGS_x86_64_unknown_linux_gnu"];
+        let manual = std::fs::read_to_string(root.join("crates/docs/start/install.md"))?;
+        assert!(manual.contains(&format!("CXXFLAGS={flags} cargo install")));
+        Ok(())
+    }
 
     #[test]
     fn workspace_packages_exclude_dependencies() -> Result<()> {

@@ -82,6 +82,14 @@ pub fn run(repository: &Repository, options: &Options) -> Result<()> {
     run::execute(&mut crash)
 }
 
+/// Builds the release binaries and runs the crash test with fixed arguments.
+pub fn run_with(repository: &Repository, arguments: &[&str]) -> Result<()> {
+    repository.build()?;
+    let server = repository.binaries.join("warren");
+    let mut crash = crash_command(repository, &server, &repository.target().join("crash"))?;
+    run::execute(crash.args(arguments))
+}
+
 /// Runs the crash test against a mutant that loses confirmed messages when its node is killed.
 /// Succeeds only if the test reports the loss.
 pub fn check_detects_mutant(repository: &Repository) -> Result<()> {

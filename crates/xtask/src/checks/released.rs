@@ -12,16 +12,34 @@ use super::{blackbox, python};
 use crate::repository::Repository;
 use crate::run;
 
-/// Builds the server of each earlier release and runs the compatibility tests.
+/// The latest release. The standard tier tests the rolling upgrade from it.
+const LATEST_RELEASE: &str = "c8306ef";
+
+/// Checks the stored data and interfaces of every release, and the upgrade from the latest.
 pub fn check(repository: &Repository) -> Result<()> {
-    let servers = repository.target().join("released");
-    for commit in releases(&repository.root.join("tests/released"))? {
-        build_server(repository, &commit, &servers)?;
-    }
+    let upgrades = [LATEST_RELEASE.to_owned()];
+    run_tests(repository, "tests/released", &upgrades)
+}
+
+/// Checks the rolling upgrade from every release.
+pub fn check_all_upgrades(repository: &Repository) -> Result<()> {
+    let upgrades = releases(&repository.root.join("tests/released"))?;
+    run_tests(repository, "tests/released/test_upgrade.py", &upgrades)
+}
+
+/// Builds the servers of the releases in `upgrades` and runs `tests`.
+fn run_tests(repository: &Repository, tests: &str, upgrades: &[String]) -> Result<()> {
     repository.build()?;
+    let servers = repository.target().join("released");
+    for commit in upgrades {
+        build_server(repository, commit, &servers)?;
+    }
     let python = python::environment(repository)?;
-    let mut pytest = blackbox::pytest(repository, &python, "tests/released");
-    run::execute(pytest.env("WARREN_RELEASED", &servers))
+    let mut pytest = blackbox::pytest(repository, &python, tests);
+    pytest
+        .env("WARREN_RELEASED", &servers)
+        .env("WARREN_UPGRADE_FROM", upgrades.join(","));
+    run::execute(&mut pytest)
 }
 
 /// Returns the commit ids of all releases that have compatibility data.

@@ -130,6 +130,7 @@ pub fn check(repository: &Repository) -> Result<()> {
     if !violations.is_empty() {
         bail!("dependency rules violated:\n  {}", violations.join("\n  "));
     }
+    super::cargo::check_default_features(repository)?;
     println!(
         "{} dependencies follow the layering rules; {} pure crates share {PURE_CLIPPY}",
         dependencies.len(),

@@ -58,3 +58,8 @@ pub fn run_fresh_seeds(repository: &Repository, limit: TimeBudget) -> Result<()>
         &[&few[..], &["--limit", &left.to_string()]].concat(),
     )
 }
+
+/// Runs every mutant until a seed detects it.
+pub fn run_all_mutants(repository: &Repository) -> Result<()> {
+    simulate(repository, &["mutants", "--short"])
+}

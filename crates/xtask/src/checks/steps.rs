@@ -1,0 +1,239 @@
+//! The test steps, the tier that each belongs to, and their order.
+//!
+//! A unit test checks that every step is in exactly one tier and that the manual lists it there.
+
+use anyhow::{Result, bail};
+use clap::ValueEnum;
+
+use super::blackbox::{self, Suite};
+use super::{
+    Arguments, TimeBudget, cargo, cluster, crash, install, python, released, rules, simulations,
+    web,
+};
+use crate::repository::Repository;
+use crate::run;
+
+/// A step, or a name for several steps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Step {
+    /// The standard tier, which CI runs: every step from fmt to simulate.
+    Standard,
+    /// The standard tier, then every step from deny to timed.
+    Full,
+    /// The steps from fmt to pure, which take a few minutes.
+    Quick,
+
+    /// Rust formatting.
+    Fmt,
+    /// Dependencies between crates and modules, and the restrictions on pure crates.
+    Rules,
+    /// Python lints for `tests`.
+    Python,
+    /// Type checks, lints and formatting of the management UI.
+    Web,
+    /// Clippy on all targets, and a compile check of the fuzz targets.
+    Clippy,
+    /// `cargo doc` without warnings.
+    Rustdoc,
+    /// Unit and property tests of the crates that do no I/O.
+    Pure,
+    /// Compile the unit tests.
+    Compile,
+    /// Unit and property tests of the other crates.
+    Unit,
+    /// Documentation tests.
+    Doc,
+    /// Stored data and interfaces of every release, and a rolling upgrade from the latest.
+    Released,
+    /// Python clients against one node and three nodes, and a browser smoke test.
+    Blackbox,
+    /// `cargo xtask cluster` with its options, and the server without a configuration file.
+    Cluster,
+    /// One minute of the crash test, with a fixed seed.
+    CrashShort,
+    /// Simulator: the pinned seeds and 100 short seeds.
+    Simulate,
+
+    /// Licenses, bans and sources of dependencies (cargo-deny).
+    Deny,
+    /// Compile the Rust client for the black-box tests.
+    Programs,
+    /// Clients in Node.js, Java, Go, Rust and C.
+    Clients,
+    /// Frameworks: Celery and Flower.
+    Frameworks,
+    /// rabbitmqadmin and Prometheus against a cluster.
+    Tools,
+    /// The differential test against RabbitMQ, and migration from and to it.
+    Rabbitmq,
+    /// Every view and action of the management UI, in Chromium.
+    Browser,
+    /// Build the Debian package, then install, upgrade and remove it.
+    Packages,
+    /// Rolling upgrades from all releases.
+    Upgrades,
+    /// Install with `cargo install --git` and run the installed server.
+    Install,
+    /// Plain `cargo run --release` and `cargo test`.
+    PlainCargo,
+    /// Crash test with a random seed: three nodes under load, kills, pauses, partitions and
+    /// restarts, with every message accounted for.
+    Crash,
+    /// Thirty minutes of the crash test.
+    CrashLong,
+    /// Verify that the crash test detects a mutant in the server.
+    CrashFinds,
+    /// Property tests with a random seed, two minutes of simulator seeds derived from the commit
+    /// id, and a sample of mutants.
+    Fresh,
+    /// Simulator: verify that every mutant is detected.
+    Mutants,
+    /// Black-box tests that assert on latency or response time.
+    Timed,
+}
+
+/// The first steps of the standard tier.
+pub const QUICK: [Step; 7] = [
+    Step::Fmt,
+    Step::Rules,
+    Step::Python,
+    Step::Web,
+    Step::Clippy,
+    Step::Rustdoc,
+    Step::Pure,
+];
+
+/// The rest of the standard tier, as (foreground steps, log name, background steps). Background
+/// steps use only idle CPU time. The simulator starts late, so that a compatibility failure is
+/// reported without waiting for it.
+pub const CONCURRENT_STAGES: [(&[Step], &str, &[Step]); 2] = [
+    (&[Step::Released], "compiler", &[Step::Compile]),
+    (&MOSTLY_IDLE, "simulator", &[Step::Simulate]),
+];
+
+/// Tests of real processes, which mostly wait, and steps that need the same ports or are compiled
+/// in the meantime.
+const MOSTLY_IDLE: [Step; 5] = [
+    Step::Blackbox,
+    Step::Cluster,
+    Step::CrashShort,
+    Step::Unit,
+    Step::Doc,
+];
+
+/// The steps that the full tier adds. They run one at a time, because even idle-priority work
+/// triples the latencies that some of them check.
+pub const FULL_ONLY: [Step; 17] = [
+    Step::Deny,
+    Step::Programs,
+    Step::Clients,
+    Step::Frameworks,
+    Step::Tools,
+    Step::Rabbitmq,
+    Step::Browser,
+    Step::Packages,
+    Step::Upgrades,
+    Step::Install,
+    Step::PlainCargo,
+    Step::Crash,
+    Step::CrashLong,
+    Step::CrashFinds,
+    Step::Fresh,
+    Step::Mutants,
+    Step::Timed,
+];
+
+impl Step {
+    /// Runs a single step. The caller expands tiers.
+    pub(super) fn run(
+        self,
+        repository: &Repository,
+        arguments: &Arguments,
+        limit: TimeBudget,
+    ) -> Result<()> {
+        let suite = |suite| blackbox::run(repository, suite, &arguments.pytest);
+        match self {
+            Self::Standard | Self::Full | Self::Quick => {
+                bail!("{} is not a single step", self.name())
+            }
+            Self::Fmt => run::execute(&mut repository.cargo(&["fmt", "--all", "--check"])),
+            Self::Rules => rules::check(repository),
+            Self::Python => python::lint(repository),
+            Self::Web => web::lint(repository),
+            Self::Clippy => cargo::clippy(repository),
+            Self::Rustdoc => cargo::rustdoc(repository),
+            Self::Pure => run::execute(&mut cargo::pure_tests(repository)?),
+            Self::Compile => repository.test(&["--tests", "--no-run"]),
+            Self::Unit => repository.test(&["--tests"]),
+            Self::Doc => repository.test(&["--doc"]),
+            Self::Released => released::check(repository),
+            Self::Blackbox => suite(Suite::Standard),
+            Self::Cluster => cluster::check(repository),
+            Self::CrashShort => crash::run_with(repository, &["--minutes", "1", "--seed", "1"]),
+            Self::Simulate => simulations::run_fixed_seeds(repository, limit),
+            Self::Deny => cargo::deny(repository),
+            Self::Programs => blackbox::build_lapin_client(repository).map(drop),
+            Self::Clients => suite(Suite::Clients),
+            Self::Frameworks => suite(Suite::Frameworks),
+            Self::Tools => suite(Suite::Tools),
+            Self::Rabbitmq => suite(Suite::Rabbitmq),
+            Self::Browser => suite(Suite::Browser),
+            Self::Packages => suite(Suite::Packages),
+            Self::Upgrades => released::check_all_upgrades(repository),
+            Self::Install => install::check(repository),
+            Self::PlainCargo => cargo::plain_commands(repository),
+            Self::Crash => crash::run(repository, &arguments.crash),
+            Self::CrashLong => crash::run_with(repository, &["--minutes", "30"]),
+            Self::CrashFinds => crash::check_detects_mutant(repository),
+            Self::Fresh => {
+                cargo::pure_tests_with_random_seed(repository)?;
+                simulations::run_fresh_seeds(repository, limit)
+            }
+            Self::Mutants => simulations::run_all_mutants(repository),
+            Self::Timed => suite(Suite::Timed),
+        }
+    }
+
+    /// Returns the step's name on the command line.
+    pub fn name(self) -> String {
+        self.to_possible_value()
+            .map(|value| value.get_name().to_owned())
+            .unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn standard_tier() -> Vec<Step> {
+        let concurrent =
+            CONCURRENT_STAGES.map(|(foreground, _, background)| [foreground, background].concat());
+        [&QUICK[..], &concurrent.concat()].concat()
+    }
+
+    #[test]
+    fn every_step_is_in_exactly_one_tier() {
+        let all = [&standard_tier()[..], &FULL_ONLY].concat();
+        for step in Step::value_variants() {
+            let is_group = [Step::Standard, Step::Full, Step::Quick].contains(step);
+            let count = all.iter().filter(|other| *other == step).count();
+            assert_eq!(count, usize::from(!is_group), "{step:?}");
+        }
+    }
+
+    #[test]
+    fn manual_lists_each_step_with_its_tier() -> Result<()> {
+        let page = Repository::find()?
+            .root
+            .join("crates/docs/internals/testing.md");
+        let page = std::fs::read_to_string(page)?;
+        for (tier, steps) in [("standard", &standard_tier()[..]), ("full", &FULL_ONLY)] {
+            for step in steps {
+                let row = format!("| `{}` | {tier} |", step.name());
+                assert!(page.contains(&row), "missing row: {row}");
+            }
+        }
+        Ok(())
+    }
+}
