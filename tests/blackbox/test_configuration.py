@@ -90,7 +90,7 @@ def test_an_empty_file_is_told(target, tmp_path):
     file = tmp_path / "empty.toml"
     file.write_text("# nothing\n")
     result = subprocess.run([*apart, target.binary, "--config", file, "--data-dir", file / "data"], capture_output=True, text=True, timeout=20)
-    assert re.search(r"WARN .*sets nothing.*empty\.toml", result.stderr), result.stderr
+    assert re.search(r"WARN .*configuration file is empty.*empty\.toml", result.stderr), result.stderr
 
 
 def test_missing_configuration_file(target, tmp_path):

@@ -80,7 +80,7 @@ def restored(cluster, node, before):
 
     eventually(is_back, 60, "the node is restored")
     assert (this.folder / "data" / "damaged" / "raft-log").is_dir()
-    assert "set aside" in this.log
+    assert "quarantining unusable data" in this.log
 
 
 def identity(cluster, node):
@@ -124,4 +124,4 @@ def test_a_log_that_cannot_be_opened_is_restored_from_the_others(cluster):
     spoil()
     node.start()
     assert node.process.wait(30) == 69
-    assert "set aside before" in node.log
+    assert "cannot quarantine the data" in node.log

@@ -132,7 +132,7 @@ def test_a_node_with_a_full_disk_comes_back_by_itself(cluster):
     def says_so():
         fill(cluster)  # what it freed meanwhile
         status, body = health(cluster)
-        assert status == 503 and "no space is left" in body["reason"], (status, body)
+        assert status == 503 and "no space left" in body["reason"], (status, body)
         return True
 
     eventually(says_so, 60, "the node says that its disk is full")

@@ -54,9 +54,9 @@ def test_each_node_is_asked_itself(within, tmp_path):
         digests = json.loads(run("routing", "digest", "--output", "json").stdout)
         assert digests["equal"] and [row["http"] for row in digests["nodes"]] == addresses
         assert all(row["ring_epoch"] for row in digests["nodes"])
-        assert "holds on node2" in run("set_disk_free_limit", "1MB", "-n", second.name).stderr
+        assert "limit set on node2" in run("set_disk_free_limit", "1MB", "-n", second.name).stderr
         refused = run("log", "tail", "--node", third.name)
-        assert refused.returncode == 77 and "own machine" in refused.stderr, refused
+        assert refused.returncode == 77 and "own host" in refused.stderr, refused
         assert run("log", "tail", "--node", third.name, asked=third).returncode == 0
         third.stop(signal.SIGKILL)
         for command in (("routing", "digest"), ("cluster", "health"), ("ping", "-n", third.name)):

@@ -96,7 +96,7 @@ def test_a_fourth_node_joins_under_load(cluster):
     before = owned(cluster, 1)
     fourth = cluster.add("node4")
     assert fourth == 4
-    assert any(re.search("a node joins the cluster .*name=node4", node.log) for node in cluster.nodes), "operators are told"
+    assert any(re.search("adding a node to the cluster .*name=node4", node.log) for node in cluster.nodes), "operators are told"
     load.flows()
     eventually(lambda: owned(cluster, 4).get("node4", 0) > 0, MOVED_S, "the fourth node owns shards")
     after = owned(cluster, 1)

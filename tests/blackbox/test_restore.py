@@ -66,7 +66,7 @@ def test_a_node_on_an_older_copy_is_given_everything_anew(tmp_path, number, how)
         cluster.start(number)
         eventually(lambda: identity(cluster, number, other) not in (None, before), 60, "the node has another identity")
         eventually(lambda: len(cluster.view(other)["members"]) == 3 and node.healthy(), 60, "the node is restored")
-        assert "data is older than it was" in node.log
+        assert "data rollback detected (restored backup?)" in node.log
         assert (data(cluster, number) / "damaged" / "raft-log").is_dir()
         # Now the others need it.
         eventually(lambda: not cluster.api(other).get("ring")["moves"], 60, "nothing moves")
@@ -92,7 +92,7 @@ def test_health_says_that_the_data_is_older_while_the_others_may_need_it(tmp_pat
             with pytest.raises(ApiError) as refusal:
                 cluster.api(1).get("health")
             status, reason = refusal.value.status, json.loads(refusal.value.body)["reason"]
-            assert status == 503 and reason.startswith("this node's data is older than it was"), (status, reason)
+            assert status == 503 and reason.startswith("data rollback detected"), (status, reason)
             return True
 
         eventually(says_why, 60, "the node says why it does not serve")
@@ -105,7 +105,7 @@ def why_not(cluster, number):
 
 
 def waits_for(cluster, number, name):
-    eventually(lambda: why_not(cluster, number).endswith(f"waits for all other nodes: start {name}"), 60, f"the node waits for {name}")
+    eventually(lambda: why_not(cluster, number).endswith(f"is waiting for all other nodes; start {name}"), 60, f"the node waits for {name}")
 
 
 def test_a_copy_waits_for_the_only_node_that_has_what_it_lacks(tmp_path):
@@ -140,7 +140,7 @@ def test_a_node_waits_for_all_until_its_copy_is_whole_or_while_it_is_told_to(tmp
         eventually(lambda: seal.read_text() != broken, 60, "the data is sealed anew")
         cluster.kill(1, 3)
         cluster.start(1)
-        assert "data is older than it was" not in cluster.nodes[0].log
+        assert "data rollback detected" not in cluster.nodes[0].log
         assert taken(cluster, 1) == bodies(1, BEFORE)
 
         cluster.kill(1)
@@ -163,7 +163,7 @@ def test_of_two_nodes_one_on_an_older_copy_gets_what_it_lacks(tmp_path):
         cluster.stop(1)
         put_back(cluster, 1)
         cluster.start(1)
-        assert "takes part again with the older data" in cluster.nodes[0].log
+        assert "rejoining with rolled-back data" in cluster.nodes[0].log
         assert taken(cluster, 1) == bodies(1, AFTER)
 
 
@@ -186,7 +186,7 @@ def test_a_cluster_is_restored_to_what_it_was_at_the_backup(tmp_path):
         cluster.start(*cluster.all())
         for number in cluster.all():
             assert [queue["name"] for queue in cluster.api(number).get("queues")] == [QUEUE]
-            assert "data is older than it was" not in cluster.nodes[number - 1].log
+            assert "data rollback detected" not in cluster.nodes[number - 1].log
         assert taken(cluster, 3) == bodies(1, BEFORE)
         publish(cluster, 3, 1, BEFORE)
         assert taken(cluster, 1) == bodies(1, BEFORE)

@@ -136,7 +136,7 @@ def test_two_nodes_of_one_name(cluster, name):
     with Watch(cluster, [1, 2, 3]):
         stranger.start()
         try:
-            words = (f'two nodes are called "{name}"', f":{cluster.nodes[number - 1].quic}", f":{stranger.quic}", "rename one")
+            words = (f'two nodes are named "{name}"', f":{cluster.nodes[number - 1].quic}", f":{stranger.quic}", "rename one")
             logged(stranger, *words)
             stays_out(stranger)
             assert any(all(word in node.log for word in words) for node in cluster.nodes)
@@ -156,7 +156,7 @@ def test_two_nodes_of_one_name_found_no_cluster_twice(tmp_path):
             one = eventually(lambda: next((node for node in (first, second) if node.healthy()), None), 20, "one of the two serves")
             rest = second if one is first else first
             eventually(third.healthy, 10, "the third serves")
-            logged(rest, 'two nodes are called "a"')
+            logged(rest, 'two nodes are named "a"')
             stays_out(rest)
             assert one.api().get("cluster")["cluster"] == third.api().get("cluster")["cluster"]
         finally:
@@ -174,7 +174,7 @@ def test_a_node_of_a_foreign_ca(cluster, tmp_path, called):
     with Watch(cluster, [1, 2, 3]):
         stranger.start()
         try:
-            logged(stranger, "no link with node", "certificate", "refused")
+            logged(stranger, "link to node", "certificate", "refused")
             stays_out(stranger)
             assert "unknown CA" in stranger.log, stranger.log
             assert told != [node.log.count("unknown CA") for node in cluster.nodes], "no node of the cluster says it"

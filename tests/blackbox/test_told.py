@@ -31,9 +31,9 @@ def test_the_log_says_what_operators_want_to_know(cluster):
     """At info: where a node listens, that it has joined, who leads, and each connection's begin and end with user and peer."""
     for node in cluster.nodes:
         told(node, "listening", f"amqp=127.0.0.1:{node.amqp}", f"http=127.0.0.1:{node.http}", f'data="{node.folder / "data"}"')
-        told(node, "is up", f"node={node.name}")
+        told(node, "node is up", f"node={node.name}")
         assert re.search(r"leader=Some\(", told(node, "metadata leader changed", f"node={node.name}"))
-        told(node, "this node leads the shard")
+        told(node, "became shard leader")
     with Connection(cluster.amqp(3)) as connection:
         host, port = connection.sock.getsockname()
     who = (f"peer={host}:{port}", 'user="guest"')
@@ -66,4 +66,4 @@ def test_another_number_of_shards_is_told(tmp_path):
         file = node.folder / "node.toml"
         file.write_text(file.read_text().replace("shards = 12", "shards = 5"))
         cluster.start(1)
-        assert re.search("WARN .*the number of shards stays .* shards=12 configured=5", node.log), node.log
+        assert re.search("WARN .*ignoring the configured shard count: .* shards=12 configured=5", node.log), node.log

@@ -205,9 +205,9 @@ def test_a_collector_with_tls_is_sent_to_if_it_is_who_it_should_be(tmp_path):
             cluster.api(1).put("queues", "/", "traced", body={"durable": True})
             if trusted:
                 assert collector.find("metadata.change", object="traced")["outcome"] == "ok"
-                assert "spans cannot be exported" not in cluster.nodes[0].log
+                assert "failed to export spans" not in cluster.nodes[0].log
             else:
-                eventually(lambda: "spans cannot be exported" in cluster.nodes[0].log, 15, "the log says so")
+                eventually(lambda: "failed to export spans" in cluster.nodes[0].log, 15, "the log says so")
                 assert "UnknownIssuer" in cluster.nodes[0].log or "certificate" in cluster.nodes[0].log
                 assert not collector.spans
         finally:
@@ -258,15 +258,15 @@ def test_a_collector_that_takes_nothing_holds_nobody_up(tmp_path, how):
         assert round_of(1000) < 20
         grown = rss(cluster.pid(1)) - settled
         assert grown < 40_000, f"{grown} KiB more for spans that go nowhere"
-        eventually(lambda: "spans cannot be exported" in cluster.nodes[0].log, 15, "the log says so")
-        assert cluster.nodes[0].log.count("spans cannot be exported") == 1
+        eventually(lambda: "failed to export spans" in cluster.nodes[0].log, 15, "the log says so")
+        assert cluster.nodes[0].log.count("failed to export spans") == 1
         if how != "hangs":
             if collector:
                 collector.status = 200
             else:
                 collector = Collector(port)
             eventually(lambda: api.get("overview") and any(s.get("url.path") == "/api/overview" for s in collector.spans), 15, "spans come again")
-            assert "spans are exported again" in cluster.nodes[0].log
+            assert "span export recovered" in cluster.nodes[0].log
         started = time.monotonic()
         cluster.nodes[0].stop()
         assert time.monotonic() - started < 15

@@ -53,7 +53,7 @@ def delays_are_refused(cluster: Target, upgraded: list[int]) -> None:
                 channel = connection.channel()
                 channel.confirm_select()
                 # The backlog's bodies are compared in the end, so a message that got in all the same is seen.
-                with pytest.raises(ChannelClosed, match=r"^406 .*the header 'x-delivery-delay' takes a newer release on all nodes"):
+                with pytest.raises(ChannelClosed, match=r"^406 .*the header 'x-delivery-delay' requires a newer release on all nodes"):
                     channel.routed("", BACKLOGS[0], b"refused", headers={"x-delivery-delay": 1})
 
 

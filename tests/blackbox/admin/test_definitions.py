@@ -138,7 +138,7 @@ def test_an_import_is_seen_whole_or_not_at_all(cluster, eventually):
         definitions = many(300, 5)
         refused = cluster[2].ask("POST", "definitions/whole", with_a_bad_end(definitions))
         assert refused.status == 400 and "the binding from 'ring' to 'q0' in vhost 'whole'" in refused.json["reason"], refused.body
-        assert "nothing is imported" in refused.json["reason"]
+        assert "nothing was imported" in refused.json["reason"]
         for node in (1, 2, 3):
             assert cluster[node].get("queues/whole").json == []
         eventually(lambda: cluster[1].get("routing/digest").json["digest"] == digest["digest"], "the tables are as they were")
@@ -199,7 +199,7 @@ def test_the_command_line_tells_what_it_would_do_and_what_has_no_effect(cluster,
     file.write_text(json.dumps({"vhosts": [{"name": "cli"}], "queues": [{"name": "q", "vhost": "cli", "durable": True, "arguments": {"x-queue-mood": "lazy", "x-queue-version": 1}}]}))
     try:
         planned = cluster.run("definitions", "import", str(file), "--dry-run").stdout
-        assert "new 1 vhosts, 1 queues; what was there before is as it was" in planned and "queue 'q' in vhost 'cli': x-queue-mood, x-queue-version" in planned
+        assert "new 1 vhosts, 1 queues; existing objects unchanged" in planned and "queue 'q' in vhost 'cli': x-queue-mood, x-queue-version" in planned
         done = cluster.run("definitions", "import", str(file))
         assert "new 1 vhosts, 1 queues" in done.stderr and "x-queue-mood, x-queue-version" in done.stderr and not done.stdout
         again = cluster.run("definitions", "import", str(file), "--dry-run", "--output", "json")
@@ -218,12 +218,12 @@ def test_the_command_line_tells_what_it_would_do_and_what_has_no_effect(cluster,
         refused = cluster.run("definitions", "import", str(file), *more, check=False)
         assert refused.returncode == 65 and not refused.stdout
         first, *lines = refused.stderr.splitlines()
-        assert "6 things in it are refused" in first, refused.stderr
-        for line, said in zip(sorted(lines), ("policies[0] (policy 'p', vhost '/'): 'max-lenght'", "queue 'q' in vhost 'none'", "queue 's' in vhost '/'", "queues[2] (queue 't', vhost '/'): durable", "the binding from 'ring' to 'amq.topic'", "there is no equivalent here of: shovels (1)"), strict=True):
+        assert "6 entries were refused" in first, refused.stderr
+        for line, said in zip(sorted(lines), ("policies[0] (policy 'p', vhost '/'): 'max-lenght'", "queue 'q' in vhost 'none'", "queue 's' in vhost '/'", "queues[2] (queue 't', vhost '/'): durable", "the binding from 'ring' to 'amq.topic'", "unsupported definitions: shovels (1)"), strict=True):
             assert line.startswith(said), (line, said)
     file.write_text(json.dumps({"queues": queues[:1]}))
     refused = cluster.run("definitions", "import", str(file), "--yes", check=False)
-    assert refused.returncode == 65 and "nothing is imported, since queue 'q' in vhost 'none'" in refused.stderr, "found when it was carried out"
+    assert refused.returncode == 65 and "nothing was imported: queue 'q' in vhost 'none'" in refused.stderr, "found when it was carried out"
 
 
 def test_what_is_no_definitions_is_refused(cluster):
@@ -279,7 +279,7 @@ def test_an_export_for_rabbitmq_leaves_out_and_names_what_it_refuses(cluster):
         file = json.loads(done.stdout)
         policies = file["policies"] + [row["value"] for row in file["parameters"]]
         assert [row["definition"] for row in policies] == [{"delayed-retry-min": 5}] * 2
-        for note in ('operator policy "own" has no other key', '"mixed": expiry is', "min needs RabbitMQ 4.3", '"later" needs the plugin', '"q": x-expiry'):
+        for note in ('operator policy "own" has no remaining keys', '"mixed": omitted expiry', "min needs RabbitMQ 4.3", '"later" needs the plugin', '"q": x-expiry'):
             assert note in done.stderr, done.stderr
     finally:
         node.delete("vhosts/back")

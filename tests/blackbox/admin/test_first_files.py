@@ -25,7 +25,7 @@ def run(tmp_path):
 
 def test_the_example_is_right_and_a_check_writes_nothing(run, tmp_path):
     (tmp_path / "w.toml").write_text(run(CTL, "config", "example").stdout.replace('# file = "/var/log/warren/', 'file = "'))
-    assert run(WARREN, "--check", "--config", "w.toml", "--data-dir", "data").stdout == "w.toml is right\n"
+    assert run(WARREN, "--check", "--config", "w.toml", "--data-dir", "data").stdout == "w.toml is valid\n"
     assert os.listdir(tmp_path) == ["w.toml"]
 
 
@@ -74,7 +74,7 @@ def test_a_check_names_line_and_key(run, tmp_path, old, new, key):
 @pytest.mark.parametrize(
     "old, new, words",
     [
-        ('name = "a"\n', "name = node1\n", "text must stand in quotes"),
+        ('name = "a"\n', "name = node1\n", "strings must be enclosed in quotes"),
         ('{ name = "b", address = "b:7671" }', '"b"', "write each peer as { name"),
         ('"b:7671"', '"a:7671"', 'cluster.peers: "a" and "b" have the same address'),
     ],
@@ -88,9 +88,9 @@ def test_a_check_says_what_to_write_instead(run, tmp_path, old, new, words):
 
 def test_a_check_tells_of_an_empty_file(run, tmp_path):
     (tmp_path / "w.toml").write_text("# nothing\n")
-    assert run(WARREN, "--check", "--config", "w.toml").stdout.startswith("w.toml sets nothing")
+    assert run(WARREN, "--check", "--config", "w.toml").stdout.startswith("w.toml is empty")
 
 
 def test_manual_pages(run, tmp_path):
     run(CTL, "manual", "man")
-    assert "machines of a new cluster" in (tmp_path / "man/warrenctl-cluster-new.1").read_text()
+    assert "certificates for a new cluster" in (tmp_path / "man/warrenctl-cluster-new.1").read_text()

@@ -102,7 +102,7 @@ def test_hashes_of_warrenctl_and_of_exports(user):
     assert len(base64.b64decode(old)) == 36
     dear = "$argon2id$v=19$m=9999999,t=2,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4"
     answer = user[1].ask("PUT", "users/someone", {"tags": "", "password_hash": dear})
-    assert answer.status == 400 and "costs too much" in answer.json["reason"]
+    assert answer.status == 400 and "the cost is too high" in answer.json["reason"]
 
 
 @pytest.mark.timed("it bounds the latency of confirms while passwords are hashed")
@@ -173,7 +173,7 @@ def test_a_right_password_gets_in_whoever_else_fails(new_cluster):
         assert node.get("whoami", user="someone", password="wrong").status == 401
         assert time.monotonic() - started >= 1, "there were more than ten in a minute"
         assert not enters(node, "secret", "no\nbody\x1b[2J")
-        refused = [line for line in node.log().splitlines() if "an AMQP login was refused" in line]
+        refused = [line for line in node.log().splitlines() if "AMQP login refused" in line]
         assert len(refused) == 6 and all("peer=127.0.0.1:" in line for line in refused), refused
         assert 'user="someone"' in refused[0] and "wrong password" in refused[0]
         assert 'user="no\\nbody' in refused[-1] and "\x1b" not in node.log(), "what clients say is text"

@@ -152,7 +152,7 @@ def test_who_may_and_what_is_refused(own, eventually):
     eventually(lambda: all(sorted(p["replicas"]) == ["node1", "node2"] and p["leader"] for p in node.get("ring").json["placements"]), "the others have its share")
     assert node.ask("POST", "cluster/forget/node3").status == 404
     few = node.ask("POST", "cluster/drain/node1")
-    assert few.status == 400 and "one copy left instead of 2, on node2" in few.json["reason"], few.body
+    assert few.status == 400 and "one replica instead of 2, on node2" in few.json["reason"], few.body
     assert not member(node, "node1")["draining"]
     forced = node.ask("POST", "cluster/drain/node1", query={"force": "true"})
     assert forced.status == 200 and (forced.json["copies_before"], forced.json["copies"]) == (2, 1), forced.body
@@ -165,28 +165,28 @@ def test_a_dead_node_that_alone_holds_something_is_forgotten_by_force_only(own, 
     node = own[1]
     assert node.put("queues/%2F/kept", {"durable": True}) == 201
     drained = own.run("cluster", "drain", "node1", "--yes", "--wait", "--timeout", "50")
-    assert "durable queues have 2 copies from now on" in drained.stderr
+    assert "durable queues now have 2 replicas" in drained.stderr
     # All three vote for the cluster still, but only two have replicas of queues, and need each other.
     for number, code in ((1, OK), (2, UNAVAILABLE), (3, UNAVAILABLE)):
         check = own.run("check", "node-is-quorum-critical", node=number, check=False)
         assert check.returncode == code and ("kept" in check.stdout) == (code == UNAVAILABLE), check
     for command in (("cluster", "drain"), ("queue", "shrink")):
         few = own.run(*command, "node2", "--yes", check=False)
-        assert few.returncode == DATA and "one copy left instead of 2, on node3" in few.stderr and "by force" in few.stderr, few
+        assert few.returncode == DATA and "one replica instead of 2, on node3" in few.stderr and "force the drain (--force)" in few.stderr, few
     drained = own.run("cluster", "drain", "node2", "--yes", "--force", "--wait", "--timeout", "50")
-    assert "durable queues have 1 copy from now on" in drained.stderr
+    assert "durable queues now have 1 replica" in drained.stderr
     silent = own.run("cluster", "drain", "node2", "--yes", "--wait", "--quiet")
     assert (silent.stdout, silent.stderr) == ("", "")
     health = own.run("cluster", "health")
-    assert "durable queues have one copy only, since node1 and node2 are drained" in health.stdout
+    assert "durable queues have only one replica because node1 and node2 are drained" in health.stdout
     own[3].kill()
     eventually(lambda: not member(node, "node3")["up"], "node3 is marked down")
     health = own.run("cluster", "health", check=False)
     first, *rest = health.stdout.splitlines()
     assert health.returncode == UNAVAILABLE and first == "12 shards have no leader: their queues are not available", health
-    assert "node3: it is down" in rest
+    assert "node3: node is down" in rest
     refused = own.run("cluster", "forget", "node3", "--yes", check=False)
-    assert refused.returncode == DATA and "by force" in refused.stderr, refused.stderr
+    assert refused.returncode == DATA and "force the removal (--force)" in refused.stderr, refused.stderr
     shards = len(node.get("ring").json["placements"])
     assert member(node, "node3")["shards_placed"] == shards
     forced = own.run("cluster", "forget", "node3", "--yes", "--force", "--output", "json")

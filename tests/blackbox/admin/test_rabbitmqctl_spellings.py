@@ -103,7 +103,7 @@ def test_the_common_options(cluster, shop):
     assert json.loads(cluster.run("-n", "node2", "status", "-n", "node3", "--output", "json").stdout)["name"] == "node3"
     assert json.loads(cluster.run("status", "-n", "rabbit@node3", "--output", "json").stdout)["name"] == "node3", "as RabbitMQ's users write it"
     other = cluster.run("status", "--node", "rabbit@node9", check=False)
-    assert other.returncode == DATA and "'rabbit@node9' in the cluster, which has " in other.stderr
+    assert other.returncode == DATA and "'rabbit@node9' in the cluster; its members are " in other.stderr
     mixed = cluster.run("-n", "node2", "queue", "list", check=False)
     assert mixed.returncode == USAGE and "--url" in mixed.stderr
     cluster[3].signal(signal.SIGSTOP)
@@ -153,7 +153,7 @@ def test_looking_for_a_fault(cluster, shop):
 
 
 def test_waiting_for_a_node(cluster):
-    assert "serves" in cluster.run("await_startup").stderr
+    assert "the node is ready" in cluster.run("await_startup").stderr
     cluster[3].signal(signal.SIGSTOP)
     late = cluster.run("await_startup", "--timeout", "0.5", node=3, check=False)
     assert late.returncode == UNAVAILABLE and "0.5 s" in late.stderr

@@ -29,7 +29,7 @@ def test_who_has_the_machine_gets_in_again(new_cluster, tmp_path):
 
         cluster.run("delete_user", "guest", "--force")
         told = cluster.run("cluster", "status", check=False)
-        assert told.returncode == 77 and "warren recover-admin" in told.stderr and "founded" not in told.stderr, told.stderr
+        assert told.returncode == 77 and "warren recover-admin" in told.stderr and "bootstrapped" not in told.stderr, told.stderr
 
         done = recover(cluster, node, "heir", "secret\n")
         assert done.returncode == 0 and "heir" in done.stdout, done.stderr
@@ -39,7 +39,7 @@ def test_who_has_the_machine_gets_in_again(new_cluster, tmp_path):
     finally:
         cluster.stop()
     stopped = recover(cluster, node, "heir", "other\n")
-    assert stopped.returncode == 69 and "no node runs" in stopped.stderr, stopped.stderr
+    assert stopped.returncode == 69 and "no node is running" in stopped.stderr, stopped.stderr
 
 
 def test_a_byte_order_mark_is_no_part_of_a_password(cluster):

@@ -160,7 +160,7 @@ def test_certificates_are_replaced_while_connections_go_on(cluster, eventually):
         renewed = serial(cluster, node.amqps)
         cluster.certificates.path("server.key").write_text("spoilt")
         node.signal(signal.SIGHUP)
-        eventually(lambda: "cannot be read again" in node.log(), "the spoilt key is told of")
+        eventually(lambda: "failed to reload client TLS certificates" in node.log(), "the spoilt key is told of")
         assert "spoilt" not in node.log()
         assert serial(cluster, node.amqps) == renewed
         connect(cluster, node, cluster.client_context())

@@ -303,7 +303,7 @@ def test_rabbitmqctls_commands(cluster, eventually):
         run("authenticate_user", "erin", "pw")
         wrong = run("authenticate_user", "erin", "wrong", check=False)
         assert wrong.returncode == NOPERM and "wrong password for 'erin'" in wrong.stderr
-        assert "no user 'erni'" in run("authenticate_user", "erni", "pw", check=False).stderr
+        assert "user 'erni' does not exist" in run("authenticate_user", "erni", "pw", check=False).stderr
         run("change_password", "erin", "pw2")
         run("authenticate_user", "erin", text="pw2\n")
         run("set_user_tags", "erin")

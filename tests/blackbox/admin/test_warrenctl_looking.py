@@ -24,7 +24,7 @@ def test_nodes_have_the_same_routing_table(cluster):
     cluster.run("queue", "declare", "compared")
     try:
         same = cluster.run("routing", "diff")
-        assert "no node has what another one lacks" in same.stdout and all(f"node{n}" in same.stdout for n in (1, 2, 3))
+        assert "no differences found" in same.stdout and all(f"node{n}" in same.stdout for n in (1, 2, 3))
         answer = json.loads(cluster.run("routing", "diff", "node1", "node3", "--output", "json", node=2).stdout)
         assert answer["equal"] is True and answer["differences"] == [] and sorted(n["node"] for n in answer["nodes"]) == ["node1", "node3"]
         assert len({n["digest"] for n in answer["nodes"]}) == 1
@@ -75,7 +75,7 @@ def test_a_cluster_is_healthy_until_a_node_is_not(cluster, eventually):
     def told():
         result, took = timed(cluster, "cluster", "health")
         assert took < DEADLINE
-        return result.returncode == UNAVAILABLE and "node3: it is down" in result.stderr and "no majority" in result.stderr and "healthy" in result.stderr
+        return result.returncode == UNAVAILABLE and "node3: node is down" in result.stderr and "without a majority" in result.stderr and "healthy" in result.stderr
 
     eventually(told, "the node that is down, and that no other may go")
 
@@ -87,7 +87,7 @@ def test_an_alarm_and_a_node_that_is_drained_are_told(new_cluster, eventually):
         own.start()
         own.run("cluster", "await-ready", "--nodes", "2", "--timeout", "60")
         two = json.loads(own.run("cluster", "health", "--output", "json").stdout)
-        assert two["healthy"] is True and "no majority" in two["warnings"][0], "two nodes never can lose one"
+        assert two["healthy"] is True and "without a majority" in two["warnings"][0], "two nodes never can lose one"
         own[2].stop()
         own.limits = f"disk_free_bytes_min = {1 << 60}"
         own[2].start()

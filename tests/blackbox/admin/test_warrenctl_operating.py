@@ -61,7 +61,7 @@ def test_watching_outlives_a_node_that_is_away(cluster, tmp_path, eventually):
     with Running(cluster, tmp_path, "vhost", "list", "--watch", "0.2", node=2) as watch:
         eventually(lambda: "/" in watch.printed(), "it is shown")
         cluster[2].kill()
-        eventually(lambda: "cannot reach" in watch.err.read_text(), "the failure is told")
+        eventually(lambda: "failed to reach" in watch.err.read_text(), "the failure is told")
         seen = len(watch.printed())
         cluster.heal()
         eventually(lambda: len(watch.printed()) > seen, "it goes on")
@@ -145,13 +145,13 @@ def test_a_profile_that_is_asked_for_must_be_there(cluster, home):
 def test_certificates_that_are_generated_link_a_cluster_and_serve_clients(cluster, tmp_path, new_cluster):
     folder = tmp_path / "made"
     made = cluster.run("cert", "generate", "node1", "node2", "--folder", str(folder), "--host", "localhost", "--host", "127.0.0.1")
-    assert made.stdout.splitlines() == [f"made a NEW CA, {folder}/ca.pem", f"made {folder}/node1.pem", f"made {folder}/node2.pem"]
-    assert "trusted only where this CA is" in made.stderr and "--folder" in made.stderr
+    assert made.stdout.splitlines() == [f"created a NEW CA, {folder}/ca.pem", f"created {folder}/node1.pem", f"created {folder}/node2.pem"]
+    assert "trusted only where it is installed" in made.stderr and "--folder" in made.stderr
     assert {f.name for f in folder.iterdir()} == {"ca.pem", "ca.key", "node1.pem", "node1.key", "node2.pem", "node2.key"}
     for secret in ("ca.key", "node1.key"):
         assert (folder / secret).stat().st_mode & 0o777 == 0o600
     again = cluster.run("cert", "generate", "node2", "node3", "--folder", str(folder))
-    assert again.stdout.splitlines() == [f"kept {folder}/node2.pem", f"made {folder}/node3.pem"] and not again.stderr
+    assert again.stdout.splitlines() == [f"kept {folder}/node2.pem", f"created {folder}/node3.pem"] and not again.stderr
     other = new_cluster(2)
     try:
         for name in ("node1", "node2"):
@@ -184,7 +184,7 @@ def test_certificates_that_cannot_be_made(cluster, tmp_path):
     (tmp_path / "ca.pem").write_text("spoilt")
     (tmp_path / "ca.key").write_text("spoilt")
     spoilt = cluster.run("cert", "generate", "n", "--folder", str(tmp_path), check=False)
-    assert spoilt.returncode == DATA and "remove that folder" in spoilt.stderr
+    assert spoilt.returncode == DATA and "remove that directory" in spoilt.stderr
 
 
 # --- logs ---
@@ -251,14 +251,14 @@ def test_a_node_joins_with_the_configuration_that_is_written_for_it(new_cluster,
         own.run("cluster", "await-ready", "--nodes", "2", "--timeout", "60")
         assert sorted(m["name"] for m in own[1].get("cluster").json["members"] if m["up"]) == ["node1", "node2"]
         taken = own.run("cluster", "join", "node2", "--address", "127.0.0.1:9", check=False)
-        assert taken.returncode == DATA and "is up in this cluster already" in taken.stderr
+        assert taken.returncode == DATA and "is already running in this cluster" in taken.stderr
         same = own.run("cluster", "join", "node3", "--address", f"127.0.0.1:{links}", check=False)
         assert same.returncode == DATA and "'node2'" in same.stderr
         printed = own.run("cluster", "join", "node3", "--address", "127.0.0.1:9")
         assert 'name = "node3"' in printed.stdout and "node2" in printed.stdout
         shutil.copy(own.certificates.path("clients.pem"), tmp_path / "ca.pem")
         foreign = own.run("cluster", "join", "node3", "--address", "127.0.0.1:9", "--certificates", str(tmp_path))
-        assert "ANOTHER CA" in foreign.stderr and "ANOTHER CA" not in written.stderr
+        assert "NOT THE CA" in foreign.stderr and "NOT THE CA" not in written.stderr
         for wrong in (("cluster", "join", "node3"), ("cluster", "join", "node3", "--address", "nowhere")):
             assert own.run(*wrong, check=False).returncode == USAGE
     finally:
@@ -343,7 +343,7 @@ def test_a_rebalance_brings_leaderships_home(cluster, eventually):
     try:
         eventually(lambda: not ring()["moves"], "preferred leaders lead", 60)
         cluster.run("ring", "rebalance", "--wait")
-        assert "nothing moves" in cluster.run("ring", "plan").stdout
+        assert "no moves pending" in cluster.run("ring", "plan").stdout
         assert json.loads(cluster.run("ring", "plan", "--output", "json").stdout) == []
         home = leader()
         for rebalance in (lambda: cluster.run("ring", "rebalance", "--wait", "--timeout", "50", node=3),
@@ -443,7 +443,7 @@ def test_a_node_is_drained_when_it_is_meant(cluster):
     for command in (("cluster", "drain", "node3"), ("queue", "shrink", "node3")):
         for answer in ("n\n", ""):
             unsure = cluster.run(*command, text=answer, check=False)
-            assert unsure.returncode == USAGE and "nothing was done" in unsure.stderr and "--yes" in unsure.stderr, unsure
+            assert unsure.returncode == USAGE and "no changes made" in unsure.stderr and "--yes" in unsure.stderr, unsure
     assert not any(m["draining"] for m in cluster[1].get("cluster").json["members"])
 
 
@@ -597,7 +597,7 @@ def test_a_queue_is_purged_when_it_is_meant(cluster):
     try:
         cluster.run("message", "publish", "--key", "purged", "--payload", "x")
         unsure = cluster.run("queue", "purge", "purged", text="n\n", check=False)
-        assert unsure.returncode == USAGE and "nothing was done" in unsure.stderr
+        assert unsure.returncode == USAGE and "no changes made" in unsure.stderr
         assert "x" in cluster.run("message", "get", "purged").stdout
         cluster.run("queue", "purge", "purged", text="y\n")
         assert "x" not in cluster.run("message", "get", "purged").stdout.split()

@@ -57,7 +57,7 @@ def test_flags_are_declared_and_bindings_made_from_either_end(api, vhost, tab):
     tab.fill(tab.main, Headers="speed = 1")
     expect(tab.notice("The message would reach 1 queue").locator("p")).to_have_text("q")
     tab.fill(tab.main, Virtual_host="/")
-    expect(tab.notice("The message would be unroutable")).to_contain_text("nothing is bound")
+    expect(tab.notice("The message would be unroutable")).to_contain_text("has no bindings")
 
 
 def test_binary_long_and_many_messages_and_dead_letters_by_their_reason(api, vhost, tab):

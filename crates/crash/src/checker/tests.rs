@@ -271,7 +271,7 @@ fn corrupt_body_is_phantom() {
         at: ms(50),
         queue: 1,
         reason: UnexpectedReason::InvalidBody(
-            "a body of 40 bytes whose checksum does not match".to_owned(),
+            "body of 40 bytes has an invalid checksum".to_owned(),
         ),
     });
     assert_eq!(violations(&history), [(FindingClass::Phantom, 1)]);

@@ -124,7 +124,7 @@ async fn recover_admin_restores_access_after_forced_lockout() {
     let tags = json!({"password": "x", "tags": ["mine"]});
     assert_eq!(heir.put("users/guest", tags).await, 201);
     let done = recover("guest", "new").await.unwrap();
-    assert!(done.contains("own machine only"), "{done}");
+    assert!(done.contains("from localhost only"), "{done}");
     let guest = api.user("guest", "new").get("whoami").await;
     assert_eq!(guest["tags"], json!(["mine", "administrator"]));
 }

@@ -238,7 +238,10 @@ async fn user_can_be_created_with_permissions() {
         json!({"user": "ann", "vhost": "/", "configure": "", "write": "^a", "read": ".*"})
     );
     let reason = api.put_expecting_400("users/bob", user("/", "(")).await;
-    assert!(reason.starts_with("/: read is no"), "{reason}");
+    assert!(
+        reason.starts_with("/: read is not a valid regular expression"),
+        "{reason}"
+    );
     assert_eq!(api.put("users/bob", user("none", "")).await, 404);
     assert_eq!(
         api.try_get("users/bob").await.0,
