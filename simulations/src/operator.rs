@@ -12,7 +12,7 @@ use warren_model::Command;
 use warren_model::command::{ApplyTo, Policy};
 use warren_node::Node;
 use warren_node::audit::Actor;
-use warren_node::shelves::{self, Bookmark, QueueBrowser};
+use warren_node::browse::{self, Bookmark, QueueBrowser};
 use warren_protocol::OwnedTable;
 use warren_queue::calls::MessageSet;
 
@@ -72,10 +72,10 @@ impl OperatorRequest {
             user: "guest".into(),
             ..Actor::default()
         };
-        let queue = shelves::find(node, &actor, "/", &self.queue, true).ok()?;
+        let queue = browse::find(node, &actor, "/", &self.queue, true).ok()?;
         match self.action {
-            OperatorAction::Pause => shelves::pause(node, queue, true).await.ok(),
-            OperatorAction::Resume => shelves::pause(node, queue, false).await.ok(),
+            OperatorAction::Pause => browse::pause(node, queue, true).await.ok(),
+            OperatorAction::Resume => browse::pause(node, queue, false).await.ok(),
             OperatorAction::Unpark => {
                 let mut walk = QueueBrowser::new(node, queue, MessageSet::Parked, Bookmark::START);
                 let parked = walk.next(u32::MAX).await.ok()?;

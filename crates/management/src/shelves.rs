@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use warren_model::QueueRef;
 use warren_model::head::RecordFlags;
 use warren_model::message::Message;
-use warren_node::shelves::{self, Bookmark, QueueBrowser, QueueOperationError};
+use warren_node::browse::{self, Bookmark, QueueBrowser, QueueOperationError};
 use warren_node::{Node, audit};
 use warren_protocol::Properties;
 use warren_queue::calls::{BrowsedMessage, MessageSet};
@@ -104,7 +104,7 @@ impl QueueScan {
             .ok_or_else(|| {
                 Error::bad_request("from must be a bookmark returned by an earlier response")
             })?;
-        let queue = shelves::find(&node, &login.audit_actor(), &vhost, &name, false)?;
+        let queue = browse::find(&node, &login.audit_actor(), &vhost, &name, false)?;
         Ok(Self {
             walk: QueueBrowser::new(
                 &node,
@@ -183,9 +183,9 @@ pub(crate) async fn pause(
     PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
     let (actor, paused) = (login.audit_actor(), method == Method::PUT);
-    shelves::pause(
+    browse::pause(
         &node,
-        shelves::find(&node, &actor, &vhost, &name, true)?,
+        browse::find(&node, &actor, &vhost, &name, true)?,
         paused,
     )
     .await?;

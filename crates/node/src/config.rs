@@ -1,6 +1,6 @@
 //! Node configuration, which the server binary or the simulator passes to `Node::start`.
 
-use crate::sessions::alarms::FreeDiskProbe;
+use crate::alarms::FreeDiskProbe;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -25,52 +25,55 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod access;
+mod admin;
+mod alarms;
+mod auth;
+mod cluster;
 mod config;
-mod lanes;
+mod connection;
 mod node;
-mod operators;
-mod sessions;
-mod shards;
+mod placement;
+mod publish;
+mod recovery;
 pub mod spans;
+mod stats;
 #[cfg(test)]
 mod testing;
-mod told;
-mod wire;
+mod worker;
 
-pub use access::credentials::check_argon2id;
-pub use access::login_counts::{LoginCount, LoginProtocol};
-pub use access::tickets::{Ticket, TicketError};
-pub use access::{AccessControl, audit};
+pub use admin::Admin;
+pub use admin::browse;
+pub use admin::counts::QueueCounts;
+pub use admin::history::{HistorySample, NodeLoad, QueueMetrics, TopObjects};
+pub use admin::process::{LinkStatus, LinkTraffic, NodeInfo};
+pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};
+pub use admin::vhosts::VhostTotals;
+pub use alarms::watermarks::{WatermarkAmount, WatermarkUpdate};
+pub use alarms::{Alarms, FreeDiskProbe, LowResources};
+pub use auth::credentials::check_argon2id;
+pub use auth::login::counts::{LoginCount, LoginProtocol};
+pub use auth::tickets::{Ticket, TicketError};
+pub use auth::{AccessControl, audit};
+pub use cluster::directory::assignment::preferred_leader_among;
+pub use cluster::directory::leader_directory::LeaderDirectory;
+pub use cluster::rpc::{ConnectionDetail, NodeResponses};
 pub use config::{Config, ProcessFiles, Settings, ShardLogLimits};
-pub use node::counters::Counters;
-pub use node::counters::intake::PublishTotals;
-pub use node::counters::latency::Latency;
-pub use node::counters::meter::{CountAndRate, MessageStats, add_stats};
-pub use node::counters::queue_rows::QueueStats;
-pub use node::directory::owners::preferred_leader_among;
-pub use node::directory::ownership::LeaderDirectory;
-pub use node::inquiry::{ConnectionDetail, NodeResponses};
-pub use node::{CLUSTER_NAME, Node, NodeError};
-pub use operators::Admin;
-pub use operators::counts::QueueCounts;
-pub use operators::history::{HistorySample, NodeLoad, QueueMetrics, TopObjects};
-pub use operators::process::{LinkStatus, LinkTraffic, NodeInfo};
-pub use operators::shelves;
-pub use operators::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};
-pub use operators::vhosts::VhostTotals;
-pub use sessions::alarms::watermarks::{WatermarkAmount, WatermarkUpdate};
-pub use sessions::alarms::{Alarms, FreeDiskProbe, LowResources};
-pub use sessions::publisher::OutgoingMessage;
-pub use sessions::publisher::single::{PublishError, publish};
-pub use sessions::registry::{
+pub use connection::registry::{
     Certificate, ChannelInfo, ConnectionInfo, ConnectionOrigin, ConnectionStatus, ConsumerInfo,
     TlsPeer,
 };
-pub use shards::PlacementView;
-pub use shards::moves::ReplicaMove;
-pub use shards::older_data::RecoveryAction;
-pub use shards::quorum_critical::CriticalShards;
+pub use node::{CLUSTER_NAME, Node, NodeError};
+pub use placement::PlacementView;
+pub use placement::moves::ReplicaMove;
+pub use placement::quorum_critical::CriticalShards;
+pub use publish::OutgoingMessage;
+pub use publish::single::{PublishError, publish};
+pub use recovery::RecoveryAction;
+pub use stats::Counters;
+pub use stats::latency::Latency;
+pub use stats::meter::{CountAndRate, MessageStats, add_stats};
+pub use stats::publish_totals::PublishTotals;
+pub use stats::queue_rows::QueueStats;
 pub use warren_consensus::{RollbackStatus, ShardStatus};
 pub use warren_model::command::PasswordHashing;
 pub use warren_placement::REPLICAS;

@@ -1,18 +1,15 @@
 //! [`Node`], which connects the metadata group, peer links, queue workers and client sessions.
 //!
-//! A publish passes from the session through [`crate::sessions::publisher`], which routes and
+//! A publish passes from the session through [`crate::publish`], which routes and
 //! batches it, to a worker on the queue leader, locally or over a peer link. For a replicated
 //! queue, the worker first commits it to the shard's log. The worker then sends it to the
 //! consumer's session.
 //!
-//! A declare passes from the session through [`crate::sessions::client`] to `Metadata::propose`.
+//! A declare passes from the session through [`crate::connection::client`] to `Metadata::propose`.
 //! The client gets its reply once every node that may route has applied it.
 
-pub(crate) mod counters;
-pub(crate) mod directory;
 mod exclusives;
 mod first_start;
-pub(crate) mod inquiry;
 mod locating;
 mod proposing;
 mod sending;
@@ -23,21 +20,21 @@ use first_start::random_bytes;
 pub(crate) use first_start::store_incarnation;
 pub(crate) use proposing::COMMAND_TIMEOUT;
 
-use crate::access::AccessState;
+use crate::admin::history::History;
+use crate::alarms::AlarmState;
+use crate::alarms::watermarks::Watermarks;
+use crate::auth::AccessState;
+use crate::cluster::directory::assignment::AssignmentCache;
+use crate::cluster::directory::incarnations::IncarnationTracker;
+use crate::cluster::directory::leaders::{AnnouncedLeader, ReattachGuard, ShardLeaders};
 use crate::config::{Config, Settings};
-use crate::lanes::WorkerMessage;
-use crate::node::counters::Counters;
-use crate::node::directory::endings::IncarnationTracker;
-use crate::node::directory::leaders::{AnnouncedLeader, ReattachGuard, ShardLeaders};
-use crate::node::directory::owners::AssignmentCache;
-use crate::operators::history::History;
-use crate::sessions::alarms::AlarmState;
-use crate::sessions::alarms::watermarks::Watermarks;
-use crate::sessions::connection::InboxMessage;
-use crate::sessions::registry::{Certificate, ConnectionOrigin, Registry};
-use crate::sessions::replies::Recipients;
-use crate::shards::desk::PlacerInbox;
-use crate::shards::older_data::RecoveryAction;
+use crate::connection::registry::{Certificate, ConnectionOrigin, Registry};
+use crate::connection::task::InboxMessage;
+use crate::placement::placer_inbox::PlacerInbox;
+use crate::publish::replies::Recipients;
+use crate::recovery::RecoveryAction;
+use crate::stats::Counters;
+use crate::worker::WorkerMessage;
 use crate::{AccessControl, Admin, Alarms, PlacementView};
 use base64::Engine;
 use futures::FutureExt;
@@ -146,7 +143,7 @@ impl Node {
         stream: S,
         origin: ConnectionOrigin,
     ) {
-        crate::sessions::connection::serve(self, stream, origin).await;
+        crate::connection::task::serve(self, stream, origin).await;
     }
 
     /// Shuts down gracefully: hands over shard leadership, closes client connections and syncs
@@ -159,7 +156,7 @@ impl Node {
         self.stopping.store(true, Ordering::Release);
         self.placer_inbox.wake();
         self.access.usage.notify_changed();
-        crate::shards::hand_over::transfer_all_shards(self).await;
+        crate::placement::hand_over::transfer_all_shards(self).await;
         self.broadcast_to_sessions(|| {
             InboxMessage::Close("broker forced connection closure with reason 'shutdown'".into())
         });

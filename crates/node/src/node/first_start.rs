@@ -2,7 +2,7 @@
 //! first user.
 
 use super::NodeError;
-use crate::access::credentials::{generate_salt, hash_password};
+use crate::auth::credentials::{generate_salt, hash_password};
 use rand::RngCore;
 use rand::rngs::StdRng;
 use warren_model::command::{PasswordHashing, Permission, User};

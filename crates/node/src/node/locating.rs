@@ -1,10 +1,10 @@
 //! Looks up the node and worker that currently serve a queue or a shard.
 
 use super::Node;
-use crate::node::directory::owners::{
+use crate::cluster::directory::assignment::{
     RingAssignment, WorkerAddress, worker_index_of_queue, worker_index_of_shard,
 };
-use crate::node::directory::ownership::LeaderDirectory;
+use crate::cluster::directory::leader_directory::LeaderDirectory;
 use std::sync::Arc;
 use warren_consensus::ShardStatus;
 use warren_model::command::{DeclareQueue, QueueLocation};

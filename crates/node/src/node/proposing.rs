@@ -1,8 +1,8 @@
 //! Proposes routing table changes on behalf of clients and operators, with auditing and metrics.
 
 use super::Node;
-use crate::access::audit::{Actor, PendingAudit};
-use crate::node::counters::churn::ChurnEvent;
+use crate::auth::audit::{Actor, PendingAudit};
+use crate::stats::churn::ChurnEvent;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{ProposeError, Proposed};

@@ -2,17 +2,17 @@
 //! dispatches incoming node-level messages.
 
 use super::Node;
-use crate::lanes::ShardMessage;
-use crate::lanes::WorkerMessage;
-use crate::node::directory::leaders::{self, AnnouncedLeader};
-use crate::node::directory::owners::{WorkerAddress, worker_index_of_shard};
-use crate::operators::observe;
-use crate::sessions::alarms::LowResources;
-use crate::sessions::connection::InboxMessage;
-use crate::shards::placer;
-use crate::wire::{
+use crate::admin::observe;
+use crate::alarms::LowResources;
+use crate::cluster::directory::assignment::{WorkerAddress, worker_index_of_shard};
+use crate::cluster::directory::leaders::{self, AnnouncedLeader};
+use crate::cluster::wire::{
     NodeMessage, ToQueueLeader, ToSession, encode_to_node, encode_to_session, encode_to_worker,
 };
+use crate::connection::task::InboxMessage;
+use crate::placement::placer;
+use crate::worker::ShardMessage;
+use crate::worker::WorkerMessage;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use warren_model::{FeatureLevel, NodeId, SessionId, ShardId};

@@ -4,20 +4,20 @@
 use super::first_start::{first_user_commands, load_identity, random_bytes};
 use super::wiring::NodeCallbacks;
 use super::{Node, NodeError};
-use crate::access::AccessState;
-use crate::access::roster::Roster;
+use crate::admin::history::History;
+use crate::alarms::AlarmState;
+use crate::alarms::watermarks::{Watermarks, watch_disk};
+use crate::auth::AccessState;
+use crate::auth::roster::Roster;
+use crate::cluster::directory::assignment::{AssignmentCache, WORKER_COUNT};
+use crate::cluster::directory::leaders::ShardLeaders;
 use crate::config::Config;
-use crate::lanes::Worker;
-use crate::node::counters::Counters;
-use crate::node::directory::leaders::ShardLeaders;
-use crate::node::directory::owners::{AssignmentCache, WORKER_COUNT};
-use crate::operators::history::History;
-use crate::sessions::alarms::AlarmState;
-use crate::sessions::alarms::watermarks::{Watermarks, watch_disk};
-use crate::sessions::registry::Registry;
-use crate::sessions::replies::Recipients;
-use crate::shards::desk::PlacerInbox;
-use crate::shards::placer::Placer;
+use crate::connection::registry::Registry;
+use crate::placement::placer::Placer;
+use crate::placement::placer_inbox::PlacerInbox;
+use crate::publish::replies::Recipients;
+use crate::stats::Counters;
+use crate::worker::Worker;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
@@ -181,13 +181,12 @@ impl Node {
         node.runtime.spawn(Placer::run(node.clone()));
         node.runtime.spawn(watch_disk(node.clone()));
         node.runtime
-            .spawn(crate::access::limits::broadcast_usage(node.clone()));
+            .spawn(crate::auth::limits::broadcast_usage(node.clone()));
         let rollback_status = node.metadata().watch_rollback_status();
-        node.runtime
-            .spawn(crate::shards::older_data::watch_for_rollback(
-                Arc::downgrade(&node),
-                rollback_status,
-            ));
+        node.runtime.spawn(crate::recovery::watch_for_rollback(
+            Arc::downgrade(&node),
+            rollback_status,
+        ));
         tracing::info!(node = %id, name = config.name, incarnation = incarnation.0, links = %config.bind, "node started");
         Ok(node)
     }

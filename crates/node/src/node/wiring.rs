@@ -2,12 +2,12 @@
 //! events, link changes and incoming frames into messages for workers and sessions.
 
 use super::Node;
-use crate::access::audit;
-use crate::lanes::{WorkerMessage, worker_index_at};
-use crate::node::counters::churn::ChurnEvent;
-use crate::sessions::connection::InboxMessage;
-use crate::sessions::replies;
-use crate::wire::{NodeMessage, PeerMessage, decode_from_peer, decode_to_session};
+use crate::auth::audit;
+use crate::cluster::wire::{NodeMessage, PeerMessage, decode_from_peer, decode_to_session};
+use crate::connection::task::InboxMessage;
+use crate::publish::replies;
+use crate::stats::churn::ChurnEvent;
+use crate::worker::{WorkerMessage, worker_index_at};
 use std::sync::Weak;
 use warren_consensus::MetadataHooks;
 use warren_model::command::QueueLocation;
@@ -200,9 +200,9 @@ impl Handler for NodeCallbacks {
                 tracing::warn!(%from, "unexpected request on the publish stream")
             }
             TrafficClass::Delivery if frame.head.is_empty() => {
-                crate::operators::observe::handle_request(&node, frame, reply)
+                crate::admin::observe::handle_request(&node, frame, reply)
             }
-            TrafficClass::Delivery => crate::operators::counts::handle_request(&node, frame, reply),
+            TrafficClass::Delivery => crate::admin::counts::handle_request(&node, frame, reply),
         }
     }
 

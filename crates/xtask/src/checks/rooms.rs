@@ -11,11 +11,11 @@ use anyhow::{Context as _, Result};
 /// The layers from lowest to highest, each with the `Node` fields and methods that give access to
 /// it. A layer may use only earlier layers.
 const LAYERS: [(&str, &[&str]); 5] = [
-    ("access", &[]),
-    ("sessions", &["node.alarms()", "node.registry()"]),
-    ("lanes", &[]),
-    ("shards", &["node.placer", "node.placement()"]),
-    ("operators", &["node.history", "node.operators()"]),
+    ("auth", &[]),
+    ("connection", &["node.alarms()", "node.registry()"]),
+    ("worker", &[]),
+    ("placement", &["node.placer", "node.placement()"]),
+    ("admin", &["node.history", "node.operators()"]),
 ];
 
 /// Returns a message for each upward import and each `impl Node` block under `source`. Test code is
@@ -64,16 +64,16 @@ mod tests {
         for (layer, _) in LAYERS {
             fs::create_dir_all(source.path().join(layer).join("deep"))?;
         }
-        let file = source.path().join("sessions/deep/a.rs");
-        let text = "use crate::access::A;\n/// [`crate::shards`]\nuse crate::lanes::B;\nmod tests {\nuse crate::operators;";
+        let file = source.path().join("connection/deep/a.rs");
+        let text = "use crate::access::A;\n/// [`crate::shards`]\nuse crate::worker::B;\nmod tests {\nuse crate::operators;";
         fs::write(&file, text)?;
-        let expected = format!("{}: sessions imports lanes", file.display());
+        let expected = format!("{}: connection imports worker", file.display());
         assert_eq!(violations(source.path())?, [expected]);
         fs::write(&file, "node.registry();\nself.node.placer.wake();")?;
-        let expected = format!("{}: sessions imports shards", file.display());
+        let expected = format!("{}: connection imports placement", file.display());
         assert_eq!(violations(source.path())?, [expected]);
         fs::write(&file, "impl Node {\n}")?;
-        let expected = format!("{}: sessions adds methods to Node", file.display());
+        let expected = format!("{}: connection adds methods to Node", file.display());
         assert_eq!(violations(source.path())?, [expected]);
         Ok(())
     }

@@ -1,0 +1,302 @@
+//! Admin operations on a queue, whichever node leads it: pausing the queue, and browsing, moving,
+//! unparking or deleting its messages.
+//!
+//! A moved message is first published to its target, and removed only after the target has accepted
+//! it. After a failure it may be in both queues, but never in neither.
+
+use crate::auth::audit::Actor;
+use crate::auth::permissions::{Access, Permissions};
+use crate::cluster::wire::{
+    BrowseCursor, BrowsedMessage, MessageSet, QueueOperation, QueueRequest, QueueRequestKind,
+    QueueResponse, ToQueueLeader, ToSession,
+};
+use crate::connection::task::InboxMessage;
+use crate::node::COMMAND_TIMEOUT;
+use crate::node::Node;
+use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
+use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use warren_model::{FeatureLevel, QueueRef, Refusal, SessionId};
+
+/// Delay between attempts to reach a queue's leader.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// The reason why a queue operation failed or has an unknown outcome.
+#[derive(Debug, thiserror::Error)]
+pub enum QueueOperationError {
+    /// The cluster's feature level is too low, because an upgrade is incomplete.
+    #[error("this operation requires a newer release on all nodes")]
+    Unsupported,
+    /// The queue no longer exists.
+    #[error("the queue was deleted during the operation")]
+    Deleted,
+    /// The queue leader did not respond.
+    #[error("timed out waiting for the queue leader; the operation may have been applied")]
+    TimedOut,
+    /// A target queue did not accept a message.
+    #[error(
+        "a target queue is full or unreachable; the messages that it did not accept remain in the source queue"
+    )]
+    TargetRefused,
+}
+
+/// Looks up a queue for a user, who needs configure permission if `configures` is set and read
+/// permission otherwise.
+///
+/// # Errors
+/// 403 if the permission is missing, 404 if the queue does not exist, 405 if it is exclusive to a
+/// connection.
+pub fn find(
+    node: &Node,
+    actor: &Actor,
+    vhost: &str,
+    name: &str,
+    configures: bool,
+) -> Result<QueueRef, Refusal> {
+    let table = node.metadata().table().read();
+    let access = if configures {
+        Access::Configure
+    } else {
+        Access::Read
+    };
+    Permissions::default().check(&table, &actor.user, vhost, access, "queue", name)?;
+    let view = table.check_passive_queue(vhost, name, node.own_session())?;
+    Ok(QueueRef {
+        id: view.id,
+        location: view.place,
+    })
+}
+
+/// Pauses or resumes deliveries from a queue.
+///
+/// # Errors
+/// See [`QueueOperationError`].
+pub async fn pause(
+    node: &Arc<Node>,
+    queue: QueueRef,
+    paused: bool,
+) -> Result<(), QueueOperationError> {
+    execute(node, queue, QueueOperation::Pause(paused))
+        .await
+        .map(drop)
+}
+
+/// The position of a [`QueueBrowser`], from which a later request can resume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Bookmark {
+    after: Option<BrowseCursor>,
+    /// Messages at or after this position arrived after browsing began.
+    end: Option<u64>,
+}
+
+impl Bookmark {
+    /// The position before the first message.
+    pub const START: Self = Self {
+        after: None,
+        end: None,
+    };
+
+    /// Parses the format produced by [`Bookmark::encode`].
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut numbers = text.splitn(4, '_');
+        let after = BrowseCursor {
+            rank: numbers.next()?.parse().ok()?,
+            due_ms: numbers.next()?.parse().ok()?,
+            position: numbers.next()?.parse().ok()?,
+        };
+        Some(Self {
+            after: Some(after),
+            end: Some(numbers.next()?.parse().ok()?),
+        })
+    }
+
+    /// Encodes the bookmark for use in a URL. Returns `None` for the start position.
+    pub fn encode(&self) -> Option<String> {
+        let (at, end) = self.after.zip(self.end)?;
+        Some(format!("{}_{}_{}_{end}", at.rank, at.due_ms, at.position))
+    }
+}
+
+/// Iterates, in queue order, over the ready or parked messages that a queue held when browsing
+/// began.
+pub struct QueueBrowser {
+    node: Arc<Node>,
+    queue: QueueRef,
+    set: MessageSet,
+    at: Bookmark,
+}
+
+impl QueueBrowser {
+    /// Creates a browser that resumes at the bookmark `at`.
+    pub fn new(node: &Arc<Node>, queue: QueueRef, set: MessageSet, at: Bookmark) -> Self {
+        Self {
+            node: node.clone(),
+            queue,
+            set,
+            at,
+        }
+    }
+
+    /// Returns the position after the messages returned so far.
+    pub fn bookmark(&self) -> Bookmark {
+        self.at
+    }
+
+    /// Returns copies of the next `count` messages at most. An empty result marks the end.
+    ///
+    /// # Errors
+    /// See [`QueueOperationError`].
+    pub async fn next(&mut self, count: u32) -> Result<Vec<BrowsedMessage>, QueueOperationError> {
+        let Bookmark { after, end } = self.at;
+        let operation = QueueOperation::Browse {
+            set: self.set,
+            after,
+            before: end.unwrap_or(u64::MAX),
+            count,
+        };
+        let QueueResponse::Browsed { messages, next } =
+            execute(&self.node, self.queue, operation).await?
+        else {
+            return Err(QueueOperationError::TimedOut);
+        };
+        self.at.end.get_or_insert(next);
+        self.at.after = messages.last().map(|found| found.cursor).or(after);
+        Ok(messages)
+    }
+
+    /// Deletes those of the given messages that are still in the browsed set, and returns their
+    /// number.
+    ///
+    /// # Errors
+    /// See [`QueueOperationError`].
+    pub async fn remove(&self, positions: Vec<u64>) -> Result<u64, QueueOperationError> {
+        self.execute_counted(QueueOperation::Remove {
+            set: self.set,
+            positions,
+        })
+        .await
+    }
+
+    /// Makes parked messages ready and returns their number.
+    ///
+    /// # Errors
+    /// See [`QueueOperationError`].
+    pub async fn unpark(&self, positions: Vec<u64>) -> Result<u64, QueueOperationError> {
+        self.execute_counted(QueueOperation::Unpark { positions })
+            .await
+    }
+
+    /// Moves messages, each given as position, record and target queue. Adds the number that the
+    /// targets accepted to `moved`, even if others were refused.
+    ///
+    /// # Errors
+    /// See [`QueueOperationError`].
+    pub async fn move_messages(
+        &self,
+        messages: Vec<(u64, Bytes, QueueRef)>,
+        moved: &mut u64,
+    ) -> Result<(), QueueOperationError> {
+        let (report, mut results) = mpsc::unbounded_channel();
+        let publisher =
+            InternalPublisher::start(self.node.clone(), move |results| drop(report.send(results)));
+        let count = messages.len();
+        for (tag, record, target) in messages {
+            publisher.send(InternalMessage {
+                tag,
+                record,
+                to: target,
+            });
+        }
+        let mut all = Vec::new();
+        while all.len() < count {
+            all.extend(results.recv().await.ok_or(QueueOperationError::TimedOut)?);
+        }
+        let taken = all
+            .into_iter()
+            .filter(|(_, result)| *result == PublishResult::Accepted);
+        let taken: Vec<u64> = taken.map(|(position, _)| position).collect();
+        let all_accepted = taken.len() == count;
+        *moved += taken.len() as u64;
+        self.remove(taken).await?;
+        all_accepted
+            .then_some(())
+            .ok_or(QueueOperationError::TargetRefused)
+    }
+
+    async fn execute_counted(&self, operation: QueueOperation) -> Result<u64, QueueOperationError> {
+        let QueueResponse::MessageCount(count) = execute(&self.node, self.queue, operation).await?
+        else {
+            return Err(QueueOperationError::TimedOut);
+        };
+        Ok(count)
+    }
+}
+
+/// Executes an operation on the queue leader. All operations are idempotent, so they are retried
+/// whenever a response may have been lost.
+async fn execute(
+    node: &Arc<Node>,
+    queue: QueueRef,
+    operation: QueueOperation,
+) -> Result<QueueResponse, QueueOperationError> {
+    if node.metadata().table().level() < FeatureLevel::QUEUE_SETTINGS {
+        return Err(QueueOperationError::Unsupported);
+    }
+    let attempts = async {
+        loop {
+            match execute_once(node, queue, &operation).await {
+                Some(QueueResponse::Refused { .. }) => return Err(QueueOperationError::Deleted),
+                Some(QueueResponse::NotLeader) | None => sleep(RETRY_DELAY).await,
+                Some(response) => return Ok(response),
+            }
+        }
+    };
+    timeout(COMMAND_TIMEOUT, attempts)
+        .await
+        .unwrap_or(Err(QueueOperationError::TimedOut))
+}
+
+/// A temporary session for one request, unregistered on drop.
+struct RequestSession<'a>(&'a Node, SessionId);
+
+impl Drop for RequestSession<'_> {
+    fn drop(&mut self) {
+        self.0.unregister_session(self.1);
+    }
+}
+
+async fn execute_once(
+    node: &Node,
+    queue: QueueRef,
+    operation: &QueueOperation,
+) -> Option<QueueResponse> {
+    let (sender, mut inbox) = mpsc::unbounded_channel();
+    let session = RequestSession(node, node.register_session(sender));
+    let leader = node.worker_for_queue(queue)?;
+    let kind = QueueRequestKind::Admin(Box::new(operation.clone()));
+    let request = QueueRequest {
+        session: session.1,
+        id: 0,
+        queue: queue.id,
+        kind,
+    };
+    node.send_to_worker(leader, ToQueueLeader::Request(request))
+        .ok()?;
+    loop {
+        let message = inbox.recv().await?;
+        if let InboxMessage::Queue(ToSession::Response { response, .. }) = message {
+            return Some(response);
+        }
+        let is_queue_shard =
+            |shard| queue.location == warren_model::command::QueueLocation::Shard(shard);
+        if matches!(&message, InboxMessage::LeaderAnnounced(token) if is_queue_shard(token.shard))
+            || matches!(message, InboxMessage::NodeLost(lost) if lost == leader.node)
+            || matches!(message, InboxMessage::Close(_))
+        {
+            return None;
+        }
+    }
+}

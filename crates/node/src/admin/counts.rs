@@ -1,0 +1,355 @@
+//! Collects message and consumer counts from queue leaders across the cluster, for queue listings.
+
+use crate::admin::Admin;
+use crate::cluster::directory::leader_directory::LeaderDirectory;
+use crate::cluster::directory::leaders::AnnouncedLeader;
+use crate::node::Node;
+use crate::stats::queue_rows::{self, QueueStats, QueueStatsReport};
+use crate::worker::WorkerMessage;
+use bytes::Bytes;
+use futures::future::join_all;
+use rkyv::rancor;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use warren_model::command::QueueLocation;
+use warren_model::{NodeId, QueueId, ShardId};
+use warren_queue::MessageCounts;
+use warren_routing::Table;
+use warren_transport::{Frame, ReplyTo};
+
+/// How long a listing waits for a shard without a leader. A leadership transfer takes less than a
+/// tenth of this.
+const LEADER_WAIT_MAX: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Queue statistics collected from queue leaders.
+#[derive(Debug, Default)]
+pub struct QueueCounts {
+    /// Statistics of the queues that have been in use.
+    pub queues: BTreeMap<QueueId, (MessageCounts, QueueStats)>,
+    /// Nodes that did not respond in time.
+    pub unresponsive: BTreeSet<NodeId>,
+    /// The node that responded as the leader of each shard.
+    leaders: BTreeMap<ShardId, NodeId>,
+}
+
+impl QueueCounts {
+    /// Returns the node that reported on the queues at `location`, or `None` if no node did. Queues
+    /// missing from that node's report are empty.
+    pub fn reporting_node(
+        &self,
+        location: QueueLocation,
+        leaders: &LeaderDirectory,
+    ) -> Option<NodeId> {
+        match location {
+            QueueLocation::Shard(shard) => self.leaders.get(&shard).copied(),
+            QueueLocation::Node(..) => leaders
+                .leader_of(location)
+                .filter(|node| !self.unresponsive.contains(node)),
+        }
+    }
+
+    fn add(&mut self, node: NodeId, report: Option<QueueStatsReport>) {
+        let Some(report) = report else {
+            self.unresponsive.insert(node);
+            return;
+        };
+        self.unresponsive.remove(&node);
+        self.leaders
+            .extend(report.led_shards.into_iter().map(|shard| (shard, node)));
+        let counted = report.queues.into_iter();
+        self.queues
+            .extend(counted.map(|(id, counts, stats)| (id, (counts, stats))));
+    }
+
+    /// Returns whether a shard's leadership is changing: no node responded as its leader, and its
+    /// last known leader is not unresponsive.
+    fn is_changing_leader(&self, shard: ShardId, last: Option<AnnouncedLeader>) -> bool {
+        !self.leaders.contains_key(&shard)
+            && last.is_none_or(|leader| !self.unresponsive.contains(&leader.node))
+    }
+}
+
+impl Admin<'_> {
+    /// Collects local statistics for the given queues, or for all queues in use if `ids` is `None`.
+    pub(crate) async fn local_report(self, ids: Option<Vec<QueueId>>) -> QueueStatsReport {
+        let mut replies = Vec::new();
+        self.node.broadcast_to_workers(|| {
+            let (sender, receiver) = oneshot::channel();
+            replies.push(receiver);
+            WorkerMessage::Counts(ids.clone(), sender)
+        });
+        let mut all = QueueStatsReport::default();
+        for report in join_all(replies).await.into_iter().flatten() {
+            all.led_shards.extend(report.led_shards);
+            all.queues.extend(report.queues);
+        }
+        all
+    }
+
+    /// Returns the statistics of the queues in use that this node leads.
+    pub async fn local_queue_counts(self) -> BTreeMap<QueueId, (MessageCounts, QueueStats)> {
+        let mut counts = QueueCounts::default();
+        counts.add(self.node.id(), Some(self.local_report(None).await));
+        counts.queues
+    }
+
+    /// Collects statistics for the given queues from their leaders, or for all queues from every
+    /// node. Nodes that do not respond within `timeout` are skipped.
+    ///
+    /// Waits briefly for shards whose leadership is changing, because neither leader would report
+    /// their queues.
+    pub async fn queue_counts(self, ids: Option<Vec<QueueId>>, timeout: Duration) -> QueueCounts {
+        let started = Instant::now();
+        let leader_wait = timeout.min(LEADER_WAIT_MAX);
+        let mut counts = QueueCounts::default();
+        loop {
+            let shards = self.shards_of(ids.as_deref());
+            let with_leaders = shards.into_iter().map(|s| (s, self.node.leaders().get(s)));
+            let mut changing: Vec<(ShardId, Option<AnnouncedLeader>)> = with_leaders.collect();
+            let left = timeout.saturating_sub(started.elapsed());
+            self.query_leaders(ids.as_deref(), left, &mut counts).await;
+            changing.retain(|(shard, last)| counts.is_changing_leader(*shard, *last));
+            if changing.is_empty() || started.elapsed() >= leader_wait {
+                return counts;
+            }
+            let has_new_leader = |(shard, last): &(ShardId, Option<AnnouncedLeader>)| {
+                let now = self.node.leaders().get(*shard);
+                now.is_some() && now != *last
+            };
+            while !changing.iter().all(has_new_leader) && started.elapsed() < leader_wait {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Returns the shards of the given queues, or all placed shards if `ids` is `None`.
+    fn shards_of(self, ids: Option<&[QueueId]>) -> BTreeSet<ShardId> {
+        let table = self.node.metadata().table().read();
+        let Some(ids) = ids else {
+            let all = (0..self.node.assignment(&table).shards()).map(ShardId);
+            return all.filter(|s| table.placement(*s).is_some()).collect();
+        };
+        let places = ids
+            .iter()
+            .filter_map(|id| Some(table.queue_by_id(*id)?.place));
+        places
+            .filter_map(|location| match location {
+                QueueLocation::Shard(shard) => Some(shard),
+                QueueLocation::Node(..) => None,
+            })
+            .collect()
+    }
+
+    async fn query_leaders(
+        self,
+        ids: Option<&[QueueId]>,
+        timeout: Duration,
+        counts: &mut QueueCounts,
+    ) {
+        let requests = {
+            let table = self.node.metadata().table().read();
+            let assignment = self.node.assignment(&table);
+            requests_by_node(
+                &table,
+                |location| self.node.leader_of(&assignment, location),
+                ids,
+            )
+        };
+        let pending = requests.into_iter().map(|(node, wanted)| async move {
+            if node == self.node.id() {
+                let wanted = wanted.map(|ids| ids.into_iter().map(QueueId).collect());
+                return (node, Some(self.local_report(wanted).await));
+            }
+            (node, self.remote_report(node, &wanted, timeout).await)
+        });
+        for (node, report) in join_all(pending).await {
+            counts.add(node, report);
+        }
+    }
+
+    async fn remote_report(
+        self,
+        node: NodeId,
+        wanted: &Option<Vec<u64>>,
+        timeout: Duration,
+    ) -> Option<QueueStatsReport> {
+        let head = Bytes::copy_from_slice(&rkyv::to_bytes::<rancor::Error>(wanted).ok()?);
+        let format = queue_rows::format_tag(self.node.metadata().table().level());
+        let frame = Frame {
+            head,
+            bulk: format.clone(),
+        };
+        let reply = self.node.request_peer(node, frame, timeout).await?;
+        let led = rkyv::from_bytes::<Vec<u16>, rancor::Error>(&reply.head).ok()?;
+        Some(QueueStatsReport {
+            led_shards: led.into_iter().map(ShardId).collect(),
+            queues: queue_rows::decode(&format, &reply.bulk).ok()?,
+        })
+    }
+}
+
+/// Returns the queue ids to request from each node. Specific queues are requested only from their
+/// leaders, so that the query never waits for an unrelated node.
+fn requests_by_node(
+    table: &Table,
+    leader_of: impl Fn(QueueLocation) -> Option<NodeId>,
+    ids: Option<&[QueueId]>,
+) -> BTreeMap<NodeId, Option<Vec<u64>>> {
+    let Some(ids) = ids else {
+        return table
+            .nodes()
+            .filter(|n| n.up)
+            .map(|n| (n.id, None))
+            .collect();
+    };
+    let mut requests: BTreeMap<NodeId, Option<Vec<u64>>> = BTreeMap::new();
+    for &id in ids {
+        if let Some(leader) = table
+            .queue_by_id(id)
+            .and_then(|queue| leader_of(queue.place))
+        {
+            requests
+                .entry(leader)
+                .or_default()
+                .get_or_insert_default()
+                .push(id.0);
+        }
+    }
+    requests
+}
+
+/// Handles a peer's request for queue statistics.
+pub(crate) fn handle_request(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
+    let ids = match rkyv::from_bytes::<Option<Vec<u64>>, rancor::Error>(&frame.head) {
+        Ok(ids) => ids.map(|ids| ids.into_iter().map(QueueId).collect()),
+        Err(error) => {
+            tracing::warn!(%error, "dropped an invalid request for queue counts from a peer");
+            return;
+        }
+    };
+    let node = node.clone();
+    tokio::spawn(async move {
+        let report = node.admin().local_report(ids).await;
+        let led: Vec<u16> = report.led_shards.into_iter().map(|shard| shard.0).collect();
+        let encoded = (
+            rkyv::to_bytes::<rancor::Error>(&led),
+            queue_rows::encode(&frame.bulk, &report.queues),
+        );
+        if let (Ok(head), Ok(bulk)) = encoded {
+            reply.send(Frame {
+                head: Bytes::copy_from_slice(&head),
+                bulk: Bytes::copy_from_slice(&bulk),
+            });
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::directory::assignment::RingAssignment;
+    use warren_model::command::{DeclareQueue, NodeUp};
+    use warren_model::{Command, CommandOutcome, Incarnation, SessionId};
+    use warren_routing::ApplyOutput;
+
+    fn up(node: u64) -> Command {
+        let text = |what: &str| format!("{what}{node}");
+        Command::NodeUp(NodeUp {
+            node: NodeId(node),
+            name: text("n"),
+            address: text("a"),
+            amqp: text("q"),
+            http: text("h"),
+            incarnation: Incarnation(1),
+        })
+    }
+
+    fn declare(name: &str, node: u64) -> Command {
+        let session = SessionId {
+            node: NodeId(node),
+            incarnation: Incarnation(1),
+            number: 1,
+        };
+        Command::DeclareQueue(DeclareQueue {
+            vhost: "/".into(),
+            name: name.into(),
+            durable: false,
+            exclusive: false,
+            auto_delete: false,
+            server_named: false,
+            arguments: vec![],
+            session,
+            location: QueueLocation::Node(NodeId(node), Incarnation(1)),
+        })
+    }
+
+    #[test]
+    fn only_queue_leaders_are_queried() {
+        let mut table = Table::new();
+        let commands = [
+            Command::BootstrapCluster {
+                cluster: 1,
+                shards: 1,
+            },
+            Command::PutVhost { name: "/".into() },
+            up(1),
+            up(2),
+            up(3),
+            declare("a", 1),
+            declare("b", 3),
+            declare("c", 3),
+        ];
+        let outcomes = table.apply(1, &commands, &mut ApplyOutput::default());
+        let ids: Vec<QueueId> = outcomes
+            .iter()
+            .filter_map(|o| {
+                if let CommandOutcome::Queue { id, .. } = o {
+                    Some(*id)
+                } else {
+                    None
+                }
+            })
+            .collect();
+        let [a, b, c] = ids[..] else {
+            panic!("{outcomes:?}")
+        };
+        let assignment = RingAssignment::from_table(&table);
+        let serving = |location| match location {
+            QueueLocation::Node(node, incarnation) => assignment.node_if_up(node, incarnation),
+            QueueLocation::Shard(_) => None,
+        };
+        let gone = QueueId(u64::MAX);
+        assert_eq!(
+            requests_by_node(&table, serving, Some(&[a, b, c, gone])),
+            BTreeMap::from([
+                (NodeId(1), Some(vec![a.0])),
+                (NodeId(3), Some(vec![b.0, c.0]))
+            ])
+        );
+        assert_eq!(
+            requests_by_node(&table, serving, Some(&[c])),
+            BTreeMap::from([(NodeId(3), Some(vec![c.0]))])
+        );
+        assert!(requests_by_node(&table, serving, Some(&[])).is_empty());
+        assert_eq!(
+            requests_by_node(&table, serving, None),
+            [1, 2, 3].map(|n| (NodeId(n), None)).into()
+        );
+        table.apply(
+            2,
+            &[Command::NodeDown {
+                node: NodeId(3),
+                incarnation: Incarnation(1),
+            }],
+            &mut ApplyOutput::default(),
+        );
+        assert_eq!(
+            requests_by_node(&table, serving, None),
+            [1, 2].map(|n| (NodeId(n), None)).into()
+        );
+    }
+}

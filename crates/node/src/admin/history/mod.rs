@@ -1,0 +1,210 @@
+//! The last ten minutes of message rates and queue lengths, for the whole cluster, for virtual
+//! hosts and for individual queues.
+//!
+//! Every [`PERIOD`], each node requests a [`reading`] from all nodes and stores their sum, so the
+//! history stays complete when a node dies. Rates are differences of counters, so the area under a
+//! rate equals the number of messages.
+//!
+//! Cost: a node reports only its [`BUSIEST`] queues and virtual hosts, however many it has.
+
+mod reading;
+
+use crate::admin::Admin;
+use crate::cluster::rpc::AdminRequest;
+use parking_lot::Mutex;
+use reading::{LastReading, NodeReading};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::AddAssign;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::time::Instant;
+use warren_model::{FeatureLevel, NodeId};
+
+const PERIOD: Duration = Duration::from_secs(5);
+/// Ten minutes of samples, including both endpoints.
+const SAMPLES: usize = 121;
+const BUSIEST: usize = 100;
+const READING_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The rates and lengths of one queue, or their sum over several, at one point in time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QueueMetrics {
+    /// Messages published per second.
+    pub publish: f32,
+    /// Messages delivered or fetched with `basic.get` per second.
+    pub deliver: f32,
+    /// Messages ready for delivery.
+    pub ready: u64,
+    /// Messages delivered but not yet acknowledged.
+    pub unacked: u64,
+    /// Number of consumers of a single queue; 0 in sums.
+    pub consumers: u32,
+}
+
+impl QueueMetrics {
+    /// Returns a measure of activity: the messages in the queue plus those that passed through it
+    /// in one period.
+    pub fn weight(&self) -> f32 {
+        (self.ready + self.unacked) as f32 + (self.publish + self.deliver) * PERIOD.as_secs_f32()
+    }
+}
+
+impl AddAssign for QueueMetrics {
+    fn add_assign(&mut self, more: Self) {
+        self.publish += more.publish;
+        self.deliver += more.deliver;
+        self.ready += more.ready;
+        self.unacked += more.unacked;
+    }
+}
+
+/// The metrics of the busiest queues or virtual hosts.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct TopObjects<K: Ord> {
+    /// The metrics of the retained objects. Idle objects are omitted.
+    pub kept: BTreeMap<K, QueueMetrics>,
+    /// Whether any active object was omitted.
+    cut: bool,
+}
+
+impl<K: Ord + Clone> TopObjects<K> {
+    fn select(mut all: Vec<(K, QueueMetrics)>) -> Self {
+        let cut = all.len() > BUSIEST;
+        if cut {
+            all.select_nth_unstable_by(BUSIEST, |a, b| b.1.weight().total_cmp(&a.1.weight()));
+            all.truncate(BUSIEST);
+        }
+        let kept = all.into_iter().collect();
+        Self { kept, cut }
+    }
+
+    fn add(&mut self, more: &Self) {
+        self.cut |= more.cut;
+        for (key, metrics) in &more.kept {
+            let entry = self.kept.entry(key.clone());
+            entry.and_modify(|sum| *sum += *metrics).or_insert(*metrics);
+        }
+    }
+
+    /// Returns an object's metrics, or `None` if it may have been omitted despite being active.
+    pub fn get(&self, key: &K) -> Option<QueueMetrics> {
+        let idle = (!self.cut).then(QueueMetrics::default);
+        self.kept.get(key).copied().or(idle)
+    }
+}
+
+/// A node's CPU usage and link latencies.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeLoad {
+    /// CPU seconds used per second.
+    pub processors_used: f32,
+    /// Round-trip time of each peer link, keyed by peer name.
+    pub round_trips_ms: BTreeMap<String, f32>,
+}
+
+/// The cluster's metrics at one point in time.
+#[derive(Debug)]
+pub struct HistorySample {
+    /// When the sample was taken.
+    pub at: Instant,
+    /// Whether a node's reading is missing, or some shard was not reported by exactly one leader.
+    pub partial: bool,
+    /// Totals over all queues. Rates are measured at the clients, so a publish counts once however
+    /// many queues it reaches.
+    pub all: QueueMetrics,
+    /// Totals per virtual host, keyed by name.
+    pub vhosts: TopObjects<String>,
+    /// Metrics per queue, keyed by id.
+    pub queues: TopObjects<u64>,
+    /// The load of each node that responded.
+    pub loads: Vec<(NodeId, NodeLoad)>,
+}
+
+#[derive(Default)]
+pub(crate) struct History {
+    samples: Mutex<VecDeque<Arc<HistorySample>>>,
+    last: tokio::sync::Mutex<LastReading>,
+    recorder: tokio::sync::Mutex<()>,
+}
+
+impl Admin<'_> {
+    /// Returns the stored samples, oldest first.
+    pub fn history(self) -> Vec<Arc<HistorySample>> {
+        self.node.history.samples.lock().iter().cloned().collect()
+    }
+
+    /// Records samples until the future is dropped. If there are several callers, only one records
+    /// at a time.
+    pub async fn record_history(self) {
+        let _guard = self.node.history.recorder.lock().await;
+        loop {
+            // Align to the wall clock, so that nodes with synchronized clocks sample together and
+            // share cached readings.
+            let now = SystemTime::now().duration_since(UNIX_EPOCH);
+            let past_ms = now.unwrap_or_default().as_millis() % PERIOD.as_millis();
+            tokio::time::sleep(PERIOD - Duration::from_millis(past_ms as u64)).await;
+            let sample = Arc::new(self.sample().await);
+            let mut samples = self.node.history.samples.lock();
+            if samples.len() == SAMPLES {
+                samples.pop_front();
+            }
+            samples.push_back(sample);
+        }
+    }
+
+    async fn sample(self) -> HistorySample {
+        let at = Instant::now();
+        let is_supported = self.node.metadata().table().level() >= FeatureLevel::HISTORY;
+        let request = |node| async move {
+            if !is_supported && node != self.node.id() {
+                return None;
+            }
+            self.node
+                .admin_request::<NodeReading>(node, &AdminRequest::Reading, at + READING_TIMEOUT)
+                .await
+        };
+        let collected = self.node.request_all(request).await;
+        let readings = collected.responses.iter();
+        let mut led: Vec<u16> = readings
+            .flat_map(|(_, reading)| &reading.led)
+            .copied()
+            .collect();
+        led.sort_unstable();
+        let cluster = self.node.metadata().table().read().cluster();
+        let shards = cluster.map_or(0, |(_, shards)| shards);
+        let mut sample = HistorySample {
+            at,
+            partial: !collected.unresponsive.is_empty() || !led.into_iter().eq(0..shards),
+            all: QueueMetrics::default(),
+            vhosts: TopObjects::default(),
+            queues: TopObjects::default(),
+            loads: Vec::new(),
+        };
+        for (node, reading) in collected.responses {
+            reading.add_to(&mut sample);
+            sample.loads.push((node, reading.load));
+        }
+        sample
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn omitted_queue_is_not_reported_as_idle() {
+        let holding = |ready| QueueMetrics {
+            ready,
+            ..QueueMetrics::default()
+        };
+        let up_to = |last: u64| TopObjects::select((1..=last).map(|n| (n, holding(n))).collect());
+        assert_eq!(up_to(100).get(&101), Some(holding(0)));
+        let many = up_to(1000);
+        assert_eq!(many.kept.len(), BUSIEST);
+        assert_eq!((many.get(&900), many.get(&901)), (None, Some(holding(901))));
+    }
+}

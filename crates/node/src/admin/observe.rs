@@ -1,0 +1,278 @@
+//! Cluster-wide queries for connections, exchange statistics and node processes, and the handler
+//! for all incoming admin requests.
+
+use crate::admin::Admin;
+use crate::admin::process::NodeInfo;
+use crate::admin::table_diff;
+use crate::alarms::watermarks;
+use crate::auth::audit::{self, Actor};
+use crate::cluster::rpc::{AdminRequest, ConnectionDetail, NodeResponses};
+use crate::connection::registry::ConnectionInfo;
+use crate::node::Node;
+use crate::stats::meter::{MessageStats, add_stats};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_model::{NodeId, ShardId};
+use warren_routing::Table;
+use warren_transport::{Frame, ReplyTo};
+
+/// Maximum connections per response.
+const CONNECTIONS_PER_PAGE: usize = 1000;
+/// Maximum exchanges per response.
+const EXCHANGES_PER_PAGE: usize = 10_000;
+/// How long to wait for local connection tasks to report their status.
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+
+#[derive(Serialize, Deserialize, Default)]
+#[serde(default)]
+struct ConnectionPage {
+    items: Vec<ConnectionInfo>,
+    /// If set, the connection number after which the next page starts.
+    more: Option<u64>,
+}
+
+/// An exchange's virtual host, name and statistics.
+type ExchangeStatsRow = (String, String, MessageStats);
+
+impl Admin<'_> {
+    /// Lists the client connections of all nodes that respond within `timeout`.
+    pub async fn connections(
+        self,
+        detail: ConnectionDetail,
+        timeout: Duration,
+    ) -> NodeResponses<Vec<ConnectionInfo>> {
+        let until = Instant::now() + timeout;
+        self.node
+            .request_all(|node| async move {
+                let (mut all, mut after) = (Vec::new(), 0);
+                loop {
+                    let request = AdminRequest::Connections { after, detail };
+                    let page: ConnectionPage =
+                        self.node.admin_request(node, &request, until).await?;
+                    all.extend(page.items);
+                    match page.more {
+                        Some(more) if more > after => after = more,
+                        Some(_) | None => return Some(all),
+                    }
+                }
+            })
+            .await
+    }
+
+    /// Returns process information from all nodes that respond within `timeout`.
+    pub async fn processes(self, timeout: Duration) -> NodeResponses<NodeInfo> {
+        let until = Instant::now() + timeout;
+        self.node
+            .request_all(|node| async move {
+                self.node
+                    .admin_request(node, &AdminRequest::Node, until)
+                    .await
+            })
+            .await
+    }
+
+    /// Returns the publish counts of all exchanges, or of the exchange `only`, keyed by virtual
+    /// host and name, together with the nodes that did not respond within `timeout`. Exchanges that
+    /// were never published to are omitted.
+    pub async fn exchange_stats(
+        self,
+        only: Option<(String, String)>,
+        timeout: Duration,
+    ) -> (BTreeMap<(String, String), MessageStats>, Vec<NodeId>) {
+        let until = Instant::now() + timeout;
+        let only = &only;
+        let responses = self
+            .node
+            .request_all(|node| async move {
+                let (mut all, mut after) = (Vec::new(), None);
+                loop {
+                    let only = only.clone();
+                    let request = AdminRequest::Exchanges { after, only };
+                    let page: Vec<ExchangeStatsRow> =
+                        self.node.admin_request(node, &request, until).await?;
+                    let more = page.last().filter(|_| page.len() == EXCHANGES_PER_PAGE);
+                    after = more.map(|(vhost, name, _)| (vhost.clone(), name.clone()));
+                    all.extend(page);
+                    if after.is_none() {
+                        return Some(all);
+                    }
+                }
+            })
+            .await;
+        let mut sums: BTreeMap<(String, String), MessageStats> = BTreeMap::new();
+        for (vhost, name, stats) in responses.responses.into_iter().flat_map(|(_, all)| all) {
+            add_stats(sums.entry((vhost, name)).or_default(), &stats);
+        }
+        (sums, responses.unresponsive)
+    }
+
+    /// Closes a connection on `node` on behalf of `actor`. Returns false if no connection with that
+    /// number and name exists, or `None` on timeout.
+    pub async fn close_connection(
+        self,
+        actor: &Actor,
+        node: NodeId,
+        connection: &ConnectionInfo,
+        reason: &str,
+        timeout: Duration,
+    ) -> Option<bool> {
+        let close = AdminRequest::Close {
+            number: connection.number,
+            name: connection.name.clone(),
+            reason: reason.to_owned(),
+        };
+        let closed = self
+            .node
+            .admin_request(node, &close, Instant::now() + timeout)
+            .await;
+        let outcome = match closed {
+            Some(true) => "ok",
+            Some(false) => "not done",
+            None => "unknown",
+        };
+        let ConnectionInfo {
+            name, vhost, user, ..
+        } = connection;
+        audit::connection_closed(actor, (name, vhost, user), reason, outcome);
+        closed
+    }
+
+    /// Lists this node's client connections.
+    pub async fn local_connections(self, detail: ConnectionDetail) -> Vec<ConnectionInfo> {
+        let registry = self.node.registry();
+        registry
+            .describe(0, usize::MAX, detail, STATUS_TIMEOUT)
+            .await
+    }
+}
+
+/// Handles a peer's admin request.
+pub(crate) fn handle_request(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
+    let request = match serde_json::from_slice(&frame.bulk) {
+        Ok(request) => request,
+        Err(error) => {
+            tracing::warn!(%error, "dropped an invalid admin request from a peer");
+            return;
+        }
+    };
+    let node = node.clone();
+    tokio::spawn(async move {
+        if let Some(response) = execute_request(&node, request).await {
+            reply.send(Frame::new(Bytes::new(), response));
+        }
+    });
+}
+
+/// Executes an admin request and returns the encoded response. Returns `None` for an unknown
+/// request from a later release.
+pub(crate) async fn execute_request(
+    node: &Arc<Node>,
+    request: serde_json::Value,
+) -> Option<Vec<u8>> {
+    match serde_json::from_value(request).ok()? {
+        AdminRequest::Connections { after, detail } => {
+            let items = node
+                .registry()
+                .describe(after, CONNECTIONS_PER_PAGE, detail, STATUS_TIMEOUT)
+                .await;
+            let more = (items.len() == CONNECTIONS_PER_PAGE)
+                .then(|| items.last().map(|c| c.number))
+                .flatten();
+            serde_json::to_vec(&ConnectionPage { items, more }).ok()
+        }
+        AdminRequest::Node => serde_json::to_vec(&node.admin().process()).ok(),
+        AdminRequest::Exchanges { after, only } => {
+            let traffic = &node.counters().traffic;
+            let all = match only {
+                Some((vhost, name)) => {
+                    let stats = traffic.stats_of(&vhost, &name);
+                    let is_used = !stats.is_empty();
+                    is_used
+                        .then_some((vhost, name, stats))
+                        .into_iter()
+                        .collect()
+                }
+                None => traffic.stats_after(after, EXCHANGES_PER_PAGE),
+            };
+            serde_json::to_vec::<Vec<ExchangeStatsRow>>(&all).ok()
+        }
+        AdminRequest::Close {
+            number,
+            name,
+            reason,
+        } => {
+            let entry = node.registry().get(number).filter(|k| k.info.name == name);
+            if let Some(entry) = &entry {
+                tracing::info!(
+                    connection = name,
+                    reason,
+                    "closing connection at an operator's request"
+                );
+                entry.close(&reason);
+                node.registry()
+                    .abort_after_grace(|info| info.number == number);
+            }
+            serde_json::to_vec(&entry.is_some()).ok()
+        }
+        AdminRequest::SetWatermarks { new } => {
+            watermarks::set(node, new);
+            serde_json::to_vec(&()).ok()
+        }
+        AdminRequest::Logins => serde_json::to_vec(&node.access.login_counts.snapshot()).ok(),
+        AdminRequest::ForgetLogins => {
+            tracing::info!("resetting login counts at an operator's request");
+            node.access.login_counts.reset();
+            serde_json::to_vec(&()).ok()
+        }
+        AdminRequest::Ticket { id, revoke } => {
+            serde_json::to_vec(&node.access.tickets.stub(&id, revoke)).ok()
+        }
+        AdminRequest::Reading => serde_json::to_vec(&node.admin().reading().await).ok(),
+        AdminRequest::Lags { shard } => {
+            serde_json::to_vec(&node.placement().local_lags(ShardId(shard))).ok()
+        }
+        AdminRequest::Vhosts => serde_json::to_vec(&node.admin().local_vhost_totals().await).ok(),
+        AdminRequest::Digest => {
+            let digest = table_diff::digest(&node.metadata().table().read());
+            serde_json::to_vec(&digest).ok()
+        }
+        AdminRequest::Sums => {
+            serde_json::to_vec(&node.admin().scan_table(table_diff::sums).await?).ok()
+        }
+        AdminRequest::Hashes { buckets } => {
+            let visit = move |table: &Table| table_diff::hashes(table, &buckets);
+            serde_json::to_vec(&node.admin().scan_table(visit).await?).ok()
+        }
+        AdminRequest::Describe { hashes } => {
+            let visit = move |table: &Table| table_diff::describe(table, &hashes);
+            serde_json::to_vec(&node.admin().scan_table(visit).await?).ok()
+        }
+        AdminRequest::Without { node: gone } => {
+            serde_json::to_vec(&node.placement().local_quorum_report(NodeId(gone))).ok()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_fields_are_ignored_and_unknown_requests_rejected() {
+        let request = |text: &str| serde_json::from_str::<AdminRequest>(text);
+        assert!(matches!(
+            request(r#"{"ask": "connections", "after": 3, "colour": "red"}"#),
+            Ok(AdminRequest::Connections {
+                after: 3,
+                detail: ConnectionDetail::Connections
+            })
+        ));
+        assert!(request(r#"{"ask": "weather"}"#).is_err());
+        let info: NodeInfo = serde_json::from_str(r#"{"alarm": true, "moon": 1}"#).unwrap();
+        assert!(info.alarm && info.stats.is_empty());
+    }
+}

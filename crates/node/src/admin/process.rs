@@ -1,0 +1,231 @@
+//! Information about a node's process and peer links, for the admin API.
+
+use crate::admin::Admin;
+use crate::alarms::FreeDiskProbe;
+use crate::config::ProcessFiles;
+use crate::placement::moves::ReplicaMove;
+use crate::stats::meter::MessageStats;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use warren_transport::{ClassTraffic, Transport};
+
+/// The state and resource usage of a node's process.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeInfo {
+    /// Milliseconds since the node was started.
+    pub uptime_ms: u64,
+    /// Operating system process id.
+    pub os_pid: u32,
+    /// Number of CPUs available to the process.
+    pub processors: u64,
+    /// Resident memory in bytes.
+    pub memory_used: u64,
+    /// File descriptors in use.
+    pub fd_used: u64,
+    /// File descriptor limit.
+    pub fd_total: u64,
+    /// Whether the node's memory alarm is active.
+    pub alarm: bool,
+    /// Whether the node's disk alarm is active.
+    pub low_on_disk: bool,
+    /// Message bytes held in memory.
+    pub queued_bytes: u64,
+    /// The value of `queued_bytes` that raises the memory alarm.
+    pub queued_bytes_limit: u64,
+    /// Open client connections.
+    pub connections: u64,
+    /// Churn since startup, keyed by RabbitMQ's names.
+    pub churn: MessageStats,
+    /// Bytes received from clients.
+    pub received_bytes: u64,
+    /// Bytes sent to clients.
+    pub sent_bytes: u64,
+    /// Message statistics of the node's clients.
+    pub stats: MessageStats,
+    /// Protocol and address of listeners other than those in the routing table.
+    pub listeners: Vec<(String, String)>,
+    /// Whether the node can route and therefore serves clients.
+    pub serves: bool,
+    /// The storage failure, if one has occurred.
+    pub storage_failure: Option<String>,
+    /// Number of shards with a replica on this node; `None` until the stored replicas have been
+    /// scanned after startup.
+    #[serde(rename = "shards_held")]
+    pub replicas: Option<u64>,
+    /// Number of shards that the node leads.
+    pub shards_led: u64,
+    /// Replicas of those shards that are not yet where the ring places them.
+    pub replica_moves: Vec<ReplicaMove>,
+    /// Warren version.
+    pub version: String,
+    /// Number of threads.
+    pub threads: u64,
+    /// Thread limit of the process's user, or else of the host.
+    pub threads_total: Option<u64>,
+    /// Tasks waiting for a thread on the runtime that serves clients and queues.
+    pub run_queue: u64,
+    /// Free bytes on the data volume, if known.
+    pub disk_free: Option<u64>,
+    /// The value of `disk_free` below which the disk alarm is raised.
+    pub disk_free_limit: u64,
+    /// Traffic on each peer link.
+    pub links: Vec<LinkTraffic>,
+    /// Paths that the process reads and writes.
+    pub files: ProcessFiles,
+}
+
+/// Traffic on one peer link.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkTraffic {
+    /// The peer's name.
+    pub peer: String,
+    /// Bytes received from the peer.
+    pub received_bytes: u64,
+    /// Bytes sent to the peer.
+    pub sent_bytes: u64,
+}
+
+/// The status of one peer link.
+#[derive(Clone, Debug)]
+pub struct LinkStatus {
+    /// The peer's name.
+    pub peer: String,
+    /// Round-trip time.
+    pub rtt: Duration,
+    /// Time since the link was established.
+    pub age: Duration,
+    /// Bytes waiting to be sent.
+    pub queued_bytes: usize,
+    /// Datagram bytes received.
+    pub received_bytes: u64,
+    /// Datagram bytes sent.
+    pub sent_bytes: u64,
+    /// Packets that were lost and retransmitted.
+    pub lost_packets: u64,
+    /// Frame counts per traffic class.
+    pub classes: Vec<ClassTraffic>,
+}
+
+impl Admin<'_> {
+    /// Returns the status of all peer links.
+    pub fn links(self) -> Vec<LinkStatus> {
+        let links = self
+            .node
+            .transport()
+            .map_or_else(Vec::new, Transport::links);
+        links
+            .into_iter()
+            .map(|link| LinkStatus {
+                peer: link.hello.name,
+                rtt: link.rtt,
+                age: link.since.elapsed(),
+                queued_bytes: link.queued_bytes,
+                received_bytes: link.received_bytes,
+                sent_bytes: link.sent_bytes,
+                lost_packets: link.lost_packets,
+                classes: link.classes.into(),
+            })
+            .collect()
+    }
+
+    fn link_traffic(self) -> Vec<LinkTraffic> {
+        let links = self
+            .node
+            .transport()
+            .map_or_else(Vec::new, Transport::links);
+        let traffic = links.into_iter().map(|link| LinkTraffic {
+            peer: link.hello.name,
+            received_bytes: link.received_bytes,
+            sent_bytes: link.sent_bytes,
+        });
+        traffic.collect()
+    }
+
+    /// Returns information about this node's process.
+    pub fn process(self) -> NodeInfo {
+        let (received_bytes, sent_bytes) = self.node.registry().traffic();
+        let unopened = *self.node.placer_inbox.unopened.lock();
+        NodeInfo {
+            uptime_ms: u64::try_from(self.node.started().elapsed().as_millis()).unwrap_or(u64::MAX),
+            os_pid: std::process::id(),
+            processors: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
+            memory_used: memory_used().unwrap_or(0),
+            fd_used: std::fs::read_dir("/proc/self/fd").map_or(0, |all| all.count() as u64),
+            fd_total: resource_limit("Max open files").unwrap_or(0),
+            alarm: self.node.alarms().low().memory,
+            low_on_disk: self.node.alarms().low().disk,
+            queued_bytes: self.node.alarms().queued_bytes(),
+            queued_bytes_limit: self.node.watermarks.memory_limit(),
+            connections: self.node.registry().len() as u64,
+            churn: self.node.counters().churn.stats(),
+            received_bytes,
+            sent_bytes,
+            stats: self.node.counters().message_stats(),
+            listeners: self.node.config().listeners.clone(),
+            serves: self.node.metadata().may_route() && !self.node.is_stopping(),
+            storage_failure: self.node.storage_failure().map(|error| error.to_string()),
+            replicas: unopened.map(|more| (self.node.shards().shards().len() + more) as u64),
+            shards_led: self.node.leaders().led_by(self.node.id()).len() as u64,
+            replica_moves: self.node.placement().replica_moves(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            threads: threads().unwrap_or(0),
+            threads_total: resource_limit("Max processes").or_else(host_thread_limit),
+            run_queue: self.node.run_queue_depth() as u64,
+            disk_free: self
+                .node
+                .config()
+                .free_disk
+                .as_ref()
+                .and_then(FreeDiskProbe::free_bytes),
+            disk_free_limit: self.node.watermarks.disk_free_limit(),
+            links: self.link_traffic(),
+            files: self.node.config().files.clone(),
+        }
+    }
+}
+
+/// Returns the resident memory of this process in bytes.
+fn memory_used() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
+    let kibibytes: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
+    Some(kibibytes * 1024)
+}
+
+/// Returns the number of threads in this process.
+fn threads() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find(|line| line.starts_with("Threads:"))?;
+    line.split_whitespace().nth(1)?.parse().ok()
+}
+
+/// Returns the host-wide thread limit.
+fn host_thread_limit() -> Option<u64> {
+    let most = std::fs::read_to_string("/proc/sys/kernel/threads-max").ok()?;
+    most.trim().parse().ok()
+}
+
+/// Returns this process's soft limit on a resource, or `None` if it is unlimited.
+fn resource_limit(resource: &str) -> Option<u64> {
+    let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
+    let line = limits
+        .lines()
+        .find_map(|line| line.strip_prefix(resource))?;
+    line.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn process_usage_is_read_from_procfs() {
+        assert!(memory_used().unwrap() > 1 << 20);
+        assert!(resource_limit("Max open files").unwrap() >= 64);
+        assert!(threads().unwrap() >= 1);
+        assert!(host_thread_limit().unwrap() > 1);
+        assert_eq!(resource_limit("Max moons"), None);
+    }
+}

@@ -1,0 +1,147 @@
+//! Totals per virtual host. Each node sums its own queues and connections, so the size of a
+//! response depends on the number of virtual hosts and not on the number of queues.
+
+use crate::admin::Admin;
+use crate::admin::observe::STATUS_TIMEOUT;
+use crate::cluster::rpc::ConnectionDetail;
+use crate::cluster::rpc::{AdminRequest, NodeResponses};
+use crate::stats::meter::{CountAndRate, MessageStats, add_stats};
+use crate::stats::queue_rows::QueueStats;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_model::QueueId;
+use warren_queue::MessageCounts;
+
+/// Number of queues looked up per acquisition of the routing table lock.
+const CHUNK: usize = 512;
+
+/// Sums over the queues and open connections of a virtual host.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VhostTotals {
+    /// Messages ready for delivery.
+    pub ready: u64,
+    /// Messages delivered but not yet acknowledged.
+    pub unacked: u64,
+    /// Message statistics of the virtual host's queues.
+    pub stats: MessageStats,
+    /// Bytes received on open connections.
+    pub received: CountAndRate,
+    /// Bytes sent on open connections.
+    pub sent: CountAndRate,
+}
+
+impl VhostTotals {
+    fn add(&mut self, more: &Self) {
+        self.ready += more.ready;
+        self.unacked += more.unacked;
+        add_stats(&mut self.stats, &more.stats);
+        add(&mut self.received, more.received);
+        add(&mut self.sent, more.sent);
+    }
+}
+
+fn add(to: &mut CountAndRate, more: CountAndRate) {
+    to.total += more.total;
+    to.rate += more.rate;
+}
+
+type Totals = BTreeMap<String, VhostTotals>;
+
+impl Admin<'_> {
+    /// Returns the totals per virtual host, summed over the nodes that respond within `timeout`,
+    /// and which nodes responded. A virtual host without messages or connections may be omitted.
+    pub async fn vhost_totals(
+        self,
+        timeout: Duration,
+    ) -> (BTreeMap<String, VhostTotals>, NodeResponses<()>) {
+        let until = Instant::now() + timeout;
+        let collected: NodeResponses<Totals> = self
+            .node
+            .request_all(|node| async move {
+                self.node
+                    .admin_request(node, &AdminRequest::Vhosts, until)
+                    .await
+            })
+            .await;
+        let mut sums = Totals::new();
+        for (vhost, totals) in collected.responses.iter().flat_map(|(_, all)| all) {
+            sums.entry(vhost.clone()).or_default().add(totals);
+        }
+        let responders = NodeResponses {
+            responses: collected
+                .responses
+                .iter()
+                .map(|(id, _)| (*id, ()))
+                .collect(),
+            unresponsive: collected.unresponsive,
+        };
+        (sums, responders)
+    }
+
+    /// Returns this node's share of the totals per virtual host.
+    pub(crate) async fn local_vhost_totals(self) -> Totals {
+        let mut sums = Totals::new();
+        let counted: Vec<_> = self.local_queue_counts().await.into_iter().collect();
+        for chunk in counted.chunks(CHUNK) {
+            self.add_queues(chunk, &mut sums);
+            tokio::task::yield_now().await;
+        }
+        let connections = self.node.registry().describe(
+            0,
+            usize::MAX,
+            ConnectionDetail::Connections,
+            STATUS_TIMEOUT,
+        );
+        for connection in connections.await {
+            if let Some(live) = &connection.live {
+                let totals = totals_for(&mut sums, &connection.vhost);
+                add(&mut totals.received, live.received);
+                add(&mut totals.sent, live.sent);
+            }
+        }
+        sums
+    }
+
+    fn add_queues(self, counted: &[(QueueId, (MessageCounts, QueueStats))], to: &mut Totals) {
+        let table = self.node.metadata().table().read();
+        for (id, (counts, stats)) in counted {
+            let Some(queue) = table.queue_by_id(*id) else {
+                continue;
+            };
+            let totals = totals_for(to, queue.vhost);
+            totals.ready += counts.ready;
+            totals.unacked += counts.unacked;
+            add_stats(&mut totals.stats, &stats.messages());
+        }
+    }
+}
+
+fn totals_for<'a>(sums: &'a mut Totals, vhost: &str) -> &'a mut VhostTotals {
+    sums.entry(vhost.to_owned()).or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn totals_of_nodes_add_up() {
+        let rated = |total, rate| CountAndRate { total, rate };
+        let one = VhostTotals {
+            ready: 1,
+            unacked: 2,
+            stats: MessageStats::from([("publish".to_owned(), rated(3, 0.5))]),
+            received: rated(10, 1.0),
+            sent: rated(20, 2.0),
+        };
+        let mut sum = VhostTotals::default();
+        sum.add(&one);
+        sum.add(&one);
+        assert_eq!((sum.ready, sum.unacked), (2, 4));
+        assert_eq!(sum.stats["publish"], rated(6, 1.0));
+        assert_eq!((sum.received, sum.sent), (rated(20, 2.0), rated(40, 4.0)));
+    }
+}

@@ -1,0 +1,191 @@
+//! Compares this node's memory use and free disk space with their watermarks, and raises or clears
+//! its alarms. Operators can change the watermarks at runtime.
+//!
+//! Cost: accounting for a change in memory is one atomic addition and two loads.
+
+use crate::alarms::Alarms;
+use crate::auth::audit::{self, Actor};
+use crate::cluster::rpc::AdminRequest;
+use crate::config::Settings;
+use crate::node::Node;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_model::NodeId;
+
+/// How often free disk space is checked.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The minimum size of a node's process. RabbitMQ's watermark covers the whole process, so
+/// operators set a tiny one to block publishers. A watermark below this size is therefore treated
+/// as 0.
+const PROCESS_BYTES_MIN: u64 = 16 << 20;
+
+/// An amount of memory or disk space.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WatermarkAmount {
+    /// In bytes.
+    Bytes(u64),
+    /// As a multiple of the memory available to the process.
+    OfMemory(f64),
+}
+
+/// New watermarks for a node, effective until it restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WatermarkUpdate {
+    /// Publishers are blocked when messages use this much memory. A value below 16 MiB blocks them
+    /// immediately.
+    pub memory: Option<WatermarkAmount>,
+    /// Publishers are blocked when free disk space falls below this.
+    pub disk_free: Option<WatermarkAmount>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Watermarks {
+    queued_bytes: AtomicU64,
+    is_low_on_memory: AtomicBool,
+    memory_limit: AtomicU64,
+    disk_free_limit: AtomicU64,
+}
+
+impl Watermarks {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        Self {
+            queued_bytes: AtomicU64::new(0),
+            is_low_on_memory: AtomicBool::new(false),
+            memory_limit: settings.memory_limit_bytes.into(),
+            disk_free_limit: settings.disk_free_limit_bytes.into(),
+        }
+    }
+
+    pub(crate) fn memory_limit(&self) -> u64 {
+        self.memory_limit.load(SeqCst)
+    }
+
+    pub(crate) fn disk_free_limit(&self) -> u64 {
+        self.disk_free_limit.load(SeqCst)
+    }
+
+    /// Returns whether the memory alarm must be raised or cleared. It clears 10% below the limit.
+    fn has_crossed(&self) -> bool {
+        let (bytes, limit) = (self.queued_bytes.load(SeqCst), self.memory_limit());
+        if self.is_low_on_memory.load(SeqCst) {
+            bytes < limit - limit / 10
+        } else {
+            bytes >= limit
+        }
+    }
+}
+
+impl Alarms<'_> {
+    /// Returns the message bytes that this node holds in memory.
+    pub fn queued_bytes(self) -> u64 {
+        self.node.watermarks.queued_bytes.load(SeqCst)
+    }
+
+    /// Records that a worker's or connection's memory use changed from `before` to `after` bytes.
+    pub(crate) fn account_memory(self, before: u64, after: u64) {
+        let bytes = &self.node.watermarks.queued_bytes;
+        bytes.fetch_add(after.wrapping_sub(before), SeqCst);
+        check_memory(self.node);
+    }
+
+    /// Changes the watermarks of the given node. Returns false on timeout.
+    pub async fn set_watermarks(
+        self,
+        actor: &Actor,
+        (node, name): (NodeId, &str),
+        new: WatermarkUpdate,
+        timeout: Duration,
+    ) -> bool {
+        let (request, until) = (
+            AdminRequest::SetWatermarks { new },
+            Instant::now() + timeout,
+        );
+        let is_done = self
+            .node
+            .admin_request::<()>(node, &request, until)
+            .await
+            .is_some();
+        audit::watermarks_set(actor, name, &serde_json::json!(new).to_string(), is_done);
+        is_done
+    }
+}
+
+/// Changes this node's watermarks and updates its alarms before returning.
+pub(crate) fn set(node: &Arc<Node>, new: WatermarkUpdate) {
+    let bytes = |amount| match amount {
+        WatermarkAmount::Bytes(bytes) => bytes,
+        WatermarkAmount::OfMemory(times) => (node.settings().memory_bytes as f64 * times) as u64,
+    };
+    let watermarks = &node.watermarks;
+    if let Some(limit) = new.memory.map(bytes) {
+        let limit = if limit < PROCESS_BYTES_MIN { 0 } else { limit };
+        watermarks.memory_limit.store(limit, SeqCst);
+    }
+    if let Some(limit) = new.disk_free.map(bytes) {
+        watermarks.disk_free_limit.store(limit, SeqCst);
+    }
+    let (memory, disk_free) = (watermarks.memory_limit(), watermarks.disk_free_limit());
+    tracing::info!(memory, disk_free, "alarm watermarks changed by an operator");
+    check_memory(node);
+    check_disk(node);
+}
+
+fn check_memory(node: &Arc<Node>) {
+    let watermarks = &node.watermarks;
+    // Check again under the alarm lock and after releasing it, because other threads update the
+    // count concurrently.
+    while watermarks.has_crossed() {
+        node.alarms().set_low(|low| {
+            if !watermarks.has_crossed() {
+                return;
+            }
+            low.memory = !watermarks.is_low_on_memory.fetch_not(SeqCst);
+            let (bytes, limit) = (node.alarms().queued_bytes(), watermarks.memory_limit());
+            if low.memory {
+                tracing::warn!(
+                    bytes,
+                    limit,
+                    "memory alarm raised: queued messages reached the memory watermark"
+                );
+            } else {
+                tracing::info!(bytes, limit, "memory alarm cleared");
+            }
+        });
+    }
+}
+
+fn check_disk(node: &Arc<Node>) {
+    let Some(free) = node
+        .config()
+        .free_disk
+        .as_ref()
+        .and_then(|disk| disk.free_bytes())
+    else {
+        return;
+    };
+    node.alarms().set_low(|low| {
+        let limit = node.watermarks.disk_free_limit();
+        if std::mem::replace(&mut low.disk, free < limit) != low.disk {
+            tracing::warn!(
+                free,
+                limit,
+                low = low.disk,
+                "disk alarm changed: free space crossed the disk watermark"
+            );
+        }
+    });
+}
+
+/// Checks free disk space periodically until the node stops.
+pub(crate) async fn watch_disk(node: Arc<Node>) {
+    while node.config().free_disk.is_some() && !node.is_stopping() {
+        check_disk(&node);
+        tokio::time::sleep(DISK_CHECK_INTERVAL).await;
+    }
+}

@@ -1,0 +1,406 @@
+//! Authorization with RabbitMQ's three regular expressions over resource names: configure, write
+//! and read. Each session compiles a pattern once, and recompiles it when its text changes in the
+//! routing table.
+//!
+//! Cost: a check is a map lookup, a string comparison and a regex match. The publish path checks
+//! once per cached route.
+
+use crate::auth::AccessControl;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
+use warren_model::{Command, Refusal};
+use warren_protocol::{Table as FieldTable, Value};
+use warren_routing::{
+    Pattern, Table, check_exchange_declared, check_exchange_deletion, check_not_default,
+    check_queue_declared,
+};
+
+/// The kind of permission that an operation requires.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Access {
+    /// Declare, delete.
+    Configure,
+    /// Publish to, bind to.
+    Write,
+    /// Consume, purge, bind from.
+    Read,
+}
+
+/// Returns whether a user may publish messages with another user's name in `user_id`.
+pub(crate) fn may_impersonate(table: &Table, user: &str) -> bool {
+    let user = table.user(user);
+    user.is_some_and(|user| user.tags.iter().any(|tag| tag == "impersonator"))
+}
+
+/// Maximum number of compiled topic permission patterns per session.
+const TOPICS_MAX: usize = 64;
+
+/// A session's cache of compiled patterns. A pattern is recompiled when its text changes in the
+/// routing table.
+#[derive(Debug, Default)]
+pub(crate) struct Permissions {
+    patterns: Mutex<[Option<CompiledPattern>; 3]>,
+    /// Topic patterns, keyed by exchange and by whether the pattern is for writing.
+    topics: Mutex<BTreeMap<(String, bool), CompiledPattern>>,
+}
+
+/// A pattern's text and its compiled form, which is `None` if the text is invalid.
+#[derive(Debug)]
+struct CompiledPattern {
+    text: String,
+    pattern: Option<Pattern>,
+}
+
+impl Permissions {
+    /// Returns whether the user has `access` to the resource called `name`.
+    pub(crate) fn allows(
+        &self,
+        table: &Table,
+        user: &str,
+        vhost: &str,
+        access: Access,
+        name: &str,
+    ) -> bool {
+        table.permission(user, vhost).is_some_and(|permission| {
+            let text = match access {
+                Access::Configure => &permission.configure,
+                Access::Write => &permission.write,
+                Access::Read => &permission.read,
+            };
+            self.matches(access, text, name)
+        })
+    }
+
+    /// Returns a 403 refusal unless the user has `access` to the resource. The default exchange is
+    /// checked as `amq.default`.
+    pub(crate) fn check(
+        &self,
+        table: &Table,
+        user: &str,
+        vhost: &str,
+        access: Access,
+        kind: &str,
+        name: &str,
+    ) -> Result<(), Refusal> {
+        let name = match (kind, name) {
+            ("exchange", "") => "amq.default",
+            (_, name) => name,
+        };
+        if self.allows(table, user, vhost, access, name) {
+            return Ok(());
+        }
+        Err(Refusal::access_refused(format!(
+            "access to {kind} '{name}' in vhost '{vhost}' refused for user '{user}'"
+        )))
+    }
+
+    /// Returns a 403 refusal if the user has no permission at all on a name, because a passive
+    /// declare would reveal whether the resource exists. As in RabbitMQ, the refusal is that of a
+    /// declare.
+    pub(crate) fn check_any(
+        &self,
+        table: &Table,
+        user: &str,
+        vhost: &str,
+        kind: &str,
+        name: &str,
+    ) -> Result<(), Refusal> {
+        let may = |access| self.check(table, user, vhost, access, kind, name);
+        may(Access::Read)
+            .or_else(|_| may(Access::Write))
+            .or_else(|_| may(Access::Configure))
+    }
+
+    /// Validates and authorizes (403) an exchange declaration. It requires configure on the
+    /// exchange. A new exchange with an alternate exchange also requires read on itself and write
+    /// on the alternate.
+    pub(crate) fn check_exchange(
+        &self,
+        table: &Table,
+        user: &str,
+        vhost: &str,
+        declare: &DeclareExchange,
+    ) -> Result<(), Refusal> {
+        check_exchange_declared(declare)?;
+        let may = |access, name: &str| self.check(table, user, vhost, access, "exchange", name);
+        may(Access::Configure, &declare.name)?;
+        if table.exchange(vhost, &declare.name).is_some() {
+            return Ok(());
+        }
+        let arguments = FieldTable::parse(&declare.arguments).unwrap_or_default();
+        if let Some(Value::LongStr(alternate)) = arguments.get("alternate-exchange") {
+            may(Access::Read, &declare.name)?;
+            may(Access::Write, &String::from_utf8_lossy(alternate))?;
+        }
+        Ok(())
+    }
+
+    /// Authorizes (403) an exchange deletion. It requires configure on the exchange, and reserved
+    /// exchanges can never be deleted.
+    pub(crate) fn check_exchange_deletion(
+        &self,
+        table: &Table,
+        user: &str,
+        vhost: &str,
+        name: &str,
+    ) -> Result<(), Refusal> {
+        check_exchange_deletion(vhost, name)?;
+        self.check(table, user, vhost, Access::Configure, "exchange", name)
+    }
+
+    /// Validates and authorizes (403) a queue declaration. It requires configure on the queue. A
+    /// new queue with a dead-letter exchange also requires read on itself and write on that
+    /// exchange.
+    pub(crate) fn check_queue(
+        &self,
+        table: &Table,
+        user: &str,
+        vhost: &str,
+        declare: &DeclareQueue,
+    ) -> Result<(), Refusal> {
+        check_queue_declared(declare)?;
+        let may = |access, kind, name: &str| self.check(table, user, vhost, access, kind, name);
+        may(Access::Configure, "queue", &declare.name)?;
+        if table.queue(vhost, &declare.name).is_some() {
+            return Ok(());
+        }
+        let arguments = FieldTable::parse(&declare.arguments).unwrap_or_default();
+        if let Some(Value::LongStr(exchange)) = arguments.get("x-dead-letter-exchange") {
+            may(Access::Read, "queue", &declare.name)?;
+            may(
+                Access::Write,
+                "exchange",
+                &String::from_utf8_lossy(exchange),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Authorizes (403) a publish. It requires write on the exchange and topic write permission for
+    /// each routing key.
+    pub(crate) fn check_publish(
+        &self,
+        table: &Table,
+        user: &str,
+        vhost: &str,
+        exchange: &str,
+        keys: &[&[u8]],
+    ) -> Result<(), Refusal> {
+        self.check(table, user, vhost, Access::Write, "exchange", exchange)?;
+        let may = |key: &&[u8]| self.check_topic(table, user, vhost, Access::Write, exchange, key);
+        keys.iter().try_for_each(may)
+    }
+
+    /// Authorizes (403) a bind or unbind. Checks, in order: write on the destination, that neither
+    /// end is the default exchange, read on the source, and topic read permission for the key.
+    pub(crate) fn check_binding(
+        &self,
+        table: &Table,
+        user: &str,
+        vhost: &str,
+        binding: &Binding,
+    ) -> Result<(), Refusal> {
+        let may = |access, kind, name| self.check(table, user, vhost, access, kind, name);
+        match &binding.destination {
+            Destination::Queue(name) => may(Access::Write, "queue", name)?,
+            Destination::Exchange(name) => {
+                may(Access::Write, "exchange", name)?;
+                check_not_default(name)?;
+            }
+        }
+        check_not_default(&binding.source)?;
+        may(Access::Read, "exchange", &binding.source)?;
+        let (source, key) = (&binding.source, &binding.key);
+        self.check_topic(table, user, vhost, Access::Read, source, key)
+    }
+
+    /// Authorizes (403) the use of a routing key with a topic exchange. Other exchange types accept
+    /// any key.
+    pub(crate) fn check_topic(
+        &self,
+        table: &Table,
+        user: &str,
+        vhost: &str,
+        access: Access,
+        exchange: &str,
+        key: &[u8],
+    ) -> Result<(), Refusal> {
+        let Some(permission) = table.topic_permission(user, vhost, exchange) else {
+            return Ok(());
+        };
+        let is_topic = table
+            .exchange(vhost, exchange)
+            .is_some_and(|record| record.kind == "topic");
+        let writes = access == Access::Write;
+        let text = if writes {
+            &permission.write
+        } else {
+            &permission.read
+        };
+        let key = String::from_utf8_lossy(key);
+        if !is_topic || self.topic_matches(exchange, writes, text, [user, vhost], &key) {
+            return Ok(());
+        }
+        Err(Refusal::access_refused(format!(
+            "access to topic '{key}' in exchange '{exchange}' in vhost '{vhost}' refused for user '{user}'"
+        )))
+    }
+
+    fn topic_matches(
+        &self,
+        exchange: &str,
+        writes: bool,
+        text: &str,
+        [user, vhost]: [&str; 2],
+        key: &str,
+    ) -> bool {
+        if text.is_empty() {
+            return key.is_empty();
+        }
+        let mut topics = self.topics.lock();
+        if topics.len() >= TOPICS_MAX {
+            topics.clear();
+        }
+        let compiled = topics
+            .entry((exchange.to_owned(), writes))
+            .or_insert_with(|| CompiledPattern {
+                text: String::new(),
+                pattern: None,
+            });
+        if compiled.text != text {
+            // Escape the substituted names so that they match literally.
+            let expanded = text
+                .replace("{username}", &regex::escape(user))
+                .replace("{vhost}", &regex::escape(vhost));
+            let pattern = Pattern::new(&expanded).inspect_err(|error| tracing::warn!(pattern = text, %error, "invalid topic permission pattern; denying access")).ok();
+            *compiled = CompiledPattern {
+                text: text.to_owned(),
+                pattern,
+            };
+        }
+        let pattern = compiled.pattern.as_ref();
+        pattern.is_some_and(|pattern| pattern.is_match(key))
+    }
+
+    fn matches(&self, access: Access, text: &str, name: &str) -> bool {
+        // As in RabbitMQ, an empty pattern matches no resource.
+        match text {
+            ".*" => return true,
+            "" => return name.is_empty(),
+            _ => {}
+        }
+        let mut patterns = self.patterns.lock();
+        let slot = &mut patterns[access as usize];
+        if slot.as_ref().is_none_or(|compiled| compiled.text != text) {
+            let pattern = Pattern::new(text).inspect_err(|error| tracing::warn!(pattern = text, %error, "invalid permission pattern; denying access")).ok();
+            *slot = Some(CompiledPattern {
+                text: text.to_owned(),
+                pattern,
+            });
+        }
+        slot.as_ref()
+            .and_then(|compiled| compiled.pattern.as_ref())
+            .is_some_and(|pattern| pattern.is_match(name))
+    }
+}
+
+impl AccessControl<'_> {
+    /// Returns a 403 refusal unless the user may publish to `exchange` with `key`.
+    pub fn check_publish(
+        self,
+        table: &Table,
+        user: &str,
+        vhost: &str,
+        exchange: &str,
+        key: &[u8],
+    ) -> Result<(), Refusal> {
+        Permissions::default().check_publish(table, user, vhost, exchange, &[key])
+    }
+
+    /// Returns whether the user's messages skip `queue` for lack of write permission. Always false
+    /// if queue write checks are disabled.
+    pub fn skips_queue(self, table: &Table, user: &str, vhost: &str, queue: &str) -> bool {
+        self.node.settings().queue_write_checks
+            && !Permissions::default().allows(table, user, vhost, Access::Write, queue)
+    }
+
+    /// Returns whether a user may declare a queue, publish to it through the default exchange, and
+    /// read from it.
+    pub fn may_send_through(self, user: &str, vhost: &str, queue: &str) -> bool {
+        let table = self.node.metadata().table().read();
+        let may = |access| Permissions::default().allows(&table, user, vhost, access, queue);
+        let publish = self.check_publish(&table, user, vhost, "", queue.as_bytes());
+        may(Access::Configure)
+            && may(Access::Read)
+            && publish.is_ok()
+            && !self.skips_queue(&table, user, vhost, queue)
+    }
+
+    /// Authorizes (403) a change to exchanges, queues or bindings by the same rules as AMQP. Access
+    /// to the virtual host itself is not checked.
+    pub fn check_change(self, user: &str, command: &Command) -> Result<(), Refusal> {
+        let table = self.node.metadata().table().read();
+        let permissions = Permissions::default();
+        if let Command::DeclareExchange(declare) = command {
+            permissions.check_exchange(&table, user, &declare.vhost, declare)
+        } else if let Command::DeleteExchange { vhost, name, .. } = command {
+            permissions.check_exchange_deletion(&table, user, vhost, name)
+        } else if let Command::DeclareQueue(declare) = command {
+            permissions.check_queue(&table, user, &declare.vhost, declare)
+        } else if let Command::DeleteQueue { vhost, name, .. } = command {
+            permissions.check(&table, user, vhost, Access::Configure, "queue", name)
+        } else if let Command::Bind(binding) | Command::Unbind(binding) = command {
+            permissions.check_binding(&table, user, &binding.vhost, binding)
+        } else {
+            Err(Refusal::access_refused(
+                "permissions do not cover this operation",
+            ))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_match_like_rabbitmq_and_recompile_on_change() {
+        let p = Permissions::default();
+        assert!(p.matches(Access::Read, ".*", "anything"));
+        assert!(!p.matches(Access::Read, "", "q"));
+        assert!(!p.matches(Access::Read, "^$", "q"));
+        assert!(p.matches(Access::Read, "^q-", "q-1"));
+        assert!(!p.matches(Access::Read, "^q-", "x-q-1"));
+        assert!(
+            p.matches(Access::Write, "q", "x-q-1"),
+            "patterns are unanchored by default"
+        );
+        assert!(p.matches(Access::Write, r"^(?!amq\.)", "q"));
+        assert!(!p.matches(Access::Write, r"^(?!amq\.)", "amq.q"));
+        assert!(
+            !p.matches(Access::Read, "(", "("),
+            "an invalid pattern denies access"
+        );
+    }
+
+    #[test]
+    fn topic_pattern_placeholders_match_literally() {
+        let p = Permissions::default();
+        let matches = |text: &str, user: &str, key: &str| {
+            Permissions::default().topic_matches("x", true, text, [user, "/"], key)
+        };
+        assert!(matches(r"^{username}\.", "a.b", "a.b.c"));
+        assert!(!matches(r"^{username}\.", "a.b", "axb.c"));
+        assert!(matches("{vhost}$", "u", "k/"));
+        // A name with characters that are special in patterns.
+        let odd = "a-&~# b";
+        assert!(matches(r"^{username}(?!\.x)", odd, "a-&~# b.c"));
+        assert!(!matches(r"^{username}(?!\.x)", odd, "a-&~# b.x"));
+        assert!(matches("", "u", "") && !matches("", "u", "k"));
+        assert!(!matches("(", "u", "("), "an invalid pattern denies access");
+        for (text, expected) in [("^a", true), ("^b", false), ("^a", true)] {
+            assert_eq!(p.topic_matches("x", true, text, ["u", "/"], "a"), expected);
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Recovery from an administrator lockout: a person with access to a node's host creates or resets
+//! an administrator.
+//!
+//! Users are cluster-wide, so this is an ordinary metadata change and needs a quorum. The caller,
+//! which is the server's local socket, is responsible for authorization.
+
+use crate::auth::AccessControl;
+use crate::auth::audit::Actor;
+use std::time::Duration;
+use warren_model::{Command, CommandOutcome};
+
+/// How long to wait for the change to commit.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// AMQP's limit on the length of a name.
+const NAME_BYTES_MAX: usize = 255;
+const ADMINISTRATOR: &str = "administrator";
+
+impl AccessControl<'_> {
+    /// Sets a user's password and adds the administrator tag, creating the user if needed. Returns
+    /// a confirmation for the operator, or the reason for the failure.
+    pub async fn recover_administrator(
+        self,
+        name: &str,
+        password: &str,
+        actor: Actor,
+    ) -> Result<String, String> {
+        if name.is_empty() || name.len() > NAME_BYTES_MAX {
+            return Err(format!(
+                "the user name must be 1 to {NAME_BYTES_MAX} bytes long, not {}",
+                name.len()
+            ));
+        }
+        if password.is_empty() {
+            return Err("the password must not be empty".into());
+        }
+        let existing = {
+            let table = self.node.metadata().table().read();
+            if table.cluster().is_none() {
+                return Err("this node has not bootstrapped or joined a cluster yet".into());
+            }
+            table.user(name).cloned()
+        };
+        let mut user = existing.unwrap_or_else(|| self.new_user(name, Vec::new()));
+        if !user.tags.iter().any(|tag| tag == ADMINISTRATOR) {
+            user.tags.push(ADMINISTRATOR.into());
+        }
+        self.set_password(&mut user, password).await;
+        let proposed =
+            self.node
+                .propose_for(&|| actor.clone(), Command::PutUser(user), RECOVERY_TIMEOUT);
+        match proposed.await.map_err(|error| error.to_string())?.outcome {
+            CommandOutcome::Refused(refusal) => return Err(refusal.text),
+            CommandOutcome::Retry => return Err("cluster membership is changing; try again".into()),
+            CommandOutcome::Done | CommandOutcome::Queue { .. } => {}
+        }
+        let from = if self
+            .node
+            .settings()
+            .loopback_users
+            .iter()
+            .any(|u| u == name)
+        {
+            ", from localhost only (limits.loopback_users)"
+        } else {
+            ""
+        };
+        Ok(format!(
+            "user '{name}' is an administrator and can log in with its new password{from}"
+        ))
+    }
+}

@@ -1,0 +1,150 @@
+//! Assignments derived from the placement ring: the nodes of non-replicated queues, the preferred
+//! leaders of shards, and the worker for each queue. The actual shard leaders are tracked in
+//! [`crate::cluster::directory::leaders`].
+
+use std::sync::Arc;
+use warren_model::{Incarnation, NodeId, QueueId, ShardId};
+use warren_placement::{Member, Ring};
+use warren_routing::Table;
+
+/// Number of queue workers per node. It must be equal on all nodes, because sessions address remote
+/// workers by index.
+pub(crate) const WORKER_COUNT: u8 = 4;
+
+/// Identifies a queue worker in the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(crate) struct WorkerAddress {
+    pub(crate) node: NodeId,
+    pub(crate) worker: u8,
+}
+
+/// Returns the index of the worker that serves a shard's queues.
+pub(crate) fn worker_index_of_shard(shard: ShardId) -> u8 {
+    (shard.0 % u16::from(WORKER_COUNT)) as u8
+}
+
+/// Returns the index of the worker that serves a non-replicated queue.
+pub(crate) fn worker_index_of_queue(queue: QueueId) -> u8 {
+    // Mix all bits: ids from one log entry differ in the low bits, and ids from different entries
+    // in the high bits.
+    (queue.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u8 % WORKER_COUNT
+}
+
+/// The ring, each shard's preferred leader, and the nodes that are up, for one ring epoch.
+#[derive(Debug)]
+pub(crate) struct RingAssignment {
+    pub(crate) epoch: u64,
+    pub(crate) ring: Ring,
+    pub(super) preferred_leaders: Vec<Option<NodeId>>,
+    up: Vec<(NodeId, Incarnation)>,
+}
+
+impl RingAssignment {
+    pub(crate) fn from_table(table: &Table) -> Self {
+        let ring = ring_of(table);
+        let shards = table.cluster().map_or(0, |(_, shards)| shards);
+        let up: Vec<_> = table
+            .nodes()
+            .filter(|n| n.up)
+            .map(|n| (n.id, n.incarnation))
+            .collect();
+        let preferred_leaders = (0..shards)
+            .map(ShardId)
+            .map(|shard| match table.placement(shard) {
+                Some(_) => preferred_leader(table, shard),
+                None => ring.leader(shard),
+            })
+            .collect();
+        Self {
+            epoch: table.epoch(),
+            ring,
+            preferred_leaders,
+            up,
+        }
+    }
+
+    pub(crate) fn shards(&self) -> u16 {
+        self.preferred_leaders.len() as u16
+    }
+
+    /// Returns a shard's preferred leader.
+    pub(crate) fn preferred_leader(&self, shard: ShardId) -> Option<NodeId> {
+        self.preferred_leaders
+            .get(usize::from(shard.0))
+            .copied()
+            .flatten()
+    }
+
+    pub(crate) fn incarnation(&self, node: NodeId) -> Option<Incarnation> {
+        self.up.iter().find(|(n, _)| *n == node).map(|(_, i)| *i)
+    }
+
+    /// Returns `node` if it is up with this incarnation.
+    pub(crate) fn node_if_up(&self, node: NodeId, incarnation: Incarnation) -> Option<NodeId> {
+        (self.incarnation(node) == Some(incarnation)).then_some(node)
+    }
+}
+
+/// Builds the placement ring. Draining nodes are excluded, unless all nodes are draining.
+fn ring_of(table: &Table) -> Ring {
+    let is_eligible = |node: NodeId| !table.is_draining(node);
+    let any = table.nodes().any(|n| is_eligible(n.id));
+    let members = table.nodes().filter(|n| is_eligible(n.id) || !any);
+    Ring::new(members.map(|n| Member {
+        node: n.id,
+        name: &n.name,
+        up: n.up,
+    }))
+}
+
+/// Returns the preferred leader of a placed shard.
+///
+/// Among the replicas that are up and not draining, this is the one that an operator selected, or
+/// else the first. If all are draining, it is the first replica that is up. A node without a
+/// replica is never chosen, even if an operator selected it.
+pub(crate) fn preferred_leader(table: &Table, shard: ShardId) -> Option<NodeId> {
+    let is_up = |node| table.node(node).is_some_and(|record| record.up);
+    preferred_leader_among(table, shard, is_up)
+}
+
+/// Returns a shard's preferred leader, using `up` instead of the routing table to decide which
+/// nodes are up.
+pub fn preferred_leader_among(
+    table: &Table,
+    shard: ShardId,
+    up: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
+    let replicas = &table.placement(shard)?.replicas;
+    let is_up = |node: &NodeId| up(*node);
+    let selected = table
+        .shard_override(shard)
+        .filter(|node| replicas.contains(node) && is_up(node) && !table.is_draining(*node));
+    let is_eligible = |node: &NodeId| is_up(node) && !table.is_draining(*node);
+    selected
+        .or_else(|| replicas.iter().copied().find(is_eligible))
+        .or_else(|| replicas.iter().copied().find(is_up))
+}
+
+/// Caches the assignment of the most recently requested ring epoch.
+#[derive(Debug)]
+pub(crate) struct AssignmentCache(parking_lot::RwLock<Arc<RingAssignment>>);
+
+impl AssignmentCache {
+    pub(crate) fn new(table: &Table) -> Self {
+        Self(parking_lot::RwLock::new(Arc::new(
+            RingAssignment::from_table(table),
+        )))
+    }
+
+    /// Returns the assignment for `table`, which the caller has locked for reading.
+    pub(crate) fn get(&self, table: &Table) -> Arc<RingAssignment> {
+        let current = self.0.read();
+        if current.epoch == table.epoch() && (current.shards() > 0 || table.cluster().is_none()) {
+            return current.clone();
+        }
+        drop(current);
+        let fresh = Arc::new(RingAssignment::from_table(table));
+        *self.0.write() = fresh.clone();
+        fresh
+    }
+}

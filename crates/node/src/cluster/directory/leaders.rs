@@ -1,0 +1,195 @@
+//! This node's record of each shard's leader.
+//!
+//! A worker that becomes a shard's leader announces this locally and to all linked peers. Each node
+//! records the leader and notifies its sessions. They resend everything that has no outcome yet,
+//! and reattach their consumers with their unacked messages. Once all its sessions have done so,
+//! the node reports to the leader, which delivers nothing until every node has reported.
+//!
+//! Invariant: the recorded term never decreases. A remote leader stays recorded until a later one
+//! announces itself, because no better information exists.
+
+use crate::cluster::wire::NodeMessage;
+use crate::node::Node;
+use parking_lot::RwLock;
+use std::sync::{Arc, Weak};
+use warren_model::{NodeId, ShardId};
+
+/// A shard's leader and its term.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct AnnouncedLeader {
+    pub(crate) term: u64,
+    pub(crate) node: NodeId,
+}
+
+/// The latest announced leader of each shard, indexed by shard.
+#[derive(Debug, Default)]
+pub(crate) struct ShardLeaders(RwLock<Vec<LeaderSlot>>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct LeaderSlot {
+    /// Kept after the leader resigns. A partitioned former leader announces its older term when it
+    /// reconnects; if that were accepted, it would make consumers lose their unacked messages.
+    term: u64,
+    node: Option<NodeId>,
+}
+
+impl LeaderSlot {
+    fn leader(&self) -> Option<AnnouncedLeader> {
+        let term = self.term;
+        self.node.map(|node| AnnouncedLeader { term, node })
+    }
+}
+
+impl ShardLeaders {
+    pub(crate) fn get(&self, shard: ShardId) -> Option<AnnouncedLeader> {
+        self.0.read().get(usize::from(shard.0))?.leader()
+    }
+
+    /// Records a leader. Returns false if a later term has already been seen.
+    pub(crate) fn record(
+        &self,
+        shard: ShardId,
+        AnnouncedLeader { term, node }: AnnouncedLeader,
+    ) -> bool {
+        let mut leaders = self.0.write();
+        let at = usize::from(shard.0);
+        if leaders.len() <= at {
+            leaders.resize(at + 1, LeaderSlot::default());
+        }
+        if leaders[at].term > term {
+            return false;
+        }
+        let node = Some(node);
+        leaders[at] = LeaderSlot { term, node };
+        true
+    }
+
+    /// Clears the shard's leader if it is still `leader`. Called when this node steps down.
+    pub(crate) fn clear(&self, shard: ShardId, leader: AnnouncedLeader) {
+        if let Some(slot) = self.0.write().get_mut(usize::from(shard.0))
+            && slot.leader() == Some(leader)
+        {
+            slot.node = None;
+        }
+    }
+
+    /// Returns the shards that a node leads, with their terms.
+    pub(crate) fn led_by(&self, node: NodeId) -> Vec<(ShardId, u64)> {
+        let leaders = self.0.read();
+        let led = |(at, slot): (usize, &LeaderSlot)| {
+            let leader = slot.leader().filter(|leader| leader.node == node)?;
+            Some((ShardId(at as u16), leader.term))
+        };
+        leaders.iter().enumerate().filter_map(led).collect()
+    }
+}
+
+/// Shared by all sessions that have yet to reattach their consumers to a shard's new leader.
+/// Dropping the last reference notifies the leader.
+#[derive(Debug)]
+pub(crate) struct ReattachGuard {
+    pub(crate) node: Weak<Node>,
+    pub(crate) shard: ShardId,
+    pub(crate) leader: AnnouncedLeader,
+}
+
+impl Drop for ReattachGuard {
+    fn drop(&mut self) {
+        if let Some(node) = self.node.upgrade() {
+            node.send_to_node(
+                self.leader.node,
+                NodeMessage::Reattached {
+                    shard: self.shard,
+                    term: self.leader.term,
+                },
+            );
+        }
+    }
+}
+
+/// Handles a leader's announcement and notifies the sessions, unless it is stale.
+pub(crate) fn handle_announcement(node: &Arc<Node>, shard: ShardId, leader: AnnouncedLeader) {
+    if node.leaders().record(shard, leader) {
+        notify_sessions(node, shard, leader);
+    }
+}
+
+/// Announces to local sessions and all linked peers that this node leads a shard.
+pub(crate) fn announce(node: &Arc<Node>, shard: ShardId, term: u64) {
+    let leader = AnnouncedLeader {
+        term,
+        node: node.id(),
+    };
+    // Record before reading the peer list: a peer that links afterwards is sent only the recorded
+    // leaders.
+    let is_latest = node.leaders().record(shard, leader);
+    node.send_to_linked(&NodeMessage::LeaderElected { shard, term });
+    if is_latest {
+        notify_sessions(node, shard, leader);
+    }
+}
+
+fn notify_sessions(node: &Arc<Node>, shard: ShardId, leader: AnnouncedLeader) {
+    let guard = Arc::new(ReattachGuard {
+        node: Arc::downgrade(node),
+        shard,
+        leader,
+    });
+    node.notify_sessions_of_leader(&guard);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{self, TEST_TIMEOUT};
+    use std::time::Instant;
+
+    #[tokio::test]
+    async fn leader_is_recorded_before_peers_are_read() {
+        let (node, led) = (testing::start().await, (ShardId(0), 99));
+        let is_recorded = || node.leaders().led_by(node.id()) == [led];
+        std::thread::scope(|scope| {
+            let _coming_up = node.linked_peers.write();
+            scope.spawn(|| announce(&node, led.0, led.1));
+            let until = Instant::now() + TEST_TIMEOUT;
+            while !is_recorded() {
+                assert!(
+                    Instant::now() < until,
+                    "the peer list was read before the leader was recorded"
+                );
+                std::thread::yield_now();
+            }
+        });
+    }
+
+    #[test]
+    fn later_term_wins_and_only_current_leader_is_cleared() {
+        let leaders = ShardLeaders::default();
+        let leader = |term, node| AnnouncedLeader {
+            term,
+            node: NodeId(node),
+        };
+        assert!(leaders.record(ShardId(2), leader(4, 1)));
+        assert!(
+            leaders.record(ShardId(2), leader(4, 1)),
+            "a repeated announcement is accepted"
+        );
+        assert!(!leaders.record(ShardId(2), leader(3, 2)));
+        leaders.clear(ShardId(2), leader(3, 1));
+        assert_eq!(leaders.get(ShardId(2)), Some(leader(4, 1)));
+        assert_eq!(leaders.led_by(NodeId(1)), [(ShardId(2), 4)]);
+        leaders.clear(ShardId(2), leader(4, 1));
+        assert_eq!(leaders.get(ShardId(2)), None);
+        assert_eq!(leaders.get(ShardId(9)), None);
+    }
+
+    #[test]
+    fn earlier_term_is_rejected_after_resignation() {
+        let (leaders, shard, node) = (ShardLeaders::default(), ShardId(0), NodeId(1));
+        leaders.record(shard, AnnouncedLeader { term: 3, node });
+        leaders.clear(shard, AnnouncedLeader { term: 3, node });
+        let node = NodeId(2);
+        let taken = [2, 4].map(|term| leaders.record(shard, AnnouncedLeader { term, node }));
+        assert_eq!(taken, [false, true]);
+    }
+}

@@ -1,0 +1,12 @@
+//! The directory of which node and worker serve each queue.
+//!
+//! [`assignment`] derives preferred leaders from the placement ring, [`leaders`] tracks the shard
+//! leaders that have announced themselves, and [`queue_leaders`] combines both for listings.
+//! [`new_queues`] chooses the location of a new queue. [`incarnations`] tracks which incarnations,
+//! and so which sessions, have ended.
+
+pub(crate) mod assignment;
+pub(crate) mod incarnations;
+pub(crate) mod leader_directory;
+pub(crate) mod leaders;
+pub(crate) mod new_queues;

@@ -1,0 +1,203 @@
+//! Requests between nodes, mostly on behalf of the admin API. [`crate::admin::observe`] handles
+//! them.
+//!
+//! Requests and responses are JSON with a default for every field, so that nodes of adjacent
+//! releases understand the fields that both know. A request travels in the frame's bulk; the empty
+//! head distinguishes it from a request for queue counts. A request fails at its deadline, or
+//! earlier if nothing has arrived from the peer for several heartbeats.
+
+use crate::alarms::watermarks::WatermarkUpdate;
+use crate::node::Node;
+use bytes::Bytes;
+use futures::future::join_all;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_model::NodeId;
+use warren_transport::{Frame, TrafficClass};
+
+/// A peer is considered dead or paused after this many polls without traffic, which equals three
+/// heartbeats.
+const IDLE_POLLS_MAX: u32 = 12;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A request to another node. Variant and field names are part of the wire format.
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "ask", rename_all = "snake_case")]
+pub(crate) enum AdminRequest {
+    Connections {
+        #[serde(default)]
+        after: u64,
+        #[serde(default)]
+        detail: ConnectionDetail,
+    },
+    Node,
+    /// Publish counts of the exchanges that sort after `after`, or of the single exchange `only`.
+    Exchanges {
+        #[serde(default)]
+        after: Option<(String, String)>,
+        #[serde(default)]
+        only: Option<(String, String)>,
+    },
+    Close {
+        number: u64,
+        name: String,
+        reason: String,
+    },
+    /// Changes the node's alarm watermarks.
+    SetWatermarks {
+        new: WatermarkUpdate,
+    },
+    /// The node's login counts.
+    Logins,
+    /// Resets the node's login counts.
+    ForgetLogins,
+    /// The stub of a ticket that the node issued.
+    Ticket {
+        id: TicketId,
+        revoke: bool,
+    },
+    /// The node's contribution to the next history sample.
+    Reading,
+    /// The replication lag of a shard that the node leads.
+    Lags {
+        shard: u16,
+    },
+    /// The node's totals per virtual host.
+    Vhosts,
+    /// The routing table's digest.
+    Digest,
+    /// A checksum for each bucket of routing table records.
+    Sums,
+    /// The record hashes in the given buckets.
+    Hashes {
+        buckets: BTreeSet<u16>,
+    },
+    /// Descriptions of the records with the given hashes.
+    Describe {
+        hashes: BTreeSet<u64>,
+    },
+    /// Which Raft groups would keep a quorum without the given node.
+    Without {
+        node: u64,
+    },
+}
+
+/// The level of detail in a connection listing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ConnectionDetail {
+    /// Connections only.
+    #[default]
+    Connections,
+    /// Connections and their channels.
+    Channels,
+    /// Connections and their consumers, without channels.
+    Consumers,
+}
+
+/// Identifies a ticket between nodes. The ticket's key cannot be derived from it.
+pub(crate) type TicketId = [u8; 32];
+
+/// The responses to a request that was sent to several nodes.
+#[derive(Clone, Debug)]
+pub struct NodeResponses<T> {
+    /// Each responding node with its response.
+    pub responses: Vec<(NodeId, T)>,
+    /// Nodes that are up according to the routing table but did not respond in time.
+    pub unresponsive: Vec<NodeId>,
+}
+
+impl<T> NodeResponses<T> {
+    /// Returns a node's response, if it sent one.
+    pub fn get(&self, node: NodeId) -> Option<&T> {
+        let mut all = self.responses.iter();
+        all.find(|(id, _)| *id == node)
+            .map(|(_, response)| response)
+    }
+
+    /// Returns whether a node responded.
+    pub fn has_responded(&self, node: NodeId) -> bool {
+        self.get(node).is_some()
+    }
+}
+
+impl Node {
+    /// Runs `request` concurrently for this node and for every peer that is up.
+    pub(crate) async fn request_all<T, F: Future<Output = Option<T>>>(
+        &self,
+        request: impl Fn(NodeId) -> F,
+    ) -> NodeResponses<T> {
+        let up: Vec<NodeId> = {
+            let table = self.metadata().table().read();
+            let others = table.nodes().filter(|n| n.up && n.id != self.id());
+            // Always include this node, even if the table marks it down.
+            std::iter::once(self.id())
+                .chain(others.map(|n| n.id))
+                .collect()
+        };
+        let results = join_all(up.iter().map(|&node| request(node))).await;
+        let mut collected = NodeResponses {
+            responses: Vec::new(),
+            unresponsive: Vec::new(),
+        };
+        for (node, result) in up.into_iter().zip(results) {
+            match result {
+                Some(response) => collected.responses.push((node, response)),
+                None => collected.unresponsive.push(node),
+            }
+        }
+        collected
+    }
+
+    /// Sends a request to a node, which may be this one. Returns `None` on timeout or if the
+    /// response cannot be decoded.
+    pub(crate) async fn admin_request<T: DeserializeOwned>(
+        self: &Arc<Self>,
+        node: NodeId,
+        request: &AdminRequest,
+        until: Instant,
+    ) -> Option<T> {
+        let bytes = if node == self.id() {
+            self.handle_local_admin_request(serde_json::to_value(request).ok()?)
+                .await?
+        } else {
+            let frame = Frame::new(Bytes::new(), serde_json::to_vec(request).ok()?);
+            let left = until.saturating_duration_since(Instant::now());
+            self.request_peer(node, frame, left).await?.bulk.to_vec()
+        };
+        serde_json::from_slice(&bytes)
+            .inspect_err(|error| tracing::warn!(%node, %error, "failed to decode an admin response from a peer"))
+            .ok()
+    }
+
+    /// Sends a request frame to a peer and waits while the peer shows signs of life. A killed or
+    /// paused peer is abandoned long before its link times out.
+    pub(crate) async fn request_peer(
+        &self,
+        node: NodeId,
+        frame: Frame,
+        timeout: Duration,
+    ) -> Option<Frame> {
+        let transport = self.transport()?;
+        let unresponsive = async {
+            // Count polls instead of elapsed time, so that a pause of this process is not blamed on
+            // the peer.
+            let (mut received, mut idle_polls) = (transport.datagrams_received(node), 0);
+            while idle_polls < IDLE_POLLS_MAX {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                let now = transport.datagrams_received(node);
+                idle_polls = if now == received { idle_polls + 1 } else { 0 };
+                received = now;
+            }
+        };
+        tokio::select! {
+            biased;
+            reply = transport.request(node, TrafficClass::Delivery, frame, timeout) => reply.ok(),
+            () = unresponsive => None,
+        }
+    }
+}

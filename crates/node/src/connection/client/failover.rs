@@ -1,0 +1,293 @@
+//! Failover of a session's requests and consumers when a queue leader is lost or changes.
+//!
+//! Requests are resent to the new leader. Consumers of replicated queues are reattached and keep
+//! their unacked messages; other consumers lose theirs.
+
+use super::{ATTACHMENT_SHIFT, Attachment, Client, PendingQueueRequest, ResponseAction, Retries};
+use crate::cluster::wire::{QueueRequestKind, UnackedAge};
+use crate::node::COMMAND_TIMEOUT;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::Instant;
+use warren_model::command::QueueLocation;
+use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_routing::QUORUM;
+use warren_session::Session;
+
+impl Client {
+    /// Handles the loss of a node or of its link. Requests in flight to that node will get no
+    /// response.
+    pub(crate) fn node_lost(&mut self, session: &mut Session, node: NodeId) {
+        self.publisher.node_lost(node);
+        for attachment in self.attachments.values_mut() {
+            let leader = attachment.shard().and_then(|s| self.node.leaders().get(s));
+            attachment.is_disconnected |= leader.is_some_and(|leader| leader.node == node);
+        }
+        let in_flight: Vec<u64> = self
+            .pending
+            .iter()
+            .filter(|(_, a)| a.to.is_some_and(|to| to.node == node))
+            .map(|(id, _)| *id)
+            .collect();
+        for id in in_flight {
+            if let Some(request) = self.pending.remove(&id) {
+                self.schedule_retry(id, request);
+            }
+        }
+        self.advance_fences(session, |_, at| at == node);
+        // Consumers of replicated queues keep their unacked messages and are reattached when a
+        // leader is announced.
+        self.detach(session, |a| {
+            a.shard().is_none() && a.address.is_some_and(|address| address.node == node)
+        });
+        self.cancel_unavailable_consumers(session);
+    }
+
+    /// Handles a shard leader's announcement, after an election or a reconnect. Resends all work
+    /// that has no outcome, and reattaches consumers with their unacked messages.
+    pub(crate) fn leader_announced(&mut self, session: &mut Session, shard: ShardId, term: u64) {
+        if !self.publisher.leader_announced(shard, term) {
+            return;
+        }
+        let of_shard = |a: &Attachment| a.shard() == Some(shard);
+        let to_resend: Vec<u64> = self
+            .pending
+            .iter()
+            .filter(|(_, a)| a.queue.location == QueueLocation::Shard(shard))
+            .filter(|(_, a)| !matches!(a.on_response, ResponseAction::Reattached(_)))
+            .map(|(id, _)| *id)
+            .collect();
+        let mut consumers = Vec::new();
+        for (consumer, attachment) in self.attachments.iter_mut().filter(|(_, a)| of_shard(a)) {
+            attachment.is_disconnected = false;
+            consumers.push(*consumer);
+        }
+        if !consumers.is_empty() {
+            let mut unacked =
+                self.unacked_of(session, |c| self.attachments.get(&c).is_some_and(of_shard));
+            consumers.sort_unstable();
+            for consumer in consumers {
+                session.return_permits(consumer, u32::MAX, self);
+                let own = unacked.remove(&consumer);
+                if self.is_cancelled_by_term(consumer, term) {
+                    self.cancel_for_failover(session, consumer, own.unwrap_or_default());
+                    continue;
+                }
+                let unacked = own.map(|positions| (consumer, positions));
+                self.reattach(consumer, unacked.into_iter().collect());
+            }
+        }
+        // Resend requests that went to an earlier leader or were waiting for one.
+        for id in to_resend {
+            if let Some(request) = self.pending.remove(&id) {
+                self.send_request(id, request);
+            }
+        }
+    }
+
+    /// Returns whether a consumer asked to be cancelled on failover and `term` is later than that
+    /// of its first leader.
+    fn is_cancelled_by_term(&self, consumer: u32, term: u64) -> bool {
+        let ends =
+            |a: &Attachment| a.is_consuming && a.cancel_after_term.is_some_and(|last| last < term);
+        self.attachments.get(&consumer).is_some_and(ends) && !self.is_pending(consumer)
+    }
+
+    /// Cancels a consumer. The new leader is informed only of its unacked messages.
+    fn cancel_for_failover(
+        &mut self,
+        session: &mut Session,
+        consumer: u32,
+        unacked: Vec<UnackedAge>,
+    ) {
+        if let Some(attachment) = self.attachments.get_mut(&consumer) {
+            attachment.is_consuming = false;
+        }
+        self.send_reattach(consumer, unacked);
+        session.cancel_consumer(consumer, self);
+    }
+
+    /// Returns whether the consumer's initial request still awaits a response.
+    fn is_pending(&self, consumer: u32) -> bool {
+        let mut requests = self.pending.values();
+        requests.any(
+            |a| matches!(a.kind, QueueRequestKind::Consume { consumer: c, .. } if c == consumer),
+        )
+    }
+
+    /// Reattaches a consumer of a replicated queue to the shard leader, with its unacked messages.
+    pub(super) fn reattach(&mut self, consumer: u32, mut unacked: BTreeMap<u32, Vec<UnackedAge>>) {
+        let Some(attachment) = self.attachments.get(&consumer) else {
+            return;
+        };
+        let pending = self.is_pending(consumer);
+        let holds = unacked.remove(&consumer).unwrap_or_default();
+        if pending || (!attachment.is_consuming && holds.is_empty()) {
+            return;
+        }
+        self.send_reattach(consumer, holds);
+    }
+
+    /// Sends a consumer's current subscription and unacked messages to the shard leader, even if it
+    /// has neither.
+    pub(super) fn force_reattach(&mut self, session: &Session, consumer: u32) {
+        let holds = self
+            .unacked_of(session, |c| c == consumer)
+            .remove(&consumer);
+        self.send_reattach(consumer, holds.unwrap_or_default());
+    }
+
+    fn send_reattach(&mut self, consumer: u32, ages: Vec<UnackedAge>) {
+        let Some(attachment) = self.attachments.get_mut(&consumer) else {
+            return;
+        };
+        self.last_internal_request += 1;
+        attachment.reattach_request = self.last_internal_request;
+        let kind = QueueRequestKind::Reattach {
+            consumer,
+            subscription: attachment.is_consuming.then_some(attachment.subscription),
+            unacked: ages.iter().map(|age| age.position).collect(),
+        };
+        let queue = attachment.queue;
+        self.pending
+            .retain(|_, a| !matches!(a.kind, QueueRequestKind::Reattach { consumer: c, .. } if c == consumer));
+        self.start_request(
+            0,
+            self.last_internal_request,
+            queue,
+            kind,
+            ResponseAction::Reattached(consumer),
+        );
+        if !ages.is_empty()
+            && self.node.metadata().table().level() >= FeatureLevel::AGES
+            && let Some(address) = self.node.worker_for_queue(queue)
+        {
+            self.send_supplement(
+                address,
+                queue.id,
+                QueueRequestKind::UnackedAges { consumer, ages },
+            );
+        }
+    }
+
+    /// Handles a leader's notice that some messages claimed in a reattach request do not belong to
+    /// the consumer.
+    pub(super) fn handle_rejected_claims(&self, session: &mut Session, request: u64, lost: &[u64]) {
+        let mut attachments = self.attachments.iter();
+        if let Some((consumer, attachment)) =
+            attachments.find(|(_, a)| a.reattach_request == request)
+        {
+            attachment.report_lost(session, *consumer, lost);
+        }
+    }
+
+    /// Handles a membership change by reattaching or cancelling consumers whose queue's node is
+    /// gone.
+    pub(crate) fn members_changed(&mut self, session: &mut Session) {
+        let assignment = self.node.current_assignment();
+        let is_lost = |a: &Attachment| match a.queue.location {
+            QueueLocation::Shard(_) => false,
+            QueueLocation::Node(node, incarnation) => {
+                a.address.is_some() && assignment.node_if_up(node, incarnation).is_none()
+            }
+        };
+        self.detach(session, is_lost);
+        self.cancel_unavailable_consumers(session);
+    }
+
+    /// Cancels the consumers of classic queues that are unavailable until a node returns, as
+    /// RabbitMQ does when a queue's node is down. Consumers of quorum queues wait, also as in
+    /// RabbitMQ.
+    pub(crate) fn cancel_unavailable_consumers(&mut self, session: &mut Session) {
+        if !session.supports_cancel_notify() {
+            return;
+        }
+        let is_unavailable = |a: &Attachment| {
+            // A disconnected consumer receives nothing. Keep a no-ack consumer until the shard has
+            // committed its settlements, because its client would disconnect once cancelled.
+            let has_unsettled = |shard| a.auto_settle && self.publisher.has_in_flight(shard);
+            a.is_disconnected
+                && (a.shard())
+                    .is_some_and(|s| self.node.is_shard_unavailable(s) && !has_unsettled(s))
+        };
+        let is_cancellable = |a: &Attachment| {
+            let table = self.node.metadata().table().read();
+            // Cancelling would delete an auto-delete queue along with its messages.
+            (table.queue_by_id(a.queue.id)).is_some_and(|q| q.kind != QUORUM && !q.auto_delete)
+        };
+        let unavailable: BTreeSet<u32> = (self.attachments.iter())
+            .filter(|(_, a)| a.is_consuming && is_unavailable(a) && is_cancellable(a))
+            .map(|(consumer, _)| *consumer)
+            .filter(|consumer| !self.is_pending(*consumer))
+            .collect();
+        if unavailable.is_empty() {
+            return;
+        }
+        let mut unacked = self.unacked_of(session, |consumer| unavailable.contains(&consumer));
+        for consumer in unavailable {
+            session.return_permits(consumer, u32::MAX, self);
+            let holds = unacked.remove(&consumer).unwrap_or_default();
+            self.cancel_for_failover(session, consumer, holds);
+        }
+    }
+
+    pub(super) fn detach(&mut self, session: &mut Session, lost: impl Fn(&Attachment) -> bool) {
+        let mut consumers: Vec<u32> = self
+            .attachments
+            .iter()
+            .filter(|(_, a)| lost(a))
+            .map(|(c, _)| *c)
+            .collect();
+        consumers.sort_unstable();
+        for consumer in consumers {
+            // Prefetch permits in flight to the former leader are lost.
+            session.return_permits(consumer, u32::MAX, self);
+            let pending = self.is_pending(consumer);
+            let Some(attachment) = self.attachments.get_mut(&consumer) else {
+                continue;
+            };
+            attachment.address = None;
+            attachment.epoch += 1;
+            if !attachment.is_consuming || pending {
+                continue;
+            }
+            let kind = QueueRequestKind::Consume {
+                consumer,
+                subscription: attachment.subscription,
+                tag: attachment.tag.clone(),
+            };
+            let queue = attachment.queue;
+            self.last_internal_request += 1;
+            self.schedule_retry(
+                self.last_internal_request,
+                PendingQueueRequest {
+                    to: None,
+                    sent: false,
+                    retries: Retries::default(),
+                    channel: 0,
+                    queue,
+                    kind,
+                    deadline: Instant::now() + COMMAND_TIMEOUT,
+                    on_response: ResponseAction::Reattached(consumer),
+                },
+            );
+        }
+    }
+
+    /// Returns the unacked messages of the consumers selected by `wanted`.
+    pub(super) fn unacked_of(
+        &self,
+        session: &Session,
+        wanted: impl Fn(u32) -> bool,
+    ) -> BTreeMap<u32, Vec<UnackedAge>> {
+        let mut unacked: BTreeMap<u32, Vec<UnackedAge>> = BTreeMap::new();
+        session.for_each_unacked(|consumer, position, since_ms| {
+            if wanted(consumer) {
+                unacked.entry(consumer).or_default().push(UnackedAge {
+                    position: position % (1 << ATTACHMENT_SHIFT),
+                    unacked_ms: self.now_ms - since_ms,
+                });
+            }
+        });
+        unacked
+    }
+}

@@ -1,0 +1,680 @@
+//! Implements the host interface through which the AMQP session calls the node: authentication,
+//! checks against the local routing table, publishes, queue requests and settlements.
+
+use super::publish::PublishTiming;
+use super::requests::refusal_for;
+use super::{ATTACHMENT_SHIFT, Attachment, Client, ResponseAction};
+use crate::auth::audit::{self, Actor};
+use crate::auth::limits::ConnectionLimits;
+use crate::auth::login::LoginStep;
+use crate::auth::permissions::{Access, may_impersonate};
+use crate::cluster::wire::{ControlAction, QueueRequestKind, SettlementItem};
+use crate::connection::task::InboxMessage;
+use crate::node::COMMAND_TIMEOUT;
+use crate::node::InFlightCounter;
+use crate::publish::BatchTarget;
+use crate::publish::replies::{self, Recipient, ReplyAddress};
+use crate::stats::churn::ChurnEvent;
+use tokio::time::Instant;
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, QueueLocation, UserLimit};
+use warren_model::{
+    Command, ConsumerOptions, QueueRef, Refusal, SessionId, Settlement, ShardId, Subscription,
+};
+use warren_routing::{
+    binding_record_key, check_not_default, exchange_record_key, queue_record_key,
+};
+use warren_session::{DeclareCheck, Host, HostReply, HostRequest, Publish, PublishStatus};
+
+impl Host for Client {
+    fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    fn session(&self) -> SessionId {
+        self.id
+    }
+
+    fn unique_name_suffix(&mut self) -> String {
+        self.node.unique_name()
+    }
+
+    fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Option<Result<(), String>> {
+        match self
+            .node
+            .access()
+            .begin_login(user, password, self.peer.ip())
+        {
+            LoginStep::Done(verdict) => Some(verdict),
+            LoginStep::Check(check) => {
+                let (node, inbox) = (self.node.clone(), self.inbox.clone());
+                tokio::spawn(async move {
+                    let verdict = tokio::select! {
+                        // Poll the login first, so that a guess is counted even if the client
+                        // disconnects immediately.
+                        biased;
+                        verdict = node.access().check_login(check) => verdict,
+                        // The client has disconnected and needs no result.
+                        () = inbox.closed() => return,
+                    };
+                    let _ = inbox.send(InboxMessage::LoginChecked(verdict));
+                });
+                None
+            }
+        }
+    }
+
+    fn authenticate_external(&mut self, user: &str) -> Result<(), String> {
+        self.node.access().admit(user, self.peer.ip())
+    }
+
+    fn open_vhost(&mut self, user: &str, vhost: &str) -> Result<(), Refusal> {
+        let table = self.node.metadata().table().read();
+        if !table.vhost_exists(vhost) {
+            return Err(Refusal::new(530, format!("vhost {vhost} not found")));
+        }
+        let permitted = table.permission(user, vhost).is_some();
+        let limits = ConnectionLimits::lookup(&table, vhost, user);
+        drop(table);
+        let in_use = &self.node.access.usage;
+        self.usage = in_use.open(vhost, user, limits, permitted)?;
+        if !permitted {
+            let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
+            let user = user.to_owned();
+            let actor = Actor {
+                user,
+                ..self.actor()
+            };
+            audit::change_refused(&actor, "connection.open", vhost, "", &reason);
+            return Err(Refusal::new(530, reason));
+        }
+        self.vhost = vhost.to_owned();
+        self.user = user.to_owned();
+        self.node.access().usage_changed();
+        Ok(())
+    }
+
+    fn open_channel(&mut self, open: usize) -> Result<(), Refusal> {
+        let node = &self.node;
+        let bound = {
+            let table = node.metadata().table().read();
+            table.effective_user_limit(&self.user, UserLimit::MaxChannels)
+        };
+        if let Some(used) = &mut self.usage {
+            let closed = used.channels().saturating_sub(open as u64);
+            let opened = node.access.usage.open_channel(used, open as u64, bound);
+            node.counters()
+                .churn
+                .count(ChurnEvent::ChannelClosed, closed);
+            opened?;
+            node.counters().churn.count(ChurnEvent::ChannelOpened, 1);
+            node.access().usage_changed();
+        }
+        Ok(())
+    }
+
+    fn can_buffer_content(&self) -> bool {
+        !self.node.alarms().is_active()
+    }
+
+    fn may_look_up(&mut self) -> Result<bool, Refusal> {
+        if self.routable {
+            return Ok(true);
+        }
+        let since = *self.unroutable_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < self.node.settings().unroutable_wait {
+            return Ok(false);
+        }
+        Err(Refusal::new(
+            320,
+            "this node has lost contact with the majority of the cluster and its definitions may be stale; connect to another node",
+        ))
+    }
+
+    fn check_exchange(&self, command: &DeclareExchange) -> DeclareCheck {
+        if let Err(refusal) = self.may_declare_exchange(command) {
+            return DeclareCheck::Refused(self.audit_refusal(
+                "exchange.declare",
+                &command.name,
+                refusal,
+            ));
+        }
+        let record = || Ok(exchange_record_key(&command.vhost, &command.name));
+        self.check(record, |table| table.check_exchange(command))
+    }
+
+    fn find_exchange(&self, name: &str) -> Result<(), Refusal> {
+        check_not_default(name)?;
+        let table = self.node.metadata().table().read();
+        self.permissions
+            .check_any(&table, &self.user, &self.vhost, "exchange", name)?;
+        table.check_passive_exchange(&self.vhost, name)
+    }
+
+    fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck {
+        let may = {
+            let table = self.node.metadata().table().read();
+            table.check_server_named(command).and_then(|()| {
+                self.permissions
+                    .check_queue(&table, &self.user, &self.vhost, command)?;
+                table.check_supported_values(command)
+            })
+        };
+        if let Err(refusal) = may {
+            return DeclareCheck::Refused(self.audit_refusal(
+                "queue.declare",
+                &command.name,
+                refusal,
+            ));
+        }
+        let record = || Ok(queue_record_key(&command.vhost, &command.name));
+        self.check(record, |table| table.check_queue(command))
+    }
+
+    fn queue_declared(&mut self) {
+        self.node
+            .counters()
+            .churn
+            .count(ChurnEvent::QueueDeclared, 1);
+    }
+
+    fn check_any_permission(&self, queue: &str) -> Result<(), Refusal> {
+        let table = self.node.metadata().table().read();
+        self.permissions
+            .check_any(&table, &self.user, &self.vhost, "queue", queue)
+    }
+
+    fn check_read_permission(&self, queue: &str) -> Result<(), Refusal> {
+        self.may(Access::Read, "queue", queue)
+            .map_err(|refusal| self.audit_refusal("queue.read", queue, refusal))
+    }
+
+    fn check_configure_permission(&self, queue: &str) -> Result<(), Refusal> {
+        self.may(Access::Configure, "queue", queue)
+            .map_err(|refusal| self.audit_refusal("queue.delete", queue, refusal))
+    }
+
+    fn check_consumer(&self, queue: &str, arguments: &[u8]) -> Result<(), Refusal> {
+        warren_routing::check_consumer(&self.vhost, queue, arguments)
+    }
+
+    fn find_queue(&self, name: &str) -> Result<QueueRef, Refusal> {
+        let table = self.node.metadata().table().read();
+        let view = table.check_passive_queue(&self.vhost, name, self.id)?;
+        Ok(QueueRef {
+            id: view.id,
+            location: view.place,
+        })
+    }
+
+    fn is_locked_elsewhere(&self, queue: &str) -> bool {
+        self.remote_lock(queue).is_some()
+    }
+
+    fn may_expire(&self, queue: &str) -> bool {
+        let table = self.node.metadata().table().read();
+        let view = table.queue(&self.vhost, queue);
+        view.is_some_and(|view| table.queue_settings(&view).expires_ms.is_some())
+    }
+
+    fn is_exchange_known_everywhere(&self, exchange: &str) -> bool {
+        let record = exchange_record_key(&self.vhost, exchange);
+        self.node.metadata().table().is_known_everywhere(&record)
+    }
+
+    fn is_queue_known_everywhere(&self, queue: &str) -> bool {
+        let record = queue_record_key(&self.vhost, queue);
+        self.node.metadata().table().is_known_everywhere(&record)
+    }
+
+    fn check_bind(&self, command: &Binding) -> DeclareCheck {
+        if let Err(refusal) = self.may_bind(command) {
+            return DeclareCheck::Refused(self.audit_refusal(
+                "binding.declare",
+                &command.source,
+                refusal,
+            ));
+        }
+        self.check(
+            || binding_record_key(command),
+            |table| table.check_bind(command),
+        )
+    }
+
+    fn check_unbind(&self, command: &Binding) -> DeclareCheck {
+        if let Err(refusal) = self.may_bind(command) {
+            return DeclareCheck::Refused(self.audit_refusal(
+                "binding.delete",
+                &command.source,
+                refusal,
+            ));
+        }
+        self.check(
+            || binding_record_key(command),
+            |table| table.check_unbind(command),
+        )
+    }
+
+    fn choose_queue_location(&mut self, queue: &DeclareQueue) -> QueueLocation {
+        let own = QueueLocation::Node(self.node.id(), self.id.incarnation);
+        let table = self.node.metadata().table().read();
+        if queue.exclusive && !table.needs_disk(queue) {
+            return own;
+        }
+        match self.node.locate_new_queue(&table, queue) {
+            Some(place) => place,
+            // The routing table refuses a shard location before the cluster is bootstrapped.
+            None if queue.durable => QueueLocation::Shard(ShardId(0)),
+            None => own,
+        }
+    }
+
+    fn may_impersonate(&self) -> bool {
+        may_impersonate(&self.node.metadata().table().read(), &self.user)
+    }
+
+    #[inline]
+    fn publish(&mut self, publish: &Publish<'_>) -> PublishStatus {
+        self.submit_publish(publish, PublishTiming::Now)
+    }
+
+    fn stage(&mut self, publish: &Publish<'_>) -> PublishStatus {
+        self.submit_publish(publish, PublishTiming::AtCommit)
+    }
+
+    fn roll_back(&mut self, channel: u16) {
+        self.transactions.roll_back(channel);
+    }
+
+    fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal> {
+        let recipient = Recipient {
+            vhost: self.vhost.clone(),
+            consumer,
+            inbox: self.inbox.clone(),
+            waiting_bytes: self.reply_bytes.clone(),
+        };
+        let address = ReplyAddress::open(&self.node, recipient)?;
+        let name = address.name.clone();
+        self.reply_addresses.insert(consumer, address);
+        Ok(name)
+    }
+
+    fn review_access(&self) -> Result<Vec<u32>, Refusal> {
+        let (table, user, vhost) = (self.node.metadata().table().read(), &self.user, &self.vhost);
+        if table.permission(user, vhost).is_none() {
+            let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
+            return Err(self.audit_refusal(
+                "connection.update-secret",
+                "",
+                Refusal::new(530, reason),
+            ));
+        }
+        let may_read = |name| {
+            self.permissions
+                .allows(&table, user, vhost, Access::Read, name)
+        };
+        let barred = self.attachments.iter().filter(|(_, attachment)| {
+            let queue = table.queue_by_id(attachment.queue.id);
+            attachment.is_consuming && queue.is_some_and(|queue| !may_read(queue.name))
+        });
+        let mut consumers: Vec<u32> = barred.map(|(&consumer, _)| consumer).collect();
+        consumers.sort_unstable();
+        Ok(consumers)
+    }
+
+    fn request(&mut self, channel: u16, id: u64, request: HostRequest) {
+        if let Err(refusal) = self.may_request(&request) {
+            let _ = self.inbox.send(InboxMessage::Reply {
+                channel,
+                id,
+                reply: HostReply::Refused(refusal),
+            });
+            return;
+        }
+        match request {
+            HostRequest::Propose(mut command) => {
+                if command == Command::Barrier {
+                    let level = self.node.metadata().table().level();
+                    command = Command::barrier_at(level, &self.vhost, self.id);
+                }
+                if let Command::DeclareQueue(DeclareQueue {
+                    exclusive: true, ..
+                }) = &command
+                {
+                    self.exclusive = true;
+                }
+                self.flush();
+                let actor = || self.actor();
+                let proposed = self.node.propose_for(&actor, command, COMMAND_TIMEOUT);
+                let (inbox, in_flight) =
+                    (self.inbox.clone(), InFlightCounter::enter(&self.proposals));
+                tokio::spawn(async move {
+                    let reply = match proposed.await {
+                        Ok(proposed) => HostReply::Outcome(proposed.outcome),
+                        Err(error) => HostReply::Refused(refusal_for(&error)),
+                    };
+                    drop(in_flight);
+                    let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
+                });
+            }
+            HostRequest::Fence => self.fence(channel, id),
+            HostRequest::Commit => self.transactions.commit(channel, id),
+            HostRequest::AwaitLock(name) => self.await_lock(channel, id, &name),
+            HostRequest::FindReplyAddress(address) => self.find_reply_address(channel, id, address),
+            HostRequest::Count(queue) => self.start_request(
+                channel,
+                id,
+                queue,
+                QueueRequestKind::Count,
+                ResponseAction::Reply,
+            ),
+            HostRequest::Consume {
+                consumer,
+                queue,
+                mut subscription,
+                terms,
+                tag,
+                cancel_on_failover: ends_with_leader,
+            } => {
+                let auto_settle =
+                    subscription.no_ack && matches!(queue.location, QueueLocation::Shard(_));
+                subscription.no_ack &= !auto_settle;
+                // A failover must not cancel the last consumer of an auto-delete queue, which would
+                // delete the queue.
+                let ends_with_leader = ends_with_leader && !self.is_auto_delete(queue);
+                let attachment = Attachment {
+                    queue,
+                    address: None,
+                    subscription,
+                    terms,
+                    single_active: None,
+                    tag: tag.clone(),
+                    epoch: 0,
+                    is_consuming: true,
+                    term: 0,
+                    auto_settle,
+                    cancel_after_term: ends_with_leader.then_some(0),
+                    is_disconnected: false,
+                    reattach_request: 0,
+                    last_get: (0, 0),
+                };
+                self.attachments.insert(consumer, attachment);
+                self.start_request(
+                    channel,
+                    id,
+                    queue,
+                    QueueRequestKind::Consume {
+                        consumer,
+                        subscription,
+                        tag,
+                    },
+                    ResponseAction::Reply,
+                );
+            }
+            HostRequest::Cancel { consumer } => match self.attachments.get_mut(&consumer) {
+                Some(attachment) => {
+                    attachment.is_consuming = false;
+                    let queue = attachment.queue;
+                    self.start_request(
+                        channel,
+                        id,
+                        queue,
+                        QueueRequestKind::Cancel { consumer },
+                        ResponseAction::Reply,
+                    );
+                }
+                None => {
+                    self.reply_addresses.remove(&consumer);
+                    let _ = self.inbox.send(InboxMessage::Reply {
+                        channel,
+                        id,
+                        reply: HostReply::Done,
+                    });
+                }
+            },
+            HostRequest::Get {
+                consumer,
+                queue,
+                no_ack,
+            } => {
+                let subscription = Subscription {
+                    no_ack: false,
+                    exclusive: false,
+                    prefetch: 0,
+                    needs_permits: false,
+                };
+                self.attachments.entry(consumer).or_insert(Attachment {
+                    queue,
+                    address: None,
+                    subscription,
+                    terms: ConsumerOptions::default(),
+                    single_active: None,
+                    tag: Vec::new(),
+                    epoch: 0,
+                    is_consuming: false,
+                    term: 0,
+                    auto_settle: false,
+                    cancel_after_term: None,
+                    is_disconnected: false,
+                    reattach_request: 0,
+                    last_get: (0, 0),
+                });
+                let settles_first = no_ack && matches!(queue.location, QueueLocation::Shard(_));
+                // Leaders of older releases would not track a message held by a no-ack getter.
+                let no_ack = no_ack && (!settles_first || self.supports_queue_settings());
+                let on_response = if settles_first {
+                    ResponseAction::SettleGet
+                } else {
+                    ResponseAction::Reply
+                };
+                self.start_request(
+                    channel,
+                    id,
+                    queue,
+                    QueueRequestKind::Get { consumer, no_ack },
+                    on_response,
+                );
+            }
+            HostRequest::Purge(queue) => self.start_request(
+                channel,
+                id,
+                queue,
+                QueueRequestKind::Purge,
+                ResponseAction::Reply,
+            ),
+            HostRequest::Delete {
+                queue,
+                name,
+                if_unused,
+                if_empty,
+            } => self.start_request(
+                channel,
+                id,
+                queue,
+                QueueRequestKind::Delete {
+                    if_unused,
+                    if_empty,
+                    user: self.user.clone(),
+                    peer: self.peer.to_string(),
+                },
+                ResponseAction::Delete { name, messages: 0 },
+            ),
+        }
+    }
+
+    #[inline]
+    fn settle(&mut self, consumer: u32, position: u64, mut settlement: Settlement) {
+        if settlement == Settlement::Fail && !self.supports_queue_settings() {
+            settlement = Settlement::Requeue;
+        }
+        let Some(attachment) = self.attachments.get(&consumer) else {
+            return;
+        };
+        // Ignore settlements from an earlier attachment: that leader was lost, so the message is no
+        // longer unacked.
+        let target = match attachment.shard() {
+            Some(shard) => Some(BatchTarget::Shard(shard)),
+            None => attachment.address.map(BatchTarget::Worker),
+        };
+        let Some(target) = target.filter(|_| position >> ATTACHMENT_SHIFT == attachment.epoch)
+        else {
+            return;
+        };
+        let queue = attachment.queue.id;
+        let position = position & ((1 << ATTACHMENT_SHIFT) - 1);
+        let settled = SettlementItem {
+            queue,
+            consumer,
+            position,
+            settlement,
+        };
+        self.publisher.settle(target, settled);
+    }
+
+    fn credit(&mut self, consumer: u32, bytes: u32) {
+        match &mut self.withheld {
+            Some(withheld) => {
+                let due = withheld.entry(consumer).or_default();
+                *due = due.saturating_add(bytes);
+            }
+            None => self.consumer_call(consumer, ControlAction::Credit(bytes)),
+        }
+    }
+
+    fn grant(&mut self, consumer: u32, count: u32) {
+        self.flush();
+        self.consumer_call(consumer, ControlAction::GrantPermits(count));
+    }
+
+    fn set_needs_permits(&mut self, consumer: u32, by_leave: bool) {
+        if let Some(attachment) = self.attachments.get_mut(&consumer) {
+            attachment.subscription.needs_permits = by_leave;
+        }
+        self.consumer_call(consumer, ControlAction::SetNeedsPermits(by_leave));
+    }
+
+    fn release(&mut self, consumer: u32) {
+        self.flush();
+        self.consumer_call(consumer, ControlAction::Release);
+        self.attachments.remove(&consumer);
+        self.reply_addresses.remove(&consumer);
+    }
+
+    fn forget(&mut self, consumer: u32) {
+        self.attachments.remove(&consumer);
+        // If retried unchanged, the request would claim messages that have since been requeued.
+        for request in self.pending.values_mut() {
+            if let QueueRequestKind::Reattach {
+                consumer: attached,
+                subscription,
+                unacked: holds,
+            } = &mut request.kind
+                && *attached == consumer
+            {
+                *subscription = None;
+                holds.clear();
+            }
+        }
+    }
+}
+
+impl Client {
+    fn is_auto_delete(&self, queue: QueueRef) -> bool {
+        let table = self.node.metadata().table().read();
+        (table.queue_by_id(queue.id)).is_some_and(|queue| queue.auto_delete)
+    }
+
+    /// Records a permission refusal in the audit log and returns it.
+    pub(super) fn audit_refusal(&self, action: &str, object: &str, refusal: Refusal) -> Refusal {
+        audit::change_refused(&self.actor(), action, &self.vhost, object, &refusal.text);
+        refusal
+    }
+
+    fn find_reply_address(&self, channel: u16, id: u64, address: String) {
+        let (node, inbox, vhost) = (self.node.clone(), self.inbox.clone(), self.vhost.clone());
+        tokio::spawn(async move {
+            let reply = if replies::address_exists(&node, &vhost, &address).await {
+                HostReply::Counts {
+                    messages: 0,
+                    consumers: 1,
+                }
+            } else {
+                let text = format!("no queue '{address}' in vhost '{vhost}'");
+                HostReply::Refused(Refusal::not_found(text))
+            };
+            let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
+        });
+    }
+
+    fn may(&self, access: Access, kind: &str, name: &str) -> Result<(), Refusal> {
+        self.permissions.check(
+            &self.node.metadata().table().read(),
+            &self.user,
+            &self.vhost,
+            access,
+            kind,
+            name,
+        )
+    }
+
+    fn may_declare_exchange(&self, command: &DeclareExchange) -> Result<(), Refusal> {
+        let table = self.node.metadata().table().read();
+        self.permissions
+            .check_exchange(&table, &self.user, &self.vhost, command)
+    }
+
+    fn may_bind(&self, command: &Binding) -> Result<(), Refusal> {
+        let table = self.node.metadata().table().read();
+        self.permissions
+            .check_binding(&table, &self.user, &self.vhost, command)
+    }
+
+    /// Checks the permissions that the lookups preceding a request did not cover.
+    fn may_request(&self, request: &HostRequest) -> Result<(), Refusal> {
+        match request {
+            HostRequest::Propose(Command::DeleteExchange { name, .. }) => {
+                let table = self.node.metadata().table().read();
+                self.permissions
+                    .check_exchange_deletion(&table, &self.user, &self.vhost, name)
+                    .map_err(|refusal| self.audit_refusal("exchange.delete", name, refusal))
+            }
+            HostRequest::Propose(_)
+            | HostRequest::Delete { .. }
+            | HostRequest::Consume { .. }
+            | HostRequest::Get { .. }
+            | HostRequest::Purge(_)
+            | HostRequest::Count(_)
+            | HostRequest::Cancel { .. }
+            | HostRequest::Commit
+            | HostRequest::AwaitLock(_)
+            | HostRequest::FindReplyAddress(_)
+            | HostRequest::Fence => Ok(()),
+        }
+    }
+
+    /// Predicts the effect of a command on one record from the local routing table.
+    ///
+    /// The command is reported as a no-op only if this table is current and every routing node has
+    /// applied the record's latest change, because the client will assume that all nodes know it.
+    /// Otherwise the command must go through the log.
+    fn check(
+        &self,
+        record: impl FnOnce() -> Result<Vec<u8>, Refusal>,
+        predict: impl FnOnce(&warren_routing::Table) -> warren_routing::CheckResult,
+    ) -> DeclareCheck {
+        let metadata = self.node.metadata();
+        let current = metadata.may_route();
+        let table = metadata.table().read();
+        let is_known_everywhere =
+            || record().is_ok_and(|record| metadata.table().is_known_everywhere(&record));
+        match predict(&table) {
+            _ if !current => DeclareCheck::New,
+            warren_routing::CheckResult::Equivalent(outcome) if is_known_everywhere() => {
+                DeclareCheck::Equivalent(outcome)
+            }
+            warren_routing::CheckResult::Equivalent(_) | warren_routing::CheckResult::New => {
+                DeclareCheck::New
+            }
+            warren_routing::CheckResult::Refused(refusal) => DeclareCheck::Refused(refusal),
+        }
+    }
+}

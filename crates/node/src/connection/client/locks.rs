@@ -1,0 +1,66 @@
+//! Handles declares of an exclusive queue whose owning connection may have died with its node.
+//!
+//! A client whose node dies reconnects to another node within milliseconds and redeclares its
+//! exclusive queues. They belong to its old connection until the dead node is marked down, and many
+//! clients treat the resulting 405 as fatal. The refusal is therefore delayed until the owner's
+//! node shows a sign of life or the queue is deleted.
+
+use super::Client;
+use crate::connection::task::InboxMessage;
+use crate::node::Node;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use warren_model::{NodeId, QueueId};
+use warren_session::HostReply;
+
+/// Longer than an election plus the time to mark an unresponsive node down.
+const LOCK_WAIT_TIMEOUT: Duration = Duration::from_secs(6);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Client {
+    /// Returns the queue's id and its owner's node if it is exclusive to a connection on another
+    /// node.
+    pub(super) fn remote_lock(&self, name: &str) -> Option<(QueueId, NodeId)> {
+        let table = self.node.metadata().table().read();
+        let queue = table.queue(&self.vhost, name)?;
+        let owner = queue.exclusive?.node;
+        (owner != self.node.id()).then_some((queue.id, owner))
+    }
+
+    /// Replies to the session once it is known whether the queue stays locked.
+    pub(super) fn await_lock(&self, channel: u16, id: u64, name: &str) {
+        let (node, inbox, lock) = (
+            self.node.clone(),
+            self.inbox.clone(),
+            self.remote_lock(name),
+        );
+        tokio::spawn(async move {
+            if let Some((queue, owner)) = lock {
+                // On timeout, the current routing table decides.
+                let _ = timeout(
+                    LOCK_WAIT_TIMEOUT,
+                    wait_until_deleted_or_owner_alive(&node, queue, owner),
+                )
+                .await;
+            }
+            let reply = HostReply::Done;
+            let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
+        });
+    }
+}
+
+async fn wait_until_deleted_or_owner_alive(node: &Node, queue: QueueId, owner: NodeId) {
+    let received = || node.transport()?.datagrams_received(owner);
+    // Wait first: datagrams that were already in flight do not prove that the node is alive.
+    sleep(POLL_INTERVAL).await;
+    let mut before = received();
+    while node.metadata().table().read().queue_by_id(queue).is_some() {
+        sleep(POLL_INTERVAL).await;
+        match (before, received()) {
+            (Some(before), Some(now)) if now > before => return,
+            (Some(before), Some(now)) if now == before => {}
+            // A different link may belong to a restarted process, which will delete its old queues.
+            _ => before = None,
+        }
+    }
+}

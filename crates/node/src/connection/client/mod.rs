@@ -1,0 +1,494 @@
+//! The node's side of one AMQP session: its requests to queues, its consumers and its
+//! [`Publisher`].
+//!
+//! The session calls [`Host`] while it processes input. Publishes and settlements are batched, and
+//! [`Client::flush`] sends them at the end of the iteration or before a request, so that a queue
+//! leader sees everything in order. After a leader change, consumers of replicated queues are
+//! reattached with their unacked messages.
+
+mod failover;
+mod host;
+mod locks;
+mod publish;
+mod requests;
+mod retries;
+mod transactions;
+
+use crate::auth::audit::Actor;
+use crate::auth::limits::CountedConnection;
+use crate::auth::permissions::Permissions;
+use crate::cluster::directory::assignment::WorkerAddress;
+use crate::cluster::wire::{
+    ConsumerControl, ControlAction, Deliveries, QueueRequestKind, ToQueueLeader,
+};
+use crate::connection::registry::ConsumerInfo;
+use crate::connection::task::InboxMessage;
+use crate::node::{InFlightCounter, Node};
+use crate::publish::Publisher;
+use crate::publish::replies::ReplyAddress;
+use crate::stats::churn::ChurnEvent;
+use bytes::Bytes;
+use hashbrown::HashMap;
+pub(crate) use requests::into_refusal_result;
+use retries::Retries;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use transactions::Transactions;
+use warren_model::command::QueueLocation;
+use warren_model::message::{Message, preload};
+use warren_model::{
+    ConsumerId, ConsumerOptions, NodeId, QueueRef, SessionId, Settlement, ShardId, Subscription,
+};
+use warren_session::{ConsumerDelivery, Host as _, Phase, Session};
+
+/// Delay between attempts to reach a queue leader that was lost or has moved.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Queue positions use 48 bits. The bits above hold the attachment epoch, which identifies
+/// settlements from an earlier attachment.
+const ATTACHMENT_SHIFT: u32 = 48;
+
+/// A message fetched from a replicated queue by a `basic.get` in no-ack mode, waiting for its
+/// settlement to commit.
+///
+/// The client receives the message only after the commit. By then it is removed from the queue for
+/// all observers, so a leader change can neither lose nor duplicate it.
+struct PendingGet {
+    channel: u16,
+    /// The request id.
+    id: u64,
+    block: Bytes,
+    offset: u32,
+    position: u64,
+    redelivered: bool,
+    remaining: u64,
+}
+
+/// A consumer's registration with its queue leader. A channel's gets from one queue share a
+/// pseudo-consumer, called a getter.
+struct Attachment {
+    queue: QueueRef,
+    /// The worker that the consumer is attached to; `None` while the leader is lost.
+    address: Option<WorkerAddress>,
+    subscription: Subscription,
+    terms: ConsumerOptions,
+    /// Whether this is the active consumer, if the queue uses single active consumer.
+    single_active: Option<bool>,
+    tag: Vec<u8>,
+    /// Incremented each time the consumer is detached; see [`ATTACHMENT_SHIFT`].
+    epoch: u64,
+    /// True for a consumer, false for a getter or a cancelled consumer.
+    is_consuming: bool,
+    /// For a replicated queue, the term of the leader that the consumer is attached to. Late
+    /// messages from earlier terms are ignored.
+    term: u64,
+    /// Set for a no-ack consumer of a replicated queue. The session acknowledges each message after
+    /// writing it to the client, so that the record of the delivery survives the leader's failure.
+    auto_settle: bool,
+    /// For a consumer that is cancelled on failover, the term of its first leader.
+    cancel_after_term: Option<u64>,
+    /// For a replicated queue, whether the link to the leader was lost and no leader has been
+    /// announced since.
+    is_disconnected: bool,
+    /// Id of the latest reattach request. The leader may send more than one response to it.
+    reattach_request: u64,
+    /// For a getter, the id of the last request that returned a message, and that message's
+    /// position.
+    last_get: (u64, u64),
+}
+
+impl Attachment {
+    /// Notifies the session that the consumer no longer holds the messages at these queue
+    /// positions.
+    fn report_lost(&self, session: &mut Session, consumer: u32, positions: &[u64]) {
+        let epoch_bits = self.epoch << ATTACHMENT_SHIFT;
+        let lost: Vec<u64> = positions
+            .iter()
+            .map(|position| position | epoch_bits)
+            .collect();
+        session.mark_deliveries_lost(consumer, &lost);
+    }
+
+    fn shard(&self) -> Option<ShardId> {
+        match self.queue.location {
+            QueueLocation::Shard(shard) => Some(shard),
+            QueueLocation::Node(..) => None,
+        }
+    }
+}
+
+/// A request that awaits a response from a queue leader.
+struct PendingQueueRequest {
+    to: Option<WorkerAddress>,
+    /// Whether the request has been sent to a leader at least once.
+    sent: bool,
+    retries: Retries,
+    channel: u16,
+    queue: QueueRef,
+    kind: QueueRequestKind,
+    deadline: Instant,
+    on_response: ResponseAction,
+}
+
+impl PendingQueueRequest {
+    /// Returns whether the request is refused when it times out. A reattach is instead retried
+    /// until the queue responds or is deleted.
+    fn can_time_out(&self) -> bool {
+        self.kind.can_time_out() && !matches!(self.on_response, ResponseAction::Reattached(_))
+    }
+}
+
+/// How to handle a queue leader's response.
+#[derive(Clone)]
+enum ResponseAction {
+    Reply,
+    /// Completes a no-ack get from a replicated queue; see [`PendingGet`].
+    SettleGet,
+    /// Completes the deletion of the queue `name`. `messages` is the length that the leader
+    /// reported when it began, kept in case the leader is lost before its final response.
+    Delete {
+        name: String,
+        messages: u64,
+    },
+    /// Completes the reattachment of a consumer whose leader was lost.
+    Reattached(u32),
+}
+
+/// A request that completes when several workers have responded.
+struct Fence {
+    /// The node of each worker that has yet to respond, keyed by request id.
+    pending: BTreeMap<u64, NodeId>,
+    channel: u16,
+    id: u64,
+}
+
+/// Marks the ids of internal requests, for which no channel is waiting.
+const INTERNAL_REQUEST: u64 = 1 << 63;
+
+/// The node-side state of one AMQP session.
+pub(crate) struct Client {
+    node: Arc<Node>,
+    id: SessionId,
+    peer: SocketAddr,
+    inbox: mpsc::UnboundedSender<InboxMessage>,
+    vhost: String,
+    user: String,
+    permissions: Permissions,
+    /// This connection's entry in the usage counts, while it is open.
+    usage: Option<CountedConnection>,
+    /// Whether this node may route. Refreshed in each iteration.
+    routable: bool,
+    /// Start of the current iteration, in milliseconds since the node started.
+    now_ms: u64,
+    unroutable_since: Option<Instant>,
+    publisher: Publisher,
+    transactions: Transactions,
+    /// Direct reply-to addresses, keyed by consumer.
+    reply_addresses: BTreeMap<u32, ReplyAddress>,
+    /// Bytes of direct replies in the inbox.
+    reply_bytes: Arc<AtomicU64>,
+    /// Gets that await their settlement, keyed by request id.
+    pending_gets: BTreeMap<u64, PendingGet>,
+    attachments: HashMap<u32, Attachment>,
+    pending: BTreeMap<u64, PendingQueueRequest>,
+    /// Pending requests that are held back until the given batch has an outcome, because their
+    /// response must reflect the publishes in it.
+    held_back: BTreeMap<u64, (ShardId, u64)>,
+    /// Id of the fence that closes the connection, while it waits for unfinished requests.
+    closing_fence: Option<u64>,
+    fences: Vec<Fence>,
+    last_internal_request: u64,
+    /// Whether the session has declared an exclusive queue.
+    exclusive: bool,
+    /// Counts in-flight proposals.
+    proposals: Arc<InFlightCounter>,
+    /// Credit withheld from each consumer while the client is not reading.
+    withheld: Option<BTreeMap<u32, u32>>,
+}
+
+impl Client {
+    pub(crate) fn new(
+        node: Arc<Node>,
+        id: SessionId,
+        peer: SocketAddr,
+        inbox: mpsc::UnboundedSender<InboxMessage>,
+    ) -> Self {
+        Self {
+            publisher: Publisher::new(node.clone(), id),
+            node,
+            id,
+            peer,
+            inbox,
+            vhost: String::new(),
+            user: String::new(),
+            permissions: Permissions::default(),
+            usage: None,
+            routable: false,
+            now_ms: 0,
+            unroutable_since: None,
+            transactions: Transactions::default(),
+            reply_addresses: BTreeMap::new(),
+            reply_bytes: Arc::default(),
+            pending_gets: BTreeMap::new(),
+            attachments: HashMap::new(),
+            pending: BTreeMap::new(),
+            held_back: BTreeMap::new(),
+            closing_fence: None,
+            fences: Vec::new(),
+            last_internal_request: INTERNAL_REQUEST,
+            exclusive: false,
+            proposals: Arc::default(),
+            withheld: None,
+        }
+    }
+
+    /// Returns the client's identity for the audit log.
+    pub(crate) fn actor(&self) -> Actor {
+        Actor {
+            user: self.user.clone(),
+            peer: self.peer.to_string(),
+            via: "amqp",
+        }
+    }
+
+    /// Returns the session number.
+    pub(crate) fn number(&self) -> u64 {
+        self.id.number
+    }
+
+    pub(crate) fn publisher(&mut self) -> &mut Publisher {
+        &mut self.publisher
+    }
+
+    /// Refreshes the cached time and lease state at the start of an iteration.
+    pub(crate) fn refresh(&mut self) {
+        self.now_ms = self.node.started().elapsed().as_millis() as u64;
+        self.routable = self.node.metadata().may_route();
+        if self.routable {
+            self.unroutable_since = None;
+        }
+    }
+
+    /// Returns whether publishes are currently accepted.
+    pub(crate) fn can_publish(&self) -> bool {
+        self.routable && !self.node.alarms().is_active()
+    }
+
+    /// Updates the connection and channel counts. Called before output is written, so that a close
+    /// is counted before the client learns of it.
+    pub(crate) fn update_usage(&mut self, session: &Session) {
+        let in_use = &self.node.access.usage;
+        let changed = match (&mut self.usage, session.phase()) {
+            (None, _) => false,
+            (Some(used), Phase::Running) => {
+                let open = session.channel_count() as u64;
+                let closed = used.channels().saturating_sub(open);
+                self.node
+                    .counters()
+                    .churn
+                    .count(ChurnEvent::ChannelClosed, closed);
+                in_use.count_channels(used, open)
+            }
+            (Some(_), _) => self.release_usage(),
+        };
+        if changed {
+            self.node.access().usage_changed();
+        }
+    }
+
+    fn release_usage(&mut self) -> bool {
+        let Some(used) = self.usage.take() else {
+            return false;
+        };
+        let closed = used.channels();
+        self.node
+            .counters()
+            .churn
+            .count(ChurnEvent::ChannelClosed, closed);
+        self.node.access.usage.close(used);
+        true
+    }
+
+    /// Handles a routing table snapshot, in which the session's user or virtual host may have been
+    /// deleted.
+    pub(crate) fn table_replaced(&mut self, session: &mut Session) {
+        let (user, vhost) = (session.user().to_owned(), session.vhost().to_owned());
+        let (has_user, has_vhost) = {
+            let table = self.node.metadata().table().read();
+            (table.user(&user).is_some(), table.vhost_exists(&vhost))
+        };
+        if !has_user {
+            session.user_deleted(&user, self);
+        }
+        if !has_vhost {
+            session.vhost_deleted(&vhost, self);
+        }
+    }
+
+    /// Passes deliveries from a queue leader to the session's consumers.
+    pub(crate) fn handle_deliveries(&mut self, session: &mut Session, deliveries: &Deliveries) {
+        let mut attached: Option<(u32, u64, bool)> = None;
+        let term = deliveries.term;
+        preload(deliveries.items.iter().filter_map(|item| {
+            let block = deliveries.blocks.get(item.block as usize)?;
+            Some((&block[..], item.offset))
+        }));
+        for item in &deliveries.items {
+            if attached.is_none_or(|(consumer, ..)| consumer != item.consumer) {
+                let Some(attachment) = self
+                    .attachments
+                    .get(&item.consumer)
+                    .filter(|a| term >= a.term)
+                else {
+                    attached = None;
+                    continue;
+                };
+                attached = Some((
+                    item.consumer,
+                    attachment.epoch << ATTACHMENT_SHIFT,
+                    attachment.auto_settle,
+                ));
+            }
+            let Some((_, epoch_bits, auto_settle)) = attached else {
+                continue;
+            };
+            let Some(block) = deliveries.blocks.get(item.block as usize) else {
+                continue;
+            };
+            match Message::read(block, item.offset) {
+                Ok(message) => {
+                    let delivered = ConsumerDelivery {
+                        consumer: item.consumer,
+                        position: item.position | epoch_bits,
+                        redelivered: item.redelivered,
+                        message,
+                    };
+                    if session.deliver(&delivered, self) && auto_settle {
+                        self.settle(item.consumer, delivered.position, Settlement::AutoAck);
+                    }
+                }
+                Err(error) => {
+                    tracing::error!(%error, session = %self.id, "failed to decode a delivery")
+                }
+            }
+        }
+    }
+
+    /// Lists the session's consumers for the admin API.
+    pub(crate) fn consumers(&self, session: &Session) -> Vec<ConsumerInfo> {
+        let consumers = session.consumers();
+        consumers
+            .filter_map(|consumer| {
+                let attachment = self.attachments.get(&consumer.number)?;
+                Some(ConsumerInfo {
+                    channel: consumer.channel,
+                    tag: String::from_utf8_lossy(consumer.tag).into_owned(),
+                    queue: attachment.queue.id.0,
+                    acks: !consumer.no_ack,
+                    exclusive: attachment.subscription.exclusive,
+                    prefetch: attachment.subscription.prefetch,
+                    arguments: consumer.arguments.to_vec(),
+                    active: attachment.address.is_some(),
+                    single_active: attachment.single_active,
+                    timeout_ms: attachment.terms.timeout_ms,
+                })
+            })
+            .collect()
+    }
+
+    /// Returns whether all nodes support the session messages added in feature level 3.
+    fn supports_queue_settings(&self) -> bool {
+        self.node.metadata().table().level() >= warren_model::FeatureLevel::QUEUE_SETTINGS
+    }
+
+    pub(crate) fn set_single_active(&mut self, consumer: u32, active: bool) {
+        if let Some(attachment) = self.attachments.get_mut(&consumer) {
+            attachment.single_active = Some(active);
+        }
+    }
+
+    /// Handles an acknowledgement timeout. The queue has cancelled the consumer and requeued these
+    /// messages; the consumer may still hold others.
+    pub(crate) fn handle_ack_timeout(
+        &mut self,
+        session: &mut Session,
+        consumer: u32,
+        positions: &[u64],
+        timeout_ms: u64,
+    ) {
+        let Some(attachment) = self.attachments.get_mut(&consumer) else {
+            return;
+        };
+        attachment.is_consuming = false;
+        let queue = attachment.queue;
+        tracing::warn!(session = %self.id, user = self.user, timeout_ms, "cancelling consumer: delivery acknowledgement timed out");
+        attachment.report_lost(session, consumer, positions);
+        if matches!(queue.location, QueueLocation::Shard(_)) {
+            // The notice may come from an earlier leader, with the consumer already attached to its
+            // successor.
+            self.force_reattach(session, consumer);
+        }
+        session.handle_consumer_timeout(consumer, timeout_ms, self);
+    }
+
+    pub(crate) fn handle_cancelled(&mut self, session: &mut Session, consumer: u32) {
+        self.attachments.remove(&consumer);
+        session.cancel_consumer(consumer, self);
+    }
+
+    /// Records whether the client is reading. While it is not, its consumers get no credit, so its
+    /// pending deliveries stay within their windows.
+    pub(crate) fn set_reading(&mut self, is_reading: bool) {
+        if !is_reading {
+            self.withheld.get_or_insert_default();
+        } else if let Some(due) = self.withheld.take() {
+            for (consumer, bytes) in due {
+                self.consumer_call(consumer, ControlAction::Credit(bytes));
+            }
+        }
+    }
+
+    pub(super) fn consumer_call(&mut self, consumer: u32, call: ControlAction) {
+        let Some(attachment) = self.attachments.get(&consumer) else {
+            return;
+        };
+        let queue = attachment.queue.id;
+        let address = match attachment.shard() {
+            Some(shard) => self.node.worker_for_shard(shard),
+            None => attachment.address,
+        };
+        let Some(address) = address else { return };
+        let call = ConsumerControl {
+            consumer: ConsumerId {
+                session: self.id,
+                number: consumer,
+            },
+            queue,
+            action: call,
+        };
+        // If the leader is lost, the consumer will be reattached.
+        let _ = self
+            .node
+            .send_to_worker(address, ToQueueLeader::Consumer(call));
+    }
+
+    /// Releases the session's resources after the connection has ended.
+    pub(crate) fn on_disconnect(&mut self) {
+        self.finish_commits();
+        self.flush();
+        self.send_held_back_purges();
+        if self.release_usage() {
+            self.node.access().usage_changed();
+        }
+        self.publisher.notify_session_end();
+        if self.exclusive {
+            self.node
+                .clone()
+                .delete_exclusive(self.id, self.proposals.clone());
+        }
+    }
+}

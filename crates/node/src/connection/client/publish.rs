@@ -1,0 +1,122 @@
+//! Connects an AMQP session to its publisher: passes publishes in and confirms out.
+
+use super::Client;
+use super::transactions::COMMITS;
+use crate::auth::audit::Actor;
+use crate::publish::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
+use tokio::time::Instant;
+use warren_session::{Publish, PublishStatus, Session};
+
+/// When a publish is sent to its queues.
+#[derive(Clone, Copy)]
+pub(super) enum PublishTiming {
+    Now,
+    AtCommit,
+}
+
+impl Client {
+    /// Passes a publish to the publisher, unless the node has no lease or an alarm is active.
+    #[inline]
+    pub(super) fn submit_publish(
+        &mut self,
+        publish: &Publish<'_>,
+        timing: PublishTiming,
+    ) -> PublishStatus {
+        if !self.routable {
+            let since = *self.unroutable_since.get_or_insert_with(Instant::now);
+            if since.elapsed() < self.node.settings().unroutable_wait {
+                return PublishStatus::Busy;
+            }
+            return PublishStatus::Unavailable("this node has lost contact with the majority of the cluster and cannot route; connect to another node".into());
+        }
+        if self.node.alarms().is_active() {
+            return PublishStatus::Busy;
+        }
+        let user = PublishingUser {
+            user: &self.user,
+            vhost: &self.vhost,
+            permissions: &self.permissions,
+            actor: &|| Actor {
+                user: self.user.clone(),
+                peer: self.peer.to_string(),
+                via: "amqp",
+            },
+        };
+        let outgoing = OutgoingMessage {
+            exchange: publish.exchange,
+            routing_key: publish.routing_key,
+            properties: publish.properties,
+            body: publish.body,
+        };
+        let series = publish.channel;
+        let tag = publish
+            .sequence
+            .map(|sequence| PublishTag { series, sequence });
+        let receivers = match timing {
+            PublishTiming::Now => self.publisher.publish(&user, &outgoing, tag),
+            PublishTiming::AtCommit => self.publisher.stage(&user, &outgoing).map(|staged| {
+                staged.map_or(0, |(message, receivers)| {
+                    self.transactions.stage(publish.channel, message);
+                    receivers
+                })
+            }),
+        };
+        match receivers {
+            Ok(0) => PublishStatus::Unroutable,
+            Ok(outcomes) => PublishStatus::Routed(outcomes),
+            Err(refusal) => PublishStatus::Refused(refusal),
+        }
+    }
+
+    /// Sends the publishes and settlements batched in this iteration.
+    pub(crate) fn flush(&mut self) {
+        self.transactions
+            .send(&mut self.publisher, &self.vhost, Publisher::has_room);
+        self.publisher.flush();
+    }
+
+    /// Sends the rest of all started commits, ignoring the window, because the connection is
+    /// closing.
+    pub(super) fn finish_commits(&mut self) {
+        self.transactions
+            .send(&mut self.publisher, &self.vhost, |_| true);
+    }
+
+    /// Nacks publishes that timed out waiting for a leader. Returns a reason if the connection must
+    /// be closed.
+    pub(crate) fn expire_publishes(&mut self) -> Option<String> {
+        self.publisher
+            .expire_batches()
+            .err()
+            .map(|why| why.to_string())
+    }
+
+    /// Returns the earliest deadline of any pending publish or request.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let publishes = self.publisher.next_deadline();
+        publishes.into_iter().chain(self.request_deadline()).min()
+    }
+
+    /// Passes new outcomes of publishes, gets and commits to the session.
+    pub(crate) fn dispatch_outcomes(&mut self, session: &mut Session) {
+        self.send_held_back();
+        for (id, is_settled) in self.publisher.receipts() {
+            if let Some(get) = self.pending_gets.remove(&id) {
+                self.complete_get(session, &get, is_settled);
+            }
+        }
+        // Frames that were queued behind a get have now been processed, and there may be no further
+        // iteration to flush them.
+        self.flush();
+        for (tag, is_accepted) in self.publisher.outcomes() {
+            match tag.series {
+                COMMITS => self.transactions.record_outcome(tag.sequence, is_accepted),
+                channel => session.confirm(channel, tag.sequence, is_accepted),
+            }
+        }
+        for reply in self.transactions.take_replies() {
+            // The connection owns the receiver, so this cannot fail.
+            let _ = self.inbox.send(reply);
+        }
+    }
+}

@@ -1,0 +1,688 @@
+//! A session's requests to queue leaders: sending them, retrying them after a leader change, timing
+//! them out, and turning responses into replies to the client.
+
+use super::{
+    ATTACHMENT_SHIFT, Attachment, Client, Fence, INTERNAL_REQUEST, PendingGet, PendingQueueRequest,
+    RETRY_DELAY, ResponseAction, Retries,
+};
+use crate::cluster::directory::assignment::WorkerAddress;
+use crate::cluster::wire::{
+    Deliveries, QueueRequest, QueueRequestKind, QueueResponse, SettlementItem, ToQueueLeader,
+    ToSession,
+};
+use crate::connection::task::InboxMessage;
+use crate::node::COMMAND_TIMEOUT;
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+use warren_consensus::{ProposeError, Proposed};
+use warren_model::command::QueueLocation;
+use warren_model::message::Message;
+use warren_model::{
+    Command, CommandOutcome, ConsumerOptions, NodeId, QueueId, QueueRef, Refusal, Settlement,
+    ShardId,
+};
+use warren_session::{GetDelivery, Host as _, HostReply, Session};
+
+/// The refusal for a queue that exists but is unavailable, in wording that clients recognize from
+/// RabbitMQ.
+const QUEUE_DOWN: &str =
+    "the home node of the durable queue is down or inaccessible; try again when it is back";
+
+/// The refusal for a purge or deletion that reached a leader without a response. The operation may
+/// still commit.
+const OUTCOME_UNKNOWN: &str = "timed out waiting for the queue leader; the queue may or may not be purged or deleted; connect to another node to check";
+
+impl Client {
+    /// Sends a fence to every worker that knows this session, and replies once all have processed
+    /// the session's earlier messages. Channel 0 means that the connection is closing.
+    pub(super) fn fence(&mut self, channel: u16, id: u64) {
+        if channel == 0 {
+            self.finish_commits();
+        }
+        self.flush();
+        if channel == 0 && self.has_unfinished_requests() {
+            // Finish the client's requests before acknowledging its close.
+            self.closing_fence = Some(id);
+            return;
+        }
+        let mut pending = BTreeMap::new();
+        for &address in self.publisher.contacted_workers() {
+            if channel == 0 {
+                let _ = self
+                    .node
+                    .send_to_worker(address, ToQueueLeader::SessionGone(self.id));
+            }
+            self.last_internal_request += 1;
+            let message = QueueRequest {
+                session: self.id,
+                id: self.last_internal_request,
+                queue: QueueId::default(),
+                kind: QueueRequestKind::Fence,
+            };
+            if self
+                .node
+                .send_to_worker(address, ToQueueLeader::Request(message))
+                .is_ok()
+            {
+                pending.insert(self.last_internal_request, address.node);
+            }
+        }
+        if channel == 0 && self.exclusive {
+            self.exclusive = false;
+            self.last_internal_request += 1;
+            let own = self.last_internal_request;
+            pending.insert(own, self.node.id());
+            let (inbox, deleted) = (
+                self.inbox.clone(),
+                self.node
+                    .clone()
+                    .delete_exclusive(self.id, self.proposals.clone()),
+            );
+            tokio::spawn(async move {
+                // Whatever the result, the client waits no longer than the command timeout.
+                let _ = tokio::time::timeout(COMMAND_TIMEOUT, deleted).await;
+                let _ = inbox.send(InboxMessage::Queue(ToSession::Response {
+                    id: own,
+                    response: QueueResponse::Done,
+                }));
+            });
+        }
+        if pending.is_empty() {
+            let _ = self.inbox.send(InboxMessage::Reply {
+                channel,
+                id,
+                reply: HostReply::Done,
+            });
+        } else {
+            self.fences.push(Fence {
+                pending,
+                channel,
+                id,
+            });
+        }
+    }
+
+    /// Returns whether any request must complete before the connection closes. A client may close
+    /// without waiting for responses, while some requests are held back behind publishes and a new
+    /// leader may reject others for a retry.
+    fn has_unfinished_requests(&self) -> bool {
+        let may_be_retried = |request: &PendingQueueRequest| {
+            request.kind.is_harmful_if_late() && request.kind.consumer().is_none()
+        };
+        !self.held_back.is_empty() || self.pending.values().any(may_be_retried)
+    }
+
+    /// Removes workers that have responded or were lost from all fences, and replies to the fences
+    /// that are complete.
+    pub(super) fn advance_fences(
+        &mut self,
+        session: &mut Session,
+        passed: impl Fn(u64, NodeId) -> bool,
+    ) {
+        for fence in &mut self.fences {
+            fence.pending.retain(|&id, node| !passed(id, *node));
+        }
+        let done: Vec<Fence> = self
+            .fences
+            .extract_if(.., |f| f.pending.is_empty())
+            .collect();
+        for fence in done {
+            session.reply(fence.channel, fence.id, HostReply::Done, self);
+        }
+    }
+
+    /// Handles a queue leader's response.
+    pub(crate) fn handle_response(
+        &mut self,
+        session: &mut Session,
+        id: u64,
+        response: QueueResponse,
+    ) {
+        if self.fences.iter().any(|f| f.pending.contains_key(&id)) {
+            return self.advance_fences(session, |open, _| open == id);
+        }
+        let (id, attempt) = Retries::split(id);
+        let Some(mut request) = self.pending.remove(&id) else {
+            if let QueueResponse::GetOk { deliveries, .. } = response {
+                self.requeue_duplicate_get(id, &deliveries);
+            } else if let QueueResponse::Attached { lost } = response {
+                self.handle_rejected_claims(session, id, &lost);
+            }
+            return;
+        };
+        let Some(response) = request
+            .retries
+            .handle_response(&request.kind, attempt, response)
+        else {
+            self.pending.insert(id, request);
+            return;
+        };
+        match (response, &request.on_response) {
+            (QueueResponse::NotLeader, _) => self.schedule_retry(id, request),
+            (QueueResponse::Counts { messages: had, .. }, ResponseAction::Delete { .. }) => {
+                if let ResponseAction::Delete { messages, .. } = &mut request.on_response {
+                    *messages = had;
+                }
+                self.pending.insert(id, request);
+            }
+            (QueueResponse::Refused { .. }, &ResponseAction::Reattached(consumer)) => {
+                self.handle_cancelled(session, consumer)
+            }
+            (response, &ResponseAction::Reattached(consumer)) => {
+                let Some(attachment) = self.attachments.get_mut(&consumer) else {
+                    return;
+                };
+                attachment.address = request.to;
+                if let QueueResponse::Attached { lost } = response
+                    && !lost.is_empty()
+                {
+                    attachment.report_lost(session, consumer, &lost);
+                }
+            }
+            (
+                QueueResponse::GetOk {
+                    remaining,
+                    deliveries,
+                },
+                _,
+            ) => {
+                let Some((item, block)) = deliveries
+                    .items
+                    .first()
+                    .and_then(|i| Some((i, deliveries.blocks.get(i.block as usize)?)))
+                else {
+                    return;
+                };
+                let (epoch_bits, term) = self
+                    .attachments
+                    .get(&item.consumer)
+                    .map_or((0, 0), |a| (a.epoch << ATTACHMENT_SHIFT, a.term));
+                if deliveries.term < term {
+                    // This response is from an earlier leader. The request was also sent to the
+                    // current one.
+                    self.pending.insert(id, request);
+                    return;
+                }
+                if let Some(attachment) = self.attachments.get_mut(&item.consumer) {
+                    attachment.last_get = (id, item.position);
+                }
+                if matches!(request.on_response, ResponseAction::SettleGet) {
+                    let get = PendingGet {
+                        channel: request.channel,
+                        id,
+                        block: block.clone(),
+                        offset: item.offset,
+                        position: item.position | epoch_bits,
+                        redelivered: item.redelivered,
+                        remaining,
+                    };
+                    return self.settle_get(item.consumer, get);
+                }
+                match Message::read(block, item.offset) {
+                    Ok(message) => {
+                        let got = GetDelivery {
+                            position: item.position | epoch_bits,
+                            redelivered: item.redelivered,
+                            remaining,
+                            message,
+                        };
+                        session.deliver_get(request.channel, id, &got, self);
+                    }
+                    Err(error) => session.reply(
+                        request.channel,
+                        id,
+                        HostReply::Refused(Refusal::new(541, error.to_string())),
+                        self,
+                    ),
+                }
+            }
+            (
+                response,
+                ResponseAction::Reply | ResponseAction::SettleGet | ResponseAction::Delete { .. },
+            ) => {
+                if let (QueueRequestKind::Consume { consumer, .. }, QueueResponse::Refused { .. }) =
+                    (&request.kind, &response)
+                {
+                    self.attachments.remove(consumer);
+                }
+                session.reply(request.channel, id, to_reply(response), self);
+            }
+        }
+    }
+
+    /// Requeues the message of a duplicate response to a get.
+    ///
+    /// A retried get can be served twice, by an older release or if its getter was reattached in
+    /// between. The client never sees the second message, which would otherwise stay unacked until
+    /// the channel closes.
+    fn requeue_duplicate_get(&mut self, id: u64, deliveries: &Deliveries) {
+        for item in &deliveries.items {
+            // Deliveries from an earlier leader are void, and both responses may carry the same
+            // message.
+            if let Some(attachment) = self.attachments.get(&item.consumer)
+                && deliveries.term >= attachment.term
+                && attachment.last_get != (id, item.position)
+            {
+                let position = item.position | attachment.epoch << ATTACHMENT_SHIFT;
+                self.settle(item.consumer, position, Settlement::Requeue);
+            }
+        }
+    }
+
+    /// Settles the message of a no-ack get; see [`PendingGet`].
+    fn settle_get(&mut self, consumer: u32, take: PendingGet) {
+        let Some(attachment) = self.attachments.get(&consumer) else {
+            return;
+        };
+        let (Some(shard), queue) = (attachment.shard(), attachment.queue.id) else {
+            return;
+        };
+        let settled = SettlementItem {
+            queue,
+            consumer,
+            position: take.position & ((1 << ATTACHMENT_SHIFT) - 1),
+            settlement: Settlement::AutoAckGet,
+        };
+        self.publisher.settle_with_receipt(shard, settled, take.id);
+        self.pending_gets.insert(take.id, take);
+    }
+
+    /// Completes a no-ack get: delivers the message if its settlement committed, and refuses the
+    /// get otherwise.
+    pub(super) fn complete_get(
+        &mut self,
+        session: &mut Session,
+        get: &PendingGet,
+        is_settled: bool,
+    ) {
+        let (channel, id) = (get.channel, get.id);
+        if !is_settled {
+            let reply = HostReply::Refused(Refusal::not_found(QUEUE_DOWN));
+            return session.reply(channel, id, reply, self);
+        }
+        match Message::read(&get.block, get.offset) {
+            Ok(message) => {
+                let got = GetDelivery {
+                    position: get.position,
+                    redelivered: get.redelivered,
+                    remaining: get.remaining,
+                    message,
+                };
+                session.deliver_get(channel, id, &got, self);
+            }
+            Err(error) => {
+                let reply = HostReply::Refused(Refusal::new(541, error.to_string()));
+                session.reply(channel, id, reply, self);
+            }
+        }
+    }
+
+    /// Deletes a queue through the metadata group alone, because its leader is unresponsive or the
+    /// queue is already gone locally. The reply is sent once no node routes to it.
+    ///
+    /// `messages` is the queue length reported by a leader that began the deletion.
+    fn delete_without_leader(
+        &mut self,
+        channel: u16,
+        id: u64,
+        queue: QueueId,
+        name: String,
+        messages: u64,
+    ) {
+        let command = Command::DeleteQueue {
+            vhost: self.vhost.clone(),
+            name,
+            only: Some(queue),
+            session: self.id,
+        };
+        let actor = || self.actor();
+        let proposed = self.node.propose_for(&actor, command, COMMAND_TIMEOUT);
+        let inbox = self.inbox.clone();
+        tokio::spawn(async move {
+            let reply = match into_refusal_result(proposed.await) {
+                Ok(()) => HostReply::MessageCount(messages),
+                Err(refusal) => HostReply::Refused(refusal),
+            };
+            let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
+        });
+    }
+
+    pub(super) fn start_request(
+        &mut self,
+        channel: u16,
+        id: u64,
+        queue: QueueRef,
+        kind: QueueRequestKind,
+        on_response: ResponseAction,
+    ) {
+        let request = PendingQueueRequest {
+            to: None,
+            sent: false,
+            retries: Retries::default(),
+            channel,
+            queue,
+            kind,
+            deadline: Instant::now() + COMMAND_TIMEOUT,
+            on_response,
+        };
+        self.flush();
+        if let Some(batch) = self.publishes_before(&request) {
+            self.held_back.insert(id, batch);
+        }
+        self.send_request(id, request);
+    }
+
+    /// Returns the last in-flight batch with a publish to the request's queue, if the response
+    /// depends on it. A replicated queue has a message only once it is committed, and a channel's
+    /// commands must take effect after its earlier publishes.
+    fn publishes_before(&self, request: &PendingQueueRequest) -> Option<(ShardId, u64)> {
+        let QueueLocation::Shard(shard) = request.queue.location else {
+            return None;
+        };
+        match request.kind {
+            QueueRequestKind::Count | QueueRequestKind::Get { .. } | QueueRequestKind::Purge => {}
+            // The leader counts a deletion's messages only after all earlier work is committed.
+            QueueRequestKind::Delete { .. }
+            | QueueRequestKind::Consume { .. }
+            | QueueRequestKind::Reattach { .. }
+            | QueueRequestKind::Cancel { .. }
+            | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::UnackedAges { .. }
+            | QueueRequestKind::Admin(_)
+            | QueueRequestKind::Fence => return None,
+        }
+        let number = self.publisher.last_batch_for(shard, request.queue.id)?;
+        Some((shard, number))
+    }
+
+    /// Sends the held-back requests whose publishes now have an outcome.
+    pub(super) fn send_held_back(&mut self) {
+        let (publisher, pending) = (&self.publisher, &self.pending);
+        let waits = |id: &u64, (shard, number): &(ShardId, u64)| {
+            // A request that is no longer pending has timed out and been refused.
+            pending.contains_key(id) && publisher.is_in_flight(*shard, *number)
+        };
+        let over = self.held_back.extract_if(.., |id, batch| !waits(id, batch));
+        for id in over.map(|(id, _)| id).collect::<Vec<_>>() {
+            if let Some(request) = self.pending.remove(&id) {
+                self.send_request(id, request);
+            }
+        }
+        if self.closing_fence.is_some()
+            && !self.has_unfinished_requests()
+            && let Some(id) = self.closing_fence.take()
+        {
+            self.fence(0, id);
+        }
+    }
+
+    /// Sends held-back purges after the connection has ended. They still take effect, although not
+    /// on publishes that are in flight.
+    pub(super) fn send_held_back_purges(&mut self) {
+        for id in std::mem::take(&mut self.held_back).into_keys() {
+            let purge = self
+                .pending
+                .remove(&id)
+                .filter(|a| a.kind == QueueRequestKind::Purge);
+            if let Some(request) = purge {
+                self.send_request(id, request);
+            }
+        }
+    }
+
+    pub(super) fn send_request(&mut self, id: u64, mut request: PendingQueueRequest) {
+        self.flush();
+        if self.held_back.contains_key(&id) {
+            request.to = None;
+            self.pending.insert(id, request);
+            return;
+        }
+        // After a reconnect, a get must not overtake its getter's settlements and reattach request,
+        // or the leader would requeue all of the getter's unacked messages.
+        if let QueueRequestKind::Get { consumer, .. } = request.kind
+            && (self.attachments.get(&consumer)).is_some_and(|getter| getter.is_disconnected)
+        {
+            return self.schedule_retry(id, request);
+        }
+        request.to = self.node.worker_for_queue(request.queue);
+        let Some(address) = request.to else {
+            return self.schedule_retry(id, request);
+        };
+        if let QueueRequestKind::Consume { consumer, .. }
+        | QueueRequestKind::Reattach { consumer, .. }
+        | QueueRequestKind::Get { consumer, .. } = request.kind
+            && let Some(attachment) = self.attachments.get_mut(&consumer)
+        {
+            attachment.address = Some(address);
+            if let Some(leader) = attachment.shard().and_then(|s| self.node.leaders().get(s)) {
+                attachment.term = leader.term;
+                if let (QueueRequestKind::Consume { .. }, Some(first)) =
+                    (&request.kind, &mut attachment.cancel_after_term)
+                {
+                    *first = leader.term;
+                }
+            }
+        }
+        self.publisher.add_contacted_worker(address);
+        self.send_consumer_options(address, &request);
+        if request.sent {
+            request.retries.count(&request.kind);
+        }
+        let message = QueueRequest {
+            session: self.id,
+            id: request.retries.id(id),
+            queue: request.queue.id,
+            kind: request.kind.clone(),
+        };
+        if self
+            .node
+            .send_to_worker(address, ToQueueLeader::Request(message))
+            .is_err()
+        {
+            return self.schedule_retry(id, request);
+        }
+        request.sent = true;
+        self.pending.insert(id, request);
+    }
+
+    /// Sends a consumer's non-default options ahead of the request that attaches it.
+    fn send_consumer_options(&self, address: WorkerAddress, request: &PendingQueueRequest) {
+        if let Some(consumer) = request.kind.consumer()
+            && let Some(&Attachment { terms, .. }) = self.attachments.get(&consumer)
+            && terms != ConsumerOptions::default()
+            && self.supports_queue_settings()
+        {
+            self.send_supplement(
+                address,
+                request.queue.id,
+                QueueRequestKind::ConsumerOptions {
+                    consumer,
+                    options: terms,
+                },
+            );
+        }
+    }
+
+    /// Sends a supplement to a request, without expecting a response. It can be lost only with the
+    /// link, and then both are resent.
+    pub(super) fn send_supplement(
+        &self,
+        address: WorkerAddress,
+        queue: QueueId,
+        kind: QueueRequestKind,
+    ) {
+        let message = QueueRequest {
+            session: self.id,
+            id: INTERNAL_REQUEST,
+            queue,
+            kind,
+        };
+        let _ = self
+            .node
+            .send_to_worker(address, ToQueueLeader::Request(message));
+    }
+
+    /// Schedules a retry, because the leader is unreachable or has changed. Retries continue until
+    /// the request's deadline.
+    pub(super) fn schedule_retry(&mut self, id: u64, mut request: PendingQueueRequest) {
+        request.to = None;
+        self.pending.insert(id, request);
+        let inbox = self.inbox.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(RETRY_DELAY).await;
+            let _ = inbox.send(InboxMessage::RetryRequest(id));
+        });
+    }
+
+    /// Returns the earliest deadline of the requests that can time out.
+    pub(super) fn request_deadline(&self) -> Option<Instant> {
+        let requests = self.pending.values();
+        requests
+            .filter(|a| a.can_time_out())
+            .map(|a| a.deadline)
+            .min()
+    }
+
+    /// Refuses requests that have timed out, for example because their leader has lost its quorum.
+    pub(crate) fn refuse_overdue(&mut self, session: &mut Session) {
+        let now = Instant::now();
+        let overdue = |a: &PendingQueueRequest| a.can_time_out() && a.deadline <= now;
+        let ids: Vec<u64> = self
+            .pending
+            .iter()
+            .filter(|(_, a)| overdue(a))
+            .map(|(id, _)| *id)
+            .collect();
+        for id in ids {
+            if let Some(request) = self.pending.get_mut(&id) {
+                request.to = None;
+            }
+            self.retry_request(session, id);
+        }
+    }
+
+    pub(crate) fn retry_request(&mut self, session: &mut Session, id: u64) {
+        if self.pending.get(&id).is_none_or(|a| a.to.is_some()) {
+            return;
+        }
+        let Some(request) = self.pending.remove(&id) else {
+            return;
+        };
+        let gone = self
+            .node
+            .metadata()
+            .table()
+            .read()
+            .queue_by_id(request.queue.id)
+            .is_none();
+        let is_unavailable = request.can_time_out()
+            && matches!(request.queue.location, QueueLocation::Shard(shard) if self.node.is_shard_unavailable(shard));
+        if !gone && !is_unavailable && Instant::now() < request.deadline {
+            return self.send_request(id, request);
+        }
+        if let ResponseAction::Reattached(consumer) = request.on_response {
+            if let QueueRequestKind::Reattach { .. } = request.kind
+                && !gone
+            {
+                let unacked = self.unacked_of(session, |c| c == consumer);
+                return self.reattach(consumer, unacked);
+            }
+            if gone {
+                return self.handle_cancelled(session, consumer);
+            }
+            // The queue still exists, so its leader will return or be replaced.
+            return self.send_request(
+                id,
+                PendingQueueRequest {
+                    deadline: Instant::now() + COMMAND_TIMEOUT,
+                    ..request
+                },
+            );
+        }
+        let reply = match request.kind {
+            QueueRequestKind::Cancel { .. } => HostReply::Done,
+            QueueRequestKind::Delete {
+                if_unused,
+                if_empty,
+                ..
+            } if gone || !(if_unused || if_empty) => {
+                // No leader is available to report the contents. Even if the queue is gone locally,
+                // other nodes may still route to it, so go through the log, which waits for them.
+                if let ResponseAction::Delete { name, messages } = request.on_response {
+                    let (channel, queue) = (request.channel, request.queue.id);
+                    return self.delete_without_leader(channel, id, queue, name, messages);
+                }
+                HostReply::MessageCount(0)
+            }
+            QueueRequestKind::Delete { .. } | QueueRequestKind::Purge if request.sent && !gone => {
+                HostReply::Refused(Refusal::new(320, OUTCOME_UNKNOWN))
+            }
+            QueueRequestKind::Count
+            | QueueRequestKind::Consume { .. }
+            | QueueRequestKind::Reattach { .. }
+            | QueueRequestKind::Get { .. }
+            | QueueRequestKind::Purge
+            | QueueRequestKind::Delete { .. }
+            | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::UnackedAges { .. }
+            | QueueRequestKind::Admin(_)
+            | QueueRequestKind::Fence => {
+                if let QueueRequestKind::Consume { consumer, .. } = request.kind {
+                    // The leader may have registered the consumer.
+                    self.release(consumer);
+                }
+                HostReply::Refused(if gone {
+                    Refusal::queue_deleted()
+                } else {
+                    Refusal::not_found(QUEUE_DOWN)
+                })
+            }
+        };
+        session.reply(request.channel, id, reply, self);
+    }
+}
+
+fn to_reply(response: QueueResponse) -> HostReply {
+    match response {
+        QueueResponse::Done => HostReply::Done,
+        QueueResponse::Counts {
+            messages,
+            consumers,
+        } => HostReply::Counts {
+            messages,
+            consumers,
+        },
+        QueueResponse::MessageCount(count) => HostReply::MessageCount(count),
+        QueueResponse::Empty => HostReply::Empty,
+        QueueResponse::Refused { code, text } => HostReply::Refused(Refusal { code, text }),
+        QueueResponse::GetOk { .. }
+        | QueueResponse::NotLeader
+        | QueueResponse::Attached { .. }
+        | QueueResponse::Browsed { .. } => HostReply::Refused(Refusal::new(
+            541,
+            "unexpected response from the queue leader",
+        )),
+    }
+}
+
+/// Reduces the result of a proposal to success or a refusal.
+pub(crate) fn into_refusal_result(result: Result<Proposed, ProposeError>) -> Result<(), Refusal> {
+    match result.map(|proposed| proposed.outcome) {
+        Ok(CommandOutcome::Refused(refusal)) => Err(refusal),
+        Ok(CommandOutcome::Done | CommandOutcome::Queue { .. } | CommandOutcome::Retry) => Ok(()),
+        Err(error) => Err(refusal_for(&error)),
+    }
+}
+
+/// Converts a failed proposal into a refusal. If the outcome is unknown, the connection is closed
+/// (320), as for publishes without an outcome, because a channel error would imply that the command
+/// was rejected.
+pub(super) fn refusal_for(error: &ProposeError) -> Refusal {
+    if error.changed_nothing() {
+        return Refusal::new(
+            506,
+            format!("the cluster could not agree on the change: {error}"),
+        );
+    }
+    Refusal::new(320, format!("{error}; connect to another node to check"))
+}

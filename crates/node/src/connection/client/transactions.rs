@@ -1,0 +1,108 @@
+//! Holds a session's transactional publishes from routing until the reply to their commit.
+//!
+//! A commit's messages are sent as the publisher's window allows, however many there are.
+
+use crate::connection::task::InboxMessage;
+use crate::publish::{PublishTag, Publisher, StagedMessage};
+use std::collections::BTreeMap;
+use warren_model::{Refusal, planted};
+use warren_session::HostReply;
+
+/// The tag series for commits, whose sequence is the request id. No channel has this number.
+pub(super) const COMMITS: u16 = 0;
+
+#[derive(Default)]
+pub(super) struct Transactions {
+    /// Staged messages, keyed by channel.
+    uncommitted: BTreeMap<u16, Vec<StagedMessage>>,
+    /// Commits in progress, keyed by request id.
+    commits: BTreeMap<u64, Commit>,
+}
+
+struct Commit {
+    channel: u16,
+    unsent: std::vec::IntoIter<StagedMessage>,
+    /// Number of outcomes still expected.
+    outstanding: u64,
+    all_accepted: bool,
+}
+
+impl Transactions {
+    pub(super) fn stage(&mut self, channel: u16, message: StagedMessage) {
+        self.uncommitted.entry(channel).or_default().push(message);
+    }
+
+    pub(super) fn roll_back(&mut self, channel: u16) {
+        if !planted!(RollbackIgnored) {
+            self.uncommitted.remove(&channel);
+        }
+    }
+
+    pub(super) fn commit(&mut self, channel: u16, id: u64) {
+        let unsent = self
+            .uncommitted
+            .remove(&channel)
+            .unwrap_or_default()
+            .into_iter();
+        self.commits.insert(
+            id,
+            Commit {
+                channel,
+                unsent,
+                outstanding: 0,
+                all_accepted: true,
+            },
+        );
+    }
+
+    /// Publishes committed messages while `may_send` returns true.
+    pub(super) fn send(
+        &mut self,
+        publisher: &mut Publisher,
+        vhost: &str,
+        may_send: fn(&Publisher) -> bool,
+    ) {
+        for (&sequence, commit) in &mut self.commits {
+            let tag = PublishTag {
+                series: COMMITS,
+                sequence,
+            };
+            while may_send(publisher)
+                && let Some(message) = commit.unsent.next()
+            {
+                commit.outstanding += u64::from(publisher.publish_staged(vhost, message, tag));
+            }
+        }
+    }
+
+    pub(super) fn record_outcome(&mut self, id: u64, is_accepted: bool) {
+        if let Some(commit) = self.commits.get_mut(&id) {
+            commit.outstanding -= 1;
+            commit.all_accepted &= is_accepted;
+        }
+    }
+
+    /// Removes the commits that have all their outcomes, and returns their replies for the session.
+    pub(super) fn take_replies(&mut self) -> impl Iterator<Item = InboxMessage> {
+        let done = self
+            .commits
+            .extract_if(.., |_, c| c.outstanding == 0 && c.unsent.len() == 0);
+        done.map(
+            |(
+                id,
+                Commit {
+                    channel,
+                    all_accepted: is_whole,
+                    ..
+                },
+            )| {
+                let reply = if is_whole {
+                    HostReply::Done
+                } else {
+                    HostReply::Refused(Refusal::precondition_failed("partial tx completion"))
+                };
+                InboxMessage::Reply { channel, id, reply }
+            },
+        )
+    }
+}

@@ -1,0 +1,708 @@
+//! The task that serves one client connection. It owns the socket and the AMQP session state, so it
+//! needs no locks.
+//!
+//! Each iteration waits until the socket is readable or writable ([`output`]), a message is in the
+//! [`inbox`], or a timer fires. It passes the input to the session, sends the resulting work to
+//! queue leaders, and writes the output to the client. After the session ends, [`lingering_close`]
+//! gives the client time to read the remaining output.
+//!
+//! Invariants:
+//! - Reading stops while too many published bytes are in flight, while the node cannot accept
+//!   publishes, or while the client does not read the responses to its requests.
+//! - A client that does not read delays only its own deliveries.
+//! - Memory per connection is bounded by its flow control windows. A consumer gets an additional
+//!   window only when its shard's leader changes.
+
+mod inbox;
+mod output;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use inbox::InboxMessage;
+
+use crate::auth::audit::{self, Actor};
+use crate::auth::login::counts::LoginProtocol;
+use crate::cluster::rpc::ConnectionDetail;
+use crate::cluster::wire::ToSession;
+use crate::connection::client::Client;
+use crate::connection::lingering_close::lingering_close;
+use crate::connection::registry::{ChannelInfo, ConnectionOrigin, ConnectionStatus};
+use crate::node::Node;
+use crate::publish::replies;
+use crate::spans;
+use crate::stats::churn::ChurnEvent;
+use crate::stats::meter::{self, MessageStats, Meter, count_and_rate};
+use bytes::{Buf, BytesMut};
+use inbox::SessionInbox;
+use output::Output;
+use std::future::{Future, poll_fn};
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, Sleep};
+use warren_session::{Host as _, MessageCounts, Phase, Session};
+
+/// The initial read buffer size. It grows while reads fill the buffer.
+const READ_MIN: usize = 8 * 1024;
+const READ_MAX: usize = 256 * 1024;
+/// With this much pending output, the client is considered not to be reading, and its deliveries
+/// wait in the inbox.
+const WRITE_HIGH: usize = 512 * 1024;
+/// Reading stops while this much of the pending output consists of responses to the client's
+/// requests.
+const WRITE_MAX: usize = 8 * 1024 * 1024;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a closing connection waits for `connection.close-ok`, or for the client to read the
+/// remaining output.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a client's close may wait for its resources to be released. Slightly longer than the
+/// command timeout.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long a connection may hold more than [`UNFINISHED_BYTES_MAX`] of incomplete publishes while
+/// a resource alarm blocks it.
+const UNFINISHED_TIMEOUT: Duration = Duration::from_secs(15);
+/// Bytes of incomplete publishes that a blocked connection may hold indefinitely.
+const UNFINISHED_BYTES_MAX: u64 = 1 << 20;
+/// Delay before a blocked publish is retried.
+const BLOCKED_RETRY_DELAY: Duration = Duration::from_millis(10);
+
+/// Serves one accepted connection until it ends.
+pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
+    node: Arc<Node>,
+    stream: S,
+    origin: ConnectionOrigin,
+) {
+    // The session is fully released before the lingering close, so a slow client delays nothing
+    // else.
+    if let Some(stream) = run_session(node, stream, origin).await {
+        lingering_close(stream, CLOSE_TIMEOUT).await;
+    }
+}
+
+/// Runs the connection's session. Returns the stream if the client may still need to read the final
+/// output.
+async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
+    node: Arc<Node>,
+    stream: S,
+    origin: ConnectionOrigin,
+) -> Option<S> {
+    let (sender, inbox) = mpsc::unbounded_channel();
+    let id = node.register_session(sender.clone());
+    let mut session = Session::new(id, node.identity(), node.settings().limits);
+    if let Some(user) = origin.tls.as_ref().and_then(|tls| tls.user.clone()) {
+        session.set_certificate_user(user);
+    }
+    let peer = origin.peer;
+    let client = Client::new(node.clone(), id, peer, sender.clone());
+    let now = Instant::now();
+    let kill = Arc::new(Notify::new());
+    let mut connection = Connection {
+        node: node.clone(),
+        stream,
+        session,
+        client,
+        inbox: SessionInbox::new(inbox),
+        read: BytesMut::new(),
+        read_size: READ_MIN,
+        output: Output::default(),
+        blocked_since: None,
+        unfinished: 0,
+        eof: false,
+        handshake_since: now,
+        last_read: now,
+        last_write: now,
+        closing: None,
+        registered: false,
+        login_reported: false,
+        timer: Box::pin(tokio::time::sleep_until(now + HANDSHAKE_TIMEOUT)),
+        traffic: Meter::new(now),
+        reported: MessageCounts::default(),
+        reported_traffic: SocketTraffic::default(),
+        origin,
+        sender,
+        kill: kill.clone(),
+        span: tracing::Span::none(),
+    };
+    let reason = tokio::select! {
+        biased;
+        () = kill.notified() => "closed for an operator; its client did not answer".to_owned(),
+        reason = connection.run() => reason,
+    };
+    connection.report_counters();
+    node.alarms().account_memory(connection.unfinished, 0);
+    if node.registry().remove(id.number) {
+        node.counters().churn.count(ChurnEvent::ConnectionClosed, 1);
+    }
+    connection.client.on_disconnect();
+    node.unregister_session(id);
+    let user = connection.session.user();
+    if connection.registered {
+        connection.span.record("reason", &reason);
+        audit::disconnected(&connection.actor(), connection.session.vhost(), &reason);
+        tracing::info!(%peer, user, session = %id, reason = %reason, "connection closed");
+    } else {
+        tracing::debug!(%peer, user, session = %id, reason = %reason, "connection closed before it was opened");
+    }
+    connection.is_finished().then_some(connection.stream)
+}
+
+struct Connection<S> {
+    node: Arc<Node>,
+    stream: S,
+    session: Session,
+    client: Client,
+    inbox: SessionInbox,
+    read: BytesMut,
+    read_size: usize,
+    output: Output,
+    /// When publishing became blocked. Blocked publishes are retried periodically.
+    blocked_since: Option<Instant>,
+    /// Bytes of incomplete publishes last reported for the memory alarm.
+    unfinished: u64,
+    /// Whether the client has closed its side of the socket.
+    eof: bool,
+    /// When the wait for the client's side of the handshake began.
+    handshake_since: Instant,
+    last_read: Instant,
+    last_write: Instant,
+    /// The current closing phase, and when it began.
+    closing: Option<(Phase, Instant)>,
+    registered: bool,
+    /// Whether the login result has been counted and logged.
+    login_reported: bool,
+    timer: Pin<Box<Sleep>>,
+    traffic: Meter<SocketTraffic>,
+    /// The session's message counts as last added to the node's counters.
+    reported: MessageCounts,
+    reported_traffic: SocketTraffic,
+    origin: ConnectionOrigin,
+    /// The sending end of the inbox.
+    sender: mpsc::UnboundedSender<InboxMessage>,
+    /// Aborts this connection when notified.
+    kill: Arc<Notify>,
+    /// The span of the whole connection, if traces are exported.
+    span: tracing::Span,
+}
+
+/// Byte and system call counts of a connection.
+#[derive(Clone, Copy, Default)]
+struct SocketTraffic {
+    received: u64,
+    sent: u64,
+    reads: u64,
+    writes: u64,
+}
+
+impl std::ops::Sub for SocketTraffic {
+    type Output = Self;
+
+    fn sub(self, earlier: Self) -> Self {
+        Self {
+            received: self.received - earlier.received,
+            sent: self.sent - earlier.sent,
+            reads: self.reads - earlier.reads,
+            writes: self.writes - earlier.writes,
+        }
+    }
+}
+
+/// The event sources that are ready.
+#[derive(Default)]
+struct Readiness {
+    input: bool,
+    inbox: bool,
+    timer: bool,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Runs the event loop and returns the reason why the connection ended.
+    async fn run(&mut self) -> String {
+        let mut messages = Vec::new();
+        loop {
+            let ready = match self.wait(&mut messages).await {
+                Ok(ready) => ready,
+                Err(error) => return error.to_string(),
+            };
+            self.client.refresh();
+            let is_reading = self.client_is_reading();
+            self.client.set_reading(is_reading);
+            for message in messages.drain(..) {
+                self.handle_message(message);
+            }
+            if ready.input {
+                self.last_read = Instant::now();
+            }
+            if ready.input || ready.inbox || ready.timer {
+                self.process_input();
+            }
+            self.client.flush();
+            if ready.timer {
+                self.client.refuse_overdue(&mut self.session);
+            }
+            if let Some(reason) = self
+                .client
+                .expire_publishes()
+                .or_else(|| self.check_unfinished_publishes())
+            {
+                self.session.force_close(&reason, &mut self.client);
+            } else if ready.timer {
+                // Batches that timed out no longer prevent a consumer's cancellation.
+                self.client.cancel_unavailable_consumers(&mut self.session);
+            }
+            self.client.dispatch_outcomes(&mut self.session);
+            self.session.flush_confirms();
+            self.client.update_usage(&self.session);
+            self.report_counters();
+            if ready.timer
+                && let Some(reason) = self.check_timeouts()
+            {
+                return reason;
+            }
+            self.track_phase();
+            if self.is_finished() {
+                return self.session.refused_login().map_or_else(
+                    || "closed".to_owned(),
+                    |reason| format!("login refused: {reason}"),
+                );
+            }
+            if self.eof {
+                return "client closed the socket".into();
+            }
+        }
+    }
+
+    /// Adds the session's new counts to the node's counters.
+    fn report_counters(&mut self) {
+        let new = self.traffic.total - self.reported_traffic;
+        if new.received + new.sent > 0 {
+            self.node.registry().count_bytes(new.received, new.sent);
+            self.reported_traffic = self.traffic.total;
+        }
+        let unfinished = self.session.unfinished_bytes();
+        if unfinished != self.unfinished {
+            self.node
+                .alarms()
+                .account_memory(self.unfinished, unfinished);
+            self.unfinished = unfinished;
+        }
+        let counts = self.session.counts();
+        if counts != self.reported {
+            let now = Instant::now();
+            self.tick(now);
+            self.node
+                .counters()
+                .count_messages(counts - self.reported, now);
+            self.client.publisher().count_traffic(now);
+            self.reported = counts;
+        }
+    }
+
+    fn tick(&mut self, now: Instant) {
+        if self.traffic.tick(now) {
+            self.session.sample_counts();
+        }
+    }
+
+    /// Returns the connection's current status for the admin API.
+    fn status(&mut self, detail: ConnectionDetail) -> ConnectionStatus {
+        let now = Instant::now();
+        self.tick(now);
+        let (recent, over) = self.traffic.recent(now);
+        let mut stats = MessageStats::new();
+        let mut channels = Vec::new();
+        for status in self.session.channels() {
+            let of_channel = meter::stats(&status.counts, &status.recent, over);
+            meter::add_stats(&mut stats, &of_channel);
+            if detail == ConnectionDetail::Channels {
+                channels.push(ChannelInfo {
+                    number: status.number,
+                    confirm: status.confirm,
+                    unconfirmed: status.unconfirmed,
+                    transactional: status.transactional,
+                    uncommitted: status.uncommitted,
+                    acks_uncommitted: status.acks_uncommitted,
+                    unacked: status.unacked,
+                    consumers: status.consumers,
+                    prefetch: status.prefetch,
+                    global_prefetch: status.global_prefetch,
+                    closing: status.closing,
+                    stats: of_channel,
+                });
+            }
+        }
+        let state = match self.session.phase() {
+            Phase::Ending | Phase::Closing | Phase::Closed => "closing",
+            Phase::Header
+            | Phase::StartOk
+            | Phase::Login
+            | Phase::TuneOk
+            | Phase::Open
+            | Phase::Running => {
+                if self.blocked_since.is_some() {
+                    "blocked"
+                } else {
+                    "running"
+                }
+            }
+        };
+        let traffic = self.traffic.total;
+        ConnectionStatus {
+            state: state.to_owned(),
+            channel_count: self.session.channel_count() as u64,
+            received: count_and_rate(traffic.received, recent.received, over),
+            sent: count_and_rate(traffic.sent, recent.sent, over),
+            reads: traffic.reads,
+            writes: traffic.writes,
+            pending: self.pending_output() as u64,
+            stats,
+            channels,
+            consumers: if detail == ConnectionDetail::Consumers {
+                self.client.consumers(&self.session)
+            } else {
+                Vec::new()
+            },
+        }
+    }
+
+    /// Returns a close reason if the connection has held too many incomplete publishes during an
+    /// alarm. They may be the cause of the memory alarm, and their client may be dead.
+    fn check_unfinished_publishes(&self) -> Option<String> {
+        let since = self
+            .blocked_since
+            .filter(|_| self.node.alarms().is_active())?;
+        let is_overdue = since.elapsed() >= UNFINISHED_TIMEOUT
+            && self.session.unfinished_bytes() > UNFINISHED_BYTES_MAX;
+        is_overdue.then(|| {
+            format!(
+                "incomplete or uncommitted publishes were blocked for {} s because this node is low on memory or disk space",
+                UNFINISHED_TIMEOUT.as_secs()
+            )
+        })
+    }
+
+    fn pending_output(&mut self) -> usize {
+        self.output.pending(self.session.out())
+    }
+
+    /// Returns whether the client is keeping up with its output.
+    fn client_is_reading(&mut self) -> bool {
+        self.pending_output() < WRITE_HIGH
+    }
+
+    /// Returns whether the session is closed and all output has been written.
+    fn is_finished(&mut self) -> bool {
+        self.session.phase() == Phase::Closed && self.pending_output() == 0
+    }
+
+    /// Returns whether to read from the socket. While publishing is blocked, reading continues
+    /// until the buffer is full, so that a disconnect is noticed.
+    fn wants_input(&mut self) -> bool {
+        !self.eof
+            && self.client.publisher().has_room()
+            && self.output.pending_responses(self.session.out()) < WRITE_MAX
+            && self.read.len() < self.read_max()
+    }
+
+    /// Returns the limit on unprocessed bytes in the read buffer: a complete single-frame publish
+    /// plus a margin.
+    fn read_max(&self) -> usize {
+        let frame_max = self.node.settings().limits.frame_max as usize;
+        READ_MAX.max(if frame_max == 0 {
+            self.node.settings().limits.message_max as usize + READ_MAX
+        } else {
+            frame_max * 4
+        })
+    }
+
+    /// Writes pending output and waits for the next event.
+    async fn wait(&mut self, messages: &mut Vec<InboxMessage>) -> io::Result<Readiness> {
+        let wants_input = self.wants_input();
+        let is_reading = self.client_is_reading();
+        let deadline = self.next_deadline();
+        if self.timer.deadline() != deadline {
+            self.timer.as_mut().reset(deadline);
+        }
+        if wants_input {
+            let spare = self.read.capacity() - self.read.len();
+            if spare < self.read_size / 2 {
+                self.read.reserve(self.read_size);
+            }
+        }
+        poll_fn(|cx| {
+            let mut ready = Readiness::default();
+            let wrote = self
+                .output
+                .poll_write(&mut self.stream, self.session.out(), cx)?;
+            if wrote.writes > 0 {
+                self.traffic.total.sent += wrote.bytes;
+                self.traffic.total.writes += wrote.writes;
+                self.last_write = Instant::now();
+            }
+            if wants_input {
+                match pin!(self.stream.read_buf(&mut self.read)).poll(cx) {
+                    Poll::Ready(Ok(0)) => {
+                        self.eof = true;
+                        ready.input = true;
+                    }
+                    Poll::Ready(Ok(n)) => {
+                        self.traffic.total.received += n as u64;
+                        self.traffic.total.reads += 1;
+                        ready.input = true;
+                    }
+                    Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                    Poll::Pending => {}
+                }
+            }
+            ready.inbox = self.inbox.poll_take(is_reading, messages, cx);
+            ready.timer = self.timer.as_mut().poll(cx).is_ready();
+            let is_awaited = !is_reading || self.session.phase() == Phase::Closed;
+            if ready.input || ready.inbox || ready.timer || (wrote.drained && is_awaited) {
+                Poll::Ready(Ok(ready))
+            } else {
+                Poll::Pending
+            }
+        })
+        .await
+    }
+
+    fn handle_message(&mut self, message: InboxMessage) {
+        if let InboxMessage::Describe(detail, reply) = message {
+            // The requester may have timed out.
+            let _ = reply.send(self.status(detail));
+            return;
+        }
+        let (session, client) = (&mut self.session, &mut self.client);
+        match message {
+            InboxMessage::Queue(ToSession::Deliveries(deliveries)) => {
+                let before = session.out().len();
+                client.handle_deliveries(session, &deliveries);
+                self.output.record_deliveries(session.out().len() - before);
+            }
+            InboxMessage::Queue(ToSession::Published {
+                shard,
+                number,
+                refused,
+            }) => client.publisher().handle_outcome(shard, number, &refused),
+            InboxMessage::Queue(ToSession::Response { id, response }) => {
+                client.handle_response(session, id, response)
+            }
+            InboxMessage::Queue(ToSession::RequestPermits { consumer }) => {
+                session.request_permits(consumer, client)
+            }
+            InboxMessage::Queue(ToSession::ReturnPermits { consumer, unused }) => {
+                session.return_permits(consumer, unused, client)
+            }
+            InboxMessage::Queue(ToSession::Cancelled { consumer }) => {
+                client.handle_cancelled(session, consumer)
+            }
+            InboxMessage::Queue(ToSession::Activity { consumer, active }) => {
+                client.set_single_active(consumer, active)
+            }
+            InboxMessage::Queue(ToSession::TimedOut {
+                consumer,
+                positions,
+                timeout_ms,
+            }) => client.handle_ack_timeout(session, consumer, &positions, timeout_ms),
+            InboxMessage::Reply { channel, id, reply } => session.reply(channel, id, reply, client),
+            InboxMessage::DirectReply(reply) => {
+                let (before, head) = (session.out().len(), &reply.head);
+                // Other inbox messages flush waiting replies into the output, and unlike
+                // deliveries, replies are not bounded by credit.
+                if (self.output.pending(session.out()) as u64) < replies::WAITING_BYTES_MAX {
+                    session.deliver_reply(
+                        reply.consumer,
+                        &head.address,
+                        &head.properties,
+                        &reply.body,
+                    );
+                }
+                self.output.record_deliveries(session.out().len() - before);
+            }
+            InboxMessage::LoginChecked(verdict) => {
+                self.handshake_since = Instant::now();
+                session.complete_login(verdict, client);
+            }
+            InboxMessage::RetryRequest(id) => client.retry_request(session, id),
+            InboxMessage::NodeLost(node) => client.node_lost(session, node),
+            InboxMessage::MembersChanged => client.members_changed(session),
+            InboxMessage::LeaderAnnounced(token) => {
+                client.leader_announced(session, token.shard, token.leader.term)
+            }
+            InboxMessage::Alarm(reason) => {
+                if reason.is_none() {
+                    session.set_blocked(None);
+                }
+            }
+            InboxMessage::Close(reason) => session.force_close(&reason, client),
+            // Handled above.
+            InboxMessage::Describe(..) => {}
+            InboxMessage::UserDeleted(user) => session.user_deleted(&user, client),
+            InboxMessage::VhostDeleted(vhost) => session.vhost_deleted(&vhost, client),
+            InboxMessage::TableReplaced => client.table_replaced(session),
+        }
+    }
+
+    /// Passes buffered input to the session.
+    fn process_input(&mut self) {
+        if !self.read.is_empty() || self.blocked_since.is_some() {
+            let before = self.read.len();
+            if self.blocked_since.is_some() {
+                self.session.resume(&mut self.client);
+            }
+            let done = self.session.input(&self.read, &mut self.client);
+            self.read.advance(done);
+            // If complete frames remain, the session is waiting for the timer or for an inbox
+            // message.
+            let is_blocked =
+                !self.client.can_publish() && (before > done || self.session.has_backlog());
+            self.blocked_since =
+                is_blocked.then(|| self.blocked_since.unwrap_or_else(Instant::now));
+            if is_blocked && let Some(reason) = self.node.alarms().alarm_reason() {
+                self.session.set_blocked(Some(reason));
+            }
+            if before >= self.read_size && self.read_size < READ_MAX {
+                self.read_size *= 2;
+            }
+        }
+    }
+
+    fn next_deadline(&self) -> Instant {
+        if self.blocked_since.is_some() {
+            return Instant::now() + BLOCKED_RETRY_DELAY;
+        }
+        match self.session.phase() {
+            Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open => {
+                self.handshake_since + HANDSHAKE_TIMEOUT
+            }
+            // The client is waiting for the server, so the handshake timeout does not run.
+            Phase::Login => Instant::now() + HANDSHAKE_TIMEOUT,
+            Phase::Ending => self.closing_since() + CLEANUP_TIMEOUT,
+            Phase::Closing | Phase::Closed => self.closing_since() + CLOSE_TIMEOUT,
+            Phase::Running => {
+                let heartbeat = match self.session.heartbeat_s() {
+                    0 => Instant::now() + Duration::from_secs(3600),
+                    seconds => {
+                        let interval = Duration::from_secs(seconds.into());
+                        (self.last_write + interval / 2).min(self.last_read + 2 * interval)
+                    }
+                };
+                self.client
+                    .next_deadline()
+                    .map_or(heartbeat, |deadline| heartbeat.min(deadline))
+            }
+        }
+    }
+
+    fn closing_since(&self) -> Instant {
+        self.closing.map_or_else(Instant::now, |(_, since)| since)
+    }
+
+    /// Sends heartbeats and enforces timeouts. Returns a reason if the connection must end.
+    fn check_timeouts(&mut self) -> Option<String> {
+        let now = Instant::now();
+        match self.session.phase() {
+            Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open
+                if now >= self.handshake_since + HANDSHAKE_TIMEOUT =>
+            {
+                Some("handshake timed out".into())
+            }
+            // A client that fills the read buffer during login is no longer read from, so its
+            // disconnect would go unnoticed.
+            Phase::Login => (!self.wants_input()).then(|| "it did not wait for its login".into()),
+            Phase::Ending => (now >= self.closing_since() + CLEANUP_TIMEOUT)
+                .then(|| "closed, but its queues did not answer in time".into()),
+            Phase::Closing | Phase::Closed => (now >= self.closing_since() + CLOSE_TIMEOUT)
+                .then(|| "the client did not answer connection.close in time".into()),
+            Phase::Running if self.session.heartbeat_s() > 0 => {
+                let interval = Duration::from_secs(self.session.heartbeat_s().into());
+                // Missed heartbeats do not count while the server is not reading from the client.
+                if now >= self.last_read + 2 * interval && self.wants_input() {
+                    return Some(format!(
+                        "missed heartbeats from client, timeout: {}s",
+                        self.session.heartbeat_s()
+                    ));
+                }
+                if now >= self.last_write + interval / 2 {
+                    if self.pending_output() == 0 {
+                        self.session.heartbeat();
+                    }
+                    self.last_write = now;
+                }
+                if now >= self.last_read + 2 * interval {
+                    self.last_read = now;
+                }
+                None
+            }
+            Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open | Phase::Running => None,
+        }
+    }
+
+    fn track_phase(&mut self) {
+        let phase = self.session.phase();
+        if matches!(phase, Phase::Ending | Phase::Closing | Phase::Closed)
+            && self.closing.is_none_or(|(previous, _)| previous != phase)
+        {
+            self.closing = Some((phase, Instant::now()));
+        }
+        if !self.login_reported
+            && let Some(succeeded) = self.session.login_succeeded()
+        {
+            self.login_reported = true;
+            self.report_login(succeeded);
+        }
+        if !self.registered && self.session.phase() == Phase::Running {
+            self.registered = true;
+            self.node.registry().insert(
+                self.client.number(),
+                &self.session,
+                &self.origin,
+                self.sender.clone(),
+                self.kill.clone(),
+            );
+            self.node
+                .counters()
+                .churn
+                .count(ChurnEvent::ConnectionOpened, 1);
+            let actor = self.actor();
+            audit::connected(&actor, self.session.vhost(), self.session.client());
+            self.span = spans::connection(&actor.user, self.session.vhost(), &actor.peer);
+            tracing::info!(
+                peer = %self.origin.peer,
+                user = self.session.user(),
+                session = %self.client.session(),
+                vhost = self.session.vhost(),
+                client = self.session.client(),
+                "connection opened"
+            );
+        }
+    }
+
+    /// Counts and logs the login result. A refused client is told only that the reason is in the
+    /// log.
+    fn report_login(&self, succeeded: bool) {
+        // Sessions opened by the HTTP API reuse a login that it has already counted.
+        if self.origin.local.is_some() {
+            self.node
+                .access()
+                .count_login(LoginProtocol::Amqp, succeeded);
+        }
+        if let Some(reason) = self.session.refused_login() {
+            let actor = self.actor();
+            audit::login_refused(&actor, reason);
+            tracing::info!(peer = %self.origin.peer, user = actor.user, reason, "AMQP login refused");
+        }
+    }
+
+    /// Returns the client's identity for the audit log.
+    fn actor(&self) -> Actor {
+        Actor {
+            user: self.session.user().to_owned(),
+            peer: self.origin.peer.to_string(),
+            via: "amqp",
+        }
+    }
+}

@@ -1,0 +1,501 @@
+//! The placer, a background task that makes this node's shard replicas and leaderships follow the
+//! placements in the routing table.
+//!
+//! [`Placer::run`] wakes when the table changes and also periodically. It has three roles:
+//!
+//! - The metadata leader places shards that have no placement yet, and updates a placement when the
+//!   ring or the replica count requested by queues changes.
+//! - Every node opens the Raft groups of its replicas and closes those that have moved away.
+//! - A shard's leader changes the group's membership to match the placement, and transfers
+//!   leadership to the preferred leader once that has caught up.
+//!
+//! Invariants:
+//! - A shard is bootstrapped once, by the nodes of its first placement.
+//! - A replica is deleted only after the shard leader confirms its removal.
+//! - A node runs one membership change at a time, which paces replica moves.
+
+use crate::cluster::directory::assignment::{RingAssignment, preferred_leader};
+use crate::cluster::wire::{LastLogIndex, NodeMessage};
+use crate::node::Node;
+use crate::placement::hand_over;
+use crate::worker::store::state_keys;
+use crate::worker::{LEADER_LEASE, ShardMessage, open_replica};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use warren_consensus::{ChangeError, RollbackStatus, ShardStatus};
+use warren_model::command::Placement;
+use warren_model::{Command, NodeId, ShardId, planted};
+use warren_placement::REPLICAS;
+use warren_routing::Table;
+
+/// How often the placer runs when it is not woken.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the first placement waits for configured peers that have not joined yet.
+const BOOTSTRAP_WAIT: Duration = Duration::from_secs(2);
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A replica has caught up if it is missing at most this many entries, or only entries that were
+/// appended moments ago.
+const CAUGHT_UP_LAG_MAX: u64 = 64;
+/// How long a shard is skipped after a failed operation.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(2);
+/// How long a node with corrupt data waits before transferring a shard again to a replica that did
+/// not keep the leadership.
+const EVACUATION_BACKOFF: Duration = Duration::from_secs(10);
+
+/// Performs this node's share of shard placement.
+pub(crate) struct Placer {
+    node: Arc<Node>,
+    bootstrap_seen: Option<Instant>,
+    /// Unopened shards with data from before this start. Even a replica that is now placed
+    /// elsewhere may still be needed, so it is deleted only when the shard leader confirms its
+    /// removal.
+    left_over: Option<BTreeSet<ShardId>>,
+    /// Shards whose replica has moved off this node. They must not be bootstrapped again, even
+    /// though this node was a bootstrap member.
+    moved_away: BTreeSet<ShardId>,
+    /// Shards that are skipped until the given time.
+    backoffs: BTreeMap<ShardId, Instant>,
+    /// When each shard was transferred to each node because of local corruption. That node's data
+    /// may be corrupt too.
+    evacuated_to: BTreeMap<(ShardId, NodeId), Instant>,
+    /// The membership change in flight. It runs in the background because it may take long, and
+    /// because two nodes that each waited for the other to open a group would deadlock.
+    change: Option<ReplicaChange>,
+}
+
+/// A change of a shard's Raft membership.
+struct ReplicaChange {
+    shard: ShardId,
+    placed: Vec<NodeId>,
+    task: JoinHandle<Result<(), ChangeError>>,
+}
+
+impl Placer {
+    /// Runs until the node stops.
+    pub(crate) async fn run(node: Arc<Node>) {
+        let mut placer = Self {
+            node,
+            bootstrap_seen: None,
+            left_over: None,
+            moved_away: BTreeSet::new(),
+            backoffs: BTreeMap::new(),
+            evacuated_to: BTreeMap::new(),
+            change: None,
+        };
+        while !placer.node.is_stopping() {
+            placer.update_placements().await;
+            placer.open_and_close().await;
+            placer.request_preferred_shards();
+            placer.reconcile_led_shards().await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, placer.node.placer_inbox.woken()).await;
+        }
+    }
+
+    /// On the metadata leader, proposes the placements that the ring requires.
+    async fn update_placements(&mut self) {
+        let status = self.node.metadata().status();
+        if status.leader != Some(self.node.id()) || !status.has_lease {
+            return;
+        }
+        let placements = {
+            let table = self.node.metadata().table().read();
+            let Some((_, shards)) = table.cluster() else {
+                return;
+            };
+            let assignment = self.node.assignment(&table);
+            let expected = self.node.config().peers.iter();
+            let all_here = expected
+                .filter(|peer| peer.name != self.node.name())
+                .all(|peer| table.nodes().any(|n| n.name == peer.name));
+            let since = *self.bootstrap_seen.get_or_insert_with(Instant::now);
+            let is_new = table.placement(ShardId(0)).is_none();
+            if is_new && !all_here && since.elapsed() < BOOTSTRAP_WAIT {
+                return;
+            }
+            let mut placements = Vec::new();
+            for shard in (0..shards).map(ShardId) {
+                let replicas = wanted_replicas(&table, &assignment, shard);
+                let placed = table.placement(shard);
+                if !replicas.is_empty() && placed.is_none_or(|p| p.replicas != replicas) {
+                    placements.push(Placement { shard, replicas });
+                }
+            }
+            placements
+        };
+        if placements.is_empty() {
+            return;
+        }
+        tracing::info!(shards = placements.len(), "placing shards");
+        let command = Command::PlaceShards { placements };
+        if let Err(error) = self
+            .node
+            .metadata()
+            .propose(command, PLACEMENT_TIMEOUT)
+            .await
+        {
+            tracing::warn!(%error, "failed to commit shard placements; will retry");
+        }
+    }
+
+    /// Opens the Raft groups that this node must host, and closes those that have moved away.
+    async fn open_and_close(&mut self) {
+        let me = self.node.id();
+        let (mut to_open, mut to_close) = (Vec::new(), Vec::new());
+        let shards = self.node.metadata().table().read().cluster();
+        let shards = shards.map_or(0, |(_, shards)| shards);
+        let left_over = self.left_over(shards);
+        let removals = self.node.placer_inbox.take_removals();
+        {
+            let table = self.node.metadata().table().read();
+            for shard in (0..shards).map(ShardId) {
+                let Some(placed) = table.placement(shard) else {
+                    continue;
+                };
+                let is_open = self.node.shards().is_open(shard);
+                let wanted = placed.replicas.contains(&me);
+                let bootstraps =
+                    placed.bootstrap_members.contains(&me) && !self.moved_away.contains(&shard);
+                if !is_open
+                    && (wanted || bootstraps || left_over.contains(&shard))
+                    && !self.is_backing_off(shard)
+                {
+                    to_open.push((shard, bootstraps.then(|| placed.bootstrap_members.clone())));
+                } else if is_open && !wanted {
+                    to_close.push(shard);
+                }
+            }
+        }
+        for (shard, bootstrap) in to_open {
+            if let Err(error) = open_replica(&self.node, shard, bootstrap).await {
+                tracing::error!(shard = shard.0, %error, "failed to open the local shard replica; will retry");
+                self.back_off(shard);
+                continue;
+            }
+            if let Some(left_over) = &mut self.left_over {
+                left_over.remove(&shard);
+            }
+        }
+        if let Some(left_over) = &self.left_over {
+            *self.node.placer_inbox.unopened.lock() = Some(left_over.len());
+        }
+        for shard in to_close {
+            self.close_if_removed(shard, removals.get(&shard).copied())
+                .await;
+        }
+    }
+
+    /// Closes and deletes a replica that is placed elsewhere, once the shard leader has confirmed
+    /// its removal; until then, queries the leader.
+    ///
+    /// The replica cannot decide this itself: a removed member may never receive the entry that
+    /// removes it, and its own log may be stale. Until the confirmation, a quorum may still need
+    /// it.
+    async fn close_if_removed(&mut self, shard: ShardId, removal: Option<LastLogIndex>) {
+        let Some(status) = self.node.shards().status(shard) else {
+            return;
+        };
+        // The confirmation is valid only if the log has not grown since the query. A replica that
+        // receives entries again has been re-added.
+        if removal == Some(LastLogIndex(status.last_log)) && status.leading.is_none() {
+            tracing::info!(
+                shard = shard.0,
+                "shard replica moved to another node; closing the local replica"
+            );
+            self.node.shards().close(shard).await;
+            self.node.send_to_shard(shard, ShardMessage::Closed);
+            self.moved_away.insert(shard);
+            return;
+        }
+        if let Some(leader) = self.node.leaders().get(shard)
+            && leader.node != self.node.id()
+        {
+            let last_log = LastLogIndex(status.last_log);
+            self.node.send_to_node(
+                leader.node,
+                NodeMessage::MembershipQuery { shard, last_log },
+            );
+        }
+    }
+
+    /// Returns the unopened shards that have local data, scanning the storage on first use. Empty
+    /// until the shard count is known.
+    fn left_over(&mut self, shards: u16) -> BTreeSet<ShardId> {
+        if shards > 0 && self.left_over.is_none() {
+            let store = self.node.storage().state();
+            let has_data = |shard: &ShardId| {
+                state_keys::has_checkpoint(&*store, *shard)
+                    .and_then(|kept| Ok(kept || self.node.shards().has_entries(*shard)?))
+                    .unwrap_or_else(|error| {
+                        tracing::error!(shard = shard.0, %error, "failed to read local shard state");
+                        false
+                    })
+            };
+            self.left_over = Some((0..shards).map(ShardId).filter(has_data).collect());
+        }
+        self.left_over.clone().unwrap_or_default()
+    }
+
+    /// For each shard that this node leads, aligns the membership with the placement and transfers
+    /// leadership to the preferred leader.
+    async fn reconcile_led_shards(&mut self) {
+        self.poll_change().await;
+        let is_corrupt = self.node.storage_corruption().is_some();
+        for (shard, _) in self.node.leaders().led_by(self.node.id()) {
+            if self.node.is_stopping() {
+                return;
+            }
+            if self.is_backing_off(shard) {
+                continue;
+            }
+            let Some(status) = self.node.shards().status(shard) else {
+                continue;
+            };
+            if status.leading.is_none() || (is_corrupt && self.evacuate(shard, &status).await) {
+                continue;
+            }
+            let (placed, preferred, is_up) = {
+                let table = self.node.metadata().table().read();
+                let Some(placed) = table.placement(shard) else {
+                    continue;
+                };
+                let me = table.node(self.node.id());
+                (
+                    placed.replicas.clone(),
+                    preferred_leader(&table, shard),
+                    me.is_some_and(|record| record.up),
+                )
+            };
+            if !membership_matches(&status, &placed) {
+                if !self.has_majority(&placed) {
+                    continue;
+                }
+                // If this node is being removed, let another replica make the change. A leader that
+                // removes itself leaves the shard without a leader until the next election.
+                match self.successor(&status, &placed, preferred) {
+                    Some(to) => {
+                        self.transfer_leadership(shard, to).await;
+                    }
+                    None => self.begin_change(shard, placed),
+                }
+                continue;
+            }
+            let wanders = planted!(ShardsWander);
+            let next = if wanders {
+                placed.last().copied()
+            } else {
+                preferred
+            };
+            // Skip this while the node is briefly marked down, because the preferred leader is then
+            // only a stand-in.
+            if let Some(to) = next
+                && is_up
+                && to != self.node.id()
+                && has_caught_up(&status, to)
+                && (wanders || self.node.placer_inbox.is_leadership_requested_by(shard, to))
+                && let Err(error) = hand_over::transfer_shard(&self.node, shard, to).await
+            {
+                tracing::info!(shard = shard.0, %to, %error, "failed to transfer leadership to the preferred leader; will retry");
+                self.back_off(shard);
+            }
+        }
+    }
+
+    /// Returns whether a majority of `placed` is reachable. Moving a shard to unreachable nodes
+    /// would stall it.
+    fn has_majority(&self, placed: &[NodeId]) -> bool {
+        let linked = self.node.linked_peers();
+        let is_reachable = |node: &&NodeId| **node == self.node.id() || linked.contains(node);
+        placed.iter().filter(is_reachable).count() > placed.len() / 2
+    }
+
+    /// If this node is being removed from a shard, returns its successor: the preferred leader, or
+    /// another placed replica that is already a voter.
+    fn successor(
+        &self,
+        status: &ShardStatus,
+        placed: &[NodeId],
+        preferred: Option<NodeId>,
+    ) -> Option<NodeId> {
+        if placed.contains(&self.node.id()) || status.changing {
+            return None;
+        }
+        let linked = self.node.linked_peers();
+        let is_eligible = |node: &NodeId| linked.contains(node) && has_caught_up(status, *node);
+        let mut others = preferred.into_iter().chain(placed.iter().copied());
+        others.find(is_eligible)
+    }
+
+    /// Transfers a shard away from this node's corrupt data, because an unreadable message blocks
+    /// its queue. Returns false if no replica is eligible to take over.
+    async fn evacuate(&mut self, shard: ShardId, status: &ShardStatus) -> bool {
+        let linked = self.node.linked_peers();
+        let is_eligible = |node: &NodeId| {
+            let left = self.evacuated_to.get(&(shard, *node));
+            linked.contains(node)
+                && has_caught_up(status, *node)
+                && left.is_none_or(|left| left.elapsed() > EVACUATION_BACKOFF)
+        };
+        let Some(to) = status.voters.iter().copied().find(is_eligible) else {
+            return false;
+        };
+        tracing::warn!(shard = shard.0, %to, "local data is corrupt; transferring shard leadership to another replica");
+        if self.transfer_leadership(shard, to).await {
+            self.evacuated_to.insert((shard, to), Instant::now());
+        }
+        true
+    }
+
+    /// Transfers a shard's leadership and returns whether that succeeded.
+    async fn transfer_leadership(&mut self, shard: ShardId, to: NodeId) -> bool {
+        let result = hand_over::transfer_shard(&self.node, shard, to).await;
+        if let Err(error) = &result {
+            tracing::info!(shard = shard.0, %to, %error, "failed to transfer shard leadership; will retry");
+            self.back_off(shard);
+        }
+        result.is_ok()
+    }
+
+    /// Starts a membership change, unless one is in flight that this one does not supersede.
+    fn begin_change(&mut self, shard: ShardId, placed: Vec<NodeId>) {
+        let is_new = |change: &ReplicaChange| change.shard == shard && change.placed != placed;
+        if self.change.is_some() && !self.change.as_ref().is_some_and(is_new) {
+            return;
+        }
+        // Starting a change ends any change of this shard to an earlier placement.
+        let (shards, to) = (self.node.shards().clone(), placed.clone());
+        let task = tokio::spawn(async move { shards.set_replicas(shard, to).await });
+        self.change = Some(ReplicaChange {
+            shard,
+            placed,
+            task,
+        });
+    }
+
+    /// Collects the result of a finished membership change. Aborts a change that waits for an
+    /// unlinked node, so that other changes can proceed.
+    async fn poll_change(&mut self) {
+        let Some(change) = &self.change else { return };
+        if !change.task.is_finished() {
+            let (me, linked) = (self.node.id(), self.node.linked_peers());
+            let is_reachable = |node: &NodeId| *node == me || linked.contains(node);
+            if !change.placed.iter().all(is_reachable) {
+                self.node.shards().cancel_change(change.shard);
+            }
+            return;
+        }
+        let Some(ReplicaChange { shard, task, .. }) = self.change.take() else {
+            return;
+        };
+        match task.await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => {
+                tracing::info!(shard = shard.0, %error, "failed to change shard membership; will retry");
+                self.back_off(shard);
+            }
+            // The runtime is shutting down.
+            Err(_) => {}
+        }
+    }
+
+    /// Requests leadership of the shards for which this node is the preferred leader.
+    ///
+    /// Waits until this node is linked to every node that is up, because otherwise it could not
+    /// learn about all unacked messages. No request is made while local data is corrupt or may have
+    /// been rolled back.
+    fn request_preferred_shards(&self) {
+        if self.node.storage_corruption().is_some()
+            || self.node.metadata().rollback_status() != RollbackStatus::Participating
+        {
+            return;
+        }
+        let me = self.node.id();
+        let wanted: Vec<ShardId> = {
+            let table = self.node.metadata().table().read();
+            let linked = self.node.linked_peers();
+            let mut up = table.nodes().filter(|n| n.up && n.id != me);
+            if !up.all(|n| linked.contains(&n.id)) {
+                return;
+            }
+            let shards = table.cluster().map_or(0, |(_, shards)| shards);
+            (0..shards)
+                .map(ShardId)
+                .filter(|shard| preferred_leader(&table, *shard) == Some(me))
+                .collect()
+        };
+        for shard in wanted {
+            if let Some(leader) = self.node.leaders().get(shard)
+                && leader.node != me
+            {
+                self.node
+                    .send_to_node(leader.node, NodeMessage::LeadershipRequest { shard });
+            }
+        }
+    }
+
+    fn back_off(&mut self, shard: ShardId) {
+        self.backoffs
+            .insert(shard, Instant::now() + FAILURE_BACKOFF);
+    }
+
+    fn is_backing_off(&self, shard: ShardId) -> bool {
+        self.backoffs
+            .get(&shard)
+            .is_some_and(|until| Instant::now() < *until)
+    }
+}
+
+/// Returns the nodes on which the ring currently places a shard's replicas, preferred leader first.
+/// The stored placement follows later.
+pub(crate) fn wanted_replicas(
+    table: &Table,
+    assignment: &RingAssignment,
+    shard: ShardId,
+) -> Vec<NodeId> {
+    let wanted = usize::try_from(table.group_size(shard)).unwrap_or(usize::MAX);
+    assignment.ring.replicas(shard, REPLICAS.max(wanted))
+}
+
+fn membership_matches(status: &ShardStatus, placed: &[NodeId]) -> bool {
+    let (mut voters, mut placed) = (status.voters.clone(), placed.to_vec());
+    voters.sort_unstable();
+    placed.sort_unstable();
+    !status.changing && status.learners.is_empty() && voters == placed
+}
+
+pub(crate) fn has_caught_up(status: &ShardStatus, node: NodeId) -> bool {
+    let matched = status
+        .replicas
+        .iter()
+        .find(|replica| replica.node == node)
+        .and_then(|replica| replica.matched);
+    let near = status
+        .last_log
+        .unwrap_or(0)
+        .saturating_sub(CAUGHT_UP_LAG_MAX);
+    let enough = status
+        .last_log_before
+        .map_or(near, |before| near.min(before));
+    status.voters.contains(&node) && matched.is_some_and(|at| at >= enough)
+}
+
+/// Returns whether the local node `leader` leads the shard, and `node` is neither a member nor
+/// placed to become one.
+pub(crate) fn has_removed(leader: &Node, shard: ShardId, node: NodeId) -> bool {
+    let table = leader.metadata().table().read();
+    let is_placed = table
+        .placement(shard)
+        .is_none_or(|placed| placed.replicas.contains(&node));
+    drop(table);
+    !is_placed
+            && leader.shards().status(shard).is_some_and(|status| {
+                status.leading.is_some()
+                    && !status.changing
+                    && !status.voters.contains(&node)
+                    && !status.learners.contains(&node)
+            })
+            // Require a valid leader lease: a later leader may have added the node again.
+            && leader.shards().has_leader_lease(shard, LEADER_LEASE)
+}

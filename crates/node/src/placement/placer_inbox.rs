@@ -1,0 +1,69 @@
+//! The placer's inbox: requests from peers, and findings that the placer shares with the rest of
+//! the node.
+
+use crate::cluster::wire::LastLogIndex;
+use crate::recovery::RecoveryAction;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use warren_model::{NodeId, ShardId};
+
+/// Leadership is handed over only to a node that requested it within this time.
+const LEADERSHIP_REQUEST_TTL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(crate) struct PlacerInbox {
+    notify: Notify,
+    /// For each shard that this node leads, the node that last requested its leadership, and when.
+    leadership_requests: Mutex<BTreeMap<ShardId, (NodeId, Instant)>>,
+    /// Shards whose leader confirmed the removal of this node's replica, with the replica's last
+    /// log index at the time of the query.
+    removals: Mutex<BTreeMap<ShardId, LastLogIndex>>,
+    /// Number of stored replicas that are not open yet; `None` until the placer has scanned the
+    /// storage.
+    pub(crate) unopened: Mutex<Option<usize>>,
+    /// The action required after a data rollback. It is set at most once per process.
+    pub(crate) recovery_action: OnceLock<RecoveryAction>,
+}
+
+impl PlacerInbox {
+    /// Wakes the placer.
+    pub(crate) fn wake(&self) {
+        self.notify.notify_one();
+    }
+
+    pub(super) async fn woken(&self) {
+        self.notify.notified().await;
+    }
+
+    pub(crate) fn record_leadership_request(&self, shard: ShardId, node: NodeId) {
+        self.leadership_requests
+            .lock()
+            .insert(shard, (node, Instant::now()));
+        self.wake();
+    }
+
+    /// Discards earlier leadership requests for a shard, when this node becomes its leader.
+    pub(crate) fn clear_leadership_request(&self, shard: ShardId) {
+        self.leadership_requests.lock().remove(&shard);
+    }
+
+    pub(super) fn is_leadership_requested_by(&self, shard: ShardId, node: NodeId) -> bool {
+        let request = self.leadership_requests.lock().get(&shard).copied();
+        request.is_some_and(|(requester, at)| {
+            requester == node && at.elapsed() <= LEADERSHIP_REQUEST_TTL
+        })
+    }
+
+    pub(crate) fn record_removal(&self, shard: ShardId, last_log: LastLogIndex) {
+        self.removals.lock().insert(shard, last_log);
+        self.wake();
+    }
+
+    pub(super) fn take_removals(&self) -> BTreeMap<ShardId, LastLogIndex> {
+        std::mem::take(&mut *self.removals.lock())
+    }
+}

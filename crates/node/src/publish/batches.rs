@@ -1,0 +1,365 @@
+//! Numbers, sends and resends a publisher's batches, and processes their outcomes.
+//!
+//! A batch for a worker's non-replicated queues is sent once and fails if its link is lost. A batch
+//! for a shard is kept until its outcome is known and is resent to each new leader, which uses the
+//! batch number to discard duplicates.
+
+use super::{BATCH_BYTES, BatchTarget, PublishTag, Publisher};
+use crate::cluster::directory::assignment::WorkerAddress;
+use crate::cluster::wire::{
+    PublishBatch, PublishItem, SettlementBatch, SettlementItem, ShardBatch, ToQueueLeader,
+};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_model::{NodeId, QueueId, ShardId, planted};
+
+/// How long to wait for the outcome of a batch that a leader may have received.
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A batch that was sent to a leader of this shard got no outcome in time.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "shard {} has had no reachable leader for {} s; the outcome of the last publishes is unknown",
+    (.0).0,
+    OUTCOME_TIMEOUT.as_secs()
+)]
+pub(crate) struct OutcomeUnknown(ShardId);
+
+/// The items of a batch that await an outcome, in order. Each item index is stored with its tag's
+/// fields inline, which takes a third less memory than a nested [`PublishTag`].
+#[derive(Default)]
+pub(super) struct TaggedItems(Vec<(u32, u16, u64)>);
+
+impl TaggedItems {
+    #[inline]
+    pub(super) fn push(&mut self, item: u32, tag: PublishTag) {
+        self.0.push((item, tag.series, tag.sequence));
+    }
+
+    fn outcomes(
+        self,
+        is_accepted: impl Fn(u32) -> bool,
+    ) -> impl Iterator<Item = (PublishTag, bool)> {
+        let outcome =
+            move |(item, series, sequence)| (PublishTag { series, sequence }, is_accepted(item));
+        self.0.into_iter().map(outcome)
+    }
+
+    fn all_refused(self) -> impl Iterator<Item = (PublishTag, bool)> {
+        self.outcomes(|_| false)
+    }
+}
+
+/// The batch being assembled for one worker or shard.
+pub(super) struct OutgoingBatch {
+    pub(super) target: BatchTarget,
+    pub(super) block: Vec<u8>,
+    pub(super) items: Vec<PublishItem>,
+    pub(super) tagged: TaggedItems,
+    pub(super) settled: Vec<SettlementItem>,
+    pub(super) receipts: Vec<u64>,
+}
+
+impl OutgoingBatch {
+    pub(super) fn new(target: BatchTarget) -> Self {
+        Self {
+            target,
+            block: Vec::new(),
+            items: Vec::new(),
+            tagged: TaggedItems::default(),
+            settled: Vec::new(),
+            receipts: Vec::new(),
+        }
+    }
+
+    /// Takes the publishes and reserves capacity for the next batch, which will probably be of
+    /// similar size.
+    fn take_publishes(&mut self) -> (Vec<u8>, Vec<PublishItem>, TaggedItems) {
+        let block = std::mem::take(&mut self.block);
+        let items = std::mem::take(&mut self.items);
+        self.block.reserve(block.len().min(BATCH_BYTES));
+        self.items.reserve(items.len().min(4096));
+        (block, items, std::mem::take(&mut self.tagged))
+    }
+}
+
+/// A batch for a worker that awaits its outcome.
+pub(super) struct WorkerInFlight {
+    node: NodeId,
+    bytes: usize,
+    tagged: TaggedItems,
+}
+
+/// A batch for a shard that awaits its outcome.
+struct ShardInFlight {
+    batch: ShardBatch,
+    tagged: TaggedItems,
+    receipts: Vec<u64>,
+    since: Instant,
+    /// Whether the batch was sent to a leader. If so, only the shard's log can determine its
+    /// outcome.
+    sent: bool,
+}
+
+/// The in-flight batches for one shard, numbered without gaps.
+#[derive(Default)]
+pub(super) struct ShardBatches {
+    last: u64,
+    in_flight: BTreeMap<u64, ShardInFlight>,
+}
+
+impl Publisher {
+    /// Sends all batches assembled in this iteration.
+    pub(crate) fn flush(&mut self) {
+        for index in 0..self.outgoing.len() {
+            self.flush_one(index);
+        }
+    }
+
+    pub(super) fn flush_one(&mut self, index: usize) {
+        match self.outgoing[index].target {
+            BatchTarget::Worker(address) => self.flush_to_worker(index, address),
+            BatchTarget::Shard(shard) => self.flush_to_shard(index, shard),
+        }
+    }
+
+    fn flush_to_worker(&mut self, index: usize, address: WorkerAddress) {
+        let out = &mut self.outgoing[index];
+        if !out.items.is_empty() {
+            let (block, items, tagged) = out.take_publishes();
+            let bytes = block.len();
+            self.last_batch += 1;
+            let number = self.last_batch;
+            self.in_flight_bytes += bytes;
+            self.in_flight.insert(
+                number,
+                WorkerInFlight {
+                    node: address.node,
+                    bytes,
+                    tagged,
+                },
+            );
+            self.contacted_workers.insert(address);
+            let batch = PublishBatch {
+                session: self.id,
+                number,
+                items,
+                block: block.into(),
+            };
+            if self
+                .node
+                .send_to_worker(address, ToQueueLeader::Publish(batch))
+                .is_err()
+            {
+                self.batch_failed(number);
+            }
+        }
+        let out = &mut self.outgoing[index];
+        if !out.settled.is_empty() {
+            let items = std::mem::take(&mut out.settled);
+            // If the leader is lost, so is its record of unacked messages, and they are
+            // redelivered.
+            let _ = self.node.send_to_worker(
+                address,
+                ToQueueLeader::Settle(SettlementBatch {
+                    session: self.id,
+                    items,
+                }),
+            );
+        }
+    }
+
+    fn flush_to_shard(&mut self, index: usize, shard: ShardId) {
+        let out = &mut self.outgoing[index];
+        if out.items.is_empty() && out.settled.is_empty() {
+            return;
+        }
+        let (block, items, tagged) = out.take_publishes();
+        let settled = std::mem::take(&mut out.settled);
+        let receipts = std::mem::take(&mut out.receipts);
+        let to = self.to_shards.entry(shard).or_default();
+        to.last += 1;
+        self.in_flight_bytes += block.len();
+        let batch = ShardBatch {
+            shard,
+            session: self.id,
+            number: to.last,
+            items,
+            settled,
+            block: block.into(),
+        };
+        let in_flight = ShardInFlight {
+            batch,
+            tagged,
+            receipts,
+            since: Instant::now(),
+            sent: false,
+        };
+        let number = to.last;
+        to.in_flight.insert(number, in_flight);
+        self.send_batch(shard, number);
+    }
+
+    /// Sends a batch to the shard's leader. If there is none, the batch waits for the next
+    /// announcement.
+    fn send_batch(&mut self, shard: ShardId, number: u64) {
+        let Some(address) = self.node.worker_for_shard(shard) else {
+            return;
+        };
+        let Some(in_flight) = self
+            .to_shards
+            .get_mut(&shard)
+            .and_then(|to| to.in_flight.get_mut(&number))
+        else {
+            return;
+        };
+        self.contacted_workers.insert(address);
+        let mut batch = in_flight.batch.clone();
+        if planted!(SettlesNotSentAgain) && in_flight.sent {
+            batch.settled.clear();
+        }
+        let message = ToQueueLeader::Shard(batch);
+        in_flight.sent |= self.node.send_to_worker(address, message).is_ok();
+    }
+
+    /// Resends a shard's in-flight batches, in order, after its leader was elected or reconnected.
+    /// Returns false if a leader of another term has been announced since.
+    pub(crate) fn leader_announced(&mut self, shard: ShardId, term: u64) -> bool {
+        if self
+            .node
+            .leaders()
+            .get(shard)
+            .is_none_or(|l| l.term != term)
+        {
+            return false;
+        }
+        self.flush();
+        // The shard's log tracks this session's batch numbers until its leader learns that the
+        // session has ended.
+        if self.to_shards.contains_key(&shard) {
+            self.contacted_workers
+                .extend(self.node.worker_for_shard(shard));
+        }
+        let numbers: Vec<u64> = self
+            .to_shards
+            .get(&shard)
+            .map_or_else(Vec::new, |to| to.in_flight.keys().copied().collect());
+        for number in numbers {
+            if planted!(BatchesNotSentAgain) {
+                self.handle_outcome(Some(shard), number, &[]);
+                continue;
+            }
+            self.send_batch(shard, number);
+        }
+        true
+    }
+
+    /// Refuses batches that timed out waiting for a leader. Returns an error if a leader may have
+    /// received an overdue batch: its outcome is then unknown, and the session must end.
+    pub(crate) fn expire_batches(&mut self) -> Result<(), OutcomeUnknown> {
+        if self.to_shards.values().all(|to| to.in_flight.is_empty()) {
+            return Ok(());
+        }
+        let (now, leader_wait) = (Instant::now(), self.node.settings().unroutable_wait);
+        for (shard, to) in &mut self.to_shards {
+            let Some(first) = to.in_flight.values().next() else {
+                continue;
+            };
+            if first.sent && now >= first.since + OUTCOME_TIMEOUT {
+                return Err(OutcomeUnknown(*shard));
+            }
+            let unsent = to.in_flight.iter().find(|(_, b)| {
+                (!b.sent || planted!(RefusedButSent)) && now >= b.since + leader_wait
+            });
+            let Some((&from, _)) = unsent else { continue };
+            // No later batch was sent either, because an available leader would have received them
+            // all.
+            let refused = to.in_flight.split_off(&from);
+            to.last = from - 1;
+            for (_, batch) in refused {
+                self.in_flight_bytes -= batch.batch.block.len();
+                self.outcomes.extend(batch.tagged.all_refused());
+                self.receipts
+                    .extend(batch.receipts.iter().map(|&r| (r, false)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns when [`Self::expire_batches`] must next be called.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let leader_wait = self.node.settings().unroutable_wait;
+        let first = self
+            .to_shards
+            .values()
+            .filter_map(|to| {
+                to.in_flight
+                    .values()
+                    .find(|b| !b.sent || planted!(RefusedButSent))
+            })
+            .map(|b| b.since + leader_wait);
+        let oldest = self
+            .to_shards
+            .values()
+            .filter_map(|to| to.in_flight.values().next())
+            .map(|b| b.since + OUTCOME_TIMEOUT);
+        first.chain(oldest).min()
+    }
+
+    /// Handles a batch's outcome. All items were accepted except those in `refused`, which is
+    /// sorted.
+    pub(crate) fn handle_outcome(&mut self, shard: Option<ShardId>, number: u64, refused: &[u32]) {
+        let (bytes, tagged) = match shard {
+            None => match self.in_flight.remove(&number) {
+                Some(batch) => (batch.bytes, batch.tagged),
+                None => return,
+            },
+            Some(shard) => {
+                let to = self.to_shards.get_mut(&shard);
+                let Some(batch) = to.and_then(|to| to.in_flight.remove(&number)) else {
+                    return;
+                };
+                self.receipts
+                    .extend(batch.receipts.iter().map(|&r| (r, true)));
+                (batch.batch.block.len(), batch.tagged)
+            }
+        };
+        self.in_flight_bytes -= bytes;
+        let is_accepted = |item| refused.binary_search(&item).is_err();
+        self.outcomes.extend(tagged.outcomes(is_accepted));
+    }
+
+    /// Fails the in-flight batches for the workers of a node whose link was lost.
+    pub(crate) fn node_lost(&mut self, node: NodeId) {
+        let lost = self.in_flight.iter().filter(|(_, b)| b.node == node);
+        for number in lost.map(|(n, _)| *n).collect::<Vec<_>>() {
+            self.batch_failed(number);
+        }
+    }
+
+    fn batch_failed(&mut self, number: u64) {
+        if let Some(batch) = self.in_flight.remove(&number) {
+            self.in_flight_bytes -= batch.bytes;
+            self.outcomes.extend(batch.tagged.all_refused());
+        }
+    }
+
+    /// Returns the number of the last in-flight batch that has a message for a replicated queue.
+    pub(crate) fn last_batch_for(&self, shard: ShardId, queue: QueueId) -> Option<u64> {
+        let mut in_flight = self.to_shards.get(&shard)?.in_flight.iter().rev();
+        let last = in_flight.find(|(_, sent)| sent.batch.items.iter().any(|i| i.queue == queue));
+        last.map(|(number, _)| *number)
+    }
+
+    /// Returns whether a shard's batch still awaits its outcome.
+    pub(crate) fn is_in_flight(&self, shard: ShardId, number: u64) -> bool {
+        let to = self.to_shards.get(&shard);
+        to.is_some_and(|to| to.in_flight.contains_key(&number))
+    }
+
+    /// Returns whether any batch for a shard still awaits its outcome.
+    pub(crate) fn has_in_flight(&self, shard: ShardId) -> bool {
+        (self.to_shards.get(&shard)).is_some_and(|to| !to.in_flight.is_empty())
+    }
+}

@@ -1,0 +1,281 @@
+//! A protocol-independent publisher: routes messages, batches them for their queue leaders, and
+//! reports each outcome.
+//!
+//! [`Publisher::publish`] routes a message ([`routing`]) and writes its record once into the batch
+//! for each destination. [`Publisher::flush`] numbers and sends the batches ([`batches`]). The
+//! caller forwards batch outcomes, leader announcements and lost nodes from its inbox, and collects
+//! [`Publisher::outcomes`]. A connection does this itself; [`standalone`] does it for tasks without
+//! a connection, such as the internal publisher ([`courier`]) or a [`single`] publish. Settlements
+//! travel in the same batches, so that a leader sees a session's traffic in order.
+//!
+//! Invariant: a tagged publish gets exactly one outcome per destination queue, whether the leader
+//! accepts it, refuses it or is lost.
+
+mod batches;
+mod cc_keys;
+pub(crate) mod internal;
+pub(crate) mod replies;
+mod routes;
+mod routing;
+pub(crate) mod single;
+mod staged;
+mod standalone;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use routing::PublishingUser;
+pub(crate) use staged::StagedMessage;
+
+use crate::cluster::directory::assignment::WorkerAddress;
+use crate::cluster::wire::{PublishItem, SettlementItem, ToQueueLeader};
+use crate::node::Node;
+use crate::stats::traffic::SessionTraffic;
+use batches::{OutgoingBatch, ShardBatches, WorkerInFlight};
+use routes::{Hop, RouteCache};
+use smallvec::SmallVec;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::vec::Drain;
+use warren_model::head::{RecordFlags, RecordMetadata};
+use warren_model::message::append_head;
+use warren_model::{FeatureLevel, SessionId, ShardId};
+use warren_protocol::delivery_mode;
+use warren_routing::Route;
+
+/// A batch that reaches this size is sent before the end of the iteration.
+const BATCH_BYTES: usize = 256 * 1024;
+/// A publisher's window: the maximum number of bytes without an outcome.
+const IN_FLIGHT_MAX: usize = 1024 * 1024;
+
+/// A message to be published.
+#[derive(Clone, Copy, Debug)]
+pub struct OutgoingMessage<'a> {
+    /// The exchange name, at most 255 bytes; empty for the default exchange.
+    pub exchange: &'a [u8],
+    /// The routing key, at most 255 bytes.
+    pub routing_key: &'a [u8],
+    /// The encoded properties, starting with the property flags.
+    pub properties: &'a [u8],
+    /// The body.
+    pub body: &'a [u8],
+}
+
+/// A caller-chosen identifier for a publish, returned with its outcomes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PublishTag {
+    /// Distinguishes independently numbered sequences, such as AMQP channels.
+    pub(crate) series: u16,
+    pub(crate) sequence: u64,
+}
+
+/// The destination of a batch.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum BatchTarget {
+    /// A specific worker, for non-replicated queues.
+    Worker(WorkerAddress),
+    /// The shard's current leader.
+    Shard(ShardId),
+}
+
+/// The destination queues of one message.
+type Hops = SmallVec<[Hop; 4]>;
+
+/// Tracks one session's publishes from routing to outcome.
+pub(crate) struct Publisher {
+    node: Arc<Node>,
+    id: SessionId,
+    cache: RouteCache,
+    traffic: SessionTraffic,
+    route: Route,
+    /// The next batch for each target that was ever used. Entries are never removed, because hops
+    /// refer to them by index.
+    outgoing: Vec<OutgoingBatch>,
+    in_flight: BTreeMap<u64, WorkerInFlight>,
+    to_shards: BTreeMap<ShardId, ShardBatches>,
+    in_flight_bytes: usize,
+    last_batch: u64,
+    outcomes: Vec<(PublishTag, bool)>,
+    receipts: Vec<(u64, bool)>,
+    /// The workers that hold state for this session.
+    contacted_workers: BTreeSet<WorkerAddress>,
+}
+
+impl Publisher {
+    /// Creates a publisher for a session that is registered with the node.
+    pub(crate) fn new(node: Arc<Node>, id: SessionId) -> Self {
+        Self {
+            node,
+            id,
+            cache: RouteCache::default(),
+            traffic: SessionTraffic::default(),
+            route: Route::default(),
+            outgoing: Vec::new(),
+            in_flight: BTreeMap::new(),
+            to_shards: BTreeMap::new(),
+            in_flight_bytes: 0,
+            last_batch: 0,
+            outcomes: Vec::new(),
+            receipts: Vec::new(),
+            contacted_workers: BTreeSet::new(),
+        }
+    }
+
+    /// Returns whether the window has room. If not, the caller must stop taking messages from its
+    /// source.
+    pub(crate) fn has_room(&self) -> bool {
+        self.in_flight_bytes < IN_FLIGHT_MAX
+    }
+
+    /// Drains the outcomes since the last call, one per publish and queue. True means accepted.
+    pub(crate) fn outcomes(&mut self) -> Drain<'_, (PublishTag, bool)> {
+        self.outcomes.drain(..)
+    }
+
+    /// Adds a settlement to the next batch.
+    #[inline]
+    pub(crate) fn settle(&mut self, target: BatchTarget, settled: SettlementItem) {
+        let index = self.outgoing_index(target);
+        self.outgoing[index].settled.push(settled);
+    }
+
+    /// Sends a settlement immediately. `receipt` is returned later through [`Self::receipts`].
+    pub(crate) fn settle_with_receipt(
+        &mut self,
+        shard: ShardId,
+        settled: SettlementItem,
+        receipt: u64,
+    ) {
+        let index = self.outgoing_index(BatchTarget::Shard(shard));
+        self.outgoing[index].settled.push(settled);
+        self.outgoing[index].receipts.push(receipt);
+        self.flush_one(index);
+    }
+
+    /// Drains the receipts since the last call. True means that the settlement was committed, and
+    /// false that no leader was available.
+    pub(crate) fn receipts(&mut self) -> Vec<(u64, bool)> {
+        std::mem::take(&mut self.receipts)
+    }
+
+    /// Records a worker that learns of the session other than through a batch.
+    pub(crate) fn add_contacted_worker(&mut self, address: WorkerAddress) {
+        self.contacted_workers.insert(address);
+    }
+
+    /// Returns the workers that hold state for this session.
+    pub(crate) fn contacted_workers(&self) -> &BTreeSet<WorkerAddress> {
+        &self.contacted_workers
+    }
+
+    /// Notifies the contacted workers that the session has ended.
+    pub(crate) fn notify_session_end(&self) {
+        for &address in &self.contacted_workers {
+            // An unreachable worker released the session when its link was lost.
+            let _ = self
+                .node
+                .send_to_worker(address, ToQueueLeader::SessionGone(self.id));
+        }
+    }
+
+    /// Adds a message to the batches for its destination queues. Returns the number of outcomes to
+    /// expect.
+    #[inline]
+    fn enqueue(
+        &mut self,
+        message: &OutgoingMessage<'_>,
+        flags: RecordFlags,
+        hops: &[Hop],
+        tag: Option<PublishTag>,
+    ) -> u32 {
+        let persistent = delivery_mode(message.properties) == Some(2);
+        let long_head =
+            self.long_head_if_supported(RecordMetadata::from_properties(message.properties, flags));
+        self.enqueue_with(hops, tag, |block| {
+            let start = block.len();
+            append_head(
+                block,
+                message.exchange,
+                message.routing_key,
+                message.properties,
+                message.body.len(),
+                persistent,
+            );
+            flags.set_in(&mut block[start..]);
+            if let Some(head) = long_head {
+                head.write(block, start);
+            }
+            block.extend_from_slice(message.body);
+        })
+    }
+
+    /// Like [`Self::enqueue`], for an already encoded record and one queue.
+    fn enqueue_record(&mut self, record: &[u8], hop: Hop, tag: PublishTag) {
+        let long_head = self.long_head_if_supported(RecordMetadata::of(record));
+        self.enqueue_with(&[hop], Some(tag), |block| {
+            let start = block.len();
+            block.extend_from_slice(record);
+            if let Some(head) = long_head {
+                head.write(block, start);
+            }
+        });
+    }
+
+    /// Like [`Self::enqueue`], for the record that `write` appends. `write` is called once per
+    /// batch.
+    #[inline]
+    fn enqueue_with(
+        &mut self,
+        hops: &[Hop],
+        tag: Option<PublishTag>,
+        write: impl Fn(&mut Vec<u8>),
+    ) -> u32 {
+        // The record's offset and length in each batch that already contains it.
+        let mut written: SmallVec<[(u16, (u32, u32)); 4]> = SmallVec::new();
+        for hop in hops {
+            let Some(index) = hop.outgoing else {
+                self.outcomes.extend(tag.map(|tag| (tag, false)));
+                continue;
+            };
+            let out = &mut self.outgoing[usize::from(index)];
+            let existing = written.iter().find(|(i, _)| *i == index).map(|(_, at)| *at);
+            let (offset, len) = existing.unwrap_or_else(|| {
+                let offset = out.block.len();
+                write(&mut out.block);
+                let at = (offset as u32, (out.block.len() - offset) as u32);
+                if hops.len() > 1 {
+                    written.push((index, at));
+                }
+                at
+            });
+            if let Some(tag) = tag {
+                out.tagged.push(out.items.len() as u32, tag);
+            }
+            let queue = hop.queue;
+            out.items.push(PublishItem { queue, offset, len });
+        }
+        for hop in hops {
+            if let Some(index) = hop.outgoing
+                && self.outgoing[usize::from(index)].block.len() >= BATCH_BYTES
+            {
+                self.flush_one(usize::from(index));
+            }
+        }
+        hops.len() as u32
+    }
+
+    #[inline]
+    fn long_head_if_supported(&self, head: RecordMetadata) -> Option<RecordMetadata> {
+        (head.needs_extension()
+            && self.node.metadata().table().level() >= FeatureLevel::HEADER_EXTENSIONS)
+            .then_some(head)
+    }
+
+    /// Returns the index of a target's next batch, creating the batch if needed.
+    fn outgoing_index(&mut self, target: BatchTarget) -> usize {
+        let existing = self.outgoing.iter().position(|o| o.target == target);
+        existing.unwrap_or_else(|| {
+            self.outgoing.push(OutgoingBatch::new(target));
+            self.outgoing.len() - 1
+        })
+    }
+}

@@ -1,0 +1,305 @@
+//! Direct reply-to: addresses of consumers that have no queue, and delivery to them from any node.
+//!
+//! An address contains its node's id and 128 random bits. Only that node knows the consumer, and
+//! only publishers in the same virtual host can reach it. A reply goes directly to the consumer's
+//! session, over a peer link if necessary. It bypasses all logs and the routing table, and is
+//! delivered at most once.
+//!
+//! Between nodes, a reply is a frame of the publish traffic class. Its head is [`REPLY_TAG`]
+//! followed by an archived [`ReplyHeader`], and its bulk is the body. Sent as a request, the same
+//! frame checks whether the address exists.
+//!
+//! Invariant: the replies waiting for a connection or a link are bounded, and excess replies are
+//! dropped.
+
+use crate::cluster::wire::MalformedFrame;
+use crate::connection::task::InboxMessage;
+use crate::node::Node;
+use bytes::Bytes;
+use hashbrown::HashMap;
+use parking_lot::RwLock;
+use rkyv::{Archive, Deserialize, Serialize, rancor};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use warren_model::{FeatureLevel, NodeId, Refusal, planted};
+use warren_session::REPLY_TO;
+use warren_transport::{Frame, ReplyTo, TrafficClass, Transport};
+
+/// First byte of a reply frame's head, where other frames have a worker index.
+const REPLY_TAG: u8 = 254;
+/// The response head indicating that an address exists.
+const ADDRESS_EXISTS: &[u8] = &[1];
+/// Replies are dropped while this many bytes are waiting for their connection or link.
+pub(crate) const WAITING_BYTES_MAX: u64 = 64 << 20;
+/// Memory used by a waiting reply in addition to its properties and body.
+const REPLY_OVERHEAD: usize = 512;
+/// An address is treated as nonexistent if its node does not respond within this time.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A reply's destination and properties.
+#[derive(Archive, Serialize, Deserialize, PartialEq, Eq, Debug)]
+pub(crate) struct ReplyHeader {
+    pub(crate) vhost: String,
+    pub(crate) address: String,
+    pub(crate) properties: Vec<u8>,
+}
+
+impl ReplyHeader {
+    fn encode(&self) -> Option<Vec<u8>> {
+        let archive = rkyv::to_bytes::<rancor::Error>(self)
+            .inspect_err(|error| tracing::error!(%error, "failed to encode a direct reply"))
+            .ok()?;
+        Some([&[REPLY_TAG], &archive[..]].concat())
+    }
+
+    fn decode(head: &[u8]) -> Result<Self, MalformedFrame> {
+        let archive = head.get(1..).unwrap_or_default();
+        Ok(rkyv::from_bytes::<Self, rancor::Error>(archive)?)
+    }
+}
+
+/// The consumer that a reply address refers to.
+pub(crate) struct Recipient {
+    pub(crate) vhost: String,
+    pub(crate) consumer: u32,
+    pub(crate) inbox: mpsc::UnboundedSender<InboxMessage>,
+    /// Total size of the replies waiting in `inbox`.
+    pub(crate) waiting_bytes: Arc<AtomicU64>,
+}
+
+/// This node's reply addresses and their consumers.
+#[derive(Default)]
+pub(crate) struct Recipients(RwLock<HashMap<String, Arc<Recipient>>>);
+
+impl Recipients {
+    fn find(&self, head: &ReplyHeader) -> Option<Arc<Recipient>> {
+        let all = self.0.read();
+        all.get(&head.address)
+            .filter(|r| r.vhost == head.vhost)
+            .cloned()
+    }
+}
+
+/// A local reply address, which is unregistered on drop.
+pub(crate) struct ReplyAddress {
+    node: Arc<Node>,
+    pub(crate) name: String,
+}
+
+impl ReplyAddress {
+    pub(crate) fn open(node: &Arc<Node>, recipient: Recipient) -> Result<Self, Refusal> {
+        if !is_supported(node) {
+            return Err(Refusal::precondition_failed(
+                "direct reply-to is available once all nodes of the cluster are upgraded",
+            ));
+        }
+        let name = format!("{REPLY_TO}.{:016x}.{}", node.id().0, node.unique_name());
+        let mut all = node.recipients().0.write();
+        all.insert(name.clone(), Arc::new(recipient));
+        Ok(Self {
+            node: node.clone(),
+            name,
+        })
+    }
+}
+
+impl Drop for ReplyAddress {
+    fn drop(&mut self) {
+        self.node.recipients().0.write().remove(&self.name);
+    }
+}
+
+/// A reply in a session's inbox. It counts towards the memory alarm until dropped.
+#[derive(Debug)]
+pub(crate) struct DirectReply {
+    pub(crate) consumer: u32,
+    pub(crate) head: ReplyHeader,
+    pub(crate) body: Vec<u8>,
+    bytes: u64,
+    waiting_bytes: Arc<AtomicU64>,
+    node: Weak<Node>,
+}
+
+impl Drop for DirectReply {
+    fn drop(&mut self) {
+        self.waiting_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        if let Some(node) = self.node.upgrade() {
+            node.alarms().account_memory(self.bytes, 0);
+        }
+    }
+}
+
+/// Parses a routing key as a reply address, returning its node and the address.
+#[inline]
+pub(crate) fn parse(key: &[u8]) -> Option<(NodeId, &str)> {
+    let rest = key.strip_prefix(REPLY_TO.as_bytes())?.strip_prefix(b".")?;
+    let (node, _) = str::from_utf8(rest).ok()?.split_once('.')?;
+    let node = NodeId(u64::from_str_radix(node, 16).ok()?);
+    Some((node, str::from_utf8(key).ok()?))
+}
+
+/// Sends a reply. Returns false if this node dropped it because a buffer is full. A reply to an
+/// unknown address counts as sent.
+pub(crate) fn send(node: &Arc<Node>, to: NodeId, head: ReplyHeader, body: &[u8]) -> bool {
+    if to == node.id() {
+        return deliver_locally(node, head, body);
+    }
+    let (Some(transport), Some(head)) = (transport_if_supported(node), head.encode()) else {
+        return false;
+    };
+    if transport.queued_bytes(to, TrafficClass::Publish) as u64 >= WAITING_BYTES_MAX {
+        return false;
+    }
+    // If the node is not linked, its consumers cannot be reached, so the reply is discarded.
+    let _ = transport.send(
+        to,
+        TrafficClass::Publish,
+        Frame::new(head, Bytes::copy_from_slice(body)),
+    );
+    true
+}
+
+/// Returns whether an address has a consumer, querying its node if necessary.
+pub(crate) async fn address_exists(node: &Node, vhost: &str, address: &str) -> bool {
+    let Some((at, _)) = parse(address.as_bytes()) else {
+        return false;
+    };
+    let head = ReplyHeader {
+        vhost: vhost.to_owned(),
+        address: address.to_owned(),
+        properties: Vec::new(),
+    };
+    if at == node.id() {
+        return node.recipients().find(&head).is_some();
+    }
+    let (Some(transport), Some(head)) = (transport_if_supported(node), head.encode()) else {
+        return false;
+    };
+    let pending = transport.request(
+        at,
+        TrafficClass::Publish,
+        Frame::from_head(head),
+        LOOKUP_TIMEOUT,
+    );
+    pending
+        .await
+        .is_ok_and(|response| response.head == ADDRESS_EXISTS)
+}
+
+/// Returns whether a frame of the publish traffic class belongs to direct reply-to.
+pub(crate) fn is_reply_frame(frame: &Frame) -> bool {
+    frame.head.first() == Some(&REPLY_TAG)
+}
+
+/// Handles a reply from a peer's [`send`].
+pub(crate) fn receive(node: &Arc<Node>, frame: &Frame) -> Result<(), MalformedFrame> {
+    deliver_locally(node, ReplyHeader::decode(&frame.head)?, &frame.bulk);
+    if planted!(RepliesDoubled) {
+        deliver_locally(node, ReplyHeader::decode(&frame.head)?, &frame.bulk);
+    }
+    Ok(())
+}
+
+/// Handles a peer's [`address_exists`] request.
+pub(crate) fn handle_lookup(node: &Node, frame: &Frame, to: ReplyTo) {
+    let exists =
+        ReplyHeader::decode(&frame.head).is_ok_and(|head| node.recipients().find(&head).is_some());
+    to.send(Frame::from_head(if exists { ADDRESS_EXISTS } else { &[] }));
+}
+
+fn deliver_locally(node: &Arc<Node>, head: ReplyHeader, body: &[u8]) -> bool {
+    let Some(recipient) = node.recipients().find(&head) else {
+        return true;
+    };
+    if recipient.waiting_bytes.load(Ordering::Relaxed) >= WAITING_BYTES_MAX {
+        tracing::debug!(
+            vhost = head.vhost,
+            "dropped a direct reply: the client is not reading"
+        );
+        return false;
+    }
+    let bytes = (head.properties.len() + body.len() + REPLY_OVERHEAD) as u64;
+    recipient.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
+    node.alarms().account_memory(0, bytes);
+    let reply = DirectReply {
+        consumer: recipient.consumer,
+        head,
+        // Copy, because a slice would keep the link's whole buffer alive.
+        body: body.to_vec(),
+        bytes,
+        waiting_bytes: recipient.waiting_bytes.clone(),
+        node: Arc::downgrade(node),
+    };
+    // The session may have just ended.
+    let _ = recipient
+        .inbox
+        .send(InboxMessage::DirectReply(Box::new(reply)));
+    true
+}
+
+fn is_supported(node: &Node) -> bool {
+    node.metadata().table().level() >= FeatureLevel::DIRECT_REPLIES
+}
+
+fn transport_if_supported(node: &Node) -> Option<&Transport> {
+    node.transport().filter(|_| is_supported(node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{start, start_at_level};
+
+    fn head(vhost: &str, address: &str) -> ReplyHeader {
+        ReplyHeader {
+            vhost: vhost.into(),
+            address: address.into(),
+            properties: vec![0, 0],
+        }
+    }
+
+    fn recipient() -> (Recipient, mpsc::UnboundedReceiver<InboxMessage>) {
+        let (inbox, mail) = mpsc::unbounded_channel();
+        let recipient = Recipient {
+            vhost: "/".into(),
+            consumer: 1,
+            inbox,
+            waiting_bytes: Arc::default(),
+        };
+        (recipient, mail)
+    }
+
+    #[test]
+    fn reply_header_encoding_is_stable() {
+        let golden = b"\xfe\0\0/\xff\xff\xff\xff\xff\xff\xffa\xff\xff\xff\xff\xff\xff\xff\xee\xff\xff\xff\x02\0\0\0";
+        assert_eq!(head("/", "a").encode().unwrap(), golden);
+        assert_eq!(ReplyHeader::decode(golden).unwrap(), head("/", "a"));
+        for end in 0..golden.len() {
+            assert!(ReplyHeader::decode(&golden[..end]).is_err(), "{end}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn unread_replies_are_bounded_and_count_as_memory() {
+        let (node, (recipient, mut mail)) = (start().await, recipient());
+        let address = ReplyAddress::open(&node, recipient).unwrap();
+        let body = vec![0; 1 << 20];
+        let reply = || send(&node, node.id(), head("/", &address.name), &body);
+        assert_eq!((0..70).filter(|_| reply()).count(), 64);
+        assert!(node.alarms().queued_bytes() >= WAITING_BYTES_MAX);
+        drop(mail.recv().await);
+        assert!(reply());
+        drop(mail);
+        assert_eq!(node.alarms().queued_bytes(), 0);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn direct_reply_is_refused_below_its_feature_level() {
+        let node = start_at_level(FeatureLevel(2)).await;
+        let refusal = ReplyAddress::open(&node, recipient().0).err().unwrap();
+        assert!(refusal.text.contains("upgraded"), "{refusal:?}");
+        assert!(!send(&node, NodeId(1), head("/", "a"), b""));
+    }
+}

@@ -1,0 +1,349 @@
+//! Routes a user's message to its queues: permission checks, route lookup, `CC` and `BCC`, and
+//! direct reply-to.
+//!
+//! Cost: a route and its permissions are looked up once per routing table version, and then cached.
+
+use super::routes::{CachedRoute, Hop, RouteCache, RouteKey};
+use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, cc_keys};
+use crate::auth::audit::{self, Actor};
+use crate::auth::permissions::{Access, Permissions};
+use crate::cluster::directory::assignment::{RingAssignment, WorkerAddress, worker_index_of_queue};
+use crate::publish::replies;
+use smallvec::SmallVec;
+use tokio::time::Instant;
+use warren_model::command::QueueLocation;
+use warren_model::head::RecordFlags;
+use warren_model::{FeatureLevel, NodeId, QueueId, Refusal};
+use warren_protocol::{Properties, SYNTAX_ERROR, property_flags};
+use warren_routing::Table;
+
+/// The user who publishes. It must not change during a publisher's lifetime, because cached routes
+/// reflect this user's permissions.
+pub(crate) struct PublishingUser<'a> {
+    pub(crate) user: &'a str,
+    pub(crate) vhost: &'a str,
+    pub(crate) permissions: &'a Permissions,
+    /// Returns the user's identity for the audit log.
+    pub(crate) actor: &'a dyn Fn() -> Actor,
+}
+
+/// The routing information taken from a message's headers.
+#[derive(Clone, Copy, Default)]
+pub(super) struct HeaderRouting<'a> {
+    /// The packed keys from `CC` and `BCC`.
+    pub(super) cc_keys: &'a [u8],
+    pub(super) flags: RecordFlags,
+}
+
+impl Publisher {
+    /// Routes a message and adds it to its batches. Returns the number of outcomes that a tagged
+    /// publish will get, which is 0 if it is unroutable. The caller must ensure that the node may
+    /// route.
+    #[inline]
+    pub(crate) fn publish(
+        &mut self,
+        publishing_user: &PublishingUser<'_>,
+        message: &OutgoingMessage<'_>,
+        tag: Option<PublishTag>,
+    ) -> Result<u32, Refusal> {
+        self.with_route(
+            publishing_user,
+            message,
+            |publisher, message, hops, header_routing| {
+                publisher.traffic.totals.to_confirm += u64::from(tag.is_some());
+                publisher.dispatch(publishing_user.vhost, message, hops, header_routing, tag)
+            },
+        )
+    }
+
+    /// Routes a message and calls `then` with the message as its queues will receive it, those
+    /// queues, and the routing information from its headers.
+    #[inline]
+    pub(super) fn with_route<R>(
+        &mut self,
+        publishing_user: &PublishingUser<'_>,
+        message: &OutgoingMessage<'_>,
+        then: impl FnOnce(&mut Self, &OutgoingMessage<'_>, &[Hop], HeaderRouting<'_>) -> R,
+    ) -> Result<R, Refusal> {
+        let mut hops = Hops::new();
+        if !property_flags(message.properties).is_ok_and(|f| f.has_headers()) {
+            self.resolve_route(publishing_user, message, &[], &mut hops)?;
+            return Ok(then(self, message, &hops, HeaderRouting::default()));
+        }
+        let properties = Properties::parse(message.properties)
+            .map_err(|_| Refusal::new(SYNTAX_ERROR, "malformed properties"))?;
+        let cc_keys = cc_keys::from_headers(properties.headers.unwrap_or_default())?;
+        self.resolve_route(publishing_user, message, &cc_keys, &mut hops)?;
+        let flags = self.flags(&hops, &properties)?;
+        let keeps_bcc = flags.has(RecordFlags::HAS_BCC);
+        let rewritten = (!keeps_bcc)
+            .then(|| properties.without_header("BCC"))
+            .flatten();
+        let properties = rewritten.as_deref().unwrap_or(message.properties);
+        Ok(then(
+            self,
+            &OutgoingMessage {
+                properties,
+                ..*message
+            },
+            &hops,
+            HeaderRouting {
+                cc_keys: &cc_keys,
+                flags,
+            },
+        ))
+    }
+
+    /// Returns the flags for a message's record. Flags are set only if all nodes support them,
+    /// because older releases would ignore them.
+    fn flags(&self, hops: &[Hop], properties: &Properties<'_>) -> Result<RecordFlags, Refusal> {
+        let headers = properties.headers.unwrap_or_default();
+        let flags = RecordFlags::for_publish(headers, hops.iter().any(|hop| hop.is_delayed));
+        let level = self.node.metadata().table().level();
+        match (level >= FeatureLevel::QUEUE_SETTINGS, flags.delay_header()) {
+            (true, _) => Ok(flags),
+            (false, None) => Ok(RecordFlags::default()),
+            (false, Some(header)) => Err(Refusal::precondition_failed(format!(
+                "the header '{header}' requires a newer release on all nodes"
+            ))),
+        }
+    }
+
+    /// Sends a message to its queues and reply addresses. Returns the number of outcomes to expect.
+    #[inline]
+    pub(super) fn dispatch(
+        &mut self,
+        vhost: &str,
+        message: &OutgoingMessage<'_>,
+        hops: &[Hop],
+        HeaderRouting { cc_keys, flags }: HeaderRouting<'_>,
+        tag: Option<PublishTag>,
+    ) -> u32 {
+        let queues = if flags.has(RecordFlags::EXCHANGE_DELAY) {
+            self.enqueue_delayed(message, flags, hops, tag)
+        } else {
+            self.enqueue(message, flags, hops, tag)
+        };
+        // No queue is named like a reply address, so a single key that matched a queue cannot be
+        // one.
+        if queues > 0 && cc_keys.is_empty() {
+            return queues;
+        }
+        queues + self.send_direct_replies(vhost, message, cc_keys, tag)
+    }
+
+    /// Enqueues a message with `x-delay`, which applies only to queues reached through a
+    /// delayed-message exchange.
+    fn enqueue_delayed(
+        &mut self,
+        message: &OutgoingMessage<'_>,
+        flags: RecordFlags,
+        hops: &[Hop],
+        tag: Option<PublishTag>,
+    ) -> u32 {
+        let (later, now): (Hops, Hops) = hops.iter().copied().partition(|hop| hop.is_delayed);
+        self.enqueue(
+            message,
+            flags.without(RecordFlags::EXCHANGE_DELAY),
+            &now,
+            tag,
+        ) + self.enqueue(message, flags, &later, tag)
+    }
+
+    fn send_direct_replies(
+        &mut self,
+        vhost: &str,
+        message: &OutgoingMessage<'_>,
+        cc_keys: &[u8],
+        tag: Option<PublishTag>,
+    ) -> u32 {
+        let addresses = reply_addresses(message, cc_keys);
+        for &(node, address) in &addresses {
+            let blind = (!cc_keys.is_empty()).then(|| {
+                Properties::parse(message.properties)
+                    .ok()?
+                    .without_header("BCC")
+            });
+            let head = replies::ReplyHeader {
+                vhost: vhost.to_owned(),
+                address: address.to_owned(),
+                properties: blind
+                    .flatten()
+                    .unwrap_or_else(|| message.properties.to_vec()),
+            };
+            let is_sent = replies::send(&self.node, node, head, message.body);
+            self.outcomes.extend(tag.map(|tag| (tag, is_sent)));
+        }
+        addresses.len() as u32
+    }
+
+    /// Adds the publish counts since the last call to the node's counters.
+    pub(crate) fn count_traffic(&mut self, at: Instant) {
+        self.node
+            .counters()
+            .add_publish_totals(std::mem::take(&mut self.traffic.totals));
+        if !self.traffic.flush(at) {
+            self.cache = RouteCache::default();
+        }
+    }
+
+    /// Fills `hops` from the route cache or the routing table, provided that the user may use all
+    /// of the message's keys. `hops` is an output parameter because moving a freshly written value
+    /// stalls the CPU.
+    #[inline]
+    fn resolve_route(
+        &mut self,
+        publishing_user: &PublishingUser<'_>,
+        message: &OutgoingMessage<'_>,
+        cc_keys: &[u8],
+        hops: &mut Hops,
+    ) -> Result<(), Refusal> {
+        let route_key = RouteKey {
+            exchange: message.exchange,
+            key: message.routing_key,
+            cc_keys,
+        };
+        let version = self.node.metadata().table().version();
+        let Some(cached) = self.cache.find(version, route_key) else {
+            *hops = self.find_route(publishing_user, message, route_key)?;
+            return Ok(());
+        };
+        match cached.hops {
+            [only] => hops.push(*only),
+            all => hops.extend_from_slice(all),
+        }
+        self.node.access.denials.count(cached.denied);
+        self.traffic.count(cached.exchange_index, cached.hops.len());
+        self.traffic
+            .totals
+            .count(message.body.len(), cached.hops.len());
+        Ok(())
+    }
+
+    fn find_route(
+        &mut self,
+        publishing_user: &PublishingUser<'_>,
+        message: &OutgoingMessage<'_>,
+        route_key: RouteKey<'_>,
+    ) -> Result<Hops, Refusal> {
+        let keys: SmallVec<[&[u8]; 4]> = std::iter::once(route_key.key)
+            .chain(cc_keys::keys(route_key.cc_keys))
+            .collect();
+        let (node, vhost) = (self.node.clone(), publishing_user.vhost);
+        let table = node.metadata().table().read();
+        let exchange = String::from_utf8_lossy(message.exchange);
+        let permissions = publishing_user.permissions;
+        if let Err(refusal) =
+            permissions.check_publish(&table, publishing_user.user, vhost, &exchange, &keys)
+        {
+            let actor = (publishing_user.actor)();
+            audit::change_refused(&actor, "exchange.publish", vhost, &exchange, &refusal.text);
+            return Err(refusal);
+        }
+        let query = warren_routing::Publish {
+            vhost,
+            exchange: message.exchange,
+            routing_keys: &keys,
+            properties: message.properties,
+        };
+        table
+            .route(&query, &mut self.route)
+            .map_err(|e| e.refusal())?;
+        let exchange_index =
+            self.traffic
+                .exchange_index(&node.counters().traffic, vhost, message.exchange);
+        let assignment = node.assignment(&table);
+        let mut hops = Hops::with_capacity(self.route.queues.len());
+        let checks = node.settings().queue_write_checks;
+        let mut denied = 0;
+        for i in 0..self.route.queues.len() {
+            let queue = self.route.queues[i];
+            if checks && self.is_denied(publishing_user, &table, queue.id, &exchange) {
+                denied += 1;
+            } else {
+                hops.push(Hop {
+                    is_delayed: self.route.is_delayed(queue.id),
+                    ..self.hop(&assignment, queue.id, queue.place)
+                });
+            }
+        }
+        if self.route.cacheable {
+            let cached = CachedRoute {
+                hops: &hops,
+                denied,
+                exchange_index,
+            };
+            self.cache.insert(table.index(), route_key, cached);
+        }
+        node.access.denials.count(denied);
+        self.traffic.count(exchange_index, hops.len());
+        self.traffic.totals.count(message.body.len(), hops.len());
+        Ok(hops)
+    }
+
+    pub(super) fn hop(
+        &mut self,
+        assignment: &RingAssignment,
+        queue: QueueId,
+        location: QueueLocation,
+    ) -> Hop {
+        let target = match location {
+            QueueLocation::Shard(shard) => Some(BatchTarget::Shard(shard)),
+            QueueLocation::Node(node, incarnation) => {
+                let (leader, worker) = (
+                    assignment.node_if_up(node, incarnation),
+                    worker_index_of_queue(queue),
+                );
+                leader.map(|node| BatchTarget::Worker(WorkerAddress { node, worker }))
+            }
+        };
+        let outgoing = target.map(|target| self.outgoing_index(target) as u16);
+        Hop {
+            queue,
+            outgoing,
+            is_delayed: false,
+        }
+    }
+
+    /// Returns whether the user lacks write permission on a destination queue, and audits the
+    /// denial.
+    fn is_denied(
+        &self,
+        publishing_user: &PublishingUser<'_>,
+        table: &Table,
+        queue: QueueId,
+        exchange: &str,
+    ) -> bool {
+        let Some(view) = table.queue_by_id(queue) else {
+            return false;
+        };
+        let (user, vhost, name) = (publishing_user.user, publishing_user.vhost, view.name);
+        let is_allowed =
+            publishing_user
+                .permissions
+                .allows(table, user, vhost, Access::Write, name);
+        if !is_allowed {
+            self.node
+                .access
+                .denials
+                .log(publishing_user.actor, vhost, exchange, name);
+        }
+        !is_allowed
+    }
+}
+
+/// Returns the distinct reply addresses among a message's keys. They are reachable only through the
+/// default exchange.
+pub(super) fn reply_addresses<'a>(
+    message: &OutgoingMessage<'a>,
+    cc_keys: &'a [u8],
+) -> SmallVec<[(NodeId, &'a str); 1]> {
+    let mut addresses = SmallVec::new();
+    if message.exchange.is_empty() {
+        let keys = std::iter::once(message.routing_key).chain(cc_keys::keys(cc_keys));
+        addresses.extend(keys.filter_map(replies::parse));
+        addresses.sort_unstable();
+        addresses.dedup();
+    }
+    addresses
+}

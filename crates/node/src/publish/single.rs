@@ -1,0 +1,150 @@
+//! Publishes one message for a user without an AMQP connection, for the HTTP API.
+//!
+//! Validation, permissions and statistics are those of a mandatory publish on a channel in confirm
+//! mode.
+
+use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
+use super::{OutgoingMessage, PublishTag, PublishingUser};
+use crate::auth::audit::{self, Actor};
+use crate::auth::permissions::{Permissions, may_impersonate};
+use crate::node::Node;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+use warren_model::Refusal;
+use warren_session::{MessageCounts, check_properties, check_size, with_reply_address};
+
+/// Size of a content header frame without its properties: framing, class, weight and body size.
+const HEADER_FRAME_BYTES: usize = warren_protocol::FRAME_OVERHEAD + 12;
+
+/// The reason why a message was not confirmed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PublishError {
+    /// The message is invalid, its exchange does not exist, or the user may not publish it.
+    #[error("{}", .0.text)]
+    Refused(Refusal),
+    /// A resource alarm is blocking publishers.
+    #[error("publishers are blocked: a node is low on memory or disk")]
+    Blocked,
+    /// The node has no lease and cannot route.
+    #[error("this node has lost contact with the majority of the cluster and cannot route")]
+    NoLease,
+    /// A destination queue did not accept the message.
+    #[error("the message was not accepted: a queue is full, or its leader is unreachable")]
+    Nacked,
+    /// No outcome arrived, for the given reason.
+    #[error("{0}; the outcome of the publish is unknown")]
+    Unknown(String),
+}
+
+/// Publishes a message for an authenticated user and waits up to `timeout` for its queues to accept
+/// it. Returns false if the message was unroutable.
+///
+/// # Errors
+/// See [`PublishError`].
+pub async fn publish(
+    node: &Arc<Node>,
+    actor: &Actor,
+    vhost: &str,
+    message: &OutgoingMessage<'_>,
+    timeout: Duration,
+) -> Result<bool, PublishError> {
+    let until = Instant::now() + timeout;
+    if node.alarms().is_active() {
+        return Err(PublishError::Blocked);
+    }
+    while !node.metadata().may_route() {
+        if Instant::now() >= until {
+            return Err(PublishError::NoLease);
+        }
+        sleep(LEASE_POLL_INTERVAL).await;
+    }
+    check(node, actor, vhost, message).map_err(PublishError::Refused)?;
+    let mut session = StandalonePublisher::open(node);
+    let queues =
+        start_publish(&mut session, actor, vhost, message).map_err(PublishError::Refused)?;
+    let outcome = timeout_at(until, wait_for_outcomes(&mut session, queues)).await;
+    let counts = MessageCounts {
+        publish: 1,
+        confirm: matches!(outcome, Ok(Ok(true))).into(),
+        return_unroutable: (queues == 0).into(),
+        ..MessageCounts::default()
+    };
+    node.counters().count_messages(counts, Instant::now());
+    match outcome {
+        Ok(Ok(true)) => Ok(queues > 0),
+        Ok(Ok(false)) => Err(PublishError::Nacked),
+        Ok(Err(why)) => Err(PublishError::Unknown(why.to_string())),
+        Err(_) => Err(PublishError::Unknown(format!(
+            "no response within {} s: the queue leader may be unreachable",
+            timeout.as_secs()
+        ))),
+    }
+}
+
+fn check(
+    node: &Node,
+    actor: &Actor,
+    vhost: &str,
+    message: &OutgoingMessage<'_>,
+) -> Result<(), Refusal> {
+    let (table, user) = (node.metadata().table().read(), &actor.user);
+    if table.permission(user, vhost).is_none() {
+        let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
+        let exchange = String::from_utf8_lossy(message.exchange);
+        audit::change_refused(actor, "exchange.publish", vhost, &exchange, &reason);
+        return Err(Refusal::access_refused(reason));
+    }
+    let limits = node.settings().limits;
+    check_size(message.body.len() as u64, limits.message_max)?;
+    // Consumers receive the properties in a single frame, so they must fit in one.
+    let (frame, max) = (
+        message.properties.len() + HEADER_FRAME_BYTES,
+        limits.frame_max,
+    );
+    if max != 0 && frame > max as usize {
+        let text = format!("the properties need a frame of {frame} bytes; frame_max is {max}");
+        return Err(Refusal::precondition_failed(text));
+    }
+    with_reply_address(message.properties, None)?;
+    check_properties(message.properties, user, || may_impersonate(&table, user))
+}
+
+/// Routes and enqueues the message. Returns the number of outcomes to expect.
+fn start_publish(
+    session: &mut StandalonePublisher,
+    actor: &Actor,
+    vhost: &str,
+    message: &OutgoingMessage<'_>,
+) -> Result<u32, Refusal> {
+    let publishing_user = PublishingUser {
+        user: &actor.user,
+        vhost,
+        permissions: &Permissions::default(),
+        actor: &|| actor.clone(),
+    };
+    let tag = PublishTag {
+        series: 0,
+        sequence: 0,
+    };
+    let queues = session
+        .publisher
+        .publish(&publishing_user, message, Some(tag))?;
+    session.publisher.count_traffic(Instant::now());
+    Ok(queues)
+}
+
+async fn wait_for_outcomes(
+    session: &mut StandalonePublisher,
+    mut outstanding: u32,
+) -> Result<bool, SessionInterrupted> {
+    let mut all_accepted = true;
+    while outstanding > 0 {
+        session.drive().await?;
+        for (_, is_accepted) in session.publisher.outcomes() {
+            outstanding -= 1;
+            all_accepted &= is_accepted;
+        }
+    }
+    Ok(all_accepted)
+}

@@ -1,0 +1,91 @@
+//! A publisher with its own session, for tasks that have no client connection.
+//!
+//! Invariant: whenever the owning task waits, it must also await [`StandalonePublisher::drive`],
+//! because a shard's new leader delivers nothing until every session has processed its
+//! announcement.
+
+use super::Publisher;
+use super::batches::OutcomeUnknown;
+use crate::cluster::wire::ToSession;
+use crate::connection::task::InboxMessage;
+use crate::node::Node;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::timeout_at;
+
+/// How often to check whether the node has regained its lease.
+pub(super) const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The session has ended, and its pending outcomes are unknown.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SessionInterrupted {
+    /// The node is shutting down or was marked down.
+    #[error("{0}")]
+    Closed(String),
+    #[error(transparent)]
+    OutcomeUnknown(#[from] OutcomeUnknown),
+}
+
+/// A publisher and its inbox. The session ends when this is dropped.
+pub(super) struct StandalonePublisher {
+    pub(super) publisher: Publisher,
+    inbox: mpsc::UnboundedReceiver<InboxMessage>,
+}
+
+impl StandalonePublisher {
+    pub(super) fn open(node: &Arc<Node>) -> Self {
+        let (sender, inbox) = mpsc::unbounded_channel();
+        let publisher = Publisher::new(node.clone(), node.register_session(sender));
+        Self { publisher, inbox }
+    }
+
+    /// Flushes pending publishes and waits until outcomes may be available. This method is cancel
+    /// safe.
+    pub(super) async fn drive(&mut self) -> Result<(), SessionInterrupted> {
+        self.publisher.flush();
+        if !self.publisher.outcomes.is_empty() {
+            return Ok(());
+        }
+        let mut next = match self.publisher.next_deadline() {
+            Some(deadline) => timeout_at(deadline, self.inbox.recv()).await.ok().flatten(),
+            None => self.inbox.recv().await,
+        };
+        while let Some(message) = next {
+            self.handle_message(message)?;
+            next = self.inbox.try_recv().ok();
+        }
+        Ok(self.publisher.expire_batches()?)
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other messages concern only connections and consumers"
+    )]
+    fn handle_message(&mut self, message: InboxMessage) -> Result<(), SessionInterrupted> {
+        match message {
+            InboxMessage::Queue(ToSession::Published {
+                shard,
+                number,
+                refused,
+            }) => {
+                self.publisher.handle_outcome(shard, number, &refused);
+            }
+            InboxMessage::NodeLost(node) => self.publisher.node_lost(node),
+            InboxMessage::LeaderAnnounced(token) => {
+                self.publisher
+                    .leader_announced(token.shard, token.leader.term);
+            }
+            InboxMessage::Close(why) => return Err(SessionInterrupted::Closed(why)),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+impl Drop for StandalonePublisher {
+    fn drop(&mut self) {
+        self.publisher.notify_session_end();
+        self.publisher.node.unregister_session(self.publisher.id);
+    }
+}

@@ -1,0 +1,185 @@
+//! Publisher tests against an in-process node.
+
+use super::internal::{InternalMessage, InternalPublisher, PublishResult};
+use super::standalone::StandalonePublisher;
+use super::*;
+use crate::connection::task::InboxMessage;
+use crate::testing::{TEST_TIMEOUT, TestClient, start};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use warren_model::{QueueId, QueueRef};
+
+/// A node with the queues `a` and `b`, and an internal publisher.
+struct Fixture {
+    node: Arc<Node>,
+    client: TestClient,
+    internal: InternalPublisher<u32>,
+    results: mpsc::UnboundedReceiver<Vec<(u32, PublishResult)>>,
+}
+
+impl Fixture {
+    async fn new() -> Self {
+        let node = start().await;
+        let mut client = TestClient::open(&node).await;
+        for queue in ["a", "b"] {
+            client.declare(queue).await;
+        }
+        let (sender, results) = mpsc::unbounded_channel();
+        let internal =
+            InternalPublisher::start(node.clone(), move |results| drop(sender.send(results)));
+        Self {
+            node,
+            client,
+            internal,
+            results,
+        }
+    }
+
+    fn queue(&self, name: &str) -> QueueRef {
+        let table = self.node.metadata().table().read();
+        let view = table.queue("/", name).unwrap();
+        QueueRef {
+            id: view.id,
+            location: view.place,
+        }
+    }
+
+    /// Sends a 10 kB message whose body starts with `tag`.
+    fn send(&self, tag: u32, to: QueueRef) {
+        let mut body = tag.to_be_bytes().to_vec();
+        body.resize(10_000, 0);
+        let mut writer = Publisher::new(self.node.clone(), self.node.own_session());
+        enqueue(&mut writer, self.queue("a"), &body, 0);
+        let record = writer.outgoing.remove(0).block.into();
+        self.internal.send(InternalMessage { tag, record, to });
+    }
+
+    async fn results(&mut self, count: usize) -> Vec<(u32, PublishResult)> {
+        let mut all = Vec::new();
+        while all.len() < count {
+            all.extend(
+                timeout(TEST_TIMEOUT, self.results.recv())
+                    .await
+                    .unwrap()
+                    .unwrap(),
+            );
+        }
+        all
+    }
+
+    async fn wait_for_session_count(&self, count: usize) {
+        let reached = async {
+            while self.node.session_count() != count {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(TEST_TIMEOUT, reached).await.unwrap();
+    }
+}
+
+fn enqueue(publisher: &mut Publisher, queue: QueueRef, body: &[u8], sequence: u64) {
+    let message = OutgoingMessage {
+        exchange: b"",
+        routing_key: b"k",
+        properties: &[0, 0],
+        body,
+    };
+    let hop = publisher.hop(
+        &publisher.node.current_assignment(),
+        queue.id,
+        queue.location,
+    );
+    publisher.enqueue(
+        &message,
+        RecordFlags::default(),
+        &[hop],
+        Some(PublishTag {
+            series: 0,
+            sequence,
+        }),
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn internal_publisher_keeps_order_beyond_its_window() {
+    let mut fixture = Fixture::new().await;
+    for tag in 0..300 {
+        fixture.send(tag, fixture.queue("a"));
+    }
+    let taken: Vec<_> = (0..300).map(|tag| (tag, PublishResult::Accepted)).collect();
+    assert_eq!(fixture.results(300).await, taken);
+    assert!(!fixture.client.get("b").await);
+    fixture.client.consume("a").await;
+    assert_eq!(fixture.client.delivered(300).await, Vec::from_iter(0..300));
+    fixture.wait_for_session_count(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_internal_message_gets_its_own_result() {
+    let mut fixture = Fixture::new().await;
+    let a = fixture.queue("a");
+    let gone = QueueRef {
+        id: QueueId(1),
+        ..a
+    };
+    let cases = [
+        (a, PublishResult::Accepted),
+        (gone, PublishResult::Refused),
+        (a, PublishResult::Accepted),
+    ];
+    let mut expected = Vec::new();
+    for (tag, (to, result)) in (0..).zip(cases) {
+        fixture.send(tag, to);
+        expected.push((tag, result));
+    }
+    let mut results = fixture.results(expected.len()).await;
+    results.sort_by_key(|(tag, _)| *tag);
+    assert_eq!(results, expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn internal_publisher_refuses_pending_and_reopens_after_close() {
+    let mut fixture = Fixture::new().await;
+    let place = warren_model::command::QueueLocation::Shard(ShardId(9));
+    let leaderless = QueueRef {
+        location: place,
+        ..fixture.queue("a")
+    };
+    fixture.send(1, leaderless);
+    fixture.wait_for_session_count(2).await;
+    fixture
+        .node
+        .broadcast_to_sessions(|| InboxMessage::Close("cut off".into()));
+    assert_eq!(fixture.results(1).await, [(1, PublishResult::Refused)]);
+    fixture.send(2, fixture.queue("a"));
+    assert_eq!(fixture.results(1).await, [(2, PublishResult::Accepted)]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resent_batch_is_applied_once() {
+    let mut fixture = Fixture::new().await;
+    let mut session = StandalonePublisher::open(&fixture.node);
+    let (shard, term) = fixture.node.leaders().led_by(fixture.node.id())[0];
+    enqueue(&mut session.publisher, fixture.queue("a"), b"m", 7);
+    assert!(session.publisher.leader_announced(shard, term));
+    assert!(!session.publisher.leader_announced(shard, term + 1));
+    while session.publisher.is_in_flight(shard, 1) {
+        timeout(TEST_TIMEOUT, session.drive())
+            .await
+            .unwrap()
+            .unwrap();
+    }
+    let outcomes = session.publisher.outcomes().map(|(t, ok)| (t.sequence, ok));
+    assert_eq!(outcomes.collect::<Vec<_>>(), [(7, true)]);
+    let before = std::mem::take(&mut session.publisher.contacted_workers);
+    session.publisher.leader_announced(shard, term);
+    let after = &session.publisher.contacted_workers;
+    assert_eq!(
+        *after, before,
+        "each new leader must learn of the session's end"
+    );
+    drop(session);
+    assert!(fixture.client.get("a").await);
+    assert!(!fixture.client.get("a").await);
+}

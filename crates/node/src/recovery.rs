@@ -1,0 +1,139 @@
+//! Recovery of a node whose data was rolled back by restoring a backup.
+//! `warren_consensus::Editions` detects the rollback and keeps the node from participating in Raft.
+//!
+//! Once every Raft group has a quorum without the node, it quarantines its data and resyncs from
+//! its peers. Until then its data may be the best remaining copy.
+//!
+//! A two-node cluster never has a quorum without one of its nodes. There, however, the peer has
+//! everything that was ever confirmed, so the node rejoins with its older data.
+
+use crate::cluster::rpc::{AdminRequest, NodeResponses};
+use crate::node::{Node, store_incarnation};
+use crate::placement::PlacementView;
+use crate::placement::quorum_critical::QuorumReport;
+use futures::future::join_all;
+use std::sync::Weak;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use warren_consensus::RollbackStatus;
+use warren_model::Incarnation;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the peers must continuously need this node before it rejoins with older data. An
+/// election takes less.
+const NEEDED_FOR: Duration = Duration::from_secs(5);
+
+/// The action that the program running a node must take after a data rollback.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum RecoveryAction {
+    /// The peers have all data: quarantine the local data and restart empty.
+    Quarantine,
+    /// Restart with the same data.
+    Restart,
+}
+
+/// Waits until a data rollback is detected, then until a recovery action is safe, and publishes
+/// that action.
+pub(crate) async fn watch_for_rollback(
+    node: Weak<Node>,
+    mut statuses: watch::Receiver<RollbackStatus>,
+) {
+    // The node may stop without any rollback being detected.
+    let older = statuses.wait_for(|status| matches!(status, RollbackStatus::RolledBack { .. }));
+    let Ok(RollbackStatus::RolledBack { late }) = older.await.map(|status| *status) else {
+        return;
+    };
+    let Some(node) = node.upgrade() else { return };
+    let set_action = |action| {
+        node.placer_inbox.recovery_action.get_or_init(|| action);
+    };
+    if late {
+        tracing::error!(
+            "data rollback detected after startup: peers know a newer data generation of this node; restarting"
+        );
+        if let Err(error) = node.metadata().revert_generations().await {
+            tracing::error!(%error, "failed to persist the data generation");
+        }
+        return set_action(RecoveryAction::Restart);
+    }
+    tracing::error!(
+        "data rollback detected (restored backup?); not voting; will resync once peers are up to date"
+    );
+    let mut needed_since = None;
+    while !node.is_stopping() {
+        match node.placement().query_dependence().await {
+            Dependence::None => return set_action(RecoveryAction::Quarantine),
+            Dependence::Permanent => {
+                let since = *needed_since.get_or_insert_with(Instant::now);
+                if since.elapsed() >= NEEDED_FOR && node.placement().accept_loss().await {
+                    return set_action(RecoveryAction::Restart);
+                }
+            }
+            Dependence::Temporary => needed_since = None,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Whether the other nodes depend on this node's data.
+enum Dependence {
+    /// No Raft group needs it.
+    None,
+    /// They need it until more nodes are up or have caught up.
+    Temporary,
+    /// They will always need it, because there are at most two voters including this node.
+    Permanent,
+}
+
+impl PlacementView<'_> {
+    async fn query_dependence(self) -> Dependence {
+        let until = Instant::now() + RESPONSE_TIMEOUT;
+        let request = &AdminRequest::Without {
+            node: self.node.id().0,
+        };
+        // Query every linked node, because the local routing table was rolled back too.
+        let pending = self.node.linked_peers().into_iter().map(|node| async move {
+            let report: Option<QuorumReport> = self.node.admin_request(node, request, until).await;
+            Some((node, report?))
+        });
+        let reports = NodeResponses {
+            responses: join_all(pending).await.into_iter().flatten().collect(),
+            unresponsive: Vec::new(),
+        };
+        self.dependence_from(&reports)
+    }
+
+    fn dependence_from(self, reports: &NodeResponses<QuorumReport>) -> Dependence {
+        let all_reports = || reports.responses.iter().map(|(_, report)| report);
+        if all_reports().any(|report| report.routes) && self.critical_shards(reports).is_empty() {
+            Dependence::None
+        } else if all_reports().next().is_some()
+            && all_reports().all(|report| matches!(report.voters, 1 | 2))
+        {
+            Dependence::Permanent
+        } else {
+            Dependence::Temporary
+        }
+    }
+
+    /// Lets this node participate with its older data from its next start. Returns false if the
+    /// decision cannot be persisted.
+    async fn accept_loss(self) -> bool {
+        tracing::error!(
+            "rejoining with rolled-back data: the peers have no quorum without this node, and hold all confirmed data"
+        );
+        let accepted = async {
+            let lost = self.node.metadata().accept_loss().await?;
+            // The next start must use an incarnation later than any used before.
+            let last = self.node.incarnation().max(lost.unwrap_or(Incarnation(0)));
+            store_incarnation(self.node.storage(), last)
+        };
+        let accepted = accepted.await;
+        if let Err(error) = &accepted {
+            tracing::error!(%error, "failed to persist the decision to rejoin with rolled-back data");
+        }
+        accepted.is_ok()
+    }
+}

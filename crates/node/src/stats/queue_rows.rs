@@ -1,0 +1,165 @@
+//! Per-queue statistics for listings, and their encoding between nodes.
+//!
+//! The requesting node selects the row format with a tag. An empty tag selects the original format,
+//! which is the only one that releases before feature level 3 support.
+
+use crate::stats::meter::{MessageStats, count_and_rate};
+use bytes::Bytes;
+use rkyv::rancor;
+use rkyv::util::AlignedVec;
+use rkyv::{Archive, Deserialize, Serialize};
+use std::time::Duration;
+use warren_model::{FeatureLevel, QueueId, ShardId};
+use warren_queue::MessageCounts;
+use warren_queue::numbers::{Flow, FlowStats, QueueGauges};
+
+/// A worker's statistics for one queue.
+pub(crate) type QueueStatsEntry = (QueueId, MessageCounts, QueueStats);
+
+/// The queue statistics of one worker or one node.
+#[derive(Debug, Default)]
+pub(crate) struct QueueStatsReport {
+    /// The shards that the reporter leads. The report says nothing about queues in other shards.
+    pub(crate) led_shards: Vec<ShardId>,
+    /// The queues that are in use.
+    pub(crate) queues: Vec<QueueStatsEntry>,
+}
+
+/// A queue's message totals and rates on its current leader, and its current state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct QueueStats(FlowStats);
+
+impl From<FlowStats> for QueueStats {
+    fn from(stats: FlowStats) -> Self {
+        Self(stats)
+    }
+}
+
+impl QueueStats {
+    /// Returns the message counters, keyed by RabbitMQ's names.
+    pub fn messages(&self) -> MessageStats {
+        let over = Duration::from_millis(self.0.over_ms);
+        let named = |flow: &Flow| flow.named().chain([("deliver_get", flow.deliver_get())]);
+        (named(&self.0.total).zip(named(&self.0.recent)))
+            .filter(|((_, total), _)| *total > 0)
+            .map(|((name, total), (_, recent))| {
+                (name.to_owned(), count_and_rate(total, recent, over))
+            })
+            .collect()
+    }
+
+    pub(crate) fn total(&self) -> &Flow {
+        &self.0.total
+    }
+
+    /// Returns the queue's current state.
+    pub fn details(&self) -> &QueueGauges {
+        &self.0.details
+    }
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+struct Row<S> {
+    queue: u64,
+    ready: u64,
+    unacked: u64,
+    bytes: u64,
+    consumers: u32,
+    stats: S,
+}
+
+/// The original format: publishes, deliveries, redeliveries and acknowledgements, in total and
+/// during the last `over_ms`.
+#[derive(Archive, Serialize, Deserialize)]
+struct StatsV1 {
+    flows: [[u64; 4]; 2],
+    over_ms: u64,
+}
+
+impl From<FlowStats> for StatsV1 {
+    fn from(
+        FlowStats {
+            total,
+            recent,
+            over_ms,
+            ..
+        }: FlowStats,
+    ) -> Self {
+        let flows = [total, recent].map(|f| [f.publish, f.deliver_get(), f.redeliver, f.ack]);
+        Self { flows, over_ms }
+    }
+}
+
+impl From<StatsV1> for FlowStats {
+    fn from(StatsV1 { flows, over_ms }: StatsV1) -> Self {
+        let [total, recent] = flows.map(|[publish, deliver, redeliver, ack]| Flow {
+            publish,
+            deliver,
+            redeliver,
+            ack,
+            ..Flow::default()
+        });
+        Self {
+            total,
+            recent,
+            over_ms,
+            details: QueueGauges::default(),
+        }
+    }
+}
+
+impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
+    fn all(queues: &[(QueueId, MessageCounts, QueueStats)]) -> Vec<Self> {
+        let row = |(id, counts, stats): &(QueueId, MessageCounts, QueueStats)| Self {
+            queue: id.0,
+            ready: counts.ready,
+            unacked: counts.unacked,
+            bytes: counts.bytes,
+            consumers: counts.consumers,
+            stats: stats.0.into(),
+        };
+        queues.iter().map(row).collect()
+    }
+
+    fn read(rows: Vec<Self>) -> Vec<(QueueId, MessageCounts, QueueStats)> {
+        let read = |row: Self| {
+            let counts = MessageCounts {
+                ready: row.ready,
+                unacked: row.unacked,
+                bytes: row.bytes,
+                consumers: row.consumers,
+            };
+            (QueueId(row.queue), counts, QueueStats(row.stats.into()))
+        };
+        rows.into_iter().map(read).collect()
+    }
+}
+
+/// Returns the tag of the newest row format that the cluster's feature level allows.
+pub(crate) fn format_tag(level: FeatureLevel) -> Bytes {
+    Bytes::from_static(if level >= FeatureLevel::QUEUE_SETTINGS {
+        &[2]
+    } else {
+        &[]
+    })
+}
+
+pub(crate) fn encode(
+    format: &[u8],
+    queues: &[(QueueId, MessageCounts, QueueStats)],
+) -> Result<AlignedVec, rancor::Error> {
+    match format {
+        [] => rkyv::to_bytes(&Row::<StatsV1>::all(queues)),
+        _ => rkyv::to_bytes(&Row::<FlowStats>::all(queues)),
+    }
+}
+
+pub(crate) fn decode(
+    format: &[u8],
+    bytes: &[u8],
+) -> Result<Vec<(QueueId, MessageCounts, QueueStats)>, rancor::Error> {
+    match format {
+        [] => rkyv::from_bytes(bytes).map(Row::<StatsV1>::read),
+        _ => rkyv::from_bytes(bytes).map(Row::<FlowStats>::read),
+    }
+}

@@ -1,0 +1,284 @@
+//! Per-exchange message counts, like RabbitMQ's `publish_in` and `publish_out`.
+//!
+//! Each session counts locally in a [`SessionTraffic`] and adds to the node's [`ExchangeTraffic`]
+//! once per iteration. A message counts only for the exchange that it was published to, not for
+//! exchanges that it passes through later. Deleting an exchange discards its counts, so a new
+//! exchange of the same name starts at zero.
+//!
+//! Cost: two additions per message, one lock per exchange and iteration, and a few hundred bytes
+//! for each exchange that has been published to.
+
+use crate::stats::meter::{MessageStats, Meter, count_and_rate};
+use crate::stats::publish_totals::PublishTotals;
+use parking_lot::{Mutex, RwLock};
+use std::collections::{BTreeMap, HashMap};
+use std::ops::{AddAssign, Bound, Sub};
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// A session's exchange cache is cleared when it exceeds this size.
+const CACHED_EXCHANGES_MAX: usize = 4096;
+
+/// Messages into and out of an exchange. Outgoing messages count once per queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ExchangeCounts {
+    published_in: u64,
+    published_out: u64,
+}
+
+impl Sub for ExchangeCounts {
+    type Output = Self;
+
+    fn sub(self, before: Self) -> Self {
+        Self {
+            published_in: self.published_in - before.published_in,
+            published_out: self.published_out - before.published_out,
+        }
+    }
+}
+
+impl AddAssign for ExchangeCounts {
+    fn add_assign(&mut self, more: Self) {
+        self.published_in += more.published_in;
+        self.published_out += more.published_out;
+    }
+}
+
+/// An exchange's counts on this node; `None` after the exchange is deleted.
+type ExchangeMeter = Mutex<Option<Meter<ExchangeCounts>>>;
+
+/// The counts of the exchanges that this node's clients publish to, keyed by virtual host and name.
+#[derive(Debug, Default)]
+pub(crate) struct ExchangeTraffic(RwLock<BTreeMap<(String, String), Arc<ExchangeMeter>>>);
+
+impl ExchangeTraffic {
+    /// Returns an exchange's meter, creating it if needed. The exchange must be in the routing
+    /// table, and the caller must hold the table's lock.
+    fn account(&self, vhost: &str, exchange: &str) -> Arc<ExchangeMeter> {
+        let key = (vhost.to_owned(), exchange.to_owned());
+        if let Some(account) = self.0.read().get(&key) {
+            return account.clone();
+        }
+        let new = || Arc::new(Mutex::new(Some(Meter::new(Instant::now()))));
+        self.0.write().entry(key).or_insert_with(new).clone()
+    }
+
+    /// Discards the counts of a deleted exchange.
+    pub(crate) fn remove(&self, vhost: &str, exchange: &str) {
+        let key = (vhost.to_owned(), exchange.to_owned());
+        if let Some(account) = self.0.write().remove(&key) {
+            *account.lock() = None;
+        }
+    }
+
+    /// Discards the counts of all exchanges for which `exists` returns false.
+    pub(crate) fn retain(&self, exists: impl Fn(&str, &str) -> bool) {
+        self.0.write().retain(|(vhost, exchange), account| {
+            let stays = exists(vhost, exchange);
+            if !stays {
+                *account.lock() = None;
+            }
+            stays
+        });
+    }
+
+    /// Returns the statistics of up to `limit` exchanges that sort after `after`, in order.
+    pub(crate) fn stats_after(
+        &self,
+        after: Option<(String, String)>,
+        limit: usize,
+    ) -> Vec<(String, String, MessageStats)> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let all = self.0.read();
+        let range = all.range((from, Bound::Unbounded)).take(limit);
+        range
+            .map(|((vhost, name), account)| (vhost.clone(), name.clone(), stats(account)))
+            .collect()
+    }
+
+    /// Returns one exchange's statistics, which are empty if it was never published to.
+    pub(crate) fn stats_of(&self, vhost: &str, exchange: &str) -> MessageStats {
+        let key = (vhost.to_owned(), exchange.to_owned());
+        let account = self.0.read().get(&key).cloned();
+        account.map_or_else(MessageStats::new, |account| stats(&account))
+    }
+}
+
+fn stats(account: &ExchangeMeter) -> MessageStats {
+    let mut account = account.lock();
+    let Some(meter) = &mut *account else {
+        return MessageStats::new();
+    };
+    let (recent, over) = meter.recent(Instant::now());
+    let now = meter.total;
+    [
+        ("publish_in", now.published_in, recent.published_in),
+        ("publish_out", now.published_out, recent.published_out),
+    ]
+    .into_iter()
+    .map(|(name, total, recent)| (name.to_owned(), count_and_rate(total, recent, over)))
+    .collect()
+}
+
+/// A session's counts for one exchange.
+#[derive(Debug)]
+struct SessionExchange {
+    account: Arc<ExchangeMeter>,
+    /// Counts not yet added to the shared meter.
+    unflushed: ExchangeCounts,
+}
+
+/// A session's local publish counts.
+#[derive(Debug, Default)]
+pub(crate) struct SessionTraffic {
+    exchanges: Vec<SessionExchange>,
+    numbers: HashMap<Box<[u8]>, u32>,
+    /// Indexes of the exchanges that have unflushed counts.
+    dirty: Vec<u32>,
+    /// Totals not yet added to the node's.
+    pub(crate) totals: PublishTotals,
+}
+
+impl SessionTraffic {
+    /// Returns the index under which an exchange is counted. The exchange must be in the routing
+    /// table, and the caller must hold the table's lock.
+    pub(crate) fn exchange_index(
+        &mut self,
+        traffic: &ExchangeTraffic,
+        vhost: &str,
+        exchange: &[u8],
+    ) -> u32 {
+        if let Some(&number) = self.numbers.get(exchange) {
+            let entry = &mut self.exchanges[number as usize];
+            if entry.account.lock().is_none() {
+                entry.account = traffic.account(vhost, &String::from_utf8_lossy(exchange));
+            }
+            return number;
+        }
+        let number = self.exchanges.len() as u32;
+        self.exchanges.push(SessionExchange {
+            account: traffic.account(vhost, &String::from_utf8_lossy(exchange)),
+            unflushed: ExchangeCounts::default(),
+        });
+        self.numbers.insert(exchange.into(), number);
+        number
+    }
+
+    /// Counts a message that `exchange` routed to `queues` queues.
+    #[inline]
+    pub(crate) fn count(&mut self, exchange: u32, queues: usize) {
+        let Some(entry) = self.exchanges.get_mut(exchange as usize) else {
+            return;
+        };
+        if entry.unflushed.published_in == 0 {
+            self.dirty.push(exchange);
+        }
+        entry.unflushed += ExchangeCounts {
+            published_in: 1,
+            published_out: queues as u64,
+        };
+    }
+
+    /// Adds the local counts to the node's meters. Returns false if the session must clear its
+    /// route cache, because an exchange was deleted or too many are cached.
+    #[must_use]
+    pub(crate) fn flush(&mut self, at: Instant) -> bool {
+        let mut is_cache_valid = true;
+        for number in self.dirty.drain(..) {
+            let entry = &mut self.exchanges[number as usize];
+            let unflushed = std::mem::take(&mut entry.unflushed);
+            match &mut *entry.account.lock() {
+                Some(meter) => {
+                    meter.tick(at);
+                    meter.total += unflushed;
+                }
+                None => is_cache_valid = false,
+            }
+        }
+        if self.exchanges.len() > CACHED_EXCHANGES_MAX {
+            self.exchanges.clear();
+            self.numbers.clear();
+            is_cache_valid = false;
+        }
+        is_cache_valid
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn totals(traffic: &ExchangeTraffic, exchange: &str) -> Option<(u64, u64)> {
+        let stats = traffic.stats_of("/", exchange);
+        Some((stats.get("publish_in")?.total, stats["publish_out"].total))
+    }
+
+    #[test]
+    fn session_counts_accumulate_until_exchange_is_deleted() {
+        let traffic = ExchangeTraffic::default();
+        let (mut one, mut other) = (SessionTraffic::default(), SessionTraffic::default());
+        let now = Instant::now();
+        for session_traffic in [&mut one, &mut other] {
+            let x = session_traffic.exchange_index(&traffic, "/", b"x");
+            let y = session_traffic.exchange_index(&traffic, "/", b"y");
+            session_traffic.count(x, 2);
+            session_traffic.count(y, 0);
+            session_traffic.count(x, 1);
+            assert!(session_traffic.flush(now));
+        }
+        assert_eq!(totals(&traffic, "x"), Some((4, 6)));
+        assert_eq!(totals(&traffic, "y"), Some((2, 0)));
+        assert_eq!(totals(&traffic, "z"), None);
+
+        let x = one.exchange_index(&traffic, "/", b"x");
+        one.count(x, 5);
+        traffic.remove("/", "x");
+        assert!(
+            !one.flush(now),
+            "cached routes may refer to the deleted exchange"
+        );
+        assert_eq!(totals(&traffic, "x"), None);
+        let x = one.exchange_index(&traffic, "/", b"x");
+        one.count(x, 1);
+        assert!(one.flush(now));
+        assert_eq!(
+            totals(&traffic, "x"),
+            Some((1, 1)),
+            "a recreated exchange starts at zero"
+        );
+        traffic.retain(|_, exchange| exchange == "y");
+        assert_eq!(
+            (totals(&traffic, "x"), totals(&traffic, "y")),
+            (None, Some((2, 0)))
+        );
+    }
+
+    #[test]
+    fn exchanges_are_paginated_and_session_cache_is_bounded() {
+        let traffic = ExchangeTraffic::default();
+        let mut session_traffic = SessionTraffic::default();
+        let all: Vec<String> = (0..=CACHED_EXCHANGES_MAX)
+            .map(|n| format!("{n:05}"))
+            .collect();
+        for name in &all {
+            let number = session_traffic.exchange_index(&traffic, "/", name.as_bytes());
+            session_traffic.count(number, 1);
+        }
+        assert!(!session_traffic.flush(Instant::now()));
+        assert!(session_traffic.exchanges.is_empty() && session_traffic.numbers.is_empty());
+        let (mut listed, mut after) = (Vec::new(), None);
+        loop {
+            let page = traffic.stats_after(after, 1000);
+            let Some((vhost, name, _)) = page.last() else {
+                break;
+            };
+            after = Some((vhost.clone(), name.clone()));
+            assert!(
+                page.iter()
+                    .all(|(_, _, stats)| stats["publish_in"].total == 1)
+            );
+            listed.extend(page.into_iter().map(|(_, name, _)| name));
+        }
+        assert_eq!(listed, all);
+    }
+}

@@ -1,0 +1,348 @@
+//! Forwards one leader's dead letters to their target queues, in a task separate from the worker.
+//!
+//! Each dead letter gets its death history and is routed once. Every target has its own backlog, so
+//! a target that is full or has no leader is retried without duplicating the message in other
+//! targets. The leader receives the result once all targets are finished.
+//!
+//! Invariants:
+//! - After a refusal, a target's backlog waits for all outstanding results and restarts from its
+//!   oldest message.
+//! - The leader bounds the number of dead letters in flight.
+//! - The task ends with its leader. The next leader resends the messages that the log marks as
+//!   dead-lettering.
+
+use super::{QueueGroup, WorkerMessage};
+use crate::node::Node;
+use crate::publish::internal::{self, InternalMessage, InternalPublisher};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use warren_model::head::RecordFlags;
+use warren_model::message::Message;
+use warren_model::rules::{DeadLetterStrategy, Overflow};
+use warren_model::{QueueId, QueueRef, planted};
+use warren_protocol::Properties;
+use warren_queue::death::Death;
+use warren_queue::leader::{DeadLetterBatch, QueueDefinition};
+use warren_queue::mark::DeathReason;
+use warren_queue::{DeadLetter, DeadLetterOutcome};
+use warren_routing::{Publish, Route, Table};
+
+/// Delay before retrying a target that refused a message, or routing while the node has no lease.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// The worker's handle to the forwarding task.
+pub(super) struct DeadLetterForwarder(mpsc::UnboundedSender<DeadLetterBatch>);
+
+/// A target queue and a dead letter's sequence number.
+type ForwardTag = (QueueRef, u64);
+
+/// A routed dead letter that has not reached all of its targets.
+struct InFlightLetter {
+    queue: QueueId,
+    position: u64,
+    record: Bytes,
+    /// The routing keys that were used.
+    keys: Vec<Vec<u8>>,
+    /// The record to send to targets behind a delayed-message exchange, and the sorted ids of those
+    /// targets.
+    delayed: Option<(Bytes, Vec<QueueId>)>,
+    /// Number of targets that have not accepted the message yet.
+    pending_targets: usize,
+    is_at_most_once: bool,
+    result: DeadLetterOutcome,
+}
+
+impl InFlightLetter {
+    /// Returns whether a target that refused the message still exists and is still bound. Unbinding
+    /// a full queue thus releases the dead letters that wait for it, and those behind them.
+    fn still_routes_to(&self, target: QueueId, node: &Node, route: &mut Route) -> bool {
+        let table = node.metadata().table().read();
+        let letter = (&self.record[..], &self.keys[..]);
+        let found = (table.queue_by_id(target))
+            .and_then(|view| find_targets(&table, view.vhost, letter, route));
+        found.is_some() && route.queues.iter().any(|queue| queue.id == target)
+    }
+
+    fn record_for(&self, target: QueueId) -> &Bytes {
+        let delayed = self
+            .delayed
+            .as_ref()
+            .filter(|(_, ids)| ids.binary_search(&target).is_ok());
+        delayed.map_or(&self.record, |(record, _)| record)
+    }
+}
+
+/// Routes a dead letter into `route`. Returns `None` if it reaches no queue.
+fn find_targets(
+    table: &Table,
+    vhost: &str,
+    (record, keys): (&[u8], &[Vec<u8>]),
+    route: &mut Route,
+) -> Option<()> {
+    let message = Message::read(record, 0).ok()?;
+    let publish = Publish {
+        vhost,
+        exchange: message.exchange,
+        routing_keys: &keys.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+        properties: message.properties,
+    };
+    table.route_internally(&publish, route).ok()?;
+    (!route.queues.is_empty()).then_some(())
+}
+
+/// The dead letters pending for one target queue.
+#[derive(Default)]
+struct TargetBacklog {
+    unsent: BTreeSet<u64>,
+    sent: usize,
+    /// Set after a refusal: the number of messages allowed in flight, and the time at which sending
+    /// may resume.
+    backoff: Option<(usize, Instant)>,
+}
+
+struct ForwarderTask {
+    node: Arc<Node>,
+    publisher: InternalPublisher<ForwardTag>,
+    unrouted: VecDeque<DeadLetterBatch>,
+    letters: BTreeMap<u64, InFlightLetter>,
+    last_letter: u64,
+    backlogs: BTreeMap<QueueRef, TargetBacklog>,
+    results: BTreeMap<QueueId, Vec<(u64, DeadLetterOutcome)>>,
+    route: Route,
+}
+
+impl DeadLetterForwarder {
+    pub(super) fn start(node: Arc<Node>, worker: u8, group: QueueGroup, term: u64) -> Self {
+        let (sender, mut letters) = mpsc::unbounded_channel();
+        let (report, mut outcomes) = mpsc::unbounded_channel();
+        let mut task = ForwarderTask {
+            publisher: InternalPublisher::start(node.clone(), move |results| {
+                drop(report.send(results))
+            }),
+            node,
+            unrouted: VecDeque::new(),
+            letters: BTreeMap::new(),
+            last_letter: 0,
+            backlogs: BTreeMap::new(),
+            results: BTreeMap::new(),
+            route: Route::default(),
+        };
+        tokio::spawn(async move {
+            loop {
+                let waits =
+                    !task.unrouted.is_empty() || task.backlogs.values().any(|l| l.sent == 0);
+                tokio::select! {
+                    biased;
+                    more = letters.recv() => match more {
+                        Some(more) => task.unrouted.push_back(more),
+                        None => return,
+                    },
+                    Some(outcomes) = outcomes.recv() => task.handle_outcomes(outcomes),
+                    () = sleep(RETRY_DELAY), if waits => {}
+                }
+                task.route_all();
+                task.send();
+                for (queue, results) in std::mem::take(&mut task.results) {
+                    // Workers live as long as the node.
+                    let _ = task.node.send_to_local_worker(
+                        worker,
+                        WorkerMessage::Forwarded {
+                            group,
+                            term,
+                            queue,
+                            results,
+                        },
+                    );
+                }
+            }
+        });
+        Self(sender)
+    }
+
+    pub(super) fn send(&self, letters: DeadLetterBatch) {
+        // The task outlives this sender unless the runtime is shutting down.
+        let _ = self.0.send(letters);
+    }
+}
+
+impl ForwarderTask {
+    fn route_all(&mut self) {
+        let node = self.node.clone();
+        while node.metadata().may_route()
+            && let Some(DeadLetterBatch {
+                queue,
+                definition,
+                mut letters,
+            }) = self.unrouted.pop_front()
+        {
+            let time_s = (node.settings().wall_clock_ms)() / 1000;
+            if planted!(DeadLettersReordered) {
+                letters.reverse();
+            }
+            for letter in letters {
+                let routed = self.route(
+                    &node.metadata().table().read(),
+                    &definition,
+                    &letter,
+                    time_s,
+                );
+                match routed {
+                    Ok((record, keys)) => self.enqueue(InFlightLetter {
+                        queue,
+                        position: letter.position,
+                        delayed: self.delayed(&record),
+                        record,
+                        keys,
+                        pending_targets: self.route.queues.len(),
+                        is_at_most_once: definition.settings.strategy()
+                            == Some(DeadLetterStrategy::AtMostOnce),
+                        result: DeadLetterOutcome::Unroutable,
+                    }),
+                    Err(result) => self
+                        .results
+                        .entry(queue)
+                        .or_default()
+                        .push((letter.position, result)),
+                }
+            }
+        }
+    }
+
+    /// Builds and routes a dead letter. Returns its record and routing keys, leaving the targets in
+    /// `self.route`, or its final result if it has no targets.
+    fn route(
+        &mut self,
+        table: &Table,
+        from: &QueueDefinition,
+        dead: &DeadLetter,
+        time_s: u64,
+    ) -> Result<(Bytes, Vec<Vec<u8>>), DeadLetterOutcome> {
+        let to = from
+            .settings
+            .dead_letters
+            .as_ref()
+            .ok_or(DeadLetterOutcome::Dropped)?;
+        let death = Death {
+            queue: &from.name,
+            reason: dead.reason,
+            time_s,
+        };
+        let letter = death
+            .dead_letter(&dead.record, to)
+            .ok_or(DeadLetterOutcome::Unroutable)?;
+        find_targets(
+            table,
+            &from.vhost,
+            (&letter.record, &letter.keys),
+            &mut self.route,
+        )
+        .ok_or(DeadLetterOutcome::Unroutable)?;
+        for name in &letter.excluded_queues {
+            let barred = table
+                .queue(&from.vhost, &String::from_utf8_lossy(name))
+                .map(|queue| queue.id);
+            self.route.queues.retain(|target| Some(target.id) != barred);
+        }
+        if self.route.queues.is_empty() {
+            // A dead letter that this full queue rejected was returning from a retry. That is not a
+            // cycle of its own, so it counts as unroutable instead of being dropped.
+            let is_rejected_dead_letter = dead.reason == DeathReason::Maxlen
+                && from.settings.overflow == Overflow::RejectPublishDlx
+                && RecordFlags::of(&dead.record).has(RecordFlags::DEAD_LETTER);
+            return Err(if is_rejected_dead_letter {
+                DeadLetterOutcome::Unroutable
+            } else {
+                DeadLetterOutcome::Dropped
+            });
+        }
+        Ok((letter.record.into(), letter.keys))
+    }
+
+    /// Builds the value of [`InFlightLetter::delayed`].
+    fn delayed(&self, record: &[u8]) -> Option<(Bytes, Vec<QueueId>)> {
+        let ids = self.route.queues.iter().map(|target| target.id);
+        let ids: Vec<_> = ids.filter(|id| self.route.is_delayed(*id)).collect();
+        if ids.is_empty() {
+            return None;
+        }
+        let headers = Properties::parse(Message::read(record, 0).ok()?.properties)
+            .ok()?
+            .headers?;
+        let mut record = record.to_vec();
+        RecordFlags::for_publish(headers, true).set_in(&mut record);
+        Some((record.into(), ids))
+    }
+
+    fn enqueue(&mut self, letter: InFlightLetter) {
+        self.last_letter += 1;
+        self.letters.insert(self.last_letter, letter);
+        for target in &self.route.queues {
+            let target = QueueRef {
+                id: target.id,
+                location: target.place,
+            };
+            self.backlogs
+                .entry(target)
+                .or_default()
+                .unsent
+                .insert(self.last_letter);
+        }
+    }
+
+    fn send(&mut self) {
+        let now = Instant::now();
+        self.backlogs
+            .retain(|_, backlog| backlog.sent + backlog.unsent.len() > 0);
+        for (target, backlog) in &mut self.backlogs {
+            while backlog
+                .backoff
+                .is_none_or(|(window, from)| backlog.sent < window && from <= now)
+                && let Some(number) = backlog.unsent.pop_first()
+                && let Some(letter) = self.letters.get(&number)
+            {
+                backlog.sent += 1;
+                self.publisher.send(InternalMessage {
+                    tag: (*target, number),
+                    record: letter.record_for(target.id).clone(),
+                    to: *target,
+                });
+            }
+        }
+    }
+
+    fn handle_outcomes(&mut self, outcomes: Vec<(ForwardTag, internal::PublishResult)>) {
+        for ((target, number), outcome) in outcomes {
+            let (Some(backlog), Some(letter)) = (
+                self.backlogs.get_mut(&target),
+                self.letters.get_mut(&number),
+            ) else {
+                continue;
+            };
+            backlog.sent -= 1;
+            if outcome == internal::PublishResult::Accepted {
+                letter.result = DeadLetterOutcome::Confirmed;
+            } else if !letter.is_at_most_once
+                && letter.still_routes_to(target.id, &self.node, &mut self.route)
+            {
+                backlog.unsent.insert(number);
+                backlog.backoff = Some((1, Instant::now() + RETRY_DELAY));
+                continue;
+            }
+            if let Some((window, _)) = &mut backlog.backoff {
+                *window += 1;
+            }
+            letter.pending_targets -= 1;
+            if letter.pending_targets == 0 {
+                self.results
+                    .entry(letter.queue)
+                    .or_default()
+                    .push((letter.position, letter.result));
+                self.letters.remove(&number);
+            }
+        }
+    }
+}

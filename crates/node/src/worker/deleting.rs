@@ -1,0 +1,123 @@
+//! Proposes the queue deletions that leaders request, and responds to the sessions that wait for
+//! them.
+
+use super::{QueueGroup, Worker, WorkerMessage};
+use crate::auth::audit::Actor;
+use crate::cluster::wire::{QueueResponse, ToSession};
+use crate::connection::client::into_refusal_result;
+use crate::node::COMMAND_TIMEOUT;
+use futures::FutureExt;
+use warren_consensus::ProposeError;
+use warren_model::{Command, Refusal, SessionId};
+use warren_queue::leader::{DeletionReason, QueueDeletion, REQUEST_TIMEOUT};
+
+impl Worker {
+    pub(super) fn propose_deletion(
+        &mut self,
+        group: QueueGroup,
+        term: u64,
+        deletion: QueueDeletion,
+    ) {
+        let QueueDeletion {
+            queue,
+            definition,
+            reason: purpose,
+            awaited,
+        } = deletion;
+        let (node, worker) = (self.node.clone(), self.index);
+        let command = |session: Option<SessionId>| Command::DeleteQueue {
+            vhost: definition.vhost.to_string(),
+            name: definition.name.to_string(),
+            only: Some(queue),
+            session: session.unwrap_or_else(|| node.own_session()),
+        };
+        let (proposed, message_count, fenced) = match purpose {
+            DeletionReason::Unused(with) => (
+                node.metadata()
+                    .propose(command(None), COMMAND_TIMEOUT)
+                    .boxed(),
+                None,
+                with,
+            ),
+            DeletionReason::Requested {
+                user,
+                peer,
+                messages,
+            } => {
+                let actor = Actor {
+                    user,
+                    peer,
+                    via: "amqp",
+                };
+                let command = command(awaited.map(|(session, _)| session));
+                (
+                    node.propose_for(&|| actor.clone(), command, REQUEST_TIMEOUT)
+                        .boxed(),
+                    Some(messages),
+                    None,
+                )
+            }
+        };
+        // Flush first, so that the task's response cannot overtake the leader's earlier events.
+        self.send_events();
+        let task = tokio::spawn(async move {
+            let result = proposed.await;
+            let may_still_commit = matches!(
+                result,
+                Err(ProposeError::NoQuorum { .. } | ProposeError::TimedOut { .. })
+            );
+            let deleted = into_refusal_result(result);
+            if deleted.is_err() {
+                let try_again = may_still_commit && message_count.is_none();
+                // Workers live as long as the node.
+                let _ = node.send_to_local_worker(
+                    worker,
+                    WorkerMessage::DeletionFailed {
+                        group,
+                        term,
+                        queue,
+                        try_again,
+                    },
+                );
+            }
+            let response = deletion_response(deleted, message_count);
+            if let Some((session, id)) = awaited {
+                node.send_to_session(session, vec![ToSession::Response { id, response }]);
+            }
+        });
+        if let Some(session) = fenced {
+            self.deletions.retain(|_, tasks| {
+                tasks.retain(|task| !task.is_finished());
+                !tasks.is_empty()
+            });
+            self.deletions.entry(session).or_default().push(task);
+        }
+    }
+
+    /// Responds to a fence once all deletions triggered by the session's releases have finished.
+    pub(super) fn fence(&mut self, session: SessionId, id: u64) {
+        let (node, response) = (self.node.clone(), QueueResponse::Done);
+        let Some(tasks) = self.deletions.remove(&session) else {
+            return self.out.outbox.respond(session, id, response);
+        };
+        tokio::spawn(async move {
+            // Each task reports its own failure.
+            futures::future::join_all(tasks).await;
+            node.send_to_session(session, vec![ToSession::Response { id, response }]);
+        });
+    }
+}
+
+/// Builds the response to a deletion. `message_count` is the queue's length if a client requested
+/// the deletion, and `None` if the queue was deleted as unused.
+fn deletion_response(deleted: Result<(), Refusal>, message_count: Option<u64>) -> QueueResponse {
+    match (deleted, message_count) {
+        (Ok(()), Some(messages)) => QueueResponse::MessageCount(messages),
+        (Err(Refusal { code, text }), Some(_)) => QueueResponse::Refused { code, text },
+        (Ok(()), None) => QueueResponse::Done,
+        (Err(refusal), None) => {
+            tracing::warn!(error = %refusal.text, "failed to delete an unused queue");
+            QueueResponse::Done
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! The shard side of a queue worker: applies committed entries, and creates or drops a shard's
+//! leader when Raft leadership changes.
+
+use super::{ActiveLeader, QueueGroup, ShardMessage, ShardReplica, Worker, worker_index_at};
+use crate::cluster::directory::leaders;
+use crate::node::Node;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use warren_consensus::{Committed, Leadership};
+use warren_model::{Incarnation, NodeId, QueueId, ShardId};
+use warren_queue::cause::ChangeCause;
+use warren_queue::entry::MessageSpan;
+use warren_queue::leader::{ConsumerRecovery, QueueLeader};
+use warren_queue::shard::ApplyEffect;
+
+/// A leader delivers only if a quorum acknowledged it within this time, which is shorter than the
+/// fastest possible election of a successor.
+pub(crate) const LEADER_LEASE: Duration = Duration::from_millis(190);
+
+impl Worker {
+    pub(super) fn handle_shard_message(&mut self, shard: ShardId, message: ShardMessage) {
+        let group = QueueGroup::Shard(shard);
+        match message {
+            ShardMessage::Opened(replica) => {
+                self.step_down(shard);
+                self.replicas.insert(shard, *replica);
+            }
+            ShardMessage::Apply(entries) => self.apply(shard, entries),
+            ShardMessage::Leadership(Leadership::Leading { term }) => self.begin_term(shard, term),
+            ShardMessage::Leadership(Leadership::Following { .. }) => self.step_down(shard),
+            ShardMessage::Reattached { node, term } => {
+                self.with_leader_in_term(group, term, |leader, context| {
+                    leader.node_reattached(node, context)
+                });
+            }
+            ShardMessage::ReadCompleted { term, contents } => {
+                self.with_leader_in_term(group, term, |leader, context| {
+                    leader.complete_read(&contents, context)
+                });
+            }
+            ShardMessage::HandingOver(done) => {
+                if let Some(active) = self.leaders.get_mut(&group) {
+                    active.hand_overs.push(done);
+                }
+                self.with_leader(group, QueueLeader::hand_over);
+            }
+            ShardMessage::HandOverFailed { term } => {
+                self.with_leader_in_term(group, term, QueueLeader::resume)
+            }
+            ShardMessage::DeleteReplica(done) => {
+                self.step_down(shard);
+                self.delete_replica(shard, done);
+            }
+            ShardMessage::Closed => {
+                self.step_down(shard);
+                self.replicas.remove(&shard);
+            }
+            ShardMessage::Checkpoint(position, done) => self.checkpoint(shard, &position, done),
+            ShardMessage::CreateSnapshot(done) => self.create_snapshot(shard, done),
+            ShardMessage::StageSnapshot {
+                records,
+                first,
+                done,
+            } => self.stage_snapshot(shard, records, first, done),
+            ShardMessage::InstallSnapshot(position, done) => {
+                self.install_snapshot(shard, &position, done)
+            }
+        }
+    }
+
+    fn apply(&mut self, shard: ShardId, entries: Vec<Committed>) {
+        let (group, node, mut effects) = (QueueGroup::Shard(shard), self.node.clone(), Vec::new());
+        let leads = self.leaders.contains_key(&group);
+        for entry in entries {
+            // Never apply an entry that follows one that failed to apply.
+            let intact = |replica: &&mut ShardReplica| !replica.failed;
+            let Some(replica) = self.replicas.get_mut(&shard).filter(intact) else {
+                return;
+            };
+            effects.clear();
+            let mut on_effect = |effect| {
+                if let ApplyEffect::Caused(span, cause) = effect {
+                    trace(&node, span, cause);
+                } else if leads {
+                    effects.push(effect);
+                }
+            };
+            if let Err(error) = replica
+                .state
+                .apply(entry.index, &entry.payload, &mut on_effect)
+            {
+                tracing::error!(shard = shard.0, index = entry.index, %error, "failed to apply a shard log entry; stopping this replica");
+                replica.failed = true;
+                self.step_down(shard);
+                return node.stop_shard(shard);
+            }
+            let log_bytes_max = node.settings().logs.log_bytes_max;
+            replica.record_applied(entry.index, &entry.payload, log_bytes_max);
+            self.with_leader(group, |leader, context| {
+                if let Some(took) =
+                    leader.handle_applied((entry.term, &entry.payload), &effects, context)
+                {
+                    node.counters().commits.shards.add(took);
+                }
+            });
+        }
+        self.drop_obsolete_snapshot(shard);
+        self.reclaim(shard);
+    }
+
+    /// Creates the shard's leader after this node won an election.
+    fn begin_term(&mut self, shard: ShardId, term: u64) {
+        self.step_down(shard);
+        let (node, group) = (self.node.clone(), QueueGroup::Shard(shard));
+        let Some(ShardReplica { state, .. }) = self.replicas.get(&shard) else {
+            return;
+        };
+        let queues = state.queues().count();
+        tracing::info!(shard = shard.0, term, queues, "became shard leader");
+        let table = node.metadata().table().read();
+        // Also wait for nodes that are up but not linked, because their link may come up shortly.
+        let up = table
+            .nodes()
+            .filter(|record| record.up)
+            .map(|record| record.id);
+        let missing = up.chain(node.linked_peers()).chain([node.id()]).collect();
+        // Find sessions whose incarnation ended, or whose node was forgotten, while the shard had
+        // no leader.
+        let mut ended: BTreeMap<NodeId, Incarnation> = (state.sessions())
+            .filter(|_| self.now.table_is_current)
+            .map(|(session, _)| (session.node, session.incarnation))
+            .collect();
+        ended.extend(table.nodes().map(|record| (record.id, record.last_ended())));
+        drop(table);
+        let earlier = node.leaders().get(shard).map(|leader| leader.node);
+        let earlier = earlier.and_then(|id| Some((id, node.transport()?.datagrams_received(id)?)));
+        let recovery = ConsumerRecovery::new(missing, earlier, self.now.monotonic);
+        let leader = QueueLeader::for_shard((shard, term), state, recovery);
+        self.leaders.insert(
+            group,
+            ActiveLeader {
+                leader,
+                ..ActiveLeader::default()
+            },
+        );
+        self.with_leader(group, |leader, context| {
+            for (node, incarnation) in ended {
+                leader.incarnation_ended(node, incarnation, context);
+            }
+        });
+        self.refresh_leader_leases();
+        node.on_elected(shard);
+        // Announce first, so that the worker is notified of every queue created after `reconcile`
+        // reads the table.
+        leaders::announce(&node, shard, term);
+        self.reconcile(group);
+    }
+
+    /// Drops the shard's leader, if this node has one. The next leader takes over its queues.
+    pub(super) fn step_down(&mut self, shard: ShardId) {
+        if let Some(ActiveLeader { leader, .. }) = self.leaders.remove(&QueueGroup::Shard(shard)) {
+            let term = leader.term();
+            tracing::info!(shard = shard.0, term, "no longer shard leader");
+            self.node.on_resigned(shard, term);
+        }
+    }
+
+    pub(super) fn refresh_leader_leases(&mut self) {
+        for shard in self.groups().into_iter().filter_map(QueueGroup::shard) {
+            let has_lease = self.node.shards().has_leader_lease(shard, LEADER_LEASE);
+            self.with_leader(QueueGroup::Shard(shard), |leader, context| {
+                leader.set_lease_valid(has_lease, context)
+            });
+        }
+    }
+
+    /// Reconciles a leader's queues and their settings with the routing table.
+    pub(super) fn reconcile(&mut self, group: QueueGroup) {
+        let (index, mut in_table): (u64, BTreeSet<QueueId>) = {
+            let (table, location) = (
+                self.node.metadata().table().read(),
+                group.location(&self.node),
+            );
+            let of_worker = table
+                .queues_at(location)
+                .filter(|id| worker_index_at(*id, location) == self.index);
+            (table.index(), of_worker.collect())
+        };
+        self.with_leader(group, |leader, context| {
+            let indexed = context.state.queues().map(|(id, _)| id);
+            let known: BTreeSet<QueueId> = indexed.chain(leader.queues()).collect();
+            for gone in known
+                .difference(&in_table)
+                .filter(|id| id.created_at() <= index)
+            {
+                leader.queue_deleted(*gone, context);
+            }
+            while let Some(id) = in_table.pop_first() {
+                leader.refresh_queue(id, context);
+            }
+        });
+    }
+}
+
+/// Emits a trace event with the reason why messages changed state, for operators who enable the
+/// `warren::messages` target.
+fn trace(
+    node: &Node,
+    MessageSpan {
+        queue,
+        position,
+        count,
+    }: MessageSpan,
+    cause: ChangeCause,
+) {
+    let name = || {
+        let table = node.metadata().table().read();
+        table.queue_by_id(queue).map(|view| view.name.to_owned())
+    };
+    tracing::trace!(target: "warren::messages", queue = name(), position, count, ?cause);
+}

@@ -1,0 +1,89 @@
+//! The messages that a queue worker receives from sessions, Raft groups and the rest of the node.
+
+use super::{QueueGroup, ShardReplica};
+use crate::cluster::wire::ToQueueLeader;
+use crate::stats::queue_rows::QueueStatsReport;
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use warren_consensus::{Committed, Leadership};
+use warren_model::{Incarnation, NodeId, QueueId, ShardId};
+use warren_queue::DeadLetterOutcome;
+use warren_queue::leader::DiskReadResult;
+use warren_storage::{Scan, StorageError};
+
+pub(crate) enum WorkerMessage {
+    /// A message from a session.
+    Session(ToQueueLeader),
+    /// A message about one of this worker's shards.
+    Shard(ShardId, ShardMessage),
+    /// A queue that this worker serves was added to the routing table.
+    Created(QueueId),
+    /// These queues were removed from the routing table.
+    Deleted(Vec<QueueId>),
+    /// A deletion that a leader requested has failed.
+    DeletionFailed {
+        group: QueueGroup,
+        term: u64,
+        queue: QueueId,
+        try_again: bool,
+    },
+    /// The results of forwarding a leader's dead letters, by queue position.
+    Forwarded {
+        group: QueueGroup,
+        term: u64,
+        queue: QueueId,
+        results: Vec<(u64, DeadLetterOutcome)>,
+    },
+    /// The link to a node was lost (`None`), or its incarnations up to the given one have ended.
+    PeerGone(NodeId, Option<Incarnation>),
+    /// The routing table was replaced by a snapshot, or queue settings may have changed.
+    Reconcile,
+    /// The routing table has caught up with a deferred message, or that message has timed out.
+    CaughtUp,
+    /// This incarnation of the local node was marked down, which ends its sessions and in-memory
+    /// queues.
+    Reset(Incarnation),
+    /// Requests statistics for the given queues, or for all served queues if `None`.
+    Counts(Option<Vec<QueueId>>, oneshot::Sender<QueueStatsReport>),
+}
+
+/// A message to a worker about one shard.
+pub(crate) enum ShardMessage {
+    /// The shard's Raft group is starting on this node with this stored state.
+    Opened(Box<ShardReplica>),
+    Apply(Vec<Committed>),
+    Leadership(Leadership),
+    /// All sessions of a node have reattached their consumers.
+    Reattached {
+        node: NodeId,
+        term: u64,
+    },
+    /// A read requested by the leader of this term has completed.
+    ReadCompleted {
+        term: u64,
+        contents: DiskReadResult,
+    },
+    /// Persist the state at this log position.
+    Checkpoint(Bytes, oneshot::Sender<Result<(), StorageError>>),
+    /// Create a snapshot for another node.
+    CreateSnapshot(oneshot::Sender<Result<Scan, StorageError>>),
+    /// Stage records of a snapshot from another node.
+    StageSnapshot {
+        records: Vec<(Bytes, Bytes)>,
+        first: bool,
+        done: oneshot::Sender<Result<(), StorageError>>,
+    },
+    /// Replace the state with the staged snapshot.
+    InstallSnapshot(Bytes, oneshot::Sender<Result<(), StorageError>>),
+    /// Delete the state, because this node's replica was removed.
+    DeleteReplica(oneshot::Sender<Result<(), StorageError>>),
+    /// The shard's Raft group has stopped on this node.
+    Closed,
+    /// Leadership is about to be transferred. The leader logs exactly which messages it has
+    /// delivered, and responds once that entry is proposed.
+    HandingOver(oneshot::Sender<()>),
+    /// The leadership transfer failed.
+    HandOverFailed {
+        term: u64,
+    },
+}

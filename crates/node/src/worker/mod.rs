@@ -1,0 +1,447 @@
+//! Queue workers: the tasks that own this node's queues. Each queue belongs to one worker, so
+//! queues need no locks.
+//!
+//! A worker performs the I/O for several [`Leader`]s, which are pure state machines: one for its
+//! non-replicated queues, and one for each of its shards that this node leads. In each iteration
+//! the worker takes the pending messages, passes each to its leader, and executes the leaders'
+//! output. It then sleeps until the next message or the earliest leader deadline.
+//!
+//! Invariants:
+//! - An iteration never waits for another task or node. It reads message records from disk only to
+//!   move them to the state store; [`reads`] runs all other reads in the background. Its writes,
+//!   such as checkpoints, are not synced.
+//! - A message for a queue that the routing table does not have yet is deferred ([`deferred`]). Any
+//!   other queue that is missing from the table has been deleted.
+
+mod dead_letters;
+mod deferred;
+mod deleting;
+mod environment;
+mod leading;
+mod message;
+mod raft_adapter;
+mod reads;
+mod replica;
+pub(crate) mod store;
+
+pub(crate) use leading::LEADER_LEASE;
+pub(crate) use message::{ShardMessage, WorkerMessage};
+pub(crate) use raft_adapter::open_replica;
+pub(crate) use replica::ShardReplica;
+
+use crate::cluster::directory::assignment::{worker_index_of_queue, worker_index_of_shard};
+use crate::cluster::wire::{QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader};
+use crate::node::Node;
+use crate::stats::queue_rows::QueueStatsReport;
+use dead_letters::DeadLetterForwarder;
+use deferred::DeferredMessages;
+use environment::WorkerEnvironment;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
+use warren_model::command::QueueLocation;
+use warren_model::{QueueId, SessionId, ShardId};
+use warren_queue::leader::{LeaderOutput, QueueLeader, StepContext, StepTime};
+
+/// Maximum messages per iteration: enough for batching, but few enough that a session waits less
+/// than a millisecond for the results.
+const BATCH_MAX: usize = 128;
+/// Longest sleep while a deadline is pending, because the wall clock may be adjusted.
+const SLEEP_MAX: Duration = Duration::from_secs(10);
+
+/// Identifies the queues that share one leader.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum QueueGroup {
+    /// The worker's non-replicated queues.
+    Memory,
+    Shard(ShardId),
+}
+
+/// A leader together with its I/O resources.
+#[derive(Default)]
+struct ActiveLeader {
+    leader: QueueLeader,
+    /// Forwards dead letters. Started when the first one occurs.
+    forwarder: Option<DeadLetterForwarder>,
+    /// Pending leadership transfers, each waiting until the delivery state has been written to the
+    /// log.
+    hand_overs: Vec<oneshot::Sender<()>>,
+}
+
+/// A queue worker.
+pub(crate) struct Worker {
+    node: Arc<Node>,
+    index: u8,
+    replicas: BTreeMap<ShardId, ShardReplica>,
+    /// An empty placeholder for non-replicated queues, which have no replica.
+    no_replica: ShardReplica,
+    leaders: BTreeMap<QueueGroup, ActiveLeader>,
+    now: StepTime,
+    out: LeaderOutput,
+    deferred: DeferredMessages,
+    /// Message bytes that this worker last reported for the memory alarm.
+    reported_bytes: u64,
+    /// In-flight deletions of unused queues, keyed by the session whose release triggered them.
+    deletions: BTreeMap<SessionId, Vec<JoinHandle<()>>>,
+}
+
+/// Returns the index of the worker that serves a queue on its leader.
+pub(crate) fn worker_index_at(queue: QueueId, location: QueueLocation) -> u8 {
+    match location {
+        QueueLocation::Shard(shard) => worker_index_of_shard(shard),
+        QueueLocation::Node(..) => worker_index_of_queue(queue),
+    }
+}
+
+impl Worker {
+    pub(crate) async fn run(
+        node: Arc<Node>,
+        index: u8,
+        mut inbox: mpsc::UnboundedReceiver<WorkerMessage>,
+    ) {
+        let mut worker = Self {
+            node,
+            index,
+            replicas: BTreeMap::new(),
+            no_replica: ShardReplica::default(),
+            leaders: BTreeMap::from([(QueueGroup::Memory, ActiveLeader::default())]),
+            now: StepTime::default(),
+            out: LeaderOutput::default(),
+            deferred: DeferredMessages::default(),
+            reported_bytes: 0,
+            deletions: BTreeMap::new(),
+        };
+        let mut messages = Vec::with_capacity(BATCH_MAX);
+        let mut timer = std::pin::pin!(sleep_until(Instant::now()));
+        let mut wake = None;
+        loop {
+            if let Some(wake) = wake.filter(|wake| *wake != timer.deadline()) {
+                timer.as_mut().reset(wake);
+            }
+            tokio::select! {
+                biased;
+                taken = inbox.recv_many(&mut messages, BATCH_MAX) => if taken == 0 { return },
+                () = &mut timer, if wake.is_some() => {}
+            }
+            let started = worker.begin_iteration();
+            for message in messages.drain(..) {
+                worker.handle_or_defer(message);
+            }
+            wake = worker
+                .end_iteration()
+                .map(|after| started + after.min(SLEEP_MAX));
+            if wake == Some(started) {
+                // More work is due immediately. Yield, because sessions woken by this iteration may
+                // be waiting for this thread, and tokio would otherwise let the worker run for
+                // about a hundred iterations.
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    fn begin_iteration(&mut self) -> Instant {
+        let (started, metadata) = (Instant::now(), self.node.metadata());
+        self.now = StepTime {
+            monotonic: started - self.node.started(),
+            wall_ms: (self.node.settings().wall_clock_ms)(),
+            level: metadata.table().level(),
+            table_is_current: metadata.may_route(),
+        };
+        self.refresh_leader_leases();
+        started
+    }
+
+    fn handle(&mut self, message: WorkerMessage) {
+        match message {
+            WorkerMessage::Session(message) => self.handle_session_message(message),
+            WorkerMessage::Shard(shard, message) => self.handle_shard_message(shard, message),
+            WorkerMessage::Created(queue) => {
+                if let Ok(group) = self.group_of(queue) {
+                    self.with_leader(group, |leader, context| {
+                        leader.refresh_queue(queue, context)
+                    });
+                }
+            }
+            WorkerMessage::Deleted(ids) => {
+                self.with_each_leader(|leader, context| {
+                    ids.iter().for_each(|id| leader.queue_deleted(*id, context))
+                });
+            }
+            WorkerMessage::DeletionFailed {
+                group,
+                term,
+                queue,
+                try_again,
+            } => {
+                self.with_leader_in_term(group, term, |leader, context| {
+                    leader.deletion_failed(queue, try_again, context)
+                });
+            }
+            WorkerMessage::Forwarded {
+                group,
+                term,
+                queue,
+                results,
+            } => {
+                self.with_leader_in_term(group, term, |leader, context| {
+                    leader.complete_dead_letters(queue, &results, context)
+                });
+            }
+            WorkerMessage::PeerGone(node, None) => {
+                self.with_each_leader(|leader, context| leader.link_lost(node, context))
+            }
+            WorkerMessage::PeerGone(node, Some(incarnation)) => {
+                self.with_each_leader(|leader, context| {
+                    leader.incarnation_ended(node, incarnation, context)
+                });
+            }
+            WorkerMessage::Reconcile => self
+                .groups()
+                .into_iter()
+                .for_each(|group| self.reconcile(group)),
+            WorkerMessage::Reset(incarnation) => {
+                self.handle(WorkerMessage::PeerGone(self.node.id(), Some(incarnation)));
+                self.with_leader(QueueGroup::Memory, |leader, context| {
+                    leader
+                        .queues()
+                        .into_iter()
+                        .for_each(|id| leader.queue_deleted(id, context));
+                });
+            }
+            WorkerMessage::CaughtUp => self.retry_deferred(),
+            // The requester may have timed out.
+            WorkerMessage::Counts(ids, reply) => drop(reply.send(self.counts(ids.as_deref()))),
+        }
+    }
+
+    /// Handles a message from a session. Messages for a shard that this worker does not lead are
+    /// dropped; the session resends them when the next leader is announced.
+    fn handle_session_message(&mut self, message: ToQueueLeader) {
+        match message {
+            ToQueueLeader::Publish(batch) => self
+                .with_leader(QueueGroup::Memory, |leader, context| {
+                    leader.publish(&batch, context)
+                }),
+            ToQueueLeader::Settle(settled) => {
+                self.with_leader(QueueGroup::Memory, |leader, context| {
+                    leader.settle(settled.session, &settled.items, context)
+                });
+            }
+            ToQueueLeader::Shard(batch) => {
+                self.with_leader(QueueGroup::Shard(batch.shard), |leader, context| {
+                    leader.handle_shard_batch(batch, context)
+                });
+            }
+            ToQueueLeader::Consumer(call) => {
+                if let Ok(group) = self.group_of(call.queue) {
+                    self.with_leader(group, |leader, context| {
+                        leader.handle_control(&call, context)
+                    });
+                }
+            }
+            ToQueueLeader::Request(QueueRequest {
+                session,
+                id,
+                kind: QueueRequestKind::Fence,
+                ..
+            }) => self.fence(session, id),
+            ToQueueLeader::Request(request) => {
+                let response = match self.group_of(request.queue) {
+                    Ok(group) => {
+                        return self.with_leader(group, |leader, context| {
+                            leader.handle_request(request, context)
+                        });
+                    }
+                    Err(QueueAbsence::Elsewhere) => QueueResponse::NotLeader,
+                    Err(QueueAbsence::Deleted) => request.kind.response_for_deleted_queue(),
+                };
+                self.out
+                    .outbox
+                    .respond(request.session, request.id, response);
+            }
+            ToQueueLeader::SessionGone(session) => {
+                self.with_each_leader(|leader, context| leader.session_gone(session, context))
+            }
+        }
+    }
+
+    fn group_of(&self, queue: QueueId) -> Result<QueueGroup, QueueAbsence> {
+        if let Some((group, _)) = self
+            .leaders
+            .iter()
+            .find(|(_, active)| active.leader.serves(queue))
+        {
+            return Ok(*group);
+        }
+        let table = self.node.metadata().table().read();
+        let location = table.queue_by_id(queue).ok_or(QueueAbsence::Deleted)?.place;
+        let mut groups = self.leaders.keys().copied();
+        groups
+            .find(|group| group.location(&self.node) == location)
+            .ok_or(QueueAbsence::Elsewhere)
+    }
+
+    fn groups(&self) -> Vec<QueueGroup> {
+        self.leaders.keys().copied().collect()
+    }
+
+    /// Runs `call` on the group's leader, if this worker has one, and executes its output.
+    fn with_leader(
+        &mut self,
+        group: QueueGroup,
+        call: impl FnOnce(&mut QueueLeader, &mut StepContext<'_>),
+    ) {
+        let Some(active) = self.leaders.get_mut(&group) else {
+            return;
+        };
+        let replica = group.shard().and_then(|shard| self.replicas.get(&shard));
+        let (node, replica) = (&*self.node, replica.unwrap_or(&self.no_replica));
+        let mut context = StepContext {
+            now: self.now,
+            state: &replica.state,
+            env: &WorkerEnvironment {
+                node,
+                group,
+                replica,
+            },
+            out: &mut self.out,
+        };
+        call(&mut active.leader, &mut context);
+        self.execute_output(group);
+    }
+
+    /// Like [`Self::with_leader`], but only if the leader's term is still `term`.
+    fn with_leader_in_term(
+        &mut self,
+        group: QueueGroup,
+        term: u64,
+        call: impl FnOnce(&mut QueueLeader, &mut StepContext<'_>),
+    ) {
+        if self
+            .leaders
+            .get(&group)
+            .is_some_and(|active| active.leader.term() == term)
+        {
+            self.with_leader(group, call);
+        }
+    }
+
+    fn with_each_leader(&mut self, mut call: impl FnMut(&mut QueueLeader, &mut StepContext<'_>)) {
+        for group in self.groups() {
+            self.with_leader(group, &mut call);
+        }
+    }
+
+    /// Executes a leader's output. Events for sessions are held until the end of the iteration.
+    fn execute_output(&mut self, group: QueueGroup) {
+        let Some(active) = self.leaders.get_mut(&group) else {
+            return;
+        };
+        let term = active.leader.term();
+        if std::mem::take(&mut self.out.may_hand_over) {
+            for done in active.hand_overs.drain(..) {
+                // The requester may have timed out.
+                let _ = done.send(());
+            }
+        }
+        for letters in self.out.dead_letters.drain(..) {
+            let start = || DeadLetterForwarder::start(self.node.clone(), self.index, group, term);
+            active.forwarder.get_or_insert_with(start).send(letters);
+        }
+        for deletion in std::mem::take(&mut self.out.deletions) {
+            self.propose_deletion(group, term, deletion);
+        }
+        if !self.out.unreadable.is_empty() {
+            let (shard, lost) = (group.shard(), std::mem::take(&mut self.out.unreadable));
+            let (shard, first, count) = (shard.map(|shard| shard.0), lost.first(), lost.len());
+            tracing::error!(shard, ?first, count, "messages are missing from disk");
+        }
+        if let (Some(shard), bytes @ 1..) =
+            (group.shard(), std::mem::take(&mut self.out.wasted_bytes))
+        {
+            self.record_wasted_reads(shard, bytes);
+        }
+    }
+
+    /// Returns statistics for the given queues, or for all served queues if `ids` is `None`.
+    fn counts(&mut self, ids: Option<&[QueueId]>) -> QueueStatsReport {
+        let led = self
+            .leaders
+            .keys()
+            .filter_map(|group| group.shard())
+            .collect();
+        let mut queues = Vec::new();
+        self.with_each_leader(|leader, context| {
+            for id in ids.map_or_else(|| leader.queues(), <[QueueId]>::to_vec) {
+                let numbers = leader.queue_stats(id, context);
+                queues.extend(numbers.map(|(counts, stats)| (id, counts, stats.into())));
+            }
+        });
+        QueueStatsReport {
+            led_shards: led,
+            queues,
+        }
+    }
+
+    /// Proposes the iteration's log entries and sends its events. Returns the delay until the next
+    /// iteration is due.
+    fn end_iteration(&mut self) -> Option<Duration> {
+        let (node, mut next, mut bytes) = (self.node.clone(), None, 0);
+        for group in self.groups() {
+            let mut wanted = None;
+            self.with_leader(group, |leader, context| {
+                next = leader.end_iteration(context).into_iter().chain(next).min();
+                bytes += leader.memory_bytes();
+                wanted = leader.next_read(context).map(|read| (leader.term(), read));
+                while let Some((shard, entry)) =
+                    group.shard().zip(leader.next_entry(context.now.monotonic))
+                {
+                    // If the proposal is refused, the worker's next message reports the loss of
+                    // leadership.
+                    let _ = node.shards().propose(shard, leader.term(), entry);
+                }
+            });
+            if let (Some(shard), Some((term, read))) = (group.shard(), wanted) {
+                self.begin_read(shard, term, read);
+            }
+        }
+        self.send_events();
+        if bytes != self.reported_bytes {
+            node.alarms()
+                .account_memory(std::mem::replace(&mut self.reported_bytes, bytes), bytes);
+        }
+        next
+    }
+
+    fn send_events(&mut self) {
+        for (session, events) in self.out.outbox.take() {
+            self.node.send_to_session(session, events);
+        }
+    }
+}
+
+/// The reason why this worker cannot serve a queue.
+enum QueueAbsence {
+    Deleted,
+    Elsewhere,
+}
+
+impl QueueGroup {
+    fn shard(self) -> Option<ShardId> {
+        match self {
+            Self::Memory => None,
+            Self::Shard(shard) => Some(shard),
+        }
+    }
+
+    /// Returns the location that the routing table records for this group's queues.
+    fn location(self, node: &Node) -> QueueLocation {
+        self.shard().map_or_else(
+            || QueueLocation::Node(node.id(), node.incarnation()),
+            QueueLocation::Shard,
+        )
+    }
+}

@@ -1,0 +1,110 @@
+//! Connects a shard's Raft group to its queue worker. Committed entries, leadership changes, and
+//! checkpoint and snapshot requests are forwarded as worker messages.
+
+use super::store::state_keys;
+use super::{ShardMessage, ShardReplica};
+use crate::node::Node;
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use std::sync::{Arc, Weak};
+use tokio::sync::oneshot;
+use warren_consensus::{Committed, Leadership, Replica, ShardOpenError};
+use warren_model::{NodeId, ShardId};
+use warren_storage::{Scan, StorageError};
+
+/// Loads a shard's stored state into its worker and starts its Raft group. `bootstrap` lists the
+/// initial members if this node is one of them.
+pub(crate) async fn open_replica(
+    node: &Arc<Node>,
+    shard: ShardId,
+    bootstrap: Option<Vec<NodeId>>,
+) -> Result<(), ShardOpenError> {
+    let of_storage = |source| ShardOpenError::Storage { shard, source };
+    let store = node.storage().state();
+    let stored = state_keys::load(&*store, shard).map_err(of_storage)?;
+    let (loaded, position) = match stored {
+        Some((loaded, position)) => (loaded, Some(position)),
+        None => (ShardReplica::default(), None),
+    };
+    // Delete any partial snapshot that a previous process staged but did not install.
+    store
+        .write_spaces(state_keys::delete_generation(shard, loaded.generation + 1))
+        .map_err(of_storage)?;
+    node.send_to_shard(shard, ShardMessage::Opened(Box::new(loaded)));
+    let replica = Arc::new(WorkerReplicaHandle {
+        node: Arc::downgrade(node),
+        shard,
+        position,
+    });
+    node.shards().open(shard, replica, bootstrap).await
+}
+
+/// The shard's state machine as seen by its Raft group. Each call becomes a message to the shard's
+/// worker.
+struct WorkerReplicaHandle {
+    node: Weak<Node>,
+    shard: ShardId,
+    position: Option<Bytes>,
+}
+
+impl WorkerReplicaHandle {
+    fn send(&self, message: ShardMessage) {
+        if let Some(node) = self.node.upgrade() {
+            node.send_to_shard(self.shard, message);
+        }
+    }
+
+    fn request<T: Send + 'static>(
+        &self,
+        make_message: impl FnOnce(oneshot::Sender<Result<T, StorageError>>) -> ShardMessage,
+    ) -> BoxFuture<'static, Result<T, StorageError>> {
+        let (sender, receiver) = oneshot::channel();
+        self.send(make_message(sender));
+        receiver
+            .map(|response| response.unwrap_or(Err(StorageError::Closed)))
+            .boxed()
+    }
+}
+
+impl Replica for WorkerReplicaHandle {
+    fn position(&self) -> Result<Option<Bytes>, StorageError> {
+        Ok(self.position.clone())
+    }
+
+    fn apply(&self, entries: Vec<Committed>) {
+        self.send(ShardMessage::Apply(entries));
+    }
+
+    fn checkpoint(&self, position: Bytes) -> BoxFuture<'static, Result<(), StorageError>> {
+        self.request(|done| ShardMessage::Checkpoint(position, done))
+    }
+
+    fn snapshot(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
+        self.request(ShardMessage::CreateSnapshot)
+    }
+
+    fn stage(
+        &self,
+        records: Vec<(Bytes, Bytes)>,
+        first: bool,
+    ) -> BoxFuture<'static, Result<(), StorageError>> {
+        self.request(|done| ShardMessage::StageSnapshot {
+            records,
+            first,
+            done,
+        })
+    }
+
+    fn install(&self, position: Bytes) -> BoxFuture<'static, Result<(), StorageError>> {
+        self.request(|done| ShardMessage::InstallSnapshot(position, done))
+    }
+
+    fn delete_state(&self) -> BoxFuture<'static, Result<(), StorageError>> {
+        self.request(ShardMessage::DeleteReplica)
+    }
+
+    fn leadership(&self, leadership: Leadership) {
+        self.send(ShardMessage::Leadership(leadership));
+    }
+}

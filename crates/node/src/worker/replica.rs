@@ -1,0 +1,131 @@
+//! A worker's local replica of a shard: the replicated state, plus bookkeeping about which messages
+//! are in the log and which are in the state store.
+
+use super::store::stored_messages::StoredRanges;
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use warren_model::QueueId;
+use warren_queue::shard::ShardState;
+
+/// Overhead per entry for its framing and the indexes that refer to it, so that a log of small
+/// entries is measured by its real cost.
+const ENTRY_OVERHEAD: u32 = 256;
+/// The log size limit divided by this is cached in memory, for queues that lag slightly.
+const RECENT_DIVISOR: u64 = 16;
+const RECENT_BYTES_MAX: u64 = 4 << 20;
+
+/// The local replica of a shard.
+#[derive(Debug, Default)]
+pub(crate) struct ShardReplica {
+    pub(crate) state: ShardState,
+    pub(crate) recent: RecentEntries,
+    /// Bytes of entries applied since the last checkpoint.
+    pub(crate) bytes_since_checkpoint: u64,
+    /// Index and size of each retained log entry applied since startup, oldest first.
+    pub(crate) log: VecDeque<(u64, u32)>,
+    pub(crate) log_bytes: u64,
+    /// The generation under which the state is stored. Installing a snapshot increments it.
+    pub(crate) generation: u32,
+    /// The queues that have messages in the state store.
+    pub(crate) stored: BTreeMap<QueueId, StoredRanges>,
+    /// Bytes that the leader read unnecessarily since messages were last moved for that reason.
+    pub(crate) wasted_bytes: u64,
+    /// Pins held by snapshots in transfer. While any is alive, nothing that a snapshot may refer to
+    /// is deleted.
+    pub(crate) snapshot_pins: Vec<std::sync::Weak<()>>,
+    /// The applied index of the snapshot being staged in the next generation, if any.
+    pub(crate) staged: Option<u64>,
+    /// Set when an entry failed to apply.
+    pub(crate) failed: bool,
+}
+
+impl ShardReplica {
+    /// Updates the cache and the size accounting for an applied entry.
+    pub(crate) fn record_applied(&mut self, index: u64, payload: &Bytes, log_bytes_max: u64) {
+        let recent_bytes_max = RECENT_BYTES_MAX.min(log_bytes_max / RECENT_DIVISOR);
+        self.recent.push(index, payload, recent_bytes_max as usize);
+        let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
+        // Only a checkpoint frees removed messages, so count their size too, however small the
+        // entries that remove them.
+        self.bytes_since_checkpoint += u64::from(bytes) + self.state.take_removed_bytes();
+        let bytes = bytes.saturating_add(ENTRY_OVERHEAD);
+        self.log_bytes += u64::from(bytes);
+        self.log.push_back((index, bytes));
+    }
+
+    /// Clears the staged snapshot and returns true if the applied index has reached it.
+    ///
+    /// Applying earlier entries must not discard it: a heartbeat may commit them during the
+    /// transfer, and the Raft group stops if the installation then fails.
+    pub(crate) fn take_obsolete_snapshot(&mut self) -> bool {
+        let applied = self.state.applied();
+        self.staged.take_if(|index| *index <= applied).is_some()
+    }
+
+    /// Returns whether a snapshot is being sent.
+    pub(crate) fn is_sending_snapshot(&mut self) -> bool {
+        self.snapshot_pins.retain(|pin| pin.strong_count() > 0);
+        !self.snapshot_pins.is_empty()
+    }
+}
+
+/// An in-memory cache of the payloads of the newest entries.
+#[derive(Debug, Default)]
+pub(crate) struct RecentEntries {
+    entries: VecDeque<(u64, Bytes)>,
+    bytes: usize,
+}
+
+impl RecentEntries {
+    pub(crate) fn push(&mut self, index: u64, payload: &Bytes, bytes_max: usize) {
+        self.bytes += payload.len();
+        self.entries.push_back((index, payload.clone()));
+        while self.bytes > bytes_max
+            && let Some((_, oldest)) = self.entries.pop_front()
+        {
+            self.bytes -= oldest.len();
+        }
+    }
+
+    pub(crate) fn get(&self, index: u64) -> Option<&Bytes> {
+        let at = self.entries.partition_point(|(i, _)| *i < index);
+        self.entries
+            .get(at)
+            .filter(|(i, _)| *i == index)
+            .map(|(_, payload)| payload)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn staged_snapshot_survives_earlier_entries() {
+        let mut replica = ShardReplica {
+            staged: Some(3),
+            ..ShardReplica::default()
+        };
+        let dropped = [1, 2, 3, 4].map(|index| {
+            replica
+                .state
+                .apply(index, &Bytes::new(), &mut |_| ())
+                .unwrap();
+            replica.take_obsolete_snapshot()
+        });
+        assert_eq!(dropped, [false, false, true, false]);
+    }
+
+    #[test]
+    fn recent_entries_evict_oldest_beyond_limit() {
+        let mut recent = RecentEntries::default();
+        let payload = Bytes::from(vec![0; 1 << 20]);
+        for index in [3, 4, 7, 8, 9, 10] {
+            recent.push(index, &payload, 4 << 20);
+        }
+        assert_eq!(recent.get(4), None);
+        assert_eq!(recent.get(6), None);
+        assert!(recent.get(7).is_some() && recent.get(10).is_some());
+        assert_eq!(recent.bytes, 4 << 20);
+    }
+}

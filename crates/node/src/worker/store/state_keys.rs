@@ -1,0 +1,385 @@
+//! The key layout of a shard's state in the state store and in snapshots.
+//!
+//! Keys in [`Space::Queue`], with big-endian numbers and sizes in bytes. Only the current
+//! generation is live.
+//!
+//! ```text
+//! shard (2) 'c'                    -> generation (4)
+//! shard (2) 'g' generation (4) 'p' -> applied (8) position (opaque, from the Raft group)
+//! shard (2) 'g' generation (4) 's' -> version (1) { node (8) incarnation (8) number (8) batch (8) }*
+//! shard (2) 'g' generation (4) 'r' -> refusals, if any (from feature level 3)
+//! shard (2) 'g' generation (4) 'q' queue (8) -> queue index
+//! ```
+//!
+//! Keys in [`Space::Message`]:
+//!
+//! ```text
+//! shard (2) generation (4) queue (8) position (8) -> record [arrival]
+//! ```
+//!
+//! A snapshot has the same records without shard and generation: `'a' -> applied`, `'s'`, `'r'`,
+//! `'q' queue` and `'m' queue position`.
+//!
+//! Invariant: the write that completes a state also switches the current generation, so data from
+//! an interrupted transfer is never read.
+
+use crate::worker::ShardReplica;
+use crate::worker::store::stored_messages::StoredRanges;
+use bytes::Bytes;
+use warren_model::planted;
+use warren_model::{Incarnation, NodeId, QueueId, SessionId, ShardId};
+use warren_queue::index::QueueIndex;
+use warren_queue::refusals::Refusals;
+use warren_queue::shard::ShardState;
+use warren_storage::{Space, StateStore, StorageError, StorageLocation, Write};
+
+const VERSION: u8 = 1;
+const CURRENT: u8 = b'c';
+const GENERATION: u8 = b'g';
+const POSITION: u8 = b'p';
+/// Key tag for the last batch number of each session. Also used in snapshots.
+pub(crate) const SESSIONS: u8 = b's';
+/// Key tag for publishes that full queues refused. Also used in snapshots.
+pub(crate) const REFUSALS: u8 = b'r';
+/// Key tag for a queue's index. Also used in snapshots.
+pub(crate) const QUEUE: u8 = b'q';
+/// Key tag for a message in a snapshot.
+pub(crate) const MESSAGE: u8 = b'm';
+/// Key tag for a snapshot's applied index.
+pub(crate) const APPLIED: u8 = b'a';
+
+fn shard_key(shard: ShardId, kind: u8) -> Vec<u8> {
+    let mut key = shard.0.to_be_bytes().to_vec();
+    key.push(kind);
+    key
+}
+
+/// Returns the common prefix of a generation's keys.
+fn generation_key(shard: ShardId, generation: u32) -> Vec<u8> {
+    let mut key = shard_key(shard, GENERATION);
+    key.extend_from_slice(&generation.to_be_bytes());
+    key
+}
+
+/// Returns the smallest key greater than all keys with the prefix `key`.
+fn prefix_end(mut key: Vec<u8>) -> Bytes {
+    while let Some(last) = key.pop() {
+        if last < u8::MAX {
+            key.push(last + 1);
+            break;
+        }
+    }
+    key.into()
+}
+
+fn record_key(shard: ShardId, generation: u32, kind: u8) -> Vec<u8> {
+    let mut key = generation_key(shard, generation);
+    key.push(kind);
+    key
+}
+
+fn queue_key(shard: ShardId, generation: u32, queue: QueueId) -> Bytes {
+    let mut key = record_key(shard, generation, QUEUE);
+    key.extend_from_slice(&queue.0.to_be_bytes());
+    key.into()
+}
+
+fn messages_key(shard: ShardId, generation: u32) -> Vec<u8> {
+    let mut key = shard.0.to_be_bytes().to_vec();
+    key.extend_from_slice(&generation.to_be_bytes());
+    key
+}
+
+/// Returns the key of a message in the state store.
+pub(crate) fn message_key(
+    shard: ShardId,
+    generation: u32,
+    queue: QueueId,
+    position: u64,
+) -> Vec<u8> {
+    let mut key = messages_key(shard, generation);
+    key.extend_from_slice(&queue.0.to_be_bytes());
+    key.extend_from_slice(&position.to_be_bytes());
+    key
+}
+
+/// Returns the writes that delete a generation, complete or partial.
+pub(crate) fn delete_generation(shard: ShardId, generation: u32) -> Vec<(Space, Vec<Write>)> {
+    let state = generation_key(shard, generation);
+    let messages = messages_key(shard, generation);
+    vec![
+        (
+            Space::Queue,
+            vec![Write::DeleteRange(state.clone().into(), prefix_end(state))],
+        ),
+        (
+            Space::Message,
+            vec![Write::DeleteRange(
+                messages.clone().into(),
+                prefix_end(messages),
+            )],
+        ),
+    ]
+}
+
+/// Returns the writes that delete all data of a shard.
+pub(crate) fn delete_shard(shard: ShardId) -> Vec<(Space, Vec<Write>)> {
+    let all = || {
+        let key = shard.0.to_be_bytes().to_vec();
+        vec![Write::DeleteRange(key.clone().into(), prefix_end(key))]
+    };
+    vec![(Space::Queue, all()), (Space::Message, all())]
+}
+
+/// Returns the writes that make `generation` current and record its log position.
+pub(crate) fn put_position(
+    shard: ShardId,
+    generation: u32,
+    applied: u64,
+    position: &[u8],
+) -> Vec<Write> {
+    let mut value = applied.to_be_bytes().to_vec();
+    value.extend_from_slice(position);
+    vec![
+        Write::Put(record_key(shard, generation, POSITION).into(), value.into()),
+        Write::Put(
+            shard_key(shard, CURRENT).into(),
+            Bytes::copy_from_slice(&generation.to_be_bytes()),
+        ),
+    ]
+}
+
+pub(crate) fn put_sessions(shard: ShardId, generation: u32, value: Bytes) -> Write {
+    Write::Put(record_key(shard, generation, SESSIONS).into(), value)
+}
+
+pub(crate) fn put_refusals(shard: ShardId, generation: u32, refusals: &Refusals) -> Write {
+    let key = record_key(shard, generation, REFUSALS).into();
+    if refusals.is_empty() {
+        Write::Delete(key)
+    } else {
+        Write::Put(key, refusals.encode().into())
+    }
+}
+
+pub(crate) fn put_queue(shard: ShardId, generation: u32, queue: QueueId, value: Bytes) -> Write {
+    Write::Put(queue_key(shard, generation, queue), value)
+}
+
+pub(crate) fn delete_queue(shard: ShardId, generation: u32, queue: QueueId) -> Write {
+    Write::Delete(queue_key(shard, generation, queue))
+}
+
+/// Converts a snapshot record into a write to `generation`. Returns `None` if the key is invalid.
+pub(crate) fn staging_write(
+    shard: ShardId,
+    generation: u32,
+    key: &[u8],
+    value: Bytes,
+) -> Option<(Space, Write)> {
+    let number = |bytes: &[u8]| Some(u64::from_be_bytes(bytes.try_into().ok()?));
+    let (kind, rest) = key.split_first()?;
+    Some(match *kind {
+        APPLIED | REFUSALS => {
+            let key = record_key(shard, generation, *kind);
+            (Space::Queue, Write::Put(key.into(), value))
+        }
+        SESSIONS => (Space::Queue, put_sessions(shard, generation, value)),
+        QUEUE => {
+            let queue = QueueId(number(rest)?);
+            (Space::Queue, put_queue(shard, generation, queue, value))
+        }
+        MESSAGE => {
+            let (queue, position) = rest.split_at_checked(8)?;
+            let (queue, position) = (QueueId(number(queue)?), number(position)?);
+            let key = message_key(shard, generation, queue, position);
+            (Space::Message, Write::Put(key.into(), value))
+        }
+        _ => return None,
+    })
+}
+
+/// Reads the applied index of a staged snapshot.
+pub(crate) fn staged_applied(
+    store: &dyn StateStore,
+    shard: ShardId,
+    generation: u32,
+) -> Result<u64, StorageError> {
+    let key = record_key(shard, generation, APPLIED);
+    let value = store.get(Space::Queue, &key)?;
+    value
+        .and_then(|value| Some(u64::from_be_bytes(value[..].try_into().ok()?)))
+        .ok_or_else(|| corrupt_record(&key, "staged snapshot has no applied index"))
+}
+
+pub(crate) fn encode_sessions(sessions: impl Iterator<Item = (SessionId, u64)>) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    for (session, batch) in sessions {
+        for n in [session.node.0, session.incarnation.0, session.number, batch] {
+            out.extend_from_slice(&n.to_be_bytes());
+        }
+    }
+    out
+}
+
+fn decode_sessions(value: &[u8]) -> Option<Vec<(SessionId, u64)>> {
+    let (&version, rest) = value.split_first()?;
+    if version != VERSION || !rest.len().is_multiple_of(32) {
+        return None;
+    }
+    let number = |bytes: &[u8], at: usize| -> Option<u64> {
+        Some(u64::from_be_bytes(bytes[at..at + 8].try_into().ok()?))
+    };
+    rest.chunks_exact(32)
+        .map(|s| {
+            let session = SessionId {
+                node: NodeId(number(s, 0)?),
+                incarnation: Incarnation(number(s, 8)?),
+                number: number(s, 16)?,
+            };
+            Some((session, number(s, 24)?))
+        })
+        .collect()
+}
+
+fn corrupt_record(key: &[u8], what: &str) -> StorageError {
+    StorageError::Corrupt {
+        detail: format!("{what} (key {})", key.escape_ascii()),
+        location: StorageLocation::State {
+            space: Space::Queue,
+        },
+    }
+}
+
+/// Returns whether the shard has a checkpoint.
+pub(crate) fn has_checkpoint(store: &dyn StateStore, shard: ShardId) -> Result<bool, StorageError> {
+    let current = store.get(Space::Queue, &shard_key(shard, CURRENT))?;
+    Ok(current.is_some())
+}
+
+/// Loads the shard's checkpoint and its log position, or returns `None` if there is none.
+pub(crate) fn load(
+    store: &dyn StateStore,
+    shard: ShardId,
+) -> Result<Option<(ShardReplica, Bytes)>, StorageError> {
+    let key = shard_key(shard, CURRENT);
+    let Some(current) = store.get(Space::Queue, &key)? else {
+        return Ok(None);
+    };
+    let generation = current[..]
+        .try_into()
+        .map(u32::from_be_bytes)
+        .map_err(|_| corrupt_record(&key, "invalid generation"))?;
+    let (mut queues, mut sessions, mut position) = (Vec::new(), Vec::new(), None);
+    let mut refusals = Refusals::default();
+    let prefix = generation_key(shard, generation);
+    let until = prefix_end(prefix.clone());
+    for record in store.scan_range(Space::Queue, &prefix, Some(&until))? {
+        let (key, value) = record?;
+        match key[prefix.len()..].split_first() {
+            Some((&QUEUE, id)) => {
+                let id = id
+                    .try_into()
+                    .map(u64::from_be_bytes)
+                    .map_err(|_| corrupt_record(&key, "invalid queue id"))?;
+                let index = QueueIndex::decode(&value)
+                    .ok_or_else(|| corrupt_record(&key, "invalid queue index"))?;
+                queues.push((QueueId(id), index));
+            }
+            Some((&SESSIONS, [])) => {
+                sessions = decode_sessions(&value)
+                    .ok_or_else(|| corrupt_record(&key, "invalid session list"))?;
+            }
+            Some((&REFUSALS, [])) => {
+                refusals = Refusals::decode(&value)
+                    .ok_or_else(|| corrupt_record(&key, "invalid refusal list"))?;
+            }
+            Some((&POSITION, [])) => {
+                let (applied, rest) = value
+                    .split_first_chunk::<8>()
+                    .ok_or_else(|| corrupt_record(&key, "invalid log position"))?;
+                position = Some((u64::from_be_bytes(*applied), Bytes::copy_from_slice(rest)));
+            }
+            Some((&APPLIED, [])) => {}
+            Some(_) | None => return Err(corrupt_record(&key, "unknown shard record")),
+        }
+    }
+    let (applied, position) =
+        position.ok_or_else(|| corrupt_record(&prefix, "missing log position"))?;
+    let stored = queues
+        .iter()
+        .filter(|(_, index)| index.has_stored())
+        .map(|(id, _)| (*id, StoredRanges::unbounded()))
+        .collect();
+    if planted!(IndexesNotRestored) {
+        queues.clear();
+    }
+    let replica = ShardReplica {
+        state: ShardState::restore(queues, sessions, refusals, applied),
+        generation,
+        stored,
+        ..ShardReplica::default()
+    };
+    Ok(Some((replica, position)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sessions_round_trip_and_truncation_is_rejected() {
+        let session = |number| SessionId {
+            node: NodeId(1 << 60),
+            incarnation: Incarnation(3),
+            number,
+        };
+        let all = vec![(session(1), 7), (session(u64::MAX), 1)];
+        let bytes = encode_sessions(all.iter().copied());
+        assert_eq!(decode_sessions(&bytes), Some(all));
+        assert_eq!(decode_sessions(&bytes[..bytes.len() - 1]), None);
+        assert_eq!(decode_sessions(&[2]), None);
+        assert_eq!(decode_sessions(&[]), None);
+    }
+
+    #[test]
+    fn generation_key_ranges_do_not_overlap() {
+        let end = prefix_end(generation_key(ShardId(1), 0xff));
+        assert!(queue_key(ShardId(1), 0xff, QueueId(u64::MAX)) < end);
+        assert!(record_key(ShardId(1), 0x100, POSITION).as_slice() >= &end[..]);
+        assert_eq!(prefix_end(vec![1, 0xff]), Bytes::from_static(&[2]));
+    }
+
+    #[test]
+    fn key_and_session_encodings_are_stable() {
+        let (shard, queue) = (ShardId(1), QueueId(3));
+        let number = |n: u8| [0, 0, 0, 0, 0, 0, 0, n];
+        let generation = |rest: &[u8]| [b"\0\x01g\0\0\0\x02", rest].concat();
+        assert_eq!(
+            message_key(shard, 2, queue, 4),
+            [&[0, 1, 0, 0, 0, 2][..], &number(3), &number(4)].concat()
+        );
+        assert_eq!(
+            queue_key(shard, 2, queue),
+            [&generation(b"q")[..], &number(3)].concat()
+        );
+        assert_eq!([SESSIONS, REFUSALS, MESSAGE, APPLIED], *b"srma");
+        let put = |key: &[u8], value: &[u8]| Write::Put(key.to_vec().into(), value.to_vec().into());
+        assert_eq!(
+            put_position(shard, 2, 5, &[9]),
+            [
+                put(&generation(b"p"), &[0, 0, 0, 0, 0, 0, 0, 5, 9]),
+                put(b"\0\x01c", &[0, 0, 0, 2])
+            ]
+        );
+        let session = SessionId {
+            node: NodeId(6),
+            incarnation: Incarnation(7),
+            number: 8,
+        };
+        assert_eq!(
+            encode_sessions([(session, 9)].into_iter()),
+            [&[1][..], &[6, 7, 8, 9].map(number).concat()].concat()
+        );
+    }
+}
