@@ -97,7 +97,10 @@ fn stage_files(repository: &Repository, binaries: &Path, tree: &Path) -> Result<
             "systemd/warren.service",
             "usr/lib/systemd/system/warren.service",
         ),
-        ("install.md", "usr/share/doc/warren/install.md"),
+        (
+            "../crates/docs/start/install.md",
+            "usr/share/doc/warren/install.md",
+        ),
         ("configuration.md", "usr/share/doc/warren/configuration.md"),
         ("security.md", "usr/share/doc/warren/security.md"),
         ("operations.md", "usr/share/doc/warren/operations.md"),

@@ -5,7 +5,7 @@ own. `WARREN_DEBIAN` names the system's folder, which `cargo xtask test` fills w
 copied.
 
 systemd does not run there. The tests run the unit's command line as the unit's user, and a stand-in notes what the package's
-scripts ask of systemd. The steps for the archive and for a cluster's node are read from `cluster-config/install.md`.
+scripts ask of systemd. The steps for the archive and for a cluster's node are read from `crates/docs/start/install.md`.
 """
 
 import io
@@ -49,7 +49,7 @@ SUDO = 'sudo() { if [ "$1" = -u ]; then user=$2; shift 2; runuser -u "$user" -- 
 
 def manual(words):
     """The commands of the manual's one block that has these words."""
-    blocks = re.findall(r"^```sh\n(.*?)^```", (REPOSITORY / "cluster-config/install.md").read_text(), re.M | re.S)
+    blocks = re.findall(r"^```sh\n(.*?)^```", (REPOSITORY / "crates/docs/start/install.md").read_text(), re.M | re.S)
     [block] = [block for block in blocks if words in block]
     return block
 
