@@ -1,6 +1,6 @@
 """The same random steps on a real RabbitMQ and on Warren, and what a client observes of both.
 
-`WARREN_SEEDS=100-600` runs other seeds than the first ten. What must differ is not drawn: `tests/README.md` lists it.
+`WARREN_SEEDS=100-600` runs other seeds than the first ten. What must differ is not drawn: `crates/docs/reference/compatibility.md` lists it.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""Copies of nodes' data are put back, as `cluster-config/backup.md` describes it: of all nodes, and, against its advice, of one."""
+"""Copies of nodes' data are put back, as `crates/docs/operate/backup.md` describes it: of all nodes, and, against its advice, of one."""
 
 import json
 import shutil

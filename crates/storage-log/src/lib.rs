@@ -31,8 +31,8 @@
 //!
 //! Memory use is the tail cache, the batch being written, and 16 bytes per entry on disk. Segments
 //! are only preallocated, because zero-filling them does not make syncs faster.
-//! `crates/decisions.md` explains why no library is used, and the `log_append` example measures
-//! throughput.
+//! `crates/docs/internals/decisions.md` explains why no library is used, and the `log_append`
+//! example measures throughput.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

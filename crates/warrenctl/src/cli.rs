@@ -263,15 +263,19 @@ mod tests {
 
     #[test]
     fn manual_commands_parse() {
-        const PAGES: [&str; 8] = [
+        const PAGES: [&str; 12] = [
             include_str!("../../../README.md"),
-            include_str!("../README.md"),
-            include_str!("../../management/README.md"),
-            include_str!("../../../cluster-config/README.md"),
-            include_str!("../../../cluster-config/security.md"),
-            include_str!("../../../cluster-config/operations.md"),
-            include_str!("../../../cluster-config/backup.md"),
-            include_str!("../../../cluster-config/moving-from-rabbitmq.md"),
+            include_str!("../../docs/operate/backup.md"),
+            include_str!("../../docs/operate/migration.md"),
+            include_str!("../../docs/operate/monitoring.md"),
+            include_str!("../../docs/operate/nodes.md"),
+            include_str!("../../docs/operate/production.md"),
+            include_str!("../../docs/operate/security.md"),
+            include_str!("../../docs/operate/troubleshooting.md"),
+            include_str!("../../docs/reference/configuration.md"),
+            include_str!("../../docs/reference/http-api.md"),
+            include_str!("../../docs/reference/limits.md"),
+            include_str!("../../docs/reference/warrenctl.md"),
         ];
         let (mut blocks, mut text) = (String::new(), String::new());
         for page in PAGES {

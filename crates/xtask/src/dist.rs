@@ -97,19 +97,25 @@ fn stage_files(repository: &Repository, binaries: &Path, tree: &Path) -> Result<
             "systemd/warren.service",
             "usr/lib/systemd/system/warren.service",
         ),
-        (
-            "../crates/docs/start/install.md",
-            "usr/share/doc/warren/install.md",
-        ),
-        ("configuration.md", "usr/share/doc/warren/configuration.md"),
-        ("security.md", "usr/share/doc/warren/security.md"),
-        ("operations.md", "usr/share/doc/warren/operations.md"),
-        ("backup.md", "usr/share/doc/warren/backup.md"),
         ("../LICENSE", "usr/share/doc/warren/copyright"),
     ] {
         copy(&sources.join(from), &tree.join(to))?;
     }
+    stage_manual(repository, &tree.join("usr/share/doc/warren"))?;
     set_modes(tree)
+}
+
+/// Copies the manual with its directory layout, so that the links between its pages work.
+fn stage_manual(repository: &Repository, into: &Path) -> Result<()> {
+    let docs = repository.root.join("crates/docs");
+    copy(&docs.join("README.md"), &into.join("README.md"))?;
+    for section in ["start", "use", "operate", "reference", "internals"] {
+        for entry in fs::read_dir(docs.join(section))? {
+            let entry = entry?;
+            copy(&entry.path(), &into.join(section).join(entry.file_name()))?;
+        }
+    }
+    Ok(())
 }
 
 fn build_deb(repository: &Repository, work: &Path, version: &str, deb: &Path) -> Result<()> {

@@ -1,4 +1,4 @@
-"""The move from a real RabbitMQ and back, as `cluster-config/moving-from-rabbitmq.md` has it."""
+"""The move from a real RabbitMQ and back, as `crates/docs/operate/migration.md` has it."""
 
 from __future__ import annotations
 
