@@ -38,48 +38,21 @@
 #![allow(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod bootstrap;
-mod config;
-mod copies;
-mod dedup;
-mod duties;
-mod editions;
-mod entry;
-mod following;
-mod full_restart;
-mod in_order;
-mod leader;
-mod leadership;
-mod lease;
-mod ledger;
-mod log;
-mod machine;
 mod metadata;
-mod network;
-mod presence;
-mod proposer;
 mod raft;
-mod runtime;
-mod serve;
-mod serve_raft;
+mod recovery;
 mod shards;
-mod shared;
-mod snapshots;
-mod status;
 #[cfg(test)]
 mod tests;
-mod wire;
 
-pub use config::{Config, OpenError, ProposeError};
-pub use editions::{DataGenerations, RollbackStatus};
-pub use metadata::Metadata;
-pub use proposer::Proposed;
+pub use metadata::{
+    Config, MemberStatus, Metadata, OpenError, ProposeError, Proposed, SharedTable, Status,
+};
+pub use recovery::{DataGenerations, RollbackStatus};
 pub use shards::{
     ChangeError, Committed, Leadership, Replica, ReplicaStatus, ShardOpenError, ShardStatus,
     Shards, ShardsConfig,
 };
-pub use shared::SharedTable;
-pub use status::{MemberStatus, Status};
 
 /// Callbacks from the metadata group to its node. They are called in log order from the task that
 /// applies the log, and must not block.

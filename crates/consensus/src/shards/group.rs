@@ -27,22 +27,22 @@ use warren_transport::TrafficClass;
 use super::ballot::Ballot;
 use super::config::{ShardOpenError, ShardsConfig};
 use super::heartbeats::LeaderMonitor;
-use super::incoming::SnapshotTransfer;
 use super::leadership::LogHistory;
 use super::machine::ShardMachine;
 use super::replica::Replica;
 use super::replica_feed::{ReplicaFeed, ShardPosition};
+use super::snapshots::SnapshotTransfer;
 use super::status::{ReplicaStatus, ShardStatus};
-use crate::editions::DataGenerations;
-use crate::following::HeartbeatAcker;
-use crate::in_order::{self, CallQueue};
-use crate::log::{self, RaftLog};
-use crate::network::{GroupNetwork, NetworkConfig};
+use crate::raft::heartbeat_ack::HeartbeatAcker;
+use crate::raft::in_order::{self, CallQueue};
+use crate::raft::log::{self, RaftLog};
+use crate::raft::network::{GroupNetwork, NetworkConfig};
+use crate::raft::wire::{GroupId as Address, WireSlot};
 use crate::raft::{
     CallbackResponder, LeaderId, LogId, Member, Membership, MetricsReceiver, Payload, Spawner,
     TypeConfig,
 };
-use crate::wire::{GroupId as Address, WireSlot};
+use crate::recovery::DataGenerations;
 
 pub(crate) type ShardRaft = openraft::Raft<TypeConfig, ShardMachine>;
 pub(crate) type Metrics = RaftMetrics<TypeConfig>;

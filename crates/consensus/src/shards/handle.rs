@@ -24,9 +24,9 @@ use super::heartbeats;
 use super::replica::Replica;
 use super::serve;
 use super::status::ShardStatus;
-use crate::editions::DataGenerations;
-use crate::in_order;
-use crate::wire::{ReplySender, Wire, WireSlot};
+use crate::raft::in_order;
+use crate::raft::wire::{ReplySender, Wire, WireSlot};
+use crate::recovery::DataGenerations;
 
 /// Handle to the shard groups running on this node. Clones refer to one set of groups.
 #[derive(Clone)]
@@ -191,7 +191,7 @@ impl Shards {
     /// # Errors
     /// Fails if the storage cannot be read.
     pub fn has_entries(&self, shard: ShardId) -> Result<bool, StorageError> {
-        crate::log::has_entries(&*self.inner.storage.log(), shard)
+        crate::raft::log::has_entries(&*self.inner.storage.log(), shard)
     }
 
     /// Returns the shards whose groups are open on this node, in ascending order.

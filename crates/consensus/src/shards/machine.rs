@@ -23,9 +23,9 @@ use warren_storage::StorageError;
 
 use super::replica::Committed;
 use super::replica_feed::ReplicaFeed;
-use crate::entry::{EntryResults, Malformed};
-use crate::log::RaftLog;
-use crate::machine::SnapshotData;
+use crate::metadata::machine::SnapshotData;
+use crate::raft::entry::{EntryResults, Malformed};
+use crate::raft::log::RaftLog;
 use crate::raft::{EntryPayload, LogId, Member, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// Entries are passed to the replica once they reach this size or the input ends, so that a replay

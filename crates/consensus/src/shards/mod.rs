@@ -23,17 +23,17 @@
 //! several entries are packed into one append.
 
 mod ballot;
-mod change;
 mod config;
 mod group;
 mod handle;
 mod heartbeats;
-mod incoming;
 mod leadership;
 mod machine;
+mod membership;
 mod replica;
 mod replica_feed;
 mod serve;
+mod snapshots;
 mod status;
 #[cfg(test)]
 mod tests;

@@ -24,8 +24,8 @@ use warren_model::NodeId;
 use warren_storage::{Scan, StorageError};
 
 use super::replica::{Committed, Leadership, Replica};
-use crate::entry::{LogIdRecord, Malformed, MembershipRecord, VERSION, strip_version};
-use crate::log::AppendGate;
+use crate::raft::entry::{LogIdRecord, Malformed, MembershipRecord, VERSION, strip_version};
+use crate::raft::log::AppendGate;
 use crate::raft::{LogId, SnapshotMeta, StoredMembership};
 
 /// Makes all calls to one replica, in order.

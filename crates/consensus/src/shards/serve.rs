@@ -15,15 +15,15 @@ use warren_model::{NodeId, ShardId};
 use warren_transport::{Frame, TrafficClass};
 
 use super::group::ShardGroup;
-use super::incoming::SnapshotPart;
-use crate::entry::{LogIdRecord, Malformed};
-use crate::log;
-use crate::raft::{Entry, LogId};
-use crate::serve_raft;
-use crate::wire::{
+use super::snapshots::SnapshotPart;
+use crate::raft::entry::{LogIdRecord, Malformed};
+use crate::raft::log;
+use crate::raft::serve as serve_raft;
+use crate::raft::wire::{
     BulkFormat, Candidacy, GroupId as Address, Reply, ReplySender, Request, unpack_entries,
     unpack_single_entry,
 };
+use crate::raft::{Entry, LogId};
 
 /// Decodes a request and dispatches it to its shard's group.
 pub(crate) fn handle_request(

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use warren_model::Command;
 
-use super::world::{MetadataCluster, TIMEOUT, declare_ok, eventually, has_queue, seeds};
+use super::cluster::{MetadataCluster, TIMEOUT, declare_ok, eventually, has_queue, seeds};
 
 #[tokio::test(start_paused = true)]
 async fn bootstrap_waits_for_all_configured_nodes() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::world::{MetadataCluster, TIMEOUT, declare_ok, eventually, has_queue};
+use super::cluster::{MetadataCluster, TIMEOUT, declare_ok, eventually, has_queue};
 
 #[tokio::test(start_paused = true)]
 async fn successor_is_elected_when_leader_dies() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use warren_model::NodeId;
 
-use super::world::{MetadataCluster, TIMEOUT, declare, declare_ok, eventually, has_queue};
+use super::cluster::{MetadataCluster, TIMEOUT, declare, declare_ok, eventually, has_queue};
 
 #[tokio::test(start_paused = true)]
 async fn partitioned_leader_stops_routing_before_successor_acks() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{Command, Definition, FeatureLevel};
 
-use super::world::{MetadataCluster, eventually, seeds};
+use super::cluster::{MetadataCluster, eventually, seeds};
 use crate::{ProposeError, RollbackStatus};
 
 const SHORT: Duration = Duration::from_secs(2);

@@ -2,11 +2,11 @@
 //! that can be partitioned.
 
 mod bootstrap;
-mod editions;
+mod cluster;
 mod failover;
 mod leases;
 mod levels;
 mod net;
 mod proposals;
 mod restarts;
-mod world;
+mod rollback;

@@ -12,7 +12,7 @@ use warren_model::{FeatureLevel, Incarnation, NodeId};
 use warren_transport::{Frame, Hello, PeerAddress, RequestError, TrafficClass};
 
 use crate::Metadata;
-use crate::wire::{ReplySender, Wire};
+use crate::raft::wire::{ReplySender, Wire};
 
 const LATENCY: Duration = Duration::from_micros(500);
 /// Time after which a partitioned link is reported as down.

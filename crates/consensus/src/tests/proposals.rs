@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use warren_model::{Command, CommandOutcome, NodeId};
 
-use super::world::{
+use super::cluster::{
     MetadataCluster, TIMEOUT, bind, declare, declare_ok, eventually, has_queue, seeds,
 };
 use crate::ProposeError;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::world::{
+use super::cluster::{
     MetadataCluster, TIMEOUT, bind, declare_ok, eventually, has_exchange, has_queue, seeds,
     transient_exchange,
 };

@@ -2,7 +2,7 @@
 
 use warren_model::NodeId;
 
-use super::world::{SHARD, ShardCluster, eventually, ids, texts};
+use super::cluster::{SHARD, ShardCluster, eventually, ids, texts};
 use crate::ChangeError;
 
 async fn wait_for_voters(world: &ShardCluster, node: u64, expected: &[u64]) {

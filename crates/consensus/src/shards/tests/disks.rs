@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
 
-use super::world::{SHARD, ShardCluster, bytes, eventually};
+use super::cluster::{SHARD, ShardCluster, bytes, eventually};
 
 async fn cluster_with_sync_delay(sync: Duration) -> ShardCluster {
     let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;

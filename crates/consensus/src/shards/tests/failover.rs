@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use warren_model::NodeId;
 use warren_transport::TrafficClass;
 
-use super::world::{SHARD, ShardCluster, bytes, eventually, texts};
-use crate::in_order::use_up_budget;
+use super::cluster::{SHARD, ShardCluster, bytes, eventually, texts};
+use crate::raft::in_order::use_up_budget;
 use crate::{ChangeError, Leadership};
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use warren_model::NodeId;
 
-use super::world::{SHARD, ShardCluster, bytes};
+use super::cluster::{SHARD, ShardCluster, bytes};
 
 /// Proposes on every node that leads, and counts the accepted proposals per term.
 fn propose(world: &ShardCluster, proposed: &mut BTreeMap<u64, u64>) {

@@ -2,10 +2,10 @@
 //! and disks that lose unsynced writes.
 
 mod changes;
+mod cluster;
 mod disks;
 mod failover;
 mod faults;
 mod list_replica;
 mod net;
 mod restarts;
-mod world;

@@ -13,7 +13,7 @@ use warren_model::NodeId;
 use warren_transport::{Frame, PeerAddress, RequestError, TrafficClass};
 
 use crate::Shards;
-use crate::wire::{ReplySender, Wire};
+use crate::raft::wire::{ReplySender, Wire};
 
 const LATENCY: Duration = Duration::from_micros(500);
 /// Time without traffic after which a link counts as down.

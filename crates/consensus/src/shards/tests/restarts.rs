@@ -1,6 +1,6 @@
 //! Tests of checkpoints, purges, restarts, and snapshots for replicas that lack purged entries.
 
-use super::world::{SHARD, ShardCluster, bytes, eventually, texts};
+use super::cluster::{SHARD, ShardCluster, bytes, eventually, texts};
 
 #[tokio::test(start_paused = true)]
 async fn restart_resumes_from_checkpoint() {

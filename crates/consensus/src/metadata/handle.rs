@@ -1,0 +1,700 @@
+//! [`Metadata`], the node's handle to the metadata group, and `MetadataCore`, the state shared by
+//! the group's tasks.
+//!
+//! The node opens the group, starts it on a transport, and forwards link events and requests to it.
+//! Starting spawns the tasks for lease renewal, data generations, leader tracking, proposals,
+//! bootstrap, presence and the leader's duties. Each task is implemented on `MetadataCore` in its
+//! own module.
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
+use warren_storage::StorageError;
+use warren_transport::{Frame, Hello, ReplyTo, TrafficClass, Transport};
+
+use crate::MetadataHooks;
+use crate::metadata::batcher::{ProposalBatcher, SharedLeaseTable};
+use crate::metadata::config::{Config, OpenError, ProposeError};
+use crate::metadata::lease::holder::Lease;
+use crate::metadata::lease::table::LeaseTable;
+use crate::metadata::machine::{AppliedObserver, MetadataMachine};
+use crate::metadata::proposer::{Proposed, Proposer};
+use crate::metadata::shared_table::SharedTable;
+use crate::metadata::snapshots::IncomingSnapshot;
+use crate::metadata::status::Status;
+use crate::raft::heartbeat_ack::HeartbeatAcker;
+use crate::raft::in_order;
+use crate::raft::log::{METADATA, RaftLog};
+use crate::raft::network::{GroupNetwork, NetworkConfig};
+use crate::raft::wire::{LeaderHint, Notification, Reply, ReplySender, Request, Wire, WireSlot};
+use crate::raft::{CallbackResponder, LeaderId, LogId, Payload, Raft, Spawner, WriteResult};
+use crate::recovery::{DataGenerations, RollbackStatus};
+
+/// Handle to this node's member of the metadata group. Clones refer to one member.
+#[derive(Clone)]
+pub struct Metadata {
+    core: Arc<MetadataCore>,
+}
+
+impl fmt::Debug for Metadata {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "Metadata({}, applied {})",
+            self.core.config.name,
+            self.core.machine.table().version()
+        )
+    }
+}
+
+/// State shared by all tasks of the metadata group.
+pub(crate) struct MetadataCore {
+    pub(crate) config: Config,
+    pub(crate) generations: DataGenerations,
+    pub(crate) raft: Raft,
+    pub(crate) heartbeat_acker: Arc<HeartbeatAcker>,
+    pub(crate) machine: MetadataMachine,
+    pub(crate) lease: Arc<Lease>,
+    pub(crate) lease_table: Arc<SharedLeaseTable>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) batcher: Arc<ProposalBatcher>,
+    pub(crate) wire: Arc<WireSlot>,
+    /// The current leader, as far as this node knows.
+    pub(crate) leader: watch::Sender<Option<NodeId>>,
+    /// The leader, if it has stopped responding. Its link may still be up.
+    pub(crate) unresponsive_leader: Mutex<Option<NodeId>>,
+    /// The peers that are currently connected.
+    pub(crate) links: Mutex<BTreeMap<NodeId, Hello>>,
+    /// Wake the bootstrap, presence and duties tasks when they may have work.
+    pub(crate) wakeups: [Notify; 3],
+    /// The incarnation under which this node should be up: the one it started with, or a renewed
+    /// one.
+    pub(crate) incarnation: AtomicU64,
+    /// Whether the storage was empty when the group was opened, and this node has not bootstrapped
+    /// a cluster since.
+    pub(crate) opened_fresh: AtomicBool,
+    /// Whether the leader has reported that this node is not a member.
+    pub(crate) not_a_member: AtomicBool,
+    /// Whether a starting node is waiting for this leader to determine if the whole cluster
+    /// restarted.
+    pub(crate) continuity_in_doubt: AtomicBool,
+    /// A leader that a peer named and to which this node has no link.
+    pub(crate) hinted_leader: Mutex<Option<LeaderHint>>,
+    /// The reason this node's last join request was refused.
+    pub(crate) last_join_refusal: Mutex<String>,
+    started: AtomicBool,
+    pub(crate) leaving: AtomicBool,
+    /// Whether requests from peers are no longer served.
+    pub(crate) stopped: AtomicBool,
+    pub(crate) snapshots: Mutex<BTreeMap<NodeId, IncomingSnapshot>>,
+    pub(crate) spawner: Spawner,
+    pub(crate) runtime: tokio::runtime::Handle,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+/// Index of the bootstrap task in [`MetadataCore::wakeups`].
+pub(crate) const BOOTSTRAP: usize = 0;
+/// Index of the presence task in `wakeups`.
+pub(crate) const PRESENCE: usize = 1;
+/// Index of the leader's duties task in `wakeups`.
+pub(crate) const DUTIES: usize = 2;
+/// Interval at which the bootstrap, presence and duties tasks run when not woken.
+pub(crate) const TASK_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Metadata {
+    /// Restores the table from storage and prepares this node's member of the group. The node
+    /// neither sends nor votes before [`Self::start`].
+    ///
+    /// Must be called on the tokio runtime that will run the group's tasks.
+    // Boxed so that crates that await the future do not compile openraft again.
+    pub fn open(
+        config: Config,
+        generations: DataGenerations,
+        hooks: Arc<dyn MetadataHooks>,
+    ) -> BoxFuture<'static, Result<Metadata, OpenError>> {
+        Self::unboxed_open(config, generations, hooks).boxed()
+    }
+
+    async fn unboxed_open(
+        config: Config,
+        generations: DataGenerations,
+        hooks: Arc<dyn MetadataHooks>,
+    ) -> Result<Metadata, OpenError> {
+        config.validate()?;
+        let storage = generations.storage();
+        let wire: Arc<WireSlot> = Arc::default();
+        let leader = watch::Sender::new(None);
+        let lease_table = Arc::new(SharedLeaseTable::new(LeaseTable::new(config.lease)));
+        let lease = Arc::new(Lease::new());
+        let observer = observer(&config, &wire, &leader, &lease_table, &lease);
+        let machine = MetadataMachine::open(
+            config.node,
+            config.incarnation,
+            config.max_level,
+            storage.state(),
+            hooks,
+            observer,
+        )?;
+        lease.applied(machine.table().version(), machine.in_service());
+        if config.max_level < FeatureLevel::DATA_GENERATIONS {
+            generations.disable_check();
+        } else {
+            let mut members = machine.members(&config.name);
+            if members.is_empty() {
+                members.extend(config.names().into_iter().map(|name| (name, false)));
+            }
+            generations.open(&config, members, machine.applied())?;
+        }
+        // This equals the length of openraft's leader lease.
+        let heartbeat_acker = Arc::new(HeartbeatAcker::new(config.election_timeout.1));
+        let log = RaftLog::new(storage.log(), Arc::clone(&heartbeat_acker));
+        let fresh = log.is_pristine()? && machine.applied().is_none();
+        let network = GroupNetwork {
+            wire: Arc::clone(&wire),
+            config: NetworkConfig::metadata(config.heartbeat * 5),
+            generations: generations.clone(),
+        };
+        let spawner = Spawner::new(config.seed ^ config.node.0);
+        let raft = spawner
+            .scope(Raft::build(
+                config.node,
+                Arc::new(raft_config(&config)?),
+                network,
+                log,
+                machine.clone(),
+            ))
+            .await;
+        let raft = raft.map_err(|error| OpenError::Raft(error.to_string()))?;
+        generations.add_group(METADATA, raft.metrics());
+        let batcher = ProposalBatcher::new(Arc::clone(&lease_table));
+        let core = MetadataCore {
+            proposer: Proposer::new(config.node, config.incarnation),
+            incarnation: AtomicU64::new(config.incarnation.0),
+            config,
+            generations,
+            raft,
+            heartbeat_acker,
+            machine,
+            lease,
+            lease_table,
+            batcher,
+            wire,
+            leader,
+            unresponsive_leader: Mutex::default(),
+            links: Mutex::default(),
+            wakeups: Default::default(),
+            opened_fresh: AtomicBool::new(fresh),
+            not_a_member: AtomicBool::new(false),
+            continuity_in_doubt: AtomicBool::new(false),
+            hinted_leader: Mutex::default(),
+            last_join_refusal: Mutex::default(),
+            started: AtomicBool::new(false),
+            leaving: AtomicBool::new(false),
+            stopped: AtomicBool::new(false),
+            snapshots: Mutex::default(),
+            spawner,
+            runtime: tokio::runtime::Handle::current(),
+            tasks: Mutex::default(),
+        };
+        let core = Arc::new(core);
+        core.batcher.set_writer(core.entry_writer());
+        Ok(Metadata { core })
+    }
+
+    /// Starts elections, bootstrap and lease renewal on `transport`. Call it once.
+    pub fn start(&self, transport: Transport) {
+        self.start_on(Arc::new(transport));
+    }
+
+    pub(crate) fn start_on(&self, wire: Arc<dyn Wire>) {
+        let core = &self.core;
+        if core.started.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        if let Some((cluster, _)) = core.machine.table().read().cluster() {
+            wire.set_cluster(cluster);
+        }
+        core.wire.set(Some(wire));
+        // Report generations on links that came up before the transport was set.
+        core.broadcast_generations();
+        core.start_task(|core| async move {
+            core.raft.runtime_config().elect(false);
+            core.raft.run();
+            if core.generations.wait_participating().await {
+                core.raft.runtime_config().elect(true);
+                core.wake_all_tasks();
+                core.renew_lease().await;
+            }
+        });
+        core.start_task(|core| async move { core.exchange_generations().await });
+        if core.config.may_be_copy {
+            core.start_task(|core| async move { core.catch_up_to_lower_bounds().await });
+        }
+        core.start_task(|core| async move { core.watch_leadership().await });
+        core.start_task(|core| async move { core.lease_table.run().await });
+        core.start_task(|core| {
+            let (proposer, leaders, weak) = (
+                Arc::clone(&core.proposer),
+                core.leader.subscribe(),
+                Arc::downgrade(&core),
+            );
+            let run = proposer.run(
+                leaders,
+                Box::new(move |leader, proposals, on_result| {
+                    // Dropping `on_result` without calling it also counts as a failure.
+                    if let Some(core) = weak.upgrade() {
+                        core.send_proposals(leader, proposals, on_result);
+                    }
+                }),
+            );
+            async move {
+                // After a rollback this incarnation may have been used before, and new proposals
+                // would be mistaken for duplicates of the old ones.
+                if core.generations.wait_participating().await {
+                    run.await;
+                }
+            }
+        });
+        core.start_task(|core| async move { core.bootstrap().await });
+        core.start_task(|core| async move { core.maintain_presence().await });
+        core.start_task(|core| async move { core.run_leader_duties().await });
+    }
+
+    /// Returns this node's routing table.
+    #[must_use]
+    pub fn table(&self) -> &Arc<SharedTable> {
+        self.core.machine.table()
+    }
+
+    /// Proposes a change to the table. The future resolves when the change is committed and applied
+    /// on this node and on every node that may route.
+    ///
+    /// The call itself fixes the proposal's order among this node's proposals. Polling or dropping
+    /// the future has no effect on the proposal.
+    ///
+    /// # Errors
+    /// After an error the change may still be applied, unless the error says otherwise.
+    pub fn propose(
+        &self,
+        command: Command,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send + use<> {
+        let all = self.propose_all(vec![command], timeout);
+        async move {
+            let proposed = all.await?.pop();
+            proposed.ok_or(ProposeError::Stopped)
+        }
+    }
+
+    /// Proposes consecutive changes, like [`Self::propose`], and resolves when all are applied.
+    ///
+    /// # Errors
+    /// Returns the first error. The outcomes of the other commands are not reported.
+    pub fn propose_all(
+        &self,
+        commands: Vec<Command>,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Vec<Proposed>, ProposeError>> + Send + use<> {
+        let refused = commands
+            .iter()
+            .find_map(|command| self.core.check_feature_level(command));
+        let receivers = match refused {
+            None => Ok(self.core.proposer.propose(commands, timeout)),
+            Some(refused) => Err(refused),
+        };
+        let core = Arc::clone(&self.core);
+        async move {
+            let mut all = Vec::new();
+            for receiver in receivers? {
+                let proposed = receiver.await.unwrap_or(Err(ProposeError::Stopped))?;
+                core.machine.table().applied_everywhere(proposed.index);
+                core.wait_applied(proposed.index).await;
+                all.push(proposed);
+            }
+            Ok(all)
+        }
+    }
+
+    /// Whether this node may route with its table now: it is up, holds a lease, and has applied
+    /// every acknowledged change.
+    ///
+    /// Costs one atomic load and one clock read.
+    #[inline]
+    #[must_use]
+    pub fn may_route(&self) -> bool {
+        self.core.lease.is_valid()
+    }
+
+    /// Waits until [`Self::may_route`] is true. Returns false on timeout.
+    pub async fn wait_routable(&self, timeout: Duration) -> bool {
+        let mut changes = self.core.lease.subscribe();
+        let routable = changes.wait_for(|_| self.core.lease.is_valid());
+        tokio::time::timeout(timeout, routable)
+            .await
+            .is_ok_and(|result| result.is_ok())
+    }
+
+    /// Waits until this node's table includes every change acknowledged before the call, and
+    /// returns the applied index. Returns immediately while the node holds its lease.
+    ///
+    /// # Errors
+    /// Fails if no leader with a quorum responds within `timeout`.
+    pub async fn barrier(&self, timeout: Duration) -> Result<u64, ProposeError> {
+        let core = &self.core;
+        let until = Instant::now() + timeout;
+        let mut pause = Duration::from_millis(2);
+        loop {
+            if core.lease.is_valid() {
+                return Ok(core.machine.table().version());
+            }
+            if Instant::now() >= until {
+                return Err(ProposeError::NoQuorum { waited: timeout });
+            }
+            let left = until - Instant::now();
+            if let Some(index) = core.read_index(left).await {
+                return match tokio::time::timeout_at(until, core.wait_applied(index)).await {
+                    Ok(()) => Ok(core.machine.table().version()),
+                    Err(_) => Err(ProposeError::TimedOut { waited: timeout }),
+                };
+            }
+            tokio::time::sleep(pause.min(left)).await;
+            pause = (pause * 2).min(Duration::from_millis(50));
+        }
+    }
+
+    /// Waits until the table has applied `index`. Returns false on timeout.
+    pub async fn wait_applied(&self, index: u64, timeout: Duration) -> bool {
+        tokio::time::timeout(timeout, self.core.wait_applied(index))
+            .await
+            .is_ok()
+    }
+
+    /// The group's leader, as far as this node knows.
+    #[must_use]
+    pub fn leader(&self) -> Option<NodeId> {
+        *self.core.leader.borrow()
+    }
+
+    /// Returns the group's current status.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.core.status()
+    }
+
+    /// Whether the table lists this running node as down, which happens after a long partition. Its
+    /// non-durable queues have been deleted. The caller must close the node's sessions and then
+    /// call [`Self::renew_incarnation`].
+    #[must_use]
+    pub fn is_marked_down(&self) -> bool {
+        self.core.is_marked_down()
+    }
+
+    /// Brings the node up again under a new incarnation. Call it after [`Self::is_marked_down`],
+    /// once everything that belonged to the old incarnation has ended.
+    ///
+    /// `incarnation` must be higher than the previous one and must already be persisted, so that
+    /// the next start uses a higher one still.
+    pub fn renew_incarnation(&self, incarnation: Incarnation) {
+        self.core.generations.renew(incarnation);
+        self.core
+            .incarnation
+            .fetch_max(incarnation.0, Ordering::AcqRel);
+        self.core.wakeups[PRESENCE].notify_one();
+    }
+
+    /// Returns the result of the rollback check.
+    #[must_use]
+    pub fn rollback_status(&self) -> RollbackStatus {
+        self.core.generations.rollback_status()
+    }
+
+    /// Returns a receiver of [`Self::rollback_status`]. The receiver does not keep the group alive.
+    #[must_use]
+    pub fn watch_rollback_status(&self) -> watch::Receiver<RollbackStatus> {
+        self.core.generations.watch_rollback_status()
+    }
+
+    /// Returns the names of the nodes whose reports this node is waiting for because its data may
+    /// be a restored backup.
+    #[must_use]
+    pub fn awaited_peers(&self) -> Vec<String> {
+        match self.rollback_status() {
+            RollbackStatus::Pending => self.core.generations.awaited_peers(),
+            RollbackStatus::Participating | RollbackStatus::RolledBack { .. } => Vec::new(),
+        }
+    }
+
+    /// Waits until the data includes every vote and entry that this node may have acknowledged.
+    /// Returns immediately unless [`Config::may_be_restored`] is set.
+    pub async fn wait_data_complete(&self) {
+        self.core.generations.wait_data_complete().await;
+    }
+
+    /// See [`DataGenerations::accept_loss`].
+    ///
+    /// # Errors
+    /// Fails if the generation cannot be persisted.
+    pub async fn accept_loss(&self) -> Result<Option<Incarnation>, StorageError> {
+        self.core.generations.accept_loss().await
+    }
+
+    /// See [`DataGenerations::revert`].
+    ///
+    /// # Errors
+    /// Fails if the generation cannot be persisted.
+    pub async fn revert_generations(&self) -> Result<(), StorageError> {
+        self.core.generations.revert().await
+    }
+
+    /// Decides whether to accept a link. Refuses a peer that belongs to another cluster or does not
+    /// support the cluster's feature level.
+    pub fn admit(&self, peer: &Hello) -> Result<(), String> {
+        self.core.admit(peer)
+    }
+
+    /// Handles a new link to a peer.
+    pub fn on_link_up(&self, peer: &Hello) {
+        self.core.link_up(peer);
+    }
+
+    /// Handles the loss of a link to a peer.
+    pub fn on_link_down(&self, peer: &Hello) {
+        self.core.link_down(peer);
+    }
+
+    /// Handles a one-way message on the `Raft` or `Control` traffic class.
+    pub fn on_message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
+        self.core.handle_message(from, class, &frame);
+    }
+
+    /// Handles a request on the `Raft` or `Control` traffic class.
+    pub fn on_request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
+        self.serve(from, class, frame, ReplySender::Transport(reply));
+    }
+
+    pub(crate) fn serve(
+        &self,
+        from: NodeId,
+        class: TrafficClass,
+        frame: Frame,
+        reply_to: ReplySender,
+    ) {
+        match Request::decode(&frame.head, self.core.config.max_level) {
+            Ok(request) => self
+                .core
+                .handle_request(from, request, frame.bulk, reply_to),
+            Err(error) => {
+                tracing::warn!(%from, ?class, %error, "failed to decode a request");
+                reply_to.send(&Reply::Failed(error.to_string()));
+            }
+        }
+    }
+
+    /// Shuts down gracefully: stops routing, marks this node down, transfers leadership and
+    /// releases the lease. Afterwards the group sends, serves and stores nothing.
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        self.unboxed_shutdown().boxed()
+    }
+
+    async fn unboxed_shutdown(&self) {
+        let core = Arc::clone(&self.core);
+        self.core
+            .spawner
+            .scope(async move { core.leave().await })
+            .await;
+        self.stop().await;
+    }
+
+    /// Stops immediately, as if the process were killed, except that writes in progress complete.
+    pub(crate) async fn stop(&self) {
+        let core = &self.core;
+        core.leaving.store(true, Ordering::Release);
+        core.stopped.store(true, Ordering::Release);
+        core.lease.release();
+        core.proposer.stop();
+        let tasks = std::mem::take(&mut *core.tasks.lock());
+        for task in tasks {
+            task.abort();
+            // The task was aborted or had already finished.
+            drop(task.await);
+        }
+        core.lease_table
+            .abort_with(|lease_table| lease_table.resign());
+        let raft = core.raft.clone();
+        if core
+            .spawner
+            .scope(async move { raft.shutdown().await })
+            .await
+            .is_err()
+        {
+            tracing::warn!("metadata group task had failed before shutdown");
+        }
+        core.wire.set(None);
+        if let Err(error) = core.machine.flush() {
+            tracing::debug!(%error, "failed to write the applied state; the log will be replayed at the next start");
+        }
+    }
+}
+
+impl MetadataCore {
+    /// Spawns a task that runs until the group stops.
+    fn start_task<F>(self: &Arc<Self>, task: impl FnOnce(Arc<MetadataCore>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let task = self.spawn(task(Arc::clone(self)));
+        self.tasks.lock().push(task);
+    }
+
+    /// Spawns a task that may call openraft on the group's runtime.
+    pub(crate) fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
+    where
+        F: Future + Send + 'static,
+        F::Output: Send + 'static,
+    {
+        self.runtime.spawn(self.spawner.scope(task))
+    }
+
+    /// Returns a function that passes entries to openraft within the call. Only a few entries are
+    /// in flight at once, so openraft's queue has room.
+    fn entry_writer(
+        self: &Arc<Self>,
+    ) -> Box<dyn Fn(Payload, LeaderId, CallbackResponder<WriteResult>) + Send + Sync> {
+        let core = Arc::downgrade(self);
+        Box::new(move |payload, leader, callback| {
+            // Dropping `callback` without calling it makes the proposers retry.
+            let Some(core) = core.upgrade() else { return };
+            let raft = core.raft.clone();
+            let mut write = Box::pin(async move {
+                if let Err(error) = raft
+                    .write(payload)
+                    .with_leader(leader)
+                    .responder(callback)
+                    .await
+                {
+                    tracing::warn!(%error, "failed to submit an entry: the metadata group has stopped");
+                }
+            });
+            if in_order::poll_first(&mut write).is_pending() {
+                drop(core.spawn(write));
+            }
+        })
+    }
+
+    /// Returns an error if `command` needs a higher feature level than the cluster has. Most
+    /// commands need only the first level and skip the table lock.
+    fn check_feature_level(&self, command: &Command) -> Option<ProposeError> {
+        let needed = command.level();
+        if needed == FeatureLevel::FIRST {
+            return None;
+        }
+        let level = self.machine.table().read().level();
+        (needed > level).then_some(ProposeError::Level { needed, level })
+    }
+
+    pub(crate) fn me(&self) -> NodeId {
+        self.config.node
+    }
+
+    pub(crate) async fn wait_applied(&self, index: u64) {
+        if self.machine.table().version() >= index {
+            return;
+        }
+        let mut changes = self.lease.subscribe();
+        // The sender lives as long as `self`.
+        drop(
+            changes
+                .wait_for(|_| self.machine.table().version() >= index)
+                .await,
+        );
+    }
+
+    /// Waits until the given task is woken, or for `TASK_POLL_INTERVAL`.
+    pub(crate) async fn wait_for_wakeup(&self, wakeup: usize) {
+        tokio::select! {
+            () = self.wakeups[wakeup].notified() => {}
+            () = tokio::time::sleep(TASK_POLL_INTERVAL) => {}
+        }
+    }
+
+    pub(crate) fn wake_all_tasks(&self) {
+        for wakeup in &self.wakeups {
+            wakeup.notify_one();
+        }
+    }
+}
+
+/// Builds the observer that reports each applied index to the lease, the lease table and the
+/// leader.
+fn observer(
+    config: &Config,
+    wire: &Arc<WireSlot>,
+    leader: &watch::Sender<Option<NodeId>>,
+    lease_table: &Arc<SharedLeaseTable>,
+    lease: &Arc<Lease>,
+) -> AppliedObserver {
+    let (wire, leader, lease_table, lease) = (
+        Arc::clone(wire),
+        leader.subscribe(),
+        Arc::clone(lease_table),
+        Arc::clone(lease),
+    );
+    let (me, incarnation) = (config.node, config.incarnation);
+    Arc::new(move |id: LogId, in_service: bool| {
+        lease_table.with(|lease_table| lease_table.applied_here(id));
+        lease.applied(id.index, in_service);
+        // Send directly instead of waking a task, because the leader is withholding results until
+        // it gets this report.
+        let to = (*leader.borrow()).filter(|leader| *leader != me);
+        if let Some(leader) = to {
+            match (Notification::Applied {
+                incarnation,
+                applied: id.index,
+            })
+            .encode()
+            {
+                Ok(head) => wire.send(leader, TrafficClass::Control, Frame::from_head(head)),
+                Err(error) => tracing::error!(%error, "failed to encode the applied index report"),
+            }
+        }
+    })
+}
+
+fn raft_config(config: &Config) -> Result<openraft::Config, OpenError> {
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let raft = openraft::Config {
+        cluster_name: "metadata".into(),
+        heartbeat_interval: millis(config.heartbeat),
+        election_timeout_min: millis(config.election_timeout.0),
+        election_timeout_max: millis(config.election_timeout.1),
+        enable_pre_vote: Some(true),
+        max_payload_entries: 1024,
+        broadcast_submitted_on_append: Some(true),
+        // A restarted leader may have applied less than it acknowledged. It must be re-elected and
+        // apply its first entry before the lease table can rely on its applied index.
+        enable_leader_restore: Some(false),
+        // A node may have accepted a data rollback (see `DataGenerations::accept_loss`). The leader
+        // then resends the lost entries.
+        allow_log_reversion: Some(true),
+        snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(config.snapshot_every),
+        max_in_snapshot_log_to_keep: config.log_kept,
+        // A node that lags beyond the retained log gets a snapshot instead of entries.
+        replication_lag_threshold: config.snapshot_every + config.log_kept,
+        purge_batch_size: 256,
+        backoff: "50ms 100ms 200ms ...500ms".into(),
+        ..openraft::Config::default()
+    };
+    raft.validate()
+        .map_err(|error| OpenError::Config(error.to_string()))
+}

@@ -1,0 +1,6 @@
+//! Routing leases. A node may route messages only while it holds a lease from the metadata leader.
+//! `holder` is the node's side, `table` is the leader's side, and `renewal` connects them.
+
+pub(super) mod holder;
+mod renewal;
+pub(super) mod table;

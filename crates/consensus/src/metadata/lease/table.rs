@@ -1,0 +1,614 @@
+//! The metadata leader's table of leases: which nodes may be routing, how far each has applied the
+//! log, and which proposal results are waiting for them.
+//!
+//! Every node that routes holds a lease granted by the leader. A proposal is acknowledged only when
+//! each possible holder has applied its entry or that holder's lease has expired. No node therefore
+//! routes with a table that lacks an acknowledged change.
+//!
+//! # Safety argument
+//! Clocks need not be synchronised, but must run at nearly equal rates.
+//! - A grant lasts at most until `quorum ack + lease`, where `quorum ack` is when the leader sent
+//!   the last heartbeat that a quorum acknowledged. Any later leader is elected after that, and
+//!   treats every member as a holder for `lease` after noticing its election. No lease from an
+//!   earlier leader outlives that wait.
+//! - A node counts its lease from before it sent the request. The leader counts from after it
+//!   received the request, and adds a margin for clock drift.
+//! - A grant names the last acknowledged index, and the node routes only after applying it.
+//!   Acknowledgements and grants are decided under one lock, so each acknowledgement either
+//!   precedes the grant and is covered by that index, or follows it and waits for the node.
+//! - A deposed leader may continue to grant and acknowledge until its quorum ack is one lease old.
+//!   Every entry it acknowledges precedes its successor's first entry, which is the lowest index
+//!   that the successor's grants name.
+//! - A reported applied index is valid for one incarnation only, because a restarted node may have
+//!   applied less.
+//! - Only members get leases, and a node is removed from the membership only after its lease has
+//!   expired.
+//!
+//! The module does no I/O and reads no clock: callers pass in the time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use warren_model::{Incarnation, NodeId, planted};
+
+use crate::raft::wire::LeaseGrant;
+use crate::raft::{LeaderId, LogId};
+
+/// The leader's table of leases. `W` is a waiter, which is held until all lease holders have
+/// applied its index.
+#[derive(Debug)]
+pub(crate) struct LeaseTable<W> {
+    lease: Duration,
+    leading: Option<LeaderTerm<W>>,
+}
+
+#[derive(Debug)]
+struct LeaderTerm<W> {
+    leader: LeaderId,
+    since: Instant,
+    /// The last acknowledged index. `None` until an entry of this term has been applied locally.
+    acked_index: Option<u64>,
+    holders: BTreeMap<NodeId, LeaseHolder>,
+    waiting: BTreeMap<u64, Vec<W>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct LeaseHolder {
+    /// The time from which the node certainly holds no lease.
+    until: Instant,
+    /// The incarnation that `applied` refers to.
+    incarnation: Incarnation,
+    applied: u64,
+    /// When the node last contacted this leader, or when this term began.
+    last_seen: Instant,
+    /// Whether further leases are refused.
+    revoked: bool,
+}
+
+/// A node's report of its progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct AppliedReport {
+    /// The incarnation of the reporting process.
+    pub(crate) incarnation: Incarnation,
+    /// The last index that this incarnation has applied.
+    pub(crate) applied: u64,
+}
+
+impl LeaseHolder {
+    fn record_report(&mut self, state: AppliedReport, now: Instant) {
+        self.last_seen = now;
+        if state.incarnation > self.incarnation {
+            (self.incarnation, self.applied) = (state.incarnation, state.applied);
+        } else if state.incarnation == self.incarnation {
+            self.applied = self.applied.max(state.applied);
+        }
+    }
+}
+
+/// The reason a lease was refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LeaseRefusal {
+    /// This node is not the leader, or has not yet applied an entry of its term.
+    NotLeading,
+    /// No quorum has acknowledged this leader within the last lease period.
+    NoQuorum,
+    /// The node is not a member, or is about to be removed.
+    NotMember,
+}
+
+impl<W> LeaseTable<W> {
+    pub(crate) fn new(lease: Duration) -> Self {
+        Self {
+            lease,
+            leading: None,
+        }
+    }
+
+    /// How far the leader's clock may run ahead of a holder's during one lease.
+    fn margin(&self) -> Duration {
+        if planted!(LeaseMarginMissing) {
+            return Duration::ZERO;
+        }
+        self.lease / 16 + Duration::from_millis(2)
+    }
+
+    /// Starts a term after this node was elected. `members` are all nodes that may hold a lease
+    /// from an earlier leader, and `applied` is the last entry applied locally. Returns the waiters
+    /// of the previous term.
+    pub(crate) fn lead(
+        &mut self,
+        leader: LeaderId,
+        members: impl IntoIterator<Item = NodeId>,
+        applied: Option<LogId>,
+        now: Instant,
+    ) -> Vec<W> {
+        let dropped = self.resign();
+        let until = now + self.lease + self.margin();
+        let holder = LeaseHolder {
+            until,
+            incarnation: Incarnation(0),
+            applied: 0,
+            last_seen: now,
+            revoked: false,
+        };
+        let holders = members.into_iter().map(|node| (node, holder)).collect();
+        self.leading = Some(LeaderTerm {
+            leader,
+            since: now,
+            acked_index: None,
+            holders,
+            waiting: BTreeMap::new(),
+        });
+        if let Some(id) = applied {
+            self.applied_here(id);
+        }
+        dropped
+    }
+
+    /// Ends this node's term and returns its waiters.
+    pub(crate) fn resign(&mut self) -> Vec<W> {
+        self.leading
+            .take()
+            .map(|leading| leading.waiting.into_values().flatten().collect())
+            .unwrap_or_default()
+    }
+
+    /// Records that an entry was applied on this node.
+    pub(crate) fn applied_here(&mut self, id: LogId) {
+        if let Some(leading) = &mut self.leading
+            && leading.acked_index.is_none()
+            && *id.committed_leader_id() == leading.leader
+        {
+            leading.acked_index = Some(id.index);
+        }
+    }
+
+    /// Returns this node's leader id once it has applied an entry of its own term. All previously
+    /// acknowledged entries precede that one.
+    pub(crate) fn leading(&self) -> Option<LeaderId> {
+        self.leading
+            .as_ref()
+            .filter(|leading| leading.acked_index.is_some())
+            .map(|leading| leading.leader)
+    }
+
+    /// Returns this node's leader id as soon as it is elected, even if it is not ready to lead.
+    pub(crate) fn elected(&self) -> Option<LeaderId> {
+        self.leading.as_ref().map(|leading| leading.leader)
+    }
+
+    /// Returns the last acknowledged index.
+    pub(crate) fn acked_index(&self) -> Option<u64> {
+        self.leading.as_ref()?.acked_index
+    }
+
+    /// Handles a node's request for a lease. `quorum_ack` is when this leader sent the last
+    /// heartbeat that a quorum acknowledged. Call [`Self::expire`] afterwards, since the reported
+    /// index may release waiters.
+    pub(crate) fn renew(
+        &mut self,
+        node: NodeId,
+        state: AppliedReport,
+        quorum_ack: Option<Instant>,
+        is_member: bool,
+        now: Instant,
+    ) -> Result<LeaseGrant, LeaseRefusal> {
+        let (lease, margin) = (self.lease, self.margin());
+        let Some(LeaderTerm {
+            acked_index: Some(acked_index),
+            holders,
+            ..
+        }) = &mut self.leading
+        else {
+            return Err(LeaseRefusal::NotLeading);
+        };
+        if let Some(holder) = holders.get_mut(&node) {
+            holder.record_report(state, now);
+        }
+        if !is_member || holders.get(&node).is_some_and(|holder| holder.revoked) {
+            return Err(LeaseRefusal::NotMember);
+        }
+        let end = quorum_ack.map_or(now, |at| at + lease);
+        let left = end.saturating_duration_since(now);
+        if left.is_zero() {
+            return Err(LeaseRefusal::NoQuorum);
+        }
+        let AppliedReport {
+            incarnation,
+            applied,
+        } = state;
+        let holder = holders.entry(node).or_insert(LeaseHolder {
+            until: now,
+            incarnation,
+            applied,
+            last_seen: now,
+            revoked: false,
+        });
+        holder.until = holder.until.max(end + margin);
+        Ok(LeaseGrant {
+            nanos: u64::try_from(left.as_nanos()).unwrap_or(u64::MAX),
+            must_apply: *acked_index,
+        })
+    }
+
+    /// Records a node's applied index and returns the waiters that this releases.
+    pub(crate) fn report(&mut self, node: NodeId, state: AppliedReport, now: Instant) -> Vec<W> {
+        let Some(leading) = &mut self.leading else {
+            return Vec::new();
+        };
+        let Some(holder) = leading.holders.get_mut(&node) else {
+            return Vec::new();
+        };
+        holder.record_report(state, now);
+        leading.take_due(now)
+    }
+
+    /// Records that an incarnation of `node` has permanently given up its lease. Returns the
+    /// waiters that this releases.
+    pub(crate) fn release(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+        now: Instant,
+    ) -> Vec<W> {
+        let Some(leading) = &mut self.leading else {
+            return Vec::new();
+        };
+        if let Some(holder) = leading.holders.get_mut(&node)
+            && holder.incarnation <= incarnation
+        {
+            holder.until = now;
+        }
+        leading.take_due(now)
+    }
+
+    /// Holds `waiter` until all lease holders have applied `index`. Returns the waiters that are
+    /// released now, or `waiter` as an error if this node no longer leads as `leader`.
+    pub(crate) fn wait(
+        &mut self,
+        leader: LeaderId,
+        index: u64,
+        waiter: W,
+        now: Instant,
+    ) -> Result<Vec<W>, W> {
+        match &mut self.leading {
+            Some(leading) if leading.leader == leader => {
+                leading.waiting.entry(index).or_default().push(waiter);
+                Ok(leading.take_due(now))
+            }
+            Some(_) | None => Err(waiter),
+        }
+    }
+
+    /// Returns the waiters that are released because leases have expired.
+    pub(crate) fn expire(&mut self, now: Instant) -> Vec<W> {
+        self.leading
+            .as_mut()
+            .map(|leading| leading.take_due(now))
+            .unwrap_or_default()
+    }
+
+    /// Returns when to call [`Self::expire`] next, or `None` if no waiter depends on a lease
+    /// expiring.
+    pub(crate) fn next_expiry(&self, now: Instant) -> Option<Instant> {
+        let leading = self.leading.as_ref()?;
+        let first = *leading.waiting.keys().next()?;
+        leading
+            .holders
+            .values()
+            .filter(|holder| holder.applied < first && holder.until > now)
+            .map(|holder| holder.until)
+            .min()
+    }
+
+    /// Refuses further leases to `node` so that it can be removed. Returns false while it may still
+    /// hold one.
+    pub(crate) fn revoke(&mut self, node: NodeId, now: Instant) -> bool {
+        let Some(leading) = &mut self.leading else {
+            return false;
+        };
+        match leading.holders.get_mut(&node) {
+            Some(holder) => {
+                holder.revoked = true;
+                holder.until <= now
+            }
+            None => true,
+        }
+    }
+
+    /// Registers a joining node: undoes [`Self::revoke`] and sets its last-seen time to `now`.
+    pub(crate) fn admit(&mut self, node: NodeId, now: Instant) {
+        let Some(leading) = &mut self.leading else {
+            return;
+        };
+        let holder = leading.holders.entry(node).or_insert(LeaseHolder {
+            until: now,
+            incarnation: Incarnation(0),
+            applied: 0,
+            last_seen: now,
+            revoked: false,
+        });
+        (holder.last_seen, holder.revoked) = (now, false);
+    }
+
+    /// Returns the incarnation that `node` reported in this term, and the time of its last contact.
+    pub(crate) fn last_report(&self, node: NodeId) -> Option<(Incarnation, Instant)> {
+        let holder = self.leading.as_ref()?.holders.get(&node)?;
+        (holder.incarnation != Incarnation(0)).then_some((holder.incarnation, holder.last_seen))
+    }
+
+    /// Returns when `node` last contacted this leader, or the start of the term if it has not.
+    pub(crate) fn last_seen(&self, node: NodeId) -> Option<Instant> {
+        let leading = self.leading.as_ref()?;
+        Some(
+            leading
+                .holders
+                .get(&node)
+                .map_or(leading.since, |holder| holder.last_seen),
+        )
+    }
+}
+
+impl<W> LeaderTerm<W> {
+    fn take_due(&mut self, now: Instant) -> Vec<W> {
+        if self.waiting.is_empty() {
+            return Vec::new();
+        }
+        let applied = self
+            .holders
+            .values()
+            .filter(|holder| holder.until > now)
+            .map(|holder| holder.applied)
+            .min();
+        let mut due = Vec::new();
+        while let Some(first) = self.waiting.first_entry()
+            && applied.is_none_or(|applied| *first.key() <= applied)
+        {
+            let (index, done) = first.remove_entry();
+            self.acked_index = self.acked_index.max(Some(index));
+            due.extend(done);
+        }
+        due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEASE: Duration = Duration::from_millis(1600);
+    const A: NodeId = NodeId(1);
+    const B: NodeId = NodeId(2);
+    const NONE: Vec<u64> = Vec::new();
+    const LEADER: LeaderId = LeaderId {
+        term: 3,
+        node_id: NodeId(9),
+    };
+
+    fn id(index: u64) -> LogId {
+        LogId::new(LEADER, index)
+    }
+
+    fn at(applied: u64) -> AppliedReport {
+        AppliedReport {
+            incarnation: Incarnation(1),
+            applied,
+        }
+    }
+
+    fn ms(n: u64) -> Duration {
+        Duration::from_millis(n)
+    }
+
+    /// Returns a table whose leader has applied its first entry, at index 10, and the time of the
+    /// election.
+    fn leading(members: &[NodeId]) -> (LeaseTable<u64>, Instant) {
+        let (mut table, now) = (LeaseTable::new(LEASE), Instant::now());
+        table.lead(LEADER, members.iter().copied(), None, now);
+        table.applied_here(LogId::new(
+            LeaderId {
+                term: 2,
+                node_id: NodeId(9),
+            },
+            9,
+        ));
+        assert_eq!(
+            table.leading(),
+            None,
+            "an entry of an earlier term does not make the leader ready"
+        );
+        table.applied_here(id(10));
+        (table, now)
+    }
+
+    #[test]
+    fn ack_waits_for_every_lease_holder() {
+        let (mut table, now) = leading(&[A, B]);
+        assert_eq!(table.wait(LEADER, 11, 11, now), Ok(NONE));
+        assert_eq!(table.report(A, at(12), now), NONE);
+        assert_eq!(table.report(B, at(10), now), NONE);
+        assert_eq!(table.wait(LEADER, 12, 12, now), Ok(NONE));
+        assert_eq!(table.report(B, at(11), now), vec![11]);
+        assert_eq!(table.report(B, at(12), now), vec![12]);
+        assert_eq!(table.acked_index(), Some(12));
+    }
+
+    #[test]
+    fn ack_waits_for_unresponsive_member_until_lease_expires() {
+        let (mut table, now) = leading(&[A, B]);
+        table.report(A, at(11), now);
+        assert_eq!(table.wait(LEADER, 11, 11, now), Ok(NONE));
+        let until = table.next_expiry(now).unwrap();
+        assert!(
+            until > now + LEASE,
+            "a lease from an earlier leader may last this long"
+        );
+        assert_eq!(table.expire(until - ms(1)), NONE);
+        assert_eq!(table.expire(until), vec![11]);
+        assert_eq!(table.next_expiry(until), None);
+    }
+
+    #[test]
+    fn expired_leases_are_not_awaited() {
+        let (mut table, now) = leading(&[A, B]);
+        let late = now + LEASE * 2;
+        assert!(table.renew(B, at(10), Some(late), true, late).is_ok());
+        assert_eq!(table.wait(LEADER, 11, 11, late), Ok(NONE));
+        assert!(
+            table.next_expiry(late).unwrap() > late + LEASE,
+            "A's expired lease is not awaited"
+        );
+    }
+
+    #[test]
+    fn grant_is_bounded_by_quorum_ack_and_names_acked_index() {
+        let (mut table, now) = leading(&[A]);
+        table.report(A, at(11), now);
+        assert_eq!(table.wait(LEADER, 11, 11, now), Ok(vec![11]));
+        let grant = table
+            .renew(A, at(5), Some(now), true, now + ms(600))
+            .unwrap();
+        assert_eq!(
+            (Duration::from_nanos(grant.nanos), grant.must_apply),
+            (ms(1000), 11)
+        );
+        assert_eq!(
+            table.renew(A, at(5), Some(now), true, now + LEASE),
+            Err(LeaseRefusal::NoQuorum)
+        );
+        assert_eq!(
+            table.renew(A, at(5), None, true, now),
+            Err(LeaseRefusal::NoQuorum)
+        );
+        assert_eq!(
+            table.renew(B, at(5), Some(now), false, now),
+            Err(LeaseRefusal::NotMember)
+        );
+        assert!(table.renew(B, at(5), Some(now), true, now).is_ok());
+        assert!(
+            !table.revoke(B, now + LEASE),
+            "a node that was granted a lease is a holder"
+        );
+    }
+
+    #[test]
+    fn regained_lease_is_awaited_again() {
+        let (mut table, now) = leading(&[A]);
+        let late = now + LEASE * 2;
+        assert_eq!(
+            table.wait(LEADER, 11, 11, late),
+            Ok(vec![11]),
+            "A's lease has expired"
+        );
+        let grant = table.renew(A, at(7), Some(late), true, late).unwrap();
+        assert_eq!(grant.must_apply, 11);
+        assert_eq!(table.wait(LEADER, 12, 12, late), Ok(NONE));
+        assert_eq!(table.report(A, at(12), late), vec![12]);
+    }
+
+    #[test]
+    fn restart_resets_applied_index() {
+        let (mut table, now) = leading(&[A, B]);
+        assert_eq!(table.report(A, at(12), now), NONE);
+        let restarted = AppliedReport {
+            incarnation: Incarnation(2),
+            applied: 9,
+        };
+        assert!(table.renew(A, restarted, Some(now), true, now).is_ok());
+        assert_eq!(
+            table.report(A, at(13), now),
+            NONE,
+            "a late report from the previous incarnation is ignored"
+        );
+        assert_eq!(table.report(B, at(12), now), NONE);
+        assert_eq!(table.wait(LEADER, 12, 12, now), Ok(NONE));
+        assert_eq!(
+            table.report(
+                A,
+                AppliedReport {
+                    incarnation: Incarnation(2),
+                    applied: 12
+                },
+                now
+            ),
+            vec![12]
+        );
+    }
+
+    #[test]
+    fn leader_grants_no_lease_before_its_first_entry() {
+        let (mut table, now): (LeaseTable<u64>, _) = (LeaseTable::new(LEASE), Instant::now());
+        assert_eq!(
+            table.renew(A, at(5), Some(now), true, now),
+            Err(LeaseRefusal::NotLeading)
+        );
+        table.lead(LEADER, [A], None, now);
+        assert_eq!(
+            table.renew(A, at(5), Some(now), true, now),
+            Err(LeaseRefusal::NotLeading)
+        );
+        table.lead(LEADER, [A], Some(id(4)), now);
+        assert_eq!(
+            table
+                .renew(A, at(5), Some(now), true, now)
+                .map(|grant| grant.must_apply),
+            Ok(4)
+        );
+    }
+
+    #[test]
+    fn revoked_node_is_removable_after_lease_expires() {
+        let (mut table, now) = leading(&[A]);
+        assert!(!table.revoke(A, now));
+        assert_eq!(
+            table.renew(A, at(5), Some(now), true, now),
+            Err(LeaseRefusal::NotMember)
+        );
+        assert!(table.revoke(A, now + LEASE * 2));
+        table.admit(A, now);
+        assert!(table.renew(A, at(5), Some(now), true, now).is_ok());
+    }
+
+    #[test]
+    fn joining_node_counts_as_just_seen() {
+        let (mut table, now) = leading(&[]);
+        let later = now + LEASE * 5;
+        assert_eq!(
+            table.last_seen(A),
+            Some(now),
+            "defaults to the start of the term"
+        );
+        table.admit(A, later);
+        assert_eq!(table.last_seen(A), Some(later));
+        assert_eq!(
+            table.wait(LEADER, 11, 11, later),
+            Ok(vec![11]),
+            "the new node holds no lease"
+        );
+    }
+
+    #[test]
+    fn released_lease_is_not_awaited() {
+        let (mut table, now) = leading(&[A]);
+        assert_eq!(table.wait(LEADER, 11, 11, now), Ok(NONE));
+        assert_eq!(table.release(A, Incarnation(1), now), vec![11]);
+    }
+
+    #[test]
+    fn new_term_returns_previous_waiters() {
+        let (mut table, now) = leading(&[A]);
+        assert_eq!(table.wait(LEADER, 11, 11, now), Ok(NONE));
+        let next = LeaderId {
+            term: 5,
+            node_id: NodeId(9),
+        };
+        assert_eq!(table.lead(next, [A], Some(id(11)), now), vec![11]);
+        assert_eq!(table.wait(LEADER, 12, 12, now), Err(12));
+        assert_eq!(
+            table.leading(),
+            None,
+            "no entry of the new term is applied yet"
+        );
+    }
+}

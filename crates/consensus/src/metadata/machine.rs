@@ -1,0 +1,500 @@
+//! The metadata group's state machine, driven by openraft: the routing table in memory, mirrored to
+//! the node's state store.
+//!
+//! An entry's table changes, deduplication records and log id reach the store in one atomic write,
+//! which may cover several entries. The mirror may lag and need not be synced, because the synced
+//! log replays anything missing. A snapshot writes the pending changes and syncs, and only entries
+//! covered by a snapshot are purged from the log. A restart therefore syncs, loads the state, and
+//! lets the group replay the rest.
+//!
+//! Keys in [`Space::Table`]:
+//! ```text
+//! 'a' ..     proposal results (see `Dedup`)
+//! 'i'        version (1) archived [`LogIdRecord`]: the last applied entry
+//! 'm'        version (1) archived [`MembershipRecord`]: the last applied membership
+//! 'p' ..     proposers (see `Dedup`)
+//! 't' key    a routing table record, as encoded by the `routing` crate
+//! ```
+//! Applying an entry updates the table and its version, then the mirror, and then calls the hooks,
+//! the entry's responder and the observer of the applied index, in that order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
+use openraft::{OptionalSend, RaftSnapshotBuilder};
+use parking_lot::Mutex;
+use rkyv::rancor;
+use warren_model::planted;
+use warren_model::{Command, CommandOutcome, FeatureLevel, Incarnation, NodeId};
+use warren_routing::{NodeRecord, Table};
+use warren_storage::{Scan, Space, StateStore, StorageError, Write};
+
+use crate::MetadataHooks;
+use crate::metadata::config::OpenError;
+use crate::metadata::dedup::{Dedup, DedupVerdict, KeyChange};
+use crate::metadata::shared_table::SharedTable;
+use crate::raft::entry::{
+    Decision, EntryResults, LogIdRecord, Malformed, MembershipRecord, ProposalBatch, VERSION,
+    strip_version,
+};
+use crate::raft::{EntryPayload, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
+
+/// Number of pending changes that triggers a write to the state store.
+const CHANGES_MAX: usize = 512;
+const LOG_ID: u8 = b'i';
+const MEMBERSHIP: u8 = b'm';
+const TABLE: u8 = b't';
+
+/// Callback that receives the last applied log id and whether this node is then in service. Called
+/// after the hooks, once per batch of entries.
+pub(crate) type AppliedObserver = Arc<dyn Fn(LogId, bool) + Send + Sync>;
+
+/// The metadata group's state machine. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct MetadataMachine {
+    me: NodeId,
+    /// The incarnation with which this process started.
+    incarnation: Incarnation,
+    /// The highest feature level that this node can decode.
+    max_level: FeatureLevel,
+    table: Arc<SharedTable>,
+    state: Arc<dyn StateStore>,
+    hooks: Arc<dyn MetadataHooks>,
+    observer: AppliedObserver,
+    position: Arc<Mutex<AppliedState>>,
+}
+
+/// The applied state other than the table.
+#[derive(Default)]
+struct AppliedState {
+    applied: Option<LogId>,
+    membership: StoredMembership,
+    dedup: Dedup,
+    /// Changes not yet written to the state store, excluding the log id.
+    outstanding: Vec<Write>,
+    /// The last applied entry that the state store reflects.
+    written: Option<LogId>,
+}
+
+/// The group's state as loaded from the state store or a snapshot.
+struct RestoredState {
+    table: Table,
+    position: AppliedState,
+}
+
+/// The contents of a snapshot, for both kinds of group.
+pub(crate) enum SnapshotData {
+    /// The state store itself, synced in place.
+    Durable,
+    /// A consistent scan of the state store, to be sent to a peer.
+    Scan(Scan),
+    /// A scan of a shard's state that the replica is still preparing.
+    PendingScan(BoxFuture<'static, Result<Scan, StorageError>>),
+    /// Records received from the leader.
+    Received(Vec<(Bytes, Bytes)>),
+    /// Records received from the leader and already staged in a shard's replica.
+    Staged,
+}
+
+impl std::fmt::Debug for SnapshotData {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            SnapshotData::Durable => "Durable",
+            SnapshotData::Scan(_) => "Scan",
+            SnapshotData::PendingScan(_) => "PendingScan",
+            SnapshotData::Staged => "Staged",
+            SnapshotData::Received(_) => "Received",
+        })
+    }
+}
+
+impl MetadataMachine {
+    /// Loads the state machine and its table from the state store.
+    pub(crate) fn open(
+        me: NodeId,
+        incarnation: Incarnation,
+        max_level: FeatureLevel,
+        state: Arc<dyn StateStore>,
+        hooks: Arc<dyn MetadataHooks>,
+        observer: AppliedObserver,
+    ) -> Result<Self, OpenError> {
+        // After a process crash, unsynced writes may be visible without being durable.
+        state.sync()?;
+        let restored = restore(
+            state
+                .scan(Space::Table)?
+                .map(|record| record.map_err(OpenError::from)),
+        )?;
+        Ok(Self {
+            me,
+            incarnation,
+            max_level,
+            table: Arc::new(SharedTable::new(restored.table)),
+            state,
+            hooks,
+            observer,
+            position: Arc::new(Mutex::new(restored.position)),
+        })
+    }
+
+    pub(crate) fn table(&self) -> &Arc<SharedTable> {
+        &self.table
+    }
+
+    /// Writes pending changes, so that the next start has less to replay.
+    pub(crate) fn flush(&self) -> io::Result<()> {
+        self.position.lock().write(&*self.state)
+    }
+
+    /// Returns the members' names and whether each votes. Empty before bootstrap.
+    ///
+    /// This node is listed under its current name, `own`. Otherwise a renamed node would wait for a
+    /// report from its former name.
+    pub(crate) fn members(&self, own: &str) -> BTreeMap<String, bool> {
+        let position = self.position.lock();
+        let membership = position.membership.membership();
+        let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
+        let mut members = BTreeMap::new();
+        for (node, member) in membership.nodes() {
+            // A replacement node shares the name of the node it replaces.
+            let name = if *node == self.me { own } else { &member.name };
+            *members.entry(name.to_owned()).or_default() |= voters.contains(node);
+        }
+        members
+    }
+
+    /// Returns the id of the last applied entry.
+    pub(crate) fn applied(&self) -> Option<LogId> {
+        self.position.lock().applied
+    }
+
+    /// Whether the cluster is bootstrapped and lists this process as up. Until then there are no
+    /// users to log in, and this node's queues have no location.
+    ///
+    /// An earlier incarnation that is still listed as up does not count. A renewed incarnation
+    /// does, since it is higher.
+    pub(crate) fn in_service(&self) -> bool {
+        let table = self.table.read();
+        let is_up = |record: &NodeRecord| record.up && record.incarnation >= self.incarnation;
+        table.cluster().is_some() && table.node(self.me).is_some_and(is_up)
+    }
+
+    fn observe(&self, id: LogId) {
+        (self.observer)(id, self.in_service());
+    }
+
+    /// Applies one entry and returns the decisions on its proposals.
+    fn apply_entry(&self, id: LogId, payload: EntryPayload) -> Result<EntryResults, Malformed> {
+        let mut changes = Vec::new();
+        let mut results = EntryResults::default();
+        let mut events = Vec::new();
+        let mut position = self.position.lock();
+        match payload {
+            EntryPayload::Blank => self.table.write(|table| table.set_index(id.index)),
+            EntryPayload::Normal(payload) => {
+                (results, events) =
+                    self.apply_batch(&mut position, id.index, &payload, &mut changes)?
+            }
+            EntryPayload::Membership(membership) => {
+                self.table.write(|table| table.set_index(id.index));
+                position.membership = StoredMembership::new(Some(id), membership);
+                let record = MembershipRecord::stored(&position.membership);
+                changes.push((vec![MEMBERSHIP], Some(archive_membership(&record)?)));
+            }
+        }
+        position.applied = Some(id);
+        position
+            .outstanding
+            .extend(changes.into_iter().map(into_write));
+        if position.outstanding.len() >= CHANGES_MAX {
+            position
+                .write(&*self.state)
+                .map_err(|e| Malformed::new("write of applied state", e))?;
+        }
+        drop(position);
+        self.hooks.applied(id.index, &events);
+        Ok(results)
+    }
+
+    fn apply_batch(
+        &self,
+        position: &mut AppliedState,
+        index: u64,
+        payload: &Payload,
+        changes: &mut Vec<KeyChange>,
+    ) -> Result<(EntryResults, Vec<warren_routing::TableEvent>), Malformed> {
+        let mut results = Vec::new();
+        let mut fresh: Vec<(NodeId, u64, usize)> = Vec::new();
+        let mut commands = Vec::new();
+        for proposal in ProposalBatch::decode(payload, self.max_level)?.proposals {
+            match position.dedup.check(
+                proposal.node,
+                proposal.incarnation,
+                proposal.sequence,
+                proposal.completed_below,
+                changes,
+            ) {
+                DedupVerdict::Fresh => {
+                    fresh.push((proposal.node, proposal.sequence, results.len()));
+                    commands.push(proposal.command);
+                    // Placeholder, replaced by the outcome below.
+                    results.push(Decision::Late);
+                }
+                DedupVerdict::Decided(decided) => results.push(decided),
+            }
+        }
+        if planted!(BindingSkipped) && self.me.0.is_multiple_of(3) && index.is_multiple_of(7) {
+            let skipped = Command::PutVhost { name: "/".into() };
+            commands
+                .iter_mut()
+                .filter(|command| matches!(command, Command::Bind(_)))
+                .for_each(|bind| *bind = skipped.clone());
+        }
+        let mut applied = warren_routing::ApplyOutput::default();
+        let outcomes = self.table.apply(index, &commands, &mut applied);
+        if outcomes.len() != commands.len() {
+            return Err(Malformed::new(
+                "outcomes",
+                format!(
+                    "{} for {} commands at index {index}",
+                    outcomes.len(),
+                    commands.len()
+                ),
+            ));
+        }
+        let mut outcomes_by_node: std::collections::BTreeMap<NodeId, Vec<(u64, CommandOutcome)>> =
+            Default::default();
+        for ((node, sequence, at), outcome) in fresh.into_iter().zip(outcomes) {
+            results[at] = Decision::Done {
+                index,
+                outcome: outcome.clone(),
+            };
+            outcomes_by_node
+                .entry(node)
+                .or_default()
+                .push((sequence, outcome));
+        }
+        for (node, node_outcomes) in outcomes_by_node {
+            position.dedup.record(node, index, node_outcomes, changes)?;
+        }
+        changes.extend(
+            applied
+                .changes
+                .into_iter()
+                .map(|change| ([&[TABLE][..], &change.key].concat(), change.value)),
+        );
+        Ok((EntryResults { results }, applied.events))
+    }
+}
+
+impl AppliedState {
+    /// Writes pending changes and the applied log id to the state store.
+    fn write(&mut self, state: &dyn StateStore) -> io::Result<()> {
+        let Some(id) = self.applied.filter(|_| self.applied != self.written) else {
+            return Ok(());
+        };
+        let value = archive_log_id(id).map_err(Malformed::io)?;
+        let mut writes = std::mem::take(&mut self.outstanding);
+        writes.push(Write::Put(Bytes::from_static(&[LOG_ID]), value.into()));
+        state
+            .write(Space::Table, writes)
+            .map_err(io::Error::other)?;
+        self.written = Some(id);
+        Ok(())
+    }
+}
+
+fn into_write((key, value): KeyChange) -> Write {
+    match value {
+        Some(value) => Write::Put(key.into(), value.into()),
+        None => Write::Delete(key.into()),
+    }
+}
+
+fn archive_log_id(id: LogId) -> Result<Vec<u8>, Malformed> {
+    rkyv::api::high::to_bytes_in::<_, rancor::Error>(&LogIdRecord::from(id), vec![VERSION])
+        .map_err(|e| Malformed::new("log id", e))
+}
+
+fn archive_membership(record: &MembershipRecord) -> Result<Vec<u8>, Malformed> {
+    rkyv::api::high::to_bytes_in::<_, rancor::Error>(record, vec![VERSION])
+        .map_err(|e| Malformed::new("membership", e))
+}
+
+/// Rebuilds the table and the applied state from stored records.
+fn restore(
+    records: impl Iterator<Item = Result<(Bytes, Bytes), OpenError>>,
+) -> Result<RestoredState, OpenError> {
+    let mut position = AppliedState::default();
+    let mut table_records = Vec::new();
+    for record in records {
+        let (key, value) = record?;
+        match key.first() {
+            Some(&LOG_ID) => {
+                let archive = strip_version(&value, "log id")?;
+                let id = rkyv::from_bytes::<LogIdRecord, rancor::Error>(archive)
+                    .map_err(|e| Malformed::new("log id", e))?;
+                position.applied = Some(id.into());
+            }
+            Some(&MEMBERSHIP) => {
+                let archive = strip_version(&value, "membership")?;
+                let record = rkyv::from_bytes::<MembershipRecord, rancor::Error>(archive)
+                    .map_err(|e| Malformed::new("membership", e))?;
+                position.membership = record.into_stored()?;
+            }
+            Some(&TABLE) => table_records.push((key[1..].to_vec(), value.to_vec())),
+            Some(_) if Dedup::is_key(&key) => position.dedup.restore(&key, &value)?,
+            Some(_) | None => {
+                return Err(Malformed::new("applied state", format!("unknown key {key:?}")).into());
+            }
+        }
+    }
+    position.written = position.applied;
+    let index = position.applied.map_or(0, |id| id.index);
+    let table = Table::restore(table_records.into_iter(), index)
+        .map_err(|e| OpenError::Table(e.to_string()))?;
+    Ok(RestoredState { table, position })
+}
+
+impl RaftStateMachine<TypeConfig> for MetadataMachine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        let position = self.position.lock();
+        Ok((position.applied, position.membership.clone()))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    where
+        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+    {
+        let mut last = None;
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let id = entry.log_id;
+            let results = self.apply_entry(id, entry.payload).map_err(Malformed::io)?;
+            if let Some(responder) = responder {
+                responder.send(results);
+            }
+            last = Some(id);
+        }
+        if let Some(id) = last {
+            self.observe(id);
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        let mut position = self.position.lock();
+        let written = position.write(&*self.state);
+        let meta = SnapshotMeta {
+            last_log_id: position.applied,
+            last_membership: position.membership.clone(),
+        };
+        SnapshotBuilder {
+            state: Arc::clone(&self.state),
+            written: Some(written),
+            meta,
+        }
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotData,
+    ) -> Result<(), io::Error> {
+        let SnapshotData::Received(records) = snapshot else {
+            return Ok(());
+        };
+        let restored = restore(records.iter().cloned().map(Ok)).map_err(io::Error::other)?;
+        if restored.position.applied != meta.last_log_id {
+            let why = format!(
+                "contents end at {:?}, expected {:?}",
+                restored.position.applied, meta.last_log_id
+            );
+            return Err(Malformed::new("snapshot", why).io());
+        }
+        let writes = std::iter::once(Write::DeleteAll).chain(
+            records
+                .into_iter()
+                .map(|(key, value)| Write::Put(key, value)),
+        );
+        self.state
+            .write(Space::Table, writes.collect())
+            .map_err(io::Error::other)?;
+        // Sync first, because openraft purges the log up to this snapshot next.
+        self.state.sync().map_err(io::Error::other)?;
+        *self.position.lock() = restored.position;
+        self.table.replace(restored.table);
+        if let Some(id) = meta.last_log_id {
+            self.hooks.replaced(id.index);
+            self.observe(id);
+        }
+        Ok(())
+    }
+
+    async fn get_current_snapshot(
+        &mut self,
+    ) -> Result<
+        Option<
+            Snapshot<
+                openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>,
+                NodeId,
+                crate::raft::Member,
+                SnapshotData,
+            >,
+        >,
+        io::Error,
+    > {
+        let mut position = self.position.lock();
+        if position.applied.is_none() {
+            return Ok(None);
+        }
+        position.write(&*self.state)?;
+        let scan = self.state.scan(Space::Table).map_err(io::Error::other)?;
+        let meta = SnapshotMeta {
+            last_log_id: position.applied,
+            last_membership: position.membership.clone(),
+        };
+        Ok(Some(Snapshot {
+            meta,
+            snapshot: SnapshotData::Scan(scan),
+        }))
+    }
+}
+
+/// Builds a snapshot by syncing the state that was applied when the builder was created.
+pub(crate) struct SnapshotBuilder {
+    state: Arc<dyn StateStore>,
+    /// The result of writing the state up to `meta` to the state store.
+    written: Option<io::Result<()>>,
+    meta: SnapshotMeta,
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(
+        &mut self,
+    ) -> Result<
+        Snapshot<
+            openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>,
+            NodeId,
+            crate::raft::Member,
+            SnapshotData,
+        >,
+        io::Error,
+    > {
+        self.written.take().unwrap_or(Ok(()))?;
+        self.state.sync().map_err(io::Error::other)?;
+        Ok(Snapshot {
+            meta: self.meta.clone(),
+            snapshot: SnapshotData::Durable,
+        })
+    }
+}

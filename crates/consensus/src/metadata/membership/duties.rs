@@ -1,0 +1,285 @@
+//! The metadata leader's background task. It runs on every node but acts only while the node leads.
+//!
+//! Each pass gives a new cluster its identity, marks unresponsive nodes down, reconciles the Raft
+//! membership with the routing table's nodes, and raises the cluster's feature level once all nodes
+//! support a higher one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use openraft::async_runtime::watch::WatchReceiver;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::time::Instant;
+use warren_model::{Command, FeatureLevel, Incarnation, NodeId, planted};
+
+use crate::metadata::{DUTIES, MetadataCore};
+use crate::raft::entry::Proposal;
+
+/// Maximum number of voters. More would slow every commit and add little fault tolerance.
+const VOTERS_MAX: usize = 5;
+/// A learner has caught up when it lags by at most this many entries.
+const CAUGHT_UP_LAG_MAX: u64 = 200;
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl MetadataCore {
+    /// Performs the leader's duties whenever this node leads. Runs until the node shuts down.
+    pub(crate) async fn run_leader_duties(self: Arc<Self>) {
+        while !self.leaving.load(Ordering::Acquire) {
+            if self.lease_table.with(|ledger| ledger.leading()).is_some() {
+                self.propose_cluster_identity().await;
+                self.mark_down().await;
+                self.reconcile_membership().await;
+                self.raise_level().await;
+            }
+            self.wait_for_wakeup(DUTIES).await;
+        }
+    }
+
+    /// If the cluster has no id yet, proposes one together with the initial commands, in a single
+    /// entry.
+    async fn propose_cluster_identity(&self) {
+        // The table is up to date: a leader has applied everything before the first entry of its
+        // term.
+        if self.machine.table().read().cluster().is_some() {
+            return;
+        }
+        let cluster =
+            StdRng::seed_from_u64(self.config.seed ^ self.me().0.rotate_left(32)).random();
+        let bootstrap = Command::BootstrapCluster {
+            cluster,
+            shards: self.config.shards,
+        };
+        let level = self.common_level();
+        let raised =
+            (level > FeatureLevel::FIRST).then_some(Command::RaiseLevel { level: level.0 });
+        let commands = std::iter::once(bootstrap)
+            .chain(raised)
+            .chain(self.config.first_commands.iter().cloned());
+        for result in self.proposer.propose(commands, COMMIT_TIMEOUT) {
+            match result.await {
+                Ok(Ok(proposed)) => self.wait_applied(proposed.index).await,
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "failed to commit the new cluster's initial commands")
+                }
+                Err(_) => return,
+            }
+        }
+        self.wake_all_tasks();
+    }
+
+    /// Marks down the nodes that are up in the table but whose lease expired more than
+    /// `node_down_after` ago, and those known to have restarted.
+    async fn mark_down(&self) {
+        let now = Instant::now();
+        let down_timeout = self.config.lease + self.config.node_down_after;
+        let unresponsive: Vec<(NodeId, Incarnation)> = {
+            let table = self.machine.table().read();
+            let up = table
+                .nodes()
+                .filter(|record| record.up && record.id != self.me());
+            let is_unresponsive = |node| {
+                self.lease_table
+                    .with(|ledger| ledger.last_seen(node))
+                    .is_some_and(|at| now.saturating_duration_since(at) > down_timeout)
+            };
+            up.filter(|record| is_unresponsive(record.id))
+                .map(|record| (record.id, record.incarnation))
+                .collect()
+        };
+        let restarted = self.restarted_nodes();
+        for (node, incarnation) in unresponsive.into_iter().chain(restarted) {
+            tracing::warn!(%node, "marking node down: unresponsive or restarted");
+            // Propose once and only in this term. To a partitioned leader all peers look
+            // unresponsive, and it must not mark them down after it reconnects.
+            self.propose_while_leading(Command::NodeDown { node, incarnation })
+                .await;
+        }
+    }
+
+    /// Raises the cluster's feature level once all nodes support a higher one.
+    async fn raise_level(&self) {
+        let level = self.machine.table().read().level();
+        if level >= self.config.max_level {
+            return;
+        }
+        let known = self.common_level();
+        if known > level {
+            tracing::info!(%known, "all nodes upgraded; raising the cluster feature level");
+            self.propose_while_leading(Command::RaiseLevel { level: known.0 })
+                .await;
+        }
+    }
+
+    /// Returns the highest feature level supported by all Raft members and all nodes in the table.
+    /// A disconnected node is assumed to support only the first level.
+    fn common_level(&self) -> FeatureLevel {
+        if planted!(LevelRaisedEarly) {
+            return self.config.max_level;
+        }
+        let mut nodes: BTreeSet<NodeId> = {
+            let metrics = self.raft.metrics();
+            let latest = metrics.borrow_watched();
+            latest
+                .membership_config
+                .nodes()
+                .map(|(node, _)| *node)
+                .collect()
+        };
+        nodes.extend(self.machine.table().read().nodes().map(|record| record.id));
+        nodes.remove(&self.me());
+        let links = self.links.lock();
+        let others = nodes.iter().map(|node| {
+            links
+                .get(node)
+                .map_or(FeatureLevel::FIRST, |peer| peer.level)
+        });
+        others
+            .chain([self.config.max_level])
+            .min()
+            .unwrap_or(FeatureLevel::FIRST)
+    }
+
+    async fn propose_while_leading(&self, command: Command) {
+        let proposal = Proposal {
+            node: self.me(),
+            incarnation: self.config.incarnation,
+            sequence: 0,
+            completed_below: 0,
+            command,
+        };
+        let (result_tx, result_rx) = tokio::sync::oneshot::channel();
+        self.send_proposals(
+            self.me(),
+            vec![proposal],
+            Box::new(move |result| drop(result_tx.send(result))),
+        );
+        if tokio::time::timeout(COMMIT_TIMEOUT, result_rx)
+            .await
+            .is_err()
+        {
+            tracing::warn!("timed out waiting for the leader's own proposal to commit");
+        }
+    }
+
+    /// Promotes caught-up learners while there are fewer than `VOTERS_MAX` voters, and removes
+    /// members that were replaced or forgotten in the table.
+    async fn reconcile_membership(&self) {
+        let Some(MembershipChange { voters, remove }) = self.next_membership_change() else {
+            return;
+        };
+        let removed: BTreeSet<NodeId> = remove.iter().copied().collect();
+        tracing::info!(
+            ?voters,
+            ?removed,
+            "changing the metadata group's membership"
+        );
+        let result = match voters {
+            Some(voters) => {
+                tokio::time::timeout(
+                    COMMIT_TIMEOUT,
+                    self.raft
+                        .change_membership(ChangeMembers::ReplaceAllVoters(voters), false),
+                )
+                .await
+            }
+            None => {
+                tokio::time::timeout(
+                    COMMIT_TIMEOUT,
+                    self.raft
+                        .change_membership(ChangeMembers::RemoveNodes(removed), false),
+                )
+                .await
+            }
+        };
+        match result {
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "failed to change the metadata group's membership")
+            }
+            Err(_) => tracing::warn!("timed out waiting for the membership change to commit"),
+        }
+    }
+
+    fn next_membership_change(&self) -> Option<MembershipChange> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched().clone();
+        if metrics.membership_config.log_id() != metrics.committed_membership_config.log_id() {
+            return None;
+        }
+        let membership = metrics.membership_config.membership();
+        if membership.get_joint_config().len() > 1 {
+            // An earlier leader left a joint configuration. Proposing its second voter set
+            // completes the change.
+            return Some(MembershipChange {
+                voters: membership.get_joint_config().last().cloned(),
+                remove: Vec::new(),
+            });
+        }
+        let now = Instant::now();
+        let down_timeout = self.config.lease + self.config.node_down_after;
+        let table = self.machine.table().read();
+        let is_gone = |node: NodeId, name: &str| {
+            let unresponsive = self
+                .lease_table
+                .with(|ledger| ledger.last_seen(node))
+                .is_some_and(|at| now.saturating_duration_since(at) > down_timeout);
+            let replaced = table
+                .nodes()
+                .any(|record| record.name == name && record.id != node && record.up);
+            table.node(node).is_none() && (unresponsive || replaced)
+        };
+        let gone = membership
+            .nodes()
+            .filter(|(node, member)| **node != self.me() && is_gone(**node, &member.name))
+            .map(|(node, _)| *node);
+        // Stop granting leases to a departing node, and remove it only after its last lease has
+        // expired.
+        let remove: Vec<NodeId> = gone
+            .filter(|node| self.lease_table.with(|ledger| ledger.revoke(*node, now)))
+            .collect();
+        let current: BTreeSet<NodeId> = membership.voter_ids().collect();
+        let mut voters: BTreeSet<NodeId> = current
+            .iter()
+            .copied()
+            .filter(|voter| !remove.contains(voter))
+            .collect();
+        let replicated = metrics.replication.unwrap_or_default();
+        let has_caught_up = |node: NodeId| {
+            let index = replicated.get(&node).copied().flatten().map(|id| id.index);
+            index.is_some_and(|index| {
+                index + CAUGHT_UP_LAG_MAX >= metrics.last_log_index.unwrap_or(0)
+            })
+        };
+        for learner in membership.learner_ids() {
+            if voters.len() < VOTERS_MAX
+                && table.node(learner).is_some_and(|record| record.up)
+                && has_caught_up(learner)
+            {
+                voters.insert(learner);
+            }
+        }
+        if voters != current && !voters.is_empty() {
+            Some(MembershipChange {
+                voters: Some(voters),
+                remove,
+            })
+        } else if remove.is_empty() {
+            None
+        } else {
+            Some(MembershipChange {
+                voters: None,
+                remove,
+            })
+        }
+    }
+}
+
+/// A membership change: either a new set of voters, or the removal of non-voting members.
+struct MembershipChange {
+    voters: Option<BTreeSet<NodeId>>,
+    remove: Vec<NodeId>,
+}

@@ -1,0 +1,103 @@
+//! Detects a full cluster restart. Non-durable exchanges and non-durable lazy queues must survive
+//! while at least one node stays up, and no longer.
+//!
+//! The table deletes them at the first `NodeUp` command that finds no other node up. If all nodes
+//! were killed at once, however, the table still lists them as up under their old incarnations, and
+//! the first node to return would keep those objects. So while any exist, a starting node proposes
+//! `NodeUp` only after the leader has established one of two things:
+//! - Some node is still running under the incarnation in the table, so the cluster never stopped.
+//! - No other node is up in the table any more.
+//!
+//! While neither holds, the leader immediately marks down the nodes that have restarted. It marks
+//! down unresponsive nodes after the usual timeout.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use warren_model::{FeatureLevel, Incarnation, NodeId};
+
+use crate::metadata::{DUTIES, MetadataCore};
+use crate::raft::wire::{Reply, Request};
+
+/// Delay before a node repeats a refused `NodeUpCheck` request.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+impl MetadataCore {
+    /// Whether this node may propose `NodeUp` now. Checks with the leader if necessary, and sleeps
+    /// for `RETRY_INTERVAL` before returning false.
+    pub(crate) async fn may_propose_node_up(&self) -> bool {
+        if self.machine.table().read().level() < FeatureLevel::CONTINUITY {
+            // The leader may run a release that does not support the request.
+            return true;
+        }
+        // Only the leader's table is guaranteed to be up to date.
+        let leader = *self.leader.borrow();
+        let allowed = match leader {
+            None => false,
+            Some(leader) if leader == self.me() => self.is_continuity_known(self.me()),
+            Some(leader) => {
+                let reply = self.send_request(leader, &Request::NodeUpCheck, self.config.lease / 2);
+                matches!(reply.await, Some(Reply::Done))
+            }
+        };
+        if !allowed {
+            tracing::debug!(node = %self.config.name, "waiting for the leader to determine whether the whole cluster restarted");
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        allowed
+    }
+
+    /// Whether this node is the leader and knows if any node other than the starting `node` has
+    /// stayed up throughout.
+    pub(crate) fn is_continuity_known(&self, node: NodeId) -> bool {
+        if self.lease_table.with(|ledger| ledger.leading()).is_none() {
+            return false;
+        }
+        let now = Instant::now();
+        let table = self.machine.table().read();
+        let mut others = table
+            .nodes()
+            .filter(|record| record.up && record.id != node)
+            .peekable();
+        let known = others.peek().is_none()
+            || !table.has_replicated_transients()
+            || others.any(|record| {
+                self.last_seen_incarnation(record.id)
+                    .is_some_and(|(incarnation, at)| {
+                        incarnation <= record.incarnation
+                            && now.saturating_duration_since(at) < self.config.lease
+                    })
+            });
+        if !known {
+            self.continuity_in_doubt.store(true, Ordering::Release);
+            self.wakeups[DUTIES].notify_one();
+        }
+        known
+    }
+
+    /// Returns the nodes that have restarted but are still up in the table under an old
+    /// incarnation. Empty unless a starting node is waiting for the leader's decision.
+    pub(crate) fn restarted_nodes(&self) -> Vec<(NodeId, Incarnation)> {
+        if !self.continuity_in_doubt.swap(false, Ordering::AcqRel) {
+            return Vec::new();
+        }
+        let table = self.machine.table().read();
+        let up = table.nodes().filter(|record| record.up);
+        up.filter(|record| {
+            self.last_seen_incarnation(record.id)
+                .is_some_and(|(incarnation, _)| incarnation > record.incarnation)
+        })
+        .map(|record| (record.id, record.incarnation))
+        .collect()
+    }
+
+    /// Returns the process incarnation that `node` last reported to this leader, and when. The
+    /// table's incarnation is higher if it was renewed since the process started.
+    fn last_seen_incarnation(&self, node: NodeId) -> Option<(Incarnation, Instant)> {
+        if node == self.me() {
+            return Some((self.config.incarnation, Instant::now()));
+        }
+        self.lease_table.with(|ledger| ledger.last_report(node))
+    }
+}

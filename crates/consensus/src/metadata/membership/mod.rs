@@ -1,0 +1,7 @@
+//! Membership of the metadata group: forming the cluster, joining it, and tracking which members
+//! are up.
+
+pub(super) mod bootstrap;
+pub(super) mod duties;
+pub(super) mod full_restart;
+pub(super) mod presence;

@@ -1,0 +1,284 @@
+//! Maintains this node's presence in the cluster.
+//!
+//! The presence task proposes `NodeUp` whenever the routing table's record of this node is missing
+//! or outdated, and keeps the transport's peer list and cluster id current. The module also
+//! implements graceful shutdown.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::Instant;
+use warren_model::command::NodeUp;
+use warren_model::{Command, CommandOutcome, Incarnation, NodeId};
+use warren_transport::PeerAddress;
+
+use crate::metadata::{MetadataCore, PRESENCE};
+use crate::raft::wire::Request;
+use crate::recovery::RollbackStatus;
+
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node that is shutting down waits for the cluster to mark it down.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Backoff before a flapping node is marked up again. It doubles from the minimum to the maximum
+/// with each `NodeUp` within `FLAP_WINDOW`.
+const FLAP_PAUSE_MIN: Duration = Duration::from_millis(250);
+const FLAP_PAUSE_MAX: Duration = Duration::from_secs(8);
+const FLAP_WINDOW: Duration = Duration::from_secs(60);
+
+impl MetadataCore {
+    /// Keeps this node up in the table and the transport's peer list current. Runs until the node
+    /// shuts down.
+    pub(crate) async fn maintain_presence(self: Arc<Self>) {
+        let mut known_peers = Vec::new();
+        let mut known_cluster = None;
+        let mut recent_ups: VecDeque<Instant> = VecDeque::new();
+        while !self.leaving.load(Ordering::Acquire) {
+            let peers = self.peers();
+            if peers != known_peers {
+                if let Some(wire) = self.wire.get() {
+                    wire.set_peers(peers.clone());
+                }
+                known_peers = peers;
+            }
+            let cluster = self
+                .machine
+                .table()
+                .read()
+                .cluster()
+                .map(|(cluster, _)| cluster);
+            if let Some(cluster) = cluster.filter(|_| cluster != known_cluster) {
+                if let Some(wire) = self.wire.get() {
+                    wire.set_cluster(cluster);
+                }
+                known_cluster = Some(cluster);
+            }
+            if let Some(up) = self.pending_node_up() {
+                if !self.may_propose_node_up().await {
+                    continue;
+                }
+                let now = Instant::now();
+                recent_ups.retain(|at| now - *at < FLAP_WINDOW);
+                if !recent_ups.is_empty() {
+                    let doublings = u32::try_from(recent_ups.len() - 1)
+                        .unwrap_or(u32::MAX)
+                        .min(16);
+                    tokio::time::sleep((FLAP_PAUSE_MIN * 2u32.pow(doublings)).min(FLAP_PAUSE_MAX))
+                        .await;
+                }
+                if self.propose_node_up(up).await {
+                    recent_ups.push_back(Instant::now());
+                }
+            }
+            self.wait_for_wakeup(PRESENCE).await;
+        }
+    }
+
+    /// Waits for the peers' reports on this node's data, and then keeps them informed of its
+    /// generations.
+    pub(crate) async fn exchange_generations(&self) {
+        let should_retain = |node| {
+            let table = self.machine.table().read();
+            table.cluster().is_none()
+                || table.node(node).is_some()
+                || self.links.lock().contains_key(&node)
+        };
+        self.generations
+            .exchange(|| self.broadcast_generations(), should_retain)
+            .await;
+    }
+
+    pub(crate) fn broadcast_generations(&self) {
+        for (node, notification) in self.generations.outgoing_reports() {
+            self.send_notification(node, &notification);
+        }
+    }
+
+    /// Returns the peers to connect to: Raft members, the table's nodes (whose addresses are the
+    /// most recent), and the configured seeds.
+    ///
+    /// A node whose address changes announces it to the others. If all addresses change at once,
+    /// only the configuration has the new ones, so its addresses are listed second as a fallback.
+    fn peers(&self) -> Vec<PeerAddress> {
+        let mut peers: BTreeMap<String, String> = BTreeMap::new();
+        {
+            let metrics = self.raft.metrics();
+            let latest = metrics.borrow_watched();
+            peers.extend(
+                latest
+                    .membership_config
+                    .nodes()
+                    .map(|(_, member)| (member.name.clone(), member.address.clone())),
+            );
+        }
+        peers.extend(
+            self.machine
+                .table()
+                .read()
+                .nodes()
+                .map(|record| (record.name.clone(), record.address.clone())),
+        );
+        if let Some(hint) = &*self.hinted_leader.lock() {
+            peers
+                .entry(hint.name.clone())
+                .or_insert_with(|| hint.address.clone());
+        }
+        let from_cluster = peers
+            .into_iter()
+            .map(|(name, address)| PeerAddress { name, address });
+        let mut all: Vec<PeerAddress> = from_cluster.collect();
+        let configured = self.config.seeds.iter();
+        let others = configured.filter(|seed| !all.contains(seed)).cloned();
+        all.extend(others.collect::<Vec<_>>());
+        all.retain(|peer| peer.name != self.config.name);
+        all
+    }
+
+    fn target_incarnation(&self) -> Incarnation {
+        Incarnation(self.incarnation.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn is_marked_down(&self) -> bool {
+        let target = self.target_incarnation();
+        let table = self.machine.table().read();
+        let record = table.node(self.me());
+        record.is_some_and(|record| record.has_ended(target))
+    }
+
+    /// Returns the `NodeUp` command to propose, if the table's record of this node is missing or
+    /// outdated and the node is ready to be marked up.
+    fn pending_node_up(&self) -> Option<NodeUp> {
+        let up = NodeUp {
+            node: self.me(),
+            name: self.config.name.clone(),
+            address: self.config.address.clone(),
+            amqp: self.config.amqp.clone(),
+            http: self.config.http.clone(),
+            incarnation: self.target_incarnation(),
+        };
+        (*self.leader.borrow())?;
+        if self.generations.rollback_status() != RollbackStatus::Participating {
+            return None;
+        }
+        let table = self.machine.table().read();
+        table.cluster()?;
+        let due = match table.node(self.me()) {
+            None => true,
+            Some(record) if record.incarnation < up.incarnation => true,
+            // The node was marked down and must call `renew_incarnation` first.
+            Some(record) if record.incarnation > up.incarnation || !record.up => false,
+            Some(record) => {
+                (&record.name, &record.address, &record.amqp, &record.http)
+                    != (&up.name, &up.address, &up.amqp, &up.http)
+            }
+        };
+        due.then_some(up)
+    }
+
+    async fn propose_node_up(&self, up: NodeUp) -> bool {
+        let incarnation = up.incarnation;
+        match self.propose(Command::NodeUp(up), PROPOSE_TIMEOUT).await {
+            Some(CommandOutcome::Refused(refusal)) => {
+                tracing::warn!(node = %self.config.name, why = %refusal.text, "failed to mark this node up; retrying");
+                false
+            }
+            Some(CommandOutcome::Done | CommandOutcome::Retry | CommandOutcome::Queue { .. }) => {
+                tracing::info!(node = %self.config.name, incarnation = incarnation.0, "node is up");
+                true
+            }
+            None => false,
+        }
+    }
+
+    /// Proposes a command on this node's own behalf. Returns `None` if it is not acknowledged in
+    /// time.
+    pub(crate) async fn propose(
+        &self,
+        command: Command,
+        timeout: Duration,
+    ) -> Option<CommandOutcome> {
+        let receiver = self.proposer.propose([command], timeout).pop()?;
+        let proposed = receiver.await.ok()?.inspect_err(|error| tracing::debug!(node = %self.config.name, %error, "proposal was not acknowledged")).ok()?;
+        self.wait_applied(proposed.index).await;
+        Some(proposed.outcome)
+    }
+
+    /// Marks this node down, transfers leadership and releases the lease. In this order, no peer
+    /// has to wait for this node.
+    pub(crate) async fn leave(&self) {
+        if self.leaving.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        self.wake_all_tasks();
+        self.lease.release();
+        let is_up = self.generations.rollback_status() == RollbackStatus::Participating
+            && self
+                .machine
+                .table()
+                .read()
+                .node(self.me())
+                .is_some_and(|record| record.up);
+        if is_up && self.leader.borrow().is_some() {
+            let down = Command::NodeDown {
+                node: self.me(),
+                incarnation: self.target_incarnation(),
+            };
+            self.propose(down, LEAVE_TIMEOUT).await;
+        }
+        if *self.leader.borrow() == Some(self.me()) {
+            self.hand_over().await;
+        }
+        let leader = *self.leader.borrow();
+        if let Some(leader) = leader.filter(|leader| *leader != self.me()) {
+            self.send_request(
+                leader,
+                &Request::Release {
+                    incarnation: self.config.incarnation,
+                },
+                LEAVE_TIMEOUT / 4,
+            )
+            .await;
+        }
+    }
+
+    /// Transfers leadership to a voter with a complete log and waits for a new leader. If there is
+    /// no such voter, the others hold an ordinary election.
+    async fn hand_over(&self) {
+        let Some(to) = self.successor() else { return };
+        if self.raft.trigger().transfer_leader(to).await.is_err() {
+            return;
+        }
+        let mut leaders = self.leader.subscribe();
+        let me = self.me();
+        let another = leaders.wait_for(|leader| leader.is_some_and(|leader| leader != me));
+        if tokio::time::timeout(self.config.election_timeout.1 * 2, another)
+            .await
+            .is_err()
+        {
+            tracing::warn!(node = %self.config.name, %to, "timed out waiting for the metadata leadership transfer");
+        }
+    }
+
+    /// Returns a recently seen voter whose log is complete.
+    fn successor(&self) -> Option<NodeId> {
+        let metrics = self.raft.metrics();
+        let latest = metrics.borrow_watched().clone();
+        let replicated = latest.replication?;
+        let seen_recently = |node: NodeId| {
+            self.lease_table
+                .with(|ledger| ledger.last_seen(node))
+                .is_some_and(|at| at.elapsed() < self.config.lease)
+        };
+        let candidates = latest
+            .membership_config
+            .voter_ids()
+            .filter(|voter| *voter != self.me() && seen_recently(*voter));
+        let with_log = candidates
+            .filter_map(|voter| Some((replicated.get(&voter).copied().flatten()?.index, voter)));
+        let (index, to) = with_log.max()?;
+        // A transfer to a lagging voter would leave the group without a leader for a while.
+        (Some(index) == latest.last_log_index).then_some(to)
+    }
+}

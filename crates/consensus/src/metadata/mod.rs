@@ -1,0 +1,23 @@
+//! The metadata group, which replicates the routing table to every node. [`Metadata`] is its
+//! handle; the crate's documentation describes the flow of a change.
+
+mod batcher;
+pub(crate) mod config;
+mod dedup;
+mod handle;
+mod lease;
+pub(crate) mod machine;
+mod membership;
+mod proposer;
+mod serve;
+mod shared_table;
+mod snapshots;
+mod status;
+
+pub use config::{Config, OpenError, ProposeError};
+pub use handle::Metadata;
+pub(crate) use handle::MetadataCore;
+use handle::{BOOTSTRAP, DUTIES, PRESENCE};
+pub use proposer::Proposed;
+pub use shared_table::SharedTable;
+pub use status::{MemberStatus, Status};

@@ -1,0 +1,168 @@
+//! Receives a snapshot of the metadata group: collects the parts in order, verifies their digest,
+//! and passes the result to openraft.
+//!
+//! An out-of-sequence part aborts the transfer, and the sender starts again. The whole snapshot is
+//! held in memory, as the table built from it will be.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use openraft::storage::Snapshot;
+use warren_model::NodeId;
+
+use crate::metadata::MetadataCore;
+use crate::metadata::machine::SnapshotData;
+use crate::raft::entry::Malformed;
+use crate::raft::wire::{Reply, ReplySender, SnapshotEnd, unpack_records};
+use crate::raft::{LogId, SnapshotMeta};
+
+/// A partially received snapshot.
+#[derive(Debug)]
+pub(crate) struct IncomingSnapshot {
+    transfer: u64,
+    next: u64,
+    records: Vec<(Bytes, Bytes)>,
+    digest: blake3::Hasher,
+}
+
+impl IncomingSnapshot {
+    fn new(transfer: u64) -> Self {
+        Self {
+            transfer,
+            next: 0,
+            records: Vec::new(),
+            digest: blake3::Hasher::new(),
+        }
+    }
+
+    fn add_part(&mut self, transfer: u64, number: u64, bulk: Bytes) -> Result<(), Malformed> {
+        if (transfer, number) != (self.transfer, self.next) {
+            let why = format!(
+                "part {number} of transfer {transfer} after {} parts of transfer {}",
+                self.next, self.transfer
+            );
+            return Err(Malformed::new("snapshot", why));
+        }
+        self.digest.update(&bulk);
+        self.next += 1;
+        unpack_records(bulk, &mut self.records)
+    }
+
+    fn finish(self, end: SnapshotEnd) -> Result<(SnapshotMeta, Vec<(Bytes, Bytes)>), Malformed> {
+        if self.digest.finalize().as_bytes() != &end.digest {
+            return Err(Malformed::new("snapshot", "digest mismatch"));
+        }
+        let meta = SnapshotMeta {
+            last_log_id: end.last.map(LogId::from),
+            last_membership: end.membership.into_stored()?,
+        };
+        Ok((meta, self.records))
+    }
+}
+
+impl MetadataCore {
+    pub(crate) fn handle_snapshot_part(
+        self: &Arc<Self>,
+        from: NodeId,
+        transfer: u64,
+        number: u64,
+        end: Option<SnapshotEnd>,
+        bulk: Bytes,
+        reply_to: ReplySender,
+    ) {
+        let taken = {
+            let mut snapshots = self.snapshots.lock();
+            let mut incoming = match snapshots.remove(&from) {
+                Some(incoming) if number > 0 => incoming,
+                Some(_) | None => IncomingSnapshot::new(transfer),
+            };
+            incoming
+                .add_part(transfer, number, bulk)
+                .map(|()| match end {
+                    Some(end) => Some((incoming, end)),
+                    None => {
+                        snapshots.insert(from, incoming);
+                        None
+                    }
+                })
+        };
+        match taken {
+            Ok(None) => reply_to.send(&Reply::SnapshotPart),
+            Ok(Some((incoming, end))) => {
+                let core = Arc::clone(self);
+                drop(self.spawn(async move { reply_to.send(&core.install(incoming, end).await) }));
+            }
+            Err(error) => reply_to.send(&Reply::Failed(error.to_string())),
+        }
+    }
+
+    async fn install(&self, incoming: IncomingSnapshot, end: SnapshotEnd) -> Reply {
+        let vote = end.vote.into();
+        let (meta, records) = match incoming.finish(end) {
+            Ok(received) => received,
+            Err(error) => return Reply::Failed(error.to_string()),
+        };
+        match self
+            .raft
+            .install_full_snapshot(
+                vote,
+                Snapshot {
+                    meta,
+                    snapshot: SnapshotData::Received(records),
+                },
+            )
+            .await
+        {
+            Ok(response) => Reply::Snapshot {
+                vote: response.vote.into(),
+            },
+            Err(error) => Reply::Failed(error.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::entry::{MembershipRecord, VoteRecord};
+    use crate::raft::wire::pack_record;
+
+    fn part(key: &str) -> Bytes {
+        let mut bulk = Vec::new();
+        pack_record(key.as_bytes(), b"value", &mut bulk).unwrap();
+        bulk.into()
+    }
+
+    fn end(digest: blake3::Hash) -> SnapshotEnd {
+        let vote = VoteRecord {
+            term: 1,
+            node: NodeId(1),
+            committed: true,
+        };
+        SnapshotEnd {
+            vote,
+            last: None,
+            membership: MembershipRecord::default(),
+            digest: *digest.as_bytes(),
+        }
+    }
+
+    #[test]
+    fn out_of_sequence_parts_are_rejected() {
+        let mut incoming = IncomingSnapshot::new(7);
+        incoming.add_part(7, 0, part("a")).unwrap();
+        assert!(incoming.add_part(7, 0, part("a")).is_err());
+        assert!(incoming.add_part(7, 2, part("c")).is_err());
+        assert!(incoming.add_part(8, 1, part("b")).is_err());
+        incoming.add_part(7, 1, part("b")).unwrap();
+        let digest = blake3::hash(&[part("a"), part("b")].concat());
+        assert_eq!(incoming.finish(end(digest)).unwrap().1.len(), 2);
+    }
+
+    #[test]
+    fn digest_mismatch_is_rejected() {
+        let mut incoming = IncomingSnapshot::new(7);
+        incoming.add_part(7, 0, part("b")).unwrap();
+        assert!(incoming.finish(end(blake3::hash(&part("a")))).is_err());
+    }
+}

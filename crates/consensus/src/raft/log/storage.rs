@@ -1,0 +1,229 @@
+//! Implements openraft's `RaftLogReader` and `RaftLogStorage` traits for `RaftLog`.
+
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, RangeBounds};
+use std::sync::atomic::Ordering;
+
+use futures::{Stream, StreamExt};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::{OptionalSend, RaftLogReader};
+use tokio::time::Instant;
+use warren_model::planted;
+use warren_storage::{LogEntry, StorageError, StorageLocation};
+
+use super::RaftLog;
+use super::records::{PURGED, VOTE, VersionedRecord as _};
+use crate::raft::entry::{LogIdRecord, Malformed, VoteRecord, decode_entry, encode_entry};
+use crate::raft::{Entry, EntryPayload, LogId, TypeConfig, Vote};
+
+/// Maximum bytes per read of entries to be applied.
+const APPLY_BYTES_MAX: usize = 4 << 20;
+
+impl RaftLog {
+    fn read(&self, from: u64, until: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+        let (first, end) = (self.base + from + 1, (self.base + 1).saturating_add(until));
+        let stored = self
+            .store
+            .read(self.group, first, end, bytes_max)
+            .map_err(io::Error::other)?;
+        stored
+            .iter()
+            .map(|entry| {
+                decode_entry(entry.index - self.base - 1, &entry.bytes).map_err(Malformed::io)
+            })
+            .collect()
+    }
+
+    /// Reads the next chunk of committed entries, and fails if the first is missing. openraft
+    /// itself would skip missing entries and count them as applied.
+    fn read_committed(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
+        let entries = self.read(from, until, APPLY_BYTES_MAX)?;
+        let first = entries.first().map(|first| first.log_id.index);
+        if first == Some(from) || planted!(MissingPassedOver) {
+            return Ok(entries);
+        }
+        Err(io::Error::other(StorageError::Corrupt {
+            detail: "committed entry is missing".to_owned(),
+            location: StorageLocation::LogEntry {
+                group: self.group,
+                index: self.base + from + 1,
+            },
+        }))
+    }
+
+    /// Encodes an entry for storage. A newly proposed entry loses its payload if the gate rejects
+    /// its term.
+    fn encode_for_storage(&self, mut entry: Entry) -> Result<LogEntry, Malformed> {
+        if let (EntryPayload::Normal(payload), Some(gate)) = (&entry.payload, &self.gate)
+            && (payload.is_new() || planted!(GateOnSentEntries))
+            && !gate.allows_term(entry.log_id.committed_leader_id().term)
+        {
+            entry.payload = EntryPayload::Blank;
+        }
+        Ok(LogEntry {
+            index: self.base + entry.log_id.index + 1,
+            bytes: encode_entry(&entry)?,
+        })
+    }
+}
+
+/// Converts a range to its first index and the index after its last.
+fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+    let from = match range.start_bound() {
+        Bound::Included(from) => *from,
+        Bound::Excluded(before) => before + 1,
+        Bound::Unbounded => 0,
+    };
+    let until = match range.end_bound() {
+        Bound::Included(last) => last.saturating_add(1),
+        Bound::Excluded(until) => *until,
+        Bound::Unbounded => u64::MAX,
+    };
+    (from, until)
+}
+
+impl RaftLogReader<TypeConfig> for RaftLog {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> Result<Vec<Entry>, io::Error> {
+        let (mut from, until) = bounds(&range);
+        let mut entries: Vec<Entry> = Vec::new();
+        while from < until {
+            let more = self.read(from, until, self.read_bytes_max)?;
+            let Some(last) = more.last() else { break };
+            from = last.log_id.index + 1;
+            entries.extend(more);
+        }
+        Ok(entries)
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, io::Error> {
+        self.read(start, end, self.read_bytes_max)
+    }
+
+    /// Streams committed entries in chunks, because the replay after a start may not fit in memory.
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (log, (from, until)) = (self.clone(), bounds(&range));
+        let chunks = futures::stream::unfold(Some(from), move |from| {
+            let log = log.clone();
+            async move {
+                let from = from.filter(|from| *from < until)?;
+                let read = log.read_committed(from, until);
+                let next = read.as_ref().ok().and_then(|entries| entries.last());
+                let next = next.map(|last| last.log_id.index + 1);
+                Some((read, next))
+            }
+        });
+        chunks.flat_map(|read| {
+            futures::stream::iter(match read {
+                Ok(entries) => entries.into_iter().map(Ok).collect::<Vec<_>>(),
+                Err(error) => vec![Err(error)],
+            })
+        })
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
+        self.vote()
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for RaftLog {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
+        let purged = self.purged()?;
+        let bounds = self.store.bounds(self.group).map_err(io::Error::other)?;
+        let stored_at = |id: LogId| self.base + id.index + 1;
+        // The purge is recorded before it is carried out. Complete it if a crash came in between.
+        if let Some(purged) = purged
+            && bounds.purged_through < stored_at(purged)
+        {
+            self.durable(|done| self.store.purge(self.group, stored_at(purged), done))
+                .await?;
+        }
+        Ok(LogState {
+            last_purged_log_id: purged,
+            last_log_id: self.last(purged)?,
+        })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        self.acker.before_vote(vote.leader_id).await;
+        let began = Instant::now();
+        if !planted!(VoteNotPersisted) {
+            self.put(VOTE, &VoteRecord::from(*vote)).await?;
+        }
+        self.acker.after_vote(vote, began.elapsed());
+        Ok(())
+    }
+
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: IOFlushed<TypeConfig>,
+    ) -> Result<(), io::Error>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries: Vec<LogEntry> = entries
+            .into_iter()
+            .map(|entry| self.encode_for_storage(entry))
+            .collect::<Result<_, Malformed>>()
+            .map_err(Malformed::io)?;
+        if planted!(ConfirmBeforeSync) {
+            self.store.append(self.group, entries, Box::new(drop));
+            callback.io_completed(Ok(()));
+            return Ok(());
+        }
+        let (synced, last) = (self.synced.clone(), entries.last().map_or(0, |e| e.index));
+        let done = move |result: Result<(), StorageError>| {
+            if result.is_ok() {
+                synced.fetch_max(last, Ordering::AcqRel);
+            }
+            callback.io_completed(result.map_err(io::Error::other));
+        };
+        self.store.append(self.group, entries, Box::new(done));
+        Ok(())
+    }
+
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> Result<(), io::Error> {
+        if planted!(TruncationForgotten) && self.gate.is_none() {
+            return Ok(());
+        }
+        let last_kept = self.base + last_kept.map_or(0, |id| id.index + 1);
+        self.durable(|done| self.store.truncate_after(self.group, last_kept, done))
+            .await?;
+        self.synced.fetch_min(last_kept, Ordering::AcqRel);
+        Ok(())
+    }
+
+    async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
+        let record = LogIdRecord::from(through).bytes().map_err(Malformed::io)?;
+        // The store keeps writes in order, so the purge is not durable before its record. Neither
+        // is awaited, because openraft would do nothing else in the meantime, not even heartbeats.
+        // Entries left by a crash are purged when the log is opened, and a failed store reports its
+        // error at the next write.
+        self.store
+            .put_record(self.group, PURGED, record, Box::new(drop));
+        let through = self.base + through.index + 1;
+        self.store.purge(self.group, through, Box::new(drop));
+        Ok(())
+    }
+}

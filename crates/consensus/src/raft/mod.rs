@@ -1,0 +1,14 @@
+//! The adapter between openraft and Warren's storage and transport. The metadata group and the
+//! shard groups share it.
+
+pub(crate) mod entry;
+pub(crate) mod heartbeat_ack;
+pub(crate) mod in_order;
+pub(crate) mod log;
+pub(crate) mod network;
+mod runtime;
+pub(crate) mod serve;
+mod types;
+pub(crate) mod wire;
+
+pub(crate) use types::*;

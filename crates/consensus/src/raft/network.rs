@@ -1,0 +1,488 @@
+//! openraft's network traits, implemented on the transport for both kinds of group: pipelined
+//! appends, votes, leadership transfer and chunked snapshots.
+//!
+//! The group's [`NetworkConfig`] selects the traffic class of each request. A leader's appends to
+//! one node are sent and acknowledged in order. A failed append ends the stream, and openraft
+//! starts a new one from the node's last known log position.
+
+#![expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "every unexpected reply is handled as one error"
+)]
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::{BoxStream, FuturesOrdered};
+use futures::{Stream, StreamExt};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::RPCOption;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::storage::Snapshot;
+use openraft::type_config::alias::CommittedLeaderIdOf;
+use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use warren_model::NodeId;
+use warren_transport::{Frame, RequestError, TrafficClass};
+
+use crate::metadata::machine::SnapshotData;
+use crate::raft::entry::{Malformed, MembershipRecord};
+use crate::raft::wire::{
+    BulkFormat, Candidacy, GroupId, Reply, Request, SnapshotEnd, WireSlot, pack_entries,
+    pack_record, single_entry,
+};
+use crate::raft::{Entry, EntryPayload, LogId, Member, TypeConfig, Vote};
+use crate::recovery::DataGenerations;
+
+/// Size of a snapshot part. Small enough not to delay other traffic on its class.
+const PART_BYTES: usize = 256 << 10;
+/// Timeout for a vote request. The voter persists its vote before it replies.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a node to install a snapshot after receiving its last part.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Traffic classes, limits and timeouts for one group's requests.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NetworkConfig {
+    pub(crate) group: GroupId,
+    /// Class of heartbeats, votes and leadership transfers.
+    pub(crate) heartbeats: TrafficClass,
+    /// Class of appends.
+    pub(crate) appends: TrafficClass,
+    /// Class of snapshots.
+    pub(crate) snapshots: TrafficClass,
+    /// Whether a new commit index is sent in a request of its own. Otherwise followers learn it
+    /// from the next append or heartbeat, which halves the number of requests when entries arrive
+    /// one at a time.
+    pub(crate) announces_commits: bool,
+    /// Maximum number of appends in flight to one node.
+    pub(crate) appends_max: usize,
+    /// Maximum bytes in flight to one node, not counting the last append.
+    pub(crate) append_bytes_max: usize,
+    /// Timeout for heartbeats and other small requests.
+    pub(crate) timeout: Duration,
+    /// Timeout for an append with entries, which may be large or queued behind others. A lost link
+    /// fails it immediately.
+    pub(crate) append_timeout: Duration,
+}
+
+impl NetworkConfig {
+    /// Returns the settings of the metadata group.
+    pub(crate) fn metadata(timeout: Duration) -> Self {
+        Self {
+            group: GroupId::Metadata,
+            heartbeats: TrafficClass::Raft,
+            appends: TrafficClass::Raft,
+            snapshots: TrafficClass::Control,
+            // A change is acknowledged only after all nodes have applied it, so they must learn of
+            // commits promptly.
+            announces_commits: true,
+            appends_max: 64,
+            append_bytes_max: usize::MAX,
+            timeout,
+            append_timeout: timeout * 4,
+        }
+    }
+}
+
+/// Creates openraft's per-peer connections.
+#[derive(Clone)]
+pub(crate) struct GroupNetwork {
+    pub(crate) wire: Arc<WireSlot>,
+    pub(crate) config: NetworkConfig,
+    pub(crate) generations: DataGenerations,
+}
+
+const NO_BULK: (BulkFormat, Bytes) = (BulkFormat::Packed, Bytes::new());
+
+/// One group's connection to one peer.
+#[derive(Clone)]
+pub(crate) struct GroupConnection {
+    network: GroupNetwork,
+    to: NodeId,
+}
+
+impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
+    type Network = GroupConnection;
+
+    async fn new_client(&mut self, to: NodeId, _: &Member) -> GroupConnection {
+        GroupConnection {
+            network: self.clone(),
+            to,
+        }
+    }
+}
+
+/// The reason a request got no usable reply.
+#[derive(Debug, thiserror::Error)]
+enum RaftRpcError {
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+    #[error("peer reported an error: {0}")]
+    Failed(String),
+    #[error("unexpected reply type")]
+    UnexpectedReply,
+}
+
+impl From<RaftRpcError> for RPCError<TypeConfig> {
+    fn from(failure: RaftRpcError) -> Self {
+        match failure {
+            // `Unreachable` makes openraft back off before it retries.
+            RaftRpcError::Request(RequestError::Unreachable)
+            | RaftRpcError::Failed(_)
+            | RaftRpcError::UnexpectedReply
+            | RaftRpcError::Malformed(_) => RPCError::Unreachable(Unreachable::new(&failure)),
+            RaftRpcError::Request(
+                RequestError::LinkLost | RequestError::TimedOut | RequestError::Refused,
+            ) => RPCError::Network(NetworkError::new(&failure)),
+        }
+    }
+}
+
+impl GroupConnection {
+    fn send_request(
+        &self,
+        class: TrafficClass,
+        request: &Request,
+        (format, bulk): (BulkFormat, Bytes),
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Reply, RaftRpcError>> + Send + use<> {
+        let sent = self
+            .network
+            .config
+            .group
+            .encode_head(request, format)
+            .map(|head| {
+                self.network
+                    .wire
+                    .request(self.to, class, Frame { head, bulk }, timeout)
+            });
+        async move {
+            match Reply::decode(&sent?.await?.head)? {
+                Reply::Failed(why) => Err(RaftRpcError::Failed(why)),
+                reply => Ok(reply),
+            }
+        }
+    }
+
+    async fn request_vote(
+        &self,
+        candidacy: Request,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let GroupNetwork {
+            config,
+            generations,
+            ..
+        } = &self.network;
+        // A candidate counts its own vote, so its own lower bound applies to its candidacy too.
+        let reply = match generations.refusal(config.group.number(), &candidacy) {
+            Some(refusal) => refusal,
+            None => {
+                self.send_request(config.heartbeats, &candidacy, NO_BULK, VOTE_TIMEOUT)
+                    .await?
+            }
+        };
+        match reply {
+            Reply::Vote {
+                vote,
+                granted,
+                last,
+            } => Ok(VoteResponse::new(
+                Vote::from(vote),
+                last.map(LogId::from),
+                granted,
+            )),
+            _ => Err(RaftRpcError::UnexpectedReply.into()),
+        }
+    }
+
+    /// Returns a future that sends an append when polled and resolves to the response. `first`
+    /// means that no earlier append is in flight, so this one cannot overtake any.
+    fn append(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        first: bool,
+    ) -> impl Future<Output = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>>
+    + Send
+    + use<> {
+        let config = self.network.config;
+        let (class, timeout) = match (rpc.entries.is_empty(), first) {
+            (true, true) => (config.heartbeats, config.timeout),
+            // On a separate bulk class, an empty append queues behind the others and needs their
+            // longer timeout.
+            (true, false) if config.heartbeats == config.appends => {
+                (config.appends, config.timeout)
+            }
+            (true, false) | (false, true | false) => (config.appends, config.append_timeout),
+        };
+        let request = Request::Append {
+            vote: rpc.vote.into(),
+            previous: rpc.prev_log_id.map(Into::into),
+            committed: rpc.leader_commit.map(Into::into),
+        };
+        let bulk = match (config.group, single_entry(&rpc.entries)) {
+            (GroupId::Shard(_), Some(bulk)) => Ok((BulkFormat::Single, bulk)),
+            (GroupId::Shard(_), None) | (GroupId::Metadata, Some(_) | None) => {
+                pack_entries(&rpc.entries).map(|bulk| (BulkFormat::Packed, bulk))
+            }
+        };
+        let response = bulk.map(|bulk| self.send_request(class, &request, bulk, timeout));
+        async move {
+            match response.map_err(RaftRpcError::from)?.await? {
+                Reply::Appended => Ok(AppendEntriesResponse::Success),
+                Reply::AppendedUpTo(id) => {
+                    Ok(AppendEntriesResponse::PartialSuccess(id.map(Into::into)))
+                }
+                Reply::Conflict => Ok(AppendEntriesResponse::Conflict),
+                Reply::HigherVote(vote) => Ok(AppendEntriesResponse::HigherVote(vote.into())),
+                _ => Err(RaftRpcError::UnexpectedReply.into()),
+            }
+        }
+    }
+}
+
+type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+/// A pipelined stream of appends: openraft's requests and those in flight.
+struct AppendStream<S> {
+    connection: GroupConnection,
+    input: Option<S>,
+    first: bool,
+    in_flight: FuturesOrdered<BoxFuture<'static, (AppendResult, usize)>>,
+    /// Payload bytes in `in_flight`.
+    in_flight_bytes: usize,
+}
+
+/// Returns the total payload size of `entries`.
+fn payload_bytes(entries: &[Entry]) -> usize {
+    let bytes = |entry: &Entry| match &entry.payload {
+        EntryPayload::Normal(payload) => payload.bytes().len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    };
+    entries.iter().map(bytes).sum()
+}
+
+impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + Send> AppendStream<S> {
+    async fn next(mut self) -> Option<(AppendResult, Option<Self>)> {
+        loop {
+            let config = self.connection.network.config;
+            let has_room = self.in_flight.len() < config.appends_max
+                && self.in_flight_bytes < config.append_bytes_max;
+            tokio::select! {
+                biased;
+                Some((result, bytes)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                    self.in_flight_bytes -= bytes;
+                    let continues = matches!(result, Ok(Ok(_)));
+                    return Some((result, continues.then_some(self)));
+                }
+                Some(request) = async { self.input.as_mut()?.next().await.or_else(|| { self.input = None; None }) }, if has_room && self.input.is_some() => {
+                    let (previous, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id));
+                    let first = std::mem::take(&mut self.first);
+                    if request.entries.is_empty() && !first && !config.announces_commits {
+                        continue;
+                    }
+                    let bytes = payload_bytes(&request.entries);
+                    self.in_flight_bytes += bytes;
+                    let append = self.connection.append(request, first);
+                    self.in_flight.push_back(Box::pin(async move {
+                        (append.await.map(|appended| appended.into_stream_result(previous, last)), bytes)
+                    }));
+                }
+                else => if self.in_flight.is_empty() && self.input.is_none() { return None },
+            }
+        }
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for GroupConnection {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.append(rpc, true).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let appends = AppendStream {
+            connection: self.clone(),
+            input: Some(input),
+            first: true,
+            in_flight: FuturesOrdered::new(),
+            in_flight_bytes: 0,
+        };
+        let results =
+            futures::stream::unfold(
+                Some(appends),
+                |appends| async move { appends?.next().await },
+            );
+        Box::pin(async move { Ok(results.boxed()) })
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.request_vote(Request::Vote(candidacy(&rpc))).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.request_vote(Request::PreVote(candidacy(&rpc))).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot<CommittedLeaderIdOf<TypeConfig>, NodeId, Member, SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let (to, last) = (self.to, snapshot.meta.last_log_id.map(|id| id.index));
+        tracing::debug!(%to, last, "sending a snapshot");
+        let sent = tokio::select! {
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            sent = self.send_snapshot(vote, snapshot) => sent.map_err(Into::into),
+        };
+        match &sent {
+            Ok(_) => tracing::debug!(%to, last, "peer installed the snapshot"),
+            Err(error) => tracing::debug!(%to, last, %error, "failed to send a snapshot"),
+        }
+        sent
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        rpc: TransferLeaderRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let request = Request::Transfer {
+            from: (*rpc.from_leader()).into(),
+            to: *rpc.to_node_id(),
+            last: rpc.last_log_id().copied().map(Into::into),
+        };
+        match self
+            .send_request(
+                self.network.config.heartbeats,
+                &request,
+                NO_BULK,
+                self.network.config.timeout * 2,
+            )
+            .await?
+        {
+            Reply::Transferring => Ok(Ok(())),
+            Reply::TransferVoteChanged { expected, actual } => {
+                Ok(Err(TransferLeaderError::VoteChanged {
+                    expected: expected.into(),
+                    actual: actual.into(),
+                }))
+            }
+            Reply::TransferNotFlushed { expected, actual } => {
+                Ok(Err(TransferLeaderError::LogNotFlushed {
+                    expected: expected.map(Into::into),
+                    actual: actual.map(Into::into),
+                }))
+            }
+            _ => Err(RaftRpcError::UnexpectedReply.into()),
+        }
+    }
+}
+
+fn candidacy(rpc: &VoteRequest<TypeConfig>) -> Candidacy {
+    Candidacy {
+        vote: rpc.vote.into(),
+        last: rpc.last_log_id.map(Into::into),
+        transfer: rpc.leadership_transfer,
+    }
+}
+
+impl GroupConnection {
+    /// Sends a snapshot in parts, waiting for each to be acknowledged before sending the next.
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot<CommittedLeaderIdOf<TypeConfig>, NodeId, Member, SnapshotData>,
+    ) -> Result<SnapshotResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let malformed = |why: &dyn std::fmt::Display| {
+            RPCError::from(RaftRpcError::Malformed(Malformed::new("snapshot", why)))
+        };
+        let scan = match snapshot.snapshot {
+            SnapshotData::Scan(scan) => scan,
+            SnapshotData::PendingScan(scan) => scan.await.map_err(|e| malformed(&e))?,
+            SnapshotData::Durable | SnapshotData::Received(_) | SnapshotData::Staged => {
+                return Err(malformed(&"no data to send"));
+            }
+        };
+        let config = self.network.config;
+        let transfer = snapshot.meta.last_log_id.map_or(0, |id| id.index);
+        let (mut digest, mut bulk, mut number) = (blake3::Hasher::new(), Vec::new(), 0u64);
+        for record in scan {
+            let (key, value) =
+                record.map_err(|e| RaftRpcError::Malformed(Malformed::new("state", e)))?;
+            pack_record(&key, &value, &mut bulk).map_err(RaftRpcError::from)?;
+            if bulk.len() >= PART_BYTES {
+                digest.update(&bulk);
+                let request = Request::Snapshot {
+                    transfer,
+                    number,
+                    end: None,
+                };
+                match self
+                    .send_request(
+                        config.snapshots,
+                        &request,
+                        (BulkFormat::Packed, std::mem::take(&mut bulk).into()),
+                        config.append_timeout * 2,
+                    )
+                    .await?
+                {
+                    Reply::SnapshotPart => number += 1,
+                    _ => return Err(RaftRpcError::UnexpectedReply.into()),
+                }
+            }
+        }
+        digest.update(&bulk);
+        let end = SnapshotEnd {
+            vote: vote.into(),
+            last: snapshot.meta.last_log_id.map(Into::into),
+            membership: MembershipRecord::stored(&snapshot.meta.last_membership),
+            digest: *digest.finalize().as_bytes(),
+        };
+        match self
+            .send_request(
+                config.snapshots,
+                &Request::Snapshot {
+                    transfer,
+                    number,
+                    end: Some(end),
+                },
+                (BulkFormat::Packed, bulk.into()),
+                INSTALL_TIMEOUT,
+            )
+            .await?
+        {
+            Reply::Snapshot { vote } => Ok(SnapshotResponse::new(vote.into())),
+            _ => Err(RaftRpcError::UnexpectedReply.into()),
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Passes appends, votes and leadership transfers from peers to openraft, for both kinds of group.
+//!
+//! Each function's future submits its request on the first poll, so requests that are first polled
+//! in arrival order reach openraft in that order. openraft's queue always has room: it holds tens
+//! of thousands of requests, and a leader has only a few dozen in flight to one node.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::task::Poll;
+
+use futures::future::BoxFuture;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+    VoteRequest, VoteResponse,
+};
+use openraft::storage::RaftStateMachine;
+use warren_model::NodeId;
+
+use crate::raft::entry::{LogIdRecord, VoteRecord};
+use crate::raft::heartbeat_ack::HeartbeatAcker;
+use crate::raft::in_order;
+use crate::raft::wire::{Candidacy, Reply, ReplySender};
+use crate::raft::{Entry, LogId, TypeConfig};
+
+type Raft<M> = openraft::Raft<TypeConfig, M>;
+
+/// Polls `reply` once within this call, which submits the request to openraft. If the reply is not
+/// ready, passes the remaining wait to `spawn`.
+pub(crate) fn reply_in_order(
+    reply: impl Future<Output = Reply> + Send + 'static,
+    reply_to: ReplySender,
+    spawn: impl FnOnce(BoxFuture<'static, ()>),
+) {
+    let mut reply = Box::pin(reply);
+    match in_order::poll_first(&mut reply) {
+        Poll::Ready(reply) => reply_to.send(&reply),
+        Poll::Pending => spawn(Box::pin(async move { reply_to.send(&reply.await) })),
+    }
+}
+
+pub(crate) fn append_request(
+    vote: VoteRecord,
+    previous: Option<LogIdRecord>,
+    committed: Option<LogIdRecord>,
+    entries: Vec<Entry>,
+) -> AppendEntriesRequest<TypeConfig> {
+    AppendEntriesRequest {
+        vote: vote.into(),
+        prev_log_id: previous.map(LogId::from),
+        entries,
+        leader_commit: committed.map(LogId::from),
+    }
+}
+
+pub(crate) async fn append<M: RaftStateMachine<TypeConfig>>(
+    raft: Raft<M>,
+    acker: Arc<HeartbeatAcker>,
+    request: AppendEntriesRequest<TypeConfig>,
+) -> Reply {
+    let (leader, previous) = (request.vote.leader_id, request.prev_log_id);
+    let is_heartbeat = request.entries.is_empty();
+    let last = request.entries.last().map(|entry| entry.log_id);
+    tokio::select! {
+        // Poll openraft first so that it always receives the request. Its response may wait for the
+        // disk, and is not needed if the heartbeat is acknowledged below.
+        biased;
+        appended = raft.append_entries(request) => match appended {
+            Ok(AppendEntriesResponse::Success) => {
+                acker.record_append_ack(leader, last.or(previous));
+                Reply::Appended
+            }
+            Ok(AppendEntriesResponse::PartialSuccess(last)) => {
+                acker.record_append_ack(leader, last);
+                Reply::AppendedUpTo(last.map(Into::into))
+            }
+            Ok(AppendEntriesResponse::Conflict) => Reply::Conflict,
+            Ok(AppendEntriesResponse::HigherVote(vote)) => Reply::HigherVote(vote.into()),
+            Err(error) => Reply::Failed(error.to_string()),
+        },
+        () = acker.ack_heartbeat(leader, previous), if is_heartbeat && !warren_model::planted!(HeartbeatsBehindDisk) => Reply::Appended,
+    }
+}
+
+pub(crate) async fn vote<M: RaftStateMachine<TypeConfig>>(
+    raft: Raft<M>,
+    acker: Arc<HeartbeatAcker>,
+    candidacy: Candidacy,
+    is_pre_vote: bool,
+) -> Reply {
+    if candidacy.transfer {
+        acker.release(candidacy.vote.term.saturating_sub(1));
+    }
+    if is_pre_vote && acker.is_in_vote_cooldown() {
+        return Reply::Failed("pre-vote refused: this node voted a moment ago".into());
+    }
+    let request = VoteRequest {
+        vote: candidacy.vote.into(),
+        last_log_id: candidacy.last.map(LogId::from),
+        leadership_transfer: candidacy.transfer,
+    };
+    let response = if is_pre_vote {
+        raft.pre_vote(request).await
+    } else {
+        raft.vote(request).await
+    };
+    match response {
+        Ok(VoteResponse {
+            vote,
+            vote_granted,
+            last_log_id,
+        }) => Reply::Vote {
+            vote: vote.into(),
+            granted: vote_granted,
+            last: last_log_id.map(Into::into),
+        },
+        Err(error) => Reply::Failed(error.to_string()),
+    }
+}
+
+pub(crate) fn transfer_request(
+    from: VoteRecord,
+    to: NodeId,
+    last: Option<LogIdRecord>,
+) -> TransferLeaderRequest<TypeConfig> {
+    TransferLeaderRequest::new(from.into(), to, last.map(LogId::from))
+}
+
+pub(crate) async fn transfer<M: RaftStateMachine<TypeConfig>>(
+    raft: Raft<M>,
+    acker: Arc<HeartbeatAcker>,
+    request: TransferLeaderRequest<TypeConfig>,
+) -> Reply {
+    acker.release(request.from_leader().leader_id.term);
+    match raft.handle_transfer_leader(request).await {
+        Ok(Ok(())) => Reply::Transferring,
+        Ok(Err(TransferLeaderError::VoteChanged { expected, actual })) => {
+            Reply::TransferVoteChanged {
+                expected: expected.into(),
+                actual: actual.into(),
+            }
+        }
+        Ok(Err(TransferLeaderError::LogNotFlushed { expected, actual })) => {
+            Reply::TransferNotFlushed {
+                expected: expected.map(Into::into),
+                actual: actual.map(Into::into),
+            }
+        }
+        Err(error) => Reply::Failed(error.to_string()),
+    }
+}

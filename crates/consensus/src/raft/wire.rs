@@ -1,0 +1,704 @@
+//! The messages exchanged between the members of a group, and the transport interface that this
+//! crate needs.
+//!
+//! A transport frame has a head and a bulk part. The head is one of:
+//! - a [`Level`] byte and an archived [`Request`]
+//! - a version byte and an archived [`Reply`]
+//! - a version byte and an archived [`Notification`], for a one-way message
+//!
+//! A request to a shard group has a prefix before its head: the shard (`u16`, little-endian) and a
+//! byte for the format of the bulk. The bulk carries log entries ([`pack_entries`]) or snapshot
+//! records ([`pack_record`]). Everything is validated on arrival.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use futures::future::BoxFuture;
+use parking_lot::RwLock;
+use rkyv::rancor;
+use rkyv::{Archive, Deserialize, Serialize};
+use warren_model::{FeatureLevel, Incarnation, NodeId, ShardId};
+use warren_transport::{Frame, PeerAddress, ReplyTo, RequestError, TrafficClass, Transport};
+
+use crate::raft::entry::{
+    Decision, LogIdRecord, Malformed, MembershipRecord, Proposal, VERSION, VoteRecord,
+    decode_entry, encode_entry, required_level, strip_level, strip_version,
+};
+use crate::raft::{Entry, EntryPayload};
+use crate::recovery::vote_bound::RaftPosition;
+
+/// The transport operations that this crate uses. Tests substitute a simulated network.
+pub(crate) trait Wire: Send + Sync + 'static {
+    /// Queues a one-way message; it may be lost.
+    fn send(&self, to: NodeId, class: TrafficClass, frame: Frame);
+    /// Sends a request and waits for its reply.
+    fn request(
+        &self,
+        to: NodeId,
+        class: TrafficClass,
+        frame: Frame,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Frame, RequestError>>;
+    /// Sets the nodes to keep links to.
+    fn set_peers(&self, peers: Vec<PeerAddress>);
+    /// Sets the id of the cluster that this node belongs to.
+    fn set_cluster(&self, cluster: u128);
+}
+
+/// Holds the transport while a group runs. It is empty before the start and after the stop, which
+/// breaks the reference cycle between a group and the transport whose handler holds it.
+#[derive(Default)]
+pub(crate) struct WireSlot(RwLock<Option<Arc<dyn Wire>>>);
+
+impl WireSlot {
+    pub(crate) fn set(&self, wire: Option<Arc<dyn Wire>>) {
+        *self.0.write() = wire;
+    }
+
+    pub(crate) fn get(&self) -> Option<Arc<dyn Wire>> {
+        self.0.read().clone()
+    }
+
+    /// Queues a one-way message, if the group is running.
+    pub(crate) fn send(&self, to: NodeId, class: TrafficClass, frame: Frame) {
+        if let Some(wire) = self.get() {
+            wire.send(to, class, frame);
+        }
+    }
+
+    /// Sends a request, if the group is running.
+    pub(crate) fn request(
+        &self,
+        to: NodeId,
+        class: TrafficClass,
+        frame: Frame,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Frame, RequestError>> {
+        match self.get() {
+            Some(wire) => wire.request(to, class, frame, timeout),
+            None => Box::pin(std::future::ready(Err(RequestError::Unreachable))),
+        }
+    }
+}
+
+impl Wire for Transport {
+    fn send(&self, to: NodeId, class: TrafficClass, frame: Frame) {
+        if let Err(error) = Transport::send(self, to, class, frame) {
+            tracing::trace!(%to, %error, "failed to send a message");
+        }
+    }
+
+    fn request(
+        &self,
+        to: NodeId,
+        class: TrafficClass,
+        frame: Frame,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Frame, RequestError>> {
+        let transport = self.clone();
+        Box::pin(async move { transport.request(to, class, frame, timeout).await })
+    }
+
+    fn set_peers(&self, peers: Vec<PeerAddress>) {
+        Transport::set_peers(self, peers);
+    }
+
+    fn set_cluster(&self, cluster: u128) {
+        Transport::set_cluster(self, cluster);
+    }
+}
+
+/// Sends the reply to one request.
+pub(crate) enum ReplySender {
+    /// Replies over the transport.
+    Transport(ReplyTo),
+    /// Replies to a callback of the test network.
+    #[cfg(test)]
+    Call(Box<dyn FnOnce(Frame) + Send>),
+}
+
+impl ReplySender {
+    pub(crate) fn send(self, reply: &Reply) {
+        let frame = match reply.encode() {
+            Ok(head) => Frame::from_head(head),
+            // Dropping the sender signals to the requester that no reply will come.
+            Err(error) => return tracing::error!(%error, "failed to encode a reply"),
+        };
+        match self {
+            ReplySender::Transport(reply_to) => reply_to.send(frame),
+            #[cfg(test)]
+            ReplySender::Call(call) => call(frame),
+        }
+    }
+}
+
+/// A request from one group member to another.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub(crate) enum Request {
+    /// Raft's AppendEntries, also used as a heartbeat. The bulk holds the entries.
+    Append {
+        vote: VoteRecord,
+        previous: Option<LogIdRecord>,
+        committed: Option<LogIdRecord>,
+    },
+    /// Raft's RequestVote.
+    Vote(Candidacy),
+    /// Checks whether the candidate would get the vote, without changing the term.
+    PreVote(Candidacy),
+    /// Transfers leadership.
+    Transfer {
+        from: VoteRecord,
+        to: NodeId,
+        last: Option<LogIdRecord>,
+    },
+    /// One part of a snapshot, with records in the bulk. The parts of a transfer arrive in order,
+    /// and `end` is set on the last.
+    Snapshot {
+        transfer: u64,
+        number: u64,
+        end: Option<SnapshotEnd>,
+    },
+    /// Proposals of the sending node, in order.
+    Propose { proposals: Vec<Proposal> },
+    /// Requests a lease renewal and reports the sender's applied index.
+    Renew {
+        incarnation: Incarnation,
+        applied: u64,
+    },
+    /// Gives up the lease for the rest of the sender's incarnation, so that the leader need not
+    /// wait for it to expire.
+    Release { incarnation: Incarnation },
+    /// Requests the index that must be applied to see all acknowledged changes.
+    ReadIndex,
+    /// Requests the receiver's cluster id and leader. Sent by a node that is looking for a cluster.
+    Probe,
+    /// Requests the receiver's consent to bootstrap a cluster of exactly these nodes.
+    BootstrapPromise { names: Vec<String> },
+    /// Requests membership for the sender.
+    Join { name: String, address: String },
+    /// Requests the leader's permission for the sender, which has just started, to propose
+    /// `NodeUp`.
+    NodeUpCheck,
+    /// Requests the receiver's Raft position in each group. Sent only to nodes that support
+    /// [`Level::RAFT_POSITIONS`].
+    Positions,
+}
+
+/// Identifies the group that a request is addressed to.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum GroupId {
+    /// The metadata group.
+    Metadata,
+    /// The group of a shard.
+    Shard(ShardId),
+}
+
+/// The format of the bulk in an append to a shard group.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum BulkFormat {
+    /// Any number of entries, encoded by [`pack_entries`].
+    Packed,
+    /// One large entry, encoded by [`single_entry`].
+    Single,
+}
+
+impl GroupId {
+    /// Returns the number of the group's log in the log store.
+    pub(crate) fn number(self) -> u64 {
+        match self {
+            GroupId::Metadata => crate::raft::log::METADATA,
+            GroupId::Shard(shard) => crate::raft::log::group_of(shard),
+        }
+    }
+
+    /// Encodes the head of a request to this group.
+    pub(crate) fn encode_head(
+        self,
+        request: &Request,
+        format: BulkFormat,
+    ) -> Result<Bytes, Malformed> {
+        match self {
+            GroupId::Metadata => request.encode(),
+            GroupId::Shard(shard) => {
+                let [low, high] = shard.0.to_le_bytes();
+                request.encode_after(vec![low, high, u8::from(format == BulkFormat::Single)])
+            }
+        }
+    }
+
+    /// Decodes the head of a request to a shard group.
+    pub(crate) fn decode_shard_head(
+        head: &[u8],
+    ) -> Result<(ShardId, BulkFormat, Request), Malformed> {
+        let Some((&[low, high, format], request)) = head.split_first_chunk::<3>() else {
+            return Err(Malformed::new("request", "truncated"));
+        };
+        let format = match format {
+            0 => BulkFormat::Packed,
+            1 => BulkFormat::Single,
+            other => {
+                return Err(Malformed::new(
+                    "request",
+                    format!("unknown bulk format {other}"),
+                ));
+            }
+        };
+        let shard = ShardId(u16::from_le_bytes([low, high]));
+        Ok((
+            shard,
+            format,
+            Request::decode(request, FeatureLevel::FIRST)?,
+        ))
+    }
+}
+
+/// A candidate's request for a vote.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
+pub(crate) struct Candidacy {
+    pub(crate) vote: VoteRecord,
+    pub(crate) last: Option<LogIdRecord>,
+    pub(crate) transfer: bool,
+}
+
+/// Metadata sent with the last part of a snapshot.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub(crate) struct SnapshotEnd {
+    pub(crate) vote: VoteRecord,
+    pub(crate) last: Option<LogIdRecord>,
+    pub(crate) membership: MembershipRecord,
+    /// BLAKE3 hash of the bulk of all parts.
+    pub(crate) digest: [u8; 32],
+}
+
+/// The reply to a `Request`.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub(crate) enum Reply {
+    /// The request failed, for the given human-readable reason.
+    Failed(String),
+    /// All entries are stored.
+    Appended,
+    /// Entries up to this one are stored.
+    AppendedUpTo(Option<LogIdRecord>),
+    /// The receiver's log does not match the entry before the first appended one.
+    Conflict,
+    /// The receiver has a higher vote.
+    HigherVote(VoteRecord),
+    /// The response to a vote or pre-vote request.
+    Vote {
+        vote: VoteRecord,
+        granted: bool,
+        last: Option<LogIdRecord>,
+    },
+    /// The leadership transfer is proceeding.
+    Transferring,
+    /// The leadership transfer was refused because the receiver has a newer vote.
+    TransferVoteChanged {
+        expected: VoteRecord,
+        actual: VoteRecord,
+    },
+    /// The leadership transfer was refused because the receiver lacks entries.
+    TransferNotFlushed {
+        expected: Option<LogIdRecord>,
+        actual: Option<LogIdRecord>,
+    },
+    /// The snapshot part was accepted.
+    SnapshotPart,
+    /// The whole snapshot was processed. The vote shows whether it was installed.
+    Snapshot { vote: VoteRecord },
+    /// The outcome of each proposal.
+    Proposed { results: Vec<Decision> },
+    /// The receiver is not the leader.
+    NotLeader { leader: Option<LeaderHint> },
+    /// The lease is renewed.
+    Granted(LeaseGrant),
+    /// The requester is not a member.
+    NotMember,
+    /// The request succeeded.
+    Done,
+    /// The index that `ReadIndex` requested.
+    Index(u64),
+    /// The response to a probe.
+    ClusterInfo {
+        cluster: Option<u128>,
+        fresh: bool,
+        leader: Option<LeaderHint>,
+    },
+    /// The requester is now a member.
+    Joined,
+    /// The request was refused, for the given human-readable reason.
+    Refused(String),
+    /// The receiver's Raft positions by log number, and the metadata group's members.
+    Positions(Vec<(u64, RaftPosition)>, Members),
+}
+
+/// The metadata group's members according to one node's log.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub(crate) struct Members {
+    /// The membership entry that lists them.
+    pub(crate) as_of: Option<LogIdRecord>,
+    pub(crate) names: Vec<(NodeId, String)>,
+}
+
+/// A granted or renewed lease.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct LeaseGrant {
+    /// The lease's duration, counted from when the request was sent.
+    pub(crate) nanos: u64,
+    /// The lease is valid only once the table has applied this index.
+    pub(crate) must_apply: u64,
+}
+
+/// The leader to which a request is redirected.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct LeaderHint {
+    pub(crate) node: NodeId,
+    pub(crate) name: String,
+    pub(crate) address: String,
+}
+
+/// A one-way message.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
+pub(crate) enum Notification {
+    /// Reports the last index that an incarnation of the sender has applied.
+    Applied {
+        incarnation: Incarnation,
+        applied: u64,
+    },
+    /// Reports the sender's own data generation and the latest generation of the receiver that it
+    /// knows (see `DataGenerations`). Sent only to nodes that support [`Level::DATA_GENERATIONS`].
+    Generations { own: u64, yours: u64 },
+}
+
+macro_rules! versioned_archive {
+    ($type:ident, $what:literal) => {
+        impl $type {
+            pub(crate) fn encode(&self) -> Result<Bytes, Malformed> {
+                let bytes = rkyv::api::high::to_bytes_in::<_, rancor::Error>(self, vec![VERSION])
+                    .map_err(|e| Malformed::new($what, e))?;
+                Ok(bytes.into())
+            }
+
+            pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+                rkyv::from_bytes::<Self, rancor::Error>(strip_version(bytes, $what)?)
+                    .map_err(|e| Malformed::new($what, e))
+            }
+        }
+    };
+}
+
+impl Request {
+    pub(crate) fn encode(&self) -> Result<Bytes, Malformed> {
+        self.encode_after(Vec::new())
+    }
+
+    /// Appends the encoded request to `bytes`.
+    fn encode_after(&self, mut bytes: Vec<u8>) -> Result<Bytes, Malformed> {
+        bytes.push(self.level().0);
+        let bytes = rkyv::api::high::to_bytes_in::<_, rancor::Error>(self, bytes)
+            .map_err(|e| Malformed::new("request", e))?;
+        Ok(bytes.into())
+    }
+
+    /// Decodes a request of any feature level up to `max_level`.
+    pub(crate) fn decode(bytes: &[u8], max_level: FeatureLevel) -> Result<Self, Malformed> {
+        rkyv::from_bytes::<Self, rancor::Error>(strip_level(bytes, max_level, "request")?)
+            .map_err(|e| Malformed::new("request", e))
+    }
+
+    /// Whether the reply commits this node to something in Raft: a vote, or having stored data.
+    pub(crate) fn is_raft_request(&self) -> bool {
+        match self {
+            Request::Append { .. }
+            | Request::Vote(_)
+            | Request::PreVote(_)
+            | Request::Transfer { .. }
+            | Request::Snapshot { .. } => true,
+            Request::Propose { .. }
+            | Request::Renew { .. }
+            | Request::Release { .. }
+            | Request::ReadIndex
+            | Request::Probe
+            | Request::BootstrapPromise { .. }
+            | Request::Join { .. }
+            | Request::NodeUpCheck
+            | Request::Positions => false,
+        }
+    }
+
+    /// Returns the lowest feature level at which the receiver can decode this request.
+    fn level(&self) -> FeatureLevel {
+        match self {
+            Request::Append { .. }
+            | Request::Vote(_)
+            | Request::PreVote(_)
+            | Request::Transfer { .. }
+            | Request::Snapshot { .. }
+            | Request::Renew { .. }
+            | Request::Release { .. }
+            | Request::ReadIndex
+            | Request::Probe
+            | Request::BootstrapPromise { .. }
+            | Request::Join { .. } => FeatureLevel::FIRST,
+            Request::Propose { proposals } => required_level(proposals),
+            Request::NodeUpCheck => FeatureLevel::CONTINUITY,
+            Request::Positions => FeatureLevel::RAFT_POSITIONS,
+        }
+    }
+}
+
+versioned_archive!(Reply, "reply");
+versioned_archive!(Notification, "message");
+
+/// Minimum encoded size at which a received entry keeps sharing the receive buffer. For an entry
+/// this large, the rest of the pinned buffer is negligible.
+const SHARED_BYTES_MIN: usize = 64 << 10;
+
+/// Encodes entries as bulk. Each is `index u64, length u32, encoded entry`, little-endian.
+pub(crate) fn pack_entries(entries: &[Entry]) -> Result<Bytes, Malformed> {
+    let stored: Vec<Bytes> = entries
+        .iter()
+        .map(encode_entry)
+        .collect::<Result<_, Malformed>>()?;
+    let mut bulk = Vec::with_capacity(stored.iter().map(|stored| stored.len() + 12).sum());
+    for (entry, stored) in entries.iter().zip(stored) {
+        bulk.put_u64_le(entry.log_id.index);
+        bulk.put_u32_le(length(&stored)?);
+        bulk.put_slice(&stored);
+    }
+    Ok(bulk.into())
+}
+
+/// Decodes the entries in `bulk`. Their payloads share its memory.
+pub(crate) fn unpack_entries(mut bulk: Bytes) -> Result<Vec<Entry>, Malformed> {
+    let mut entries = Vec::new();
+    while !bulk.is_empty() {
+        let truncated = || Malformed::new("entries", "truncated");
+        let index = bulk.try_get_u64_le().map_err(|_| truncated())?;
+        let len = bulk.try_get_u32_le().map_err(|_| truncated())? as usize;
+        if bulk.len() < len {
+            return Err(truncated());
+        }
+        entries.push(decode_received(index, &bulk.split_to(len))?);
+    }
+    Ok(entries)
+}
+
+/// Decodes one received entry.
+fn decode_received(index: u64, stored: &Bytes) -> Result<Entry, Malformed> {
+    let mut entry = decode_entry(index, stored)?;
+    if stored.len() < SHARED_BYTES_MIN
+        && let EntryPayload::Normal(payload) = &mut entry.payload
+    {
+        // The log caches entries for a long time, so a small one must not pin the whole receive
+        // buffer.
+        payload.detach();
+    }
+    Ok(entry)
+}
+
+/// Encodes a single large entry as bulk without copying, or returns `None` if `entries` is anything
+/// else. The receiver derives the index from the previous log id.
+pub(crate) fn single_entry(entries: &[Entry]) -> Option<Bytes> {
+    let [entry] = entries else { return None };
+    let stored = encode_entry(entry).ok()?;
+    (stored.len() >= SHARED_BYTES_MIN).then_some(stored)
+}
+
+/// Decodes bulk produced by [`single_entry`].
+pub(crate) fn unpack_single_entry(index: u64, bulk: &Bytes) -> Result<Entry, Malformed> {
+    decode_received(index, bulk)
+}
+
+/// Appends a snapshot record to `bulk`: `key length u32, value length u32, key, value`,
+/// little-endian.
+pub(crate) fn pack_record(key: &[u8], value: &[u8], bulk: &mut Vec<u8>) -> Result<(), Malformed> {
+    bulk.put_u32_le(length(key)?);
+    bulk.put_u32_le(length(value)?);
+    bulk.put_slice(key);
+    bulk.put_slice(value);
+    Ok(())
+}
+
+/// Decodes the snapshot records in `bulk` into `records`. They share its memory.
+pub(crate) fn unpack_records(
+    mut bulk: Bytes,
+    records: &mut Vec<(Bytes, Bytes)>,
+) -> Result<(), Malformed> {
+    while !bulk.is_empty() {
+        let truncated = || Malformed::new("records", "truncated");
+        let key = bulk.try_get_u32_le().map_err(|_| truncated())? as usize;
+        let value = bulk.try_get_u32_le().map_err(|_| truncated())? as usize;
+        if bulk.len() < key.saturating_add(value) {
+            return Err(truncated());
+        }
+        records.push((bulk.split_to(key), bulk.split_to(value)));
+    }
+    Ok(())
+}
+
+fn length(bytes: &[u8]) -> Result<u32, Malformed> {
+    u32::try_from(bytes.len()).map_err(|_| {
+        Malformed::new(
+            "bulk",
+            format!("item of {} bytes is too large", bytes.len()),
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{LeaderId, LogId, Payload};
+
+    #[test]
+    fn request_head_round_trips_and_rejects_truncation() {
+        let vote = VoteRecord {
+            term: 3,
+            node: NodeId(4),
+            committed: true,
+        };
+        let request = Request::Append {
+            vote,
+            previous: Some(LogIdRecord {
+                term: 1,
+                leader: NodeId(2),
+                index: 9,
+            }),
+            committed: None,
+        };
+        let bytes = request.encode().unwrap();
+        assert_eq!(
+            Request::decode(&bytes, FeatureLevel::FIRST).unwrap(),
+            request
+        );
+        for cut in 0..bytes.len() {
+            assert!(
+                Request::decode(&bytes[..cut], FeatureLevel::NEWEST).is_err(),
+                "cut to {cut}"
+            );
+        }
+        let mut newer = bytes.to_vec();
+        newer[0] = FeatureLevel::NEWEST.0 + 1;
+        assert!(Request::decode(&newer, FeatureLevel::NEWEST).is_err());
+        let newer = Request::NodeUpCheck.encode().unwrap();
+        assert!(Request::decode(&newer, FeatureLevel::NEWEST).is_ok());
+        assert!(Request::decode(&newer, FeatureLevel::FIRST).is_err());
+    }
+
+    /// Nodes running an older release decode the first variant.
+    #[test]
+    fn notification_encoding_matches_golden_bytes() {
+        let applied = Notification::Applied {
+            incarnation: Incarnation(3),
+            applied: 9,
+        };
+        let generations = Notification::Generations { own: 3, yours: 9 };
+        for (notification, kind) in [(applied, 0), (generations, 1)] {
+            let mut golden = [0; 18];
+            (golden[0], golden[1], golden[2], golden[10]) = (VERSION, kind, 3, 9);
+            assert_eq!(&notification.encode().unwrap()[..], golden);
+            assert_eq!(Notification::decode(&golden).unwrap(), notification);
+        }
+    }
+
+    #[test]
+    fn shard_request_head_carries_shard_and_format() {
+        let request = Request::ReadIndex;
+        let group = GroupId::Shard(ShardId(0x1234));
+        for format in [BulkFormat::Packed, BulkFormat::Single] {
+            let head = group.encode_head(&request, format).unwrap();
+            assert_eq!(head[..2], [0x34, 0x12]);
+            assert_eq!(
+                GroupId::decode_shard_head(&head).unwrap(),
+                (ShardId(0x1234), format, request.clone())
+            );
+            for cut in 0..head.len() {
+                assert!(
+                    GroupId::decode_shard_head(&head[..cut]).is_err(),
+                    "cut to {cut}"
+                );
+            }
+        }
+        let mut unknown = group
+            .encode_head(&request, BulkFormat::Single)
+            .unwrap()
+            .to_vec();
+        unknown[2] = 7;
+        assert!(GroupId::decode_shard_head(&unknown).is_err());
+    }
+
+    #[test]
+    fn large_entry_is_sent_and_received_without_copy() {
+        let log_id = LogId::new(
+            LeaderId {
+                term: 1,
+                node_id: NodeId(2),
+            },
+            7,
+        );
+        let payload = EntryPayload::Normal(Payload::new(vec![7; SHARED_BYTES_MIN].into()));
+        let stored = encode_entry(&Entry { log_id, payload }).unwrap();
+        let read = decode_entry(7, &stored).unwrap();
+        let bulk = single_entry(std::slice::from_ref(&read)).unwrap();
+        assert_eq!(bulk.as_ptr(), stored.as_ptr());
+        let arrived = unpack_single_entry(7, &bulk).unwrap();
+        assert_eq!(format!("{arrived:?}"), format!("{read:?}"));
+        assert_eq!(encode_entry(&arrived).unwrap().as_ptr(), bulk.as_ptr());
+        let packed = unpack_entries(pack_entries(&[read.clone(), read]).unwrap()).unwrap();
+        assert_eq!(encode_entry(&packed[1]).unwrap(), stored);
+        let small = decode_entry(7, &stored.slice(..100)).unwrap();
+        assert_eq!(single_entry(std::slice::from_ref(&small)), None);
+        let small = unpack_entries(pack_entries(&[small]).unwrap()).unwrap();
+        let EntryPayload::Normal(payload) = &small[0].payload else {
+            panic!("{small:?}")
+        };
+        assert_eq!(
+            payload.stored(),
+            None,
+            "a small entry does not pin the receive buffer"
+        );
+    }
+
+    #[test]
+    fn bulk_round_trips_and_rejects_truncation() {
+        let entry = |index, payload| Entry {
+            log_id: LogId::new(
+                LeaderId {
+                    term: 1,
+                    node_id: NodeId(2),
+                },
+                index,
+            ),
+            payload,
+        };
+        let entries = vec![
+            entry(4, EntryPayload::Blank),
+            entry(
+                5,
+                EntryPayload::Normal(Payload::new(Bytes::from_static(b"hare"))),
+            ),
+        ];
+        let bulk = pack_entries(&entries).unwrap();
+        let back = unpack_entries(bulk.clone()).unwrap();
+        assert_eq!(format!("{back:?}"), format!("{entries:?}"));
+        let first = pack_entries(&entries[..1]).unwrap().len();
+        for cut in (1..bulk.len()).filter(|cut| *cut != first) {
+            assert!(unpack_entries(bulk.slice(..cut)).is_err(), "cut to {cut}");
+        }
+        let mut bulk = Vec::new();
+        pack_record(b"key", b"value", &mut bulk).unwrap();
+        let mut records = Vec::new();
+        unpack_records(bulk.clone().into(), &mut records).unwrap();
+        assert_eq!(
+            records,
+            vec![(Bytes::from_static(b"key"), Bytes::from_static(b"value"))]
+        );
+        for cut in 1..bulk.len() {
+            assert!(
+                unpack_records(Bytes::copy_from_slice(&bulk[..cut]), &mut Vec::new()).is_err(),
+                "cut to {cut}"
+            );
+        }
+    }
+}
