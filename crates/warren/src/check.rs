@@ -4,7 +4,7 @@
 //! The check writes nothing and opens no port, so it can run while the node is running.
 
 use crate::config::{ConfigFile, line_of};
-use crate::tls::{ClientTls, ClientTlsError, read_certificates};
+use crate::listen::tls::{ClientTls, ClientTlsError, read_certificates};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -22,7 +22,7 @@ pub(crate) struct CheckError {
 
 /// Runs the checks that [`ConfigFile::load`] does not, on the `file` that it read from `path`.
 pub(crate) fn check_config(file: &ConfigFile, path: &Path) -> Result<(), CheckError> {
-    let config_dir = crate::config_dir(Some(path));
+    let config_dir = crate::setup::config_dir(Some(path));
     let first_problem = check_peer_tls(file, &config_dir)
         .or_else(|| check_client_tls(file, &config_dir))
         .or_else(|| check_listeners(file))

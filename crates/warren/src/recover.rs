@@ -1,7 +1,7 @@
 //! `warren recover-admin`: restores administrator access after a lockout, through the running
 //! node's local socket.
 
-use crate::local::{self, LocalRequest};
+use crate::listen::local::{self, LocalRequest};
 use anyhow::Context as _;
 use encoding_rs::{Encoding, UTF_8};
 use std::io::{BufRead as _, IsTerminal as _, Read as _};

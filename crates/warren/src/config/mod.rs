@@ -502,7 +502,7 @@ impl ConfigFile {
             );
         }
         if let Some(endpoint) = &self.tracing.otlp_endpoint
-            && !crate::traces::is_valid_endpoint(endpoint)
+            && !crate::telemetry::traces::is_valid_endpoint(endpoint)
         {
             return invalid(
                 "tracing.otlp_endpoint",

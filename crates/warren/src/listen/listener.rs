@@ -1,7 +1,7 @@
 //! TCP listeners. Binds the server's sockets and runs the AMQP and AMQPS accept loops, which pass
 //! each connection to the node.
 
-use crate::tls::ClientTls;
+use crate::listen::tls::ClientTls;
 use anyhow::Context;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::net::SocketAddr;

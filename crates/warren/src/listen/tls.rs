@@ -6,7 +6,7 @@
 //! is logged and the previous certificates stay in use.
 
 use crate::config::{ClientTlsSection, TlsVersion, VerifyMode};
-use crate::subject;
+use crate::listen::subject;
 use parking_lot::RwLock;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;

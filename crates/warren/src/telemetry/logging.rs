@@ -14,9 +14,9 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use warren_management::LogWriter;
 use warren_node::{audit, spans};
 
-use crate::audit_file::AuditFile;
 use crate::config::{ConfigFile, LogFormat, LogLevel};
-use crate::traces::TraceExporter;
+use crate::telemetry::audit_file::AuditFile;
+use crate::telemetry::traces::TraceExporter;
 
 /// Filter directives that silence noisy libraries; `RUST_LOG` overrides them. Errors logged by
 /// openraft's `raft_inner` are also returned to the caller, and are expected when a group stops.

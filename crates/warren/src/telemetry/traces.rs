@@ -19,7 +19,7 @@ use ureq::http::Uri;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
 use crate::config::ConfigFile;
-use crate::tls::read_certificates;
+use crate::listen::tls::read_certificates;
 
 /// Timeout for sending one batch to the collector.
 const SEND_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,0 +1,6 @@
+//! The data directory, apart from the storage inside it: file permissions, the marker that detects
+//! a copied directory, and the quarantine for unusable data.
+
+pub(crate) mod copy_marker;
+pub(crate) mod permissions;
+pub(crate) mod quarantine;

@@ -1,0 +1,281 @@
+//! Runs a node: opens its storage, starts its listeners and stops it again.
+
+use crate::config::ConfigFile;
+use crate::data_dir::{copy_marker, permissions, quarantine};
+use crate::listen::listener::{self, ListenerKind};
+use crate::listen::local;
+use crate::listen::tls::ClientTls;
+use crate::setup::{free_disk, node_config, tls_listeners};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use warren_node::{Certificate, Node, NodeError, ProcessFiles, RecoveryAction};
+use warren_storage::{Storage as _, StorageError};
+use warren_storage_rocksdb::RocksStorage;
+use warren_transport::{Tls, TokioNetwork};
+
+/// How often the storage is checked for failures, corruption and rollback.
+const STORAGE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often free disk space is checked before restarting after a storage failure.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// The minimum free disk space for that restart, regardless of the configuration. It is enough to
+/// open the storage.
+const RESTART_FREE_BYTES_MIN: u64 = 32 << 20;
+/// How long shutdown may take when the node cannot rely on its storage.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) async fn run(
+    file: ConfigFile,
+    files: ProcessFiles,
+    tls: Tls,
+    client_tls: Option<Arc<ClientTls>>,
+    links: Vec<Certificate>,
+    work: tokio::runtime::Handle,
+) -> anyhow::Result<()> {
+    use tokio::signal::unix::{SignalKind, signal};
+    // SIGHUP reloads certificates. Register a handler now, so that the signal does not terminate
+    // the process when the certificate watcher is not running.
+    let _hangup = signal(SignalKind::hangup())?;
+    let listener = listener::bind(file.amqp.listen)?;
+    let http = listener::bind(file.http.listen)?;
+    let amqps = file.amqp.tls_listen.map(listener::bind).transpose()?;
+    let https = file.http.tls_listen.map(listener::bind).transpose()?;
+    permissions::restrict(&file.node.data_dir);
+    quarantine::finish_interrupted(&file.node.data_dir)?;
+    let storage = RocksStorage::open(
+        &file.node.data_dir,
+        &warren_storage_rocksdb::RocksSettings::default(),
+    );
+    let storage = match storage {
+        Err(corruption @ StorageError::Corrupt { .. }) => {
+            return Err(quarantine_and_restart(&file, corruption));
+        }
+        opened => Arc::new(opened?),
+    };
+    let node = Node::start(
+        node_config(&file, files.clone(), tls),
+        storage.clone(),
+        Arc::new(TokioNetwork::default()),
+        work.clone(),
+    );
+    let node = match (node.await, storage.corruption()) {
+        (Err(error), Some(corruption)) => {
+            tracing::error!(%error, "failed to start the node");
+            return Err(quarantine_and_restart(&file, corruption));
+        }
+        (Err(NodeError::Storage(corruption @ StorageError::Corrupt { .. })), None) => {
+            return Err(quarantine_and_restart(&file, corruption));
+        }
+        (started, _) => started?,
+    };
+    let mut serving = JoinSet::new();
+    let mut api = JoinSet::new();
+    let work = &work;
+    let marker_renewal = copy_marker::renew_when_complete(node.clone(), file.node.data_dir.clone());
+    serving.spawn_on(marker_renewal, work);
+    match local::open(&file.node.data_dir) {
+        Ok(socket) => {
+            serving.spawn_on(socket.serve(node.clone()), work);
+        }
+        Err(error) => {
+            tracing::warn!(%error, "failed to create the local socket in the data directory; `warren recover-admin` is unavailable on this machine");
+        }
+    }
+    serving.spawn_on(
+        listener::serve(node.clone(), listener, ListenerKind::Plain),
+        work,
+    );
+    api.spawn_on(warren_management::serve(node.clone(), http), work);
+    match client_tls {
+        None => node.set_certificates(links),
+        Some(tls) => {
+            tls.report_certificates(&node);
+            if let Some(amqps) = amqps {
+                let kind = ListenerKind::Tls(tls.clone());
+                serving.spawn_on(listener::serve(node.clone(), amqps, kind), work);
+            }
+            if let Some(https) = https {
+                let handshake = tls.clone();
+                let handshake = move |stream| {
+                    let tls = handshake.clone();
+                    async move { tls.accept(stream).await }
+                };
+                let serve = warren_management::serve_with(node.clone(), https, handshake);
+                api.spawn_on(serve, work);
+            }
+            let node = node.clone();
+            api.spawn_on(
+                async move {
+                    if let Err(error) = tls.watch(&node).await {
+                        tracing::error!(%error, "failed to watch for certificate changes");
+                    }
+                },
+                work,
+            );
+        }
+    }
+    let data = files.data_dir.as_deref().unwrap_or_default();
+    tracing::info!(amqp = %file.amqp.listen, http = %file.http.listen, data, "listening");
+    for (protocol, address) in tls_listeners(&file) {
+        tracing::info!(protocol, address, "listening with TLS");
+    }
+    let stop_reason = tokio::select! {
+        signal = stop_signal() => {
+            tracing::info!(signal = signal?, "stopping");
+            StopReason::Signal
+        }
+        _ = wait_for_storage_failure(&node, &file) => StopReason::StorageFailed,
+        corruption = wait_for_corruption(&node, &file) => StopReason::Corrupt(corruption),
+        remedy = wait_for_rollback(&node, &file) => StopReason::RolledBack(remedy),
+    };
+    serving.abort_all();
+    match stop_reason {
+        StopReason::Signal => {
+            node.shutdown().await;
+            api.abort_all();
+            copy_marker::renew_if_complete(node, file.node.data_dir).await;
+            Ok(())
+        }
+        StopReason::StorageFailed => {
+            // Attempt a graceful shutdown, but with a timeout, because the storage may not respond.
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
+            Err(restart())
+        }
+        StopReason::Corrupt(corruption) => {
+            node.shutdown().await;
+            Err(quarantine_and_restart(&file, corruption))
+        }
+        StopReason::RolledBack(RecoveryAction::Quarantine) => {
+            node.shutdown().await;
+            let quarantined = quarantine::quarantine(
+                &file.node.data_dir,
+                &"data rollback detected (restored backup?)",
+            );
+            Err(quarantined.err().unwrap_or_else(restart))
+        }
+        StopReason::RolledBack(RecoveryAction::Restart) => {
+            // The node may no longer vote or acknowledge entries, so a graceful shutdown cannot
+            // complete.
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
+            Err(restart())
+        }
+    }
+}
+
+/// Why a node stops running.
+enum StopReason {
+    /// The process received a stop signal.
+    Signal,
+    /// The storage stopped accepting writes, and enough disk space is free to restart.
+    StorageFailed,
+    /// The stored data is corrupt, and the other nodes can continue without this one.
+    Corrupt(StorageError),
+    /// The stored data has been rolled back.
+    RolledBack(RecoveryAction),
+}
+
+/// Quarantines corrupt data and restarts, so that the node resyncs from its peers. Returns only if
+/// that is impossible.
+///
+/// A node that cannot start with its data does not consult its peers first. It cannot participate
+/// in Raft either way, and its new identity becomes a member only with the votes of a quorum of the
+/// existing members.
+fn quarantine_and_restart(file: &ConfigFile, corruption: StorageError) -> anyhow::Error {
+    if file.cluster.peers.len() < 2 {
+        return corruption.into();
+    }
+    match quarantine::quarantine(&file.node.data_dir, &corruption) {
+        Ok(()) => restart(),
+        Err(error) => error,
+    }
+}
+
+/// Waits until corruption has been detected and the other nodes can continue while this one
+/// resyncs.
+async fn wait_for_corruption(node: &Arc<Node>, file: &ConfigFile) -> StorageError {
+    let mut logged = false;
+    loop {
+        tokio::time::sleep(STORAGE_POLL_INTERVAL).await;
+        let Some(corruption) = node.storage_corruption() else {
+            continue;
+        };
+        let resync_blocker = if file.cluster.peers.len() < 2 {
+            "there is no peer to resync from"
+        } else if quarantine::has_quarantined_data(&file.node.data_dir) {
+            "quarantined data already exists; check the disk, then remove the `damaged` directory"
+        } else if !node.placement().has_quorum_without_self().await {
+            "the cluster still needs this node; it will resync once all peers are up and have caught up"
+        } else {
+            return corruption;
+        };
+        if !std::mem::replace(&mut logged, true) {
+            tracing::error!(%corruption, resync_blocker, "stored data is corrupt; serving only the intact data until this node can resync");
+        }
+    }
+}
+
+/// Waits until a data rollback has been detected and a recovery action is possible.
+async fn wait_for_rollback(node: &Arc<Node>, file: &ConfigFile) -> RecoveryAction {
+    let mut logged = false;
+    loop {
+        tokio::time::sleep(STORAGE_POLL_INTERVAL).await;
+        let Some(remedy) = node.recovery_action() else {
+            continue;
+        };
+        if remedy != RecoveryAction::Quarantine
+            || !quarantine::has_quarantined_data(&file.node.data_dir)
+        {
+            return remedy;
+        }
+        if !std::mem::replace(&mut logged, true) {
+            tracing::error!(
+                "data rollback detected (restored backup?), but quarantined data already exists; not participating in Raft; check the disk, then remove the `damaged` directory"
+            );
+        }
+    }
+}
+
+/// Waits until the storage has failed and enough disk space is free to restart.
+async fn wait_for_storage_failure(node: &Arc<Node>, file: &ConfigFile) -> StorageError {
+    let free = free_disk(file.node.data_dir.clone());
+    let needed = file.limits.disk_free_bytes_min.max(RESTART_FREE_BYTES_MIN);
+    let failure = loop {
+        tokio::time::sleep(STORAGE_POLL_INTERVAL).await;
+        if let Some(failure) = node.storage_failure() {
+            break failure;
+        }
+    };
+    tracing::error!(%failure, "storage failed; not participating in Raft; will restart once enough disk space is free");
+    loop {
+        tokio::time::sleep(RESTART_DELAY).await;
+        if free.free_bytes().is_none_or(|free| free >= needed) {
+            return failure;
+        }
+    }
+}
+
+/// Re-executes this program in the same process, so that the node starts again from the data on
+/// disk. Returns only on failure.
+fn restart() -> anyhow::Error {
+    use std::os::unix::process::CommandExt;
+    tracing::warn!("restarting");
+    match std::env::current_exe() {
+        Ok(program) => std::process::Command::new(program)
+            .args(std::env::args_os().skip(1))
+            .exec()
+            .into(),
+        Err(error) => error.into(),
+    }
+}
+
+async fn stop_signal() -> std::io::Result<&'static str> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let (mut terminate, mut interrupt) = (
+        signal(SignalKind::terminate())?,
+        signal(SignalKind::interrupt())?,
+    );
+    Ok(tokio::select! {
+        _ = terminate.recv() => "SIGTERM",
+        _ = interrupt.recv() => "SIGINT",
+    })
+}

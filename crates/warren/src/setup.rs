@@ -1,0 +1,202 @@
+//! Turns the configuration file into the settings and certificates that a node starts with.
+
+use crate::config::{self, ConfigFile};
+use crate::data_dir::{copy_marker, quarantine};
+use crate::listen::tls::{self, ClientTls};
+use crate::memory;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use warren_node::{
+    Certificate, Config, FreeDiskProbe, Limits, PasswordHashing, ProcessFiles, Settings,
+    ShardLogLimits,
+};
+use warren_transport::{PeerAddress, Tls};
+
+/// Returns the peer link certificates, for expiry monitoring. The self-signed certificate of a
+/// standalone node is omitted, because no peer relies on it.
+pub(crate) fn link_certificates(file: &ConfigFile, config: Option<&Path>) -> Vec<Certificate> {
+    let Some(section) = &file.tls else {
+        return Vec::new();
+    };
+    let path = config_dir(config).join(&section.certificate);
+    let chain = CertificateDer::pem_file_iter(&path);
+    // Errors in the file were already reported when it was loaded.
+    let chain: Vec<_> = chain.into_iter().flatten().flatten().collect();
+    tls::describe(&chain, &path)
+}
+
+/// Loads the TLS configuration for clients, if there is one.
+pub(crate) fn client_tls(
+    file: &ConfigFile,
+    config: Option<&Path>,
+    links: &[Certificate],
+) -> anyhow::Result<Option<Arc<ClientTls>>> {
+    let Some(section) = &file.client_tls else {
+        return Ok(None);
+    };
+    let tls = ClientTls::load(section.clone(), config_dir(config), links.to_vec())?;
+    Ok(Some(Arc::new(tls)))
+}
+
+/// Returns the directory that paths in the configuration are relative to.
+pub(crate) fn config_dir(config: Option<&Path>) -> PathBuf {
+    config
+        .and_then(Path::parent)
+        .unwrap_or(Path::new(""))
+        .to_owned()
+}
+
+/// Returns the protocol and address of each TLS listener.
+pub(crate) fn tls_listeners(file: &ConfigFile) -> Vec<(String, String)> {
+    let all = [
+        ("amqp/ssl", file.amqp.tls_listen),
+        ("https", file.http.tls_listen),
+    ];
+    let listens = all.into_iter();
+    listens
+        .filter_map(|(protocol, address)| Some((protocol.to_owned(), address?.to_string())))
+        .collect()
+}
+
+/// Returns the absolute paths of the files that this process uses, for display.
+pub(crate) fn files(file: &ConfigFile, config: Option<&Path>) -> ProcessFiles {
+    let shown = |path: &Path| {
+        let absolute = std::path::absolute(path);
+        absolute.as_deref().unwrap_or(path).display().to_string()
+    };
+    let audit = file.audit.file.as_deref().map(shown);
+    ProcessFiles {
+        data_dir: Some(shown(&file.node.data_dir)),
+        config: config.map(shown).into_iter().collect(),
+        log: std::iter::once("<stderr>".to_owned())
+            .chain(audit)
+            .collect(),
+    }
+}
+
+pub(crate) fn node_config(file: &ConfigFile, files: ProcessFiles, tls: Tls) -> Config {
+    let address = |peer: &config::Peer| PeerAddress {
+        name: peer.name.clone(),
+        address: peer.address.clone(),
+    };
+    let own = file
+        .cluster
+        .peers
+        .iter()
+        .find(|p| p.name == file.node.name)
+        .map(address);
+    let own = own.unwrap_or_else(|| PeerAddress {
+        name: file.node.name.clone(),
+        address: file.cluster.listen.to_string(),
+    });
+    let peers = if file.cluster.peers.is_empty() {
+        vec![own.clone()]
+    } else {
+        file.cluster.peers.iter().map(address).collect()
+    };
+    let limits = &file.limits;
+    Config {
+        name: file.node.name.clone(),
+        cluster_name: file.cluster.name.clone(),
+        bind: file.cluster.listen,
+        address: own.address,
+        amqp: file.amqp.listen.to_string(),
+        http: file.http.listen.to_string(),
+        listeners: tls_listeners(file),
+        files,
+        peers,
+        rejoins: quarantine::has_quarantined_data(&file.node.data_dir),
+        may_be_restored: file.node.await_all_at_start || copy_marker::is_copy(&file.node.data_dir),
+        shards: file.cluster.shards,
+        tls,
+        seed: None,
+        free_disk: Some(free_disk(file.node.data_dir.clone())),
+        settings: Settings {
+            wall_clock_ms: Settings::default().wall_clock_ms,
+            limits: Limits {
+                channel_max: limits.channel_max,
+                frame_max: limits.frame_max,
+                initial_frame_max: limits.initial_frame_max,
+                rabbit_cr_demo: limits.rabbit_cr_demo,
+                heartbeat_s: limits.heartbeat_s,
+                message_max: limits.message_bytes_max,
+            },
+            unroutable_wait: Duration::from_millis(limits.unroutable_wait_ms),
+            memory_bytes: memory::available(),
+            memory_limit_bytes: (memory::available() as f64 * limits.memory_watermark) as u64,
+            disk_free_limit_bytes: limits.disk_free_bytes_min,
+            loopback_users: limits.loopback_users.clone(),
+            password_hashing: PasswordHashing::Argon2id,
+            login_failures_per_minute: limits.login_failures_per_minute,
+            queue_write_checks: file.authorization.queue_write_checks,
+            metrics_objects_max: file.http.metrics_objects_max,
+            logs: disk_bytes(&file.node.data_dir).map_or_else(ShardLogLimits::default, |bytes| {
+                ShardLogLimits::for_disk(bytes, file.cluster.shards)
+            }),
+        },
+        max_feature_level: warren_model::FeatureLevel::NEWEST,
+        first_user: Some(("guest".into(), "guest".into())),
+    }
+}
+
+/// Loads the certificates for peer links. A standalone node without any generates its own.
+pub(crate) fn peer_tls(file: &ConfigFile, config: Option<&Path>) -> anyhow::Result<Tls> {
+    let Some(section) = &file.tls else {
+        return self_signed_tls(&file.node.name);
+    };
+    let config_dir = config_dir(config);
+    let tls = Tls::load(
+        config_dir.join(&section.certificate),
+        config_dir.join(&section.key),
+        config_dir.join(&section.ca),
+    )?;
+    Ok(if section.check_names {
+        tls
+    } else {
+        tls.with_any_name()
+    })
+}
+
+fn self_signed_tls(name: &str) -> anyhow::Result<Tls> {
+    use rcgen::{
+        BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+        PKCS_ED25519,
+    };
+    let ca_key = KeyPair::generate_for(&PKCS_ED25519)?;
+    let mut authority = CertificateParams::new(Vec::new())?;
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca = authority.self_signed(&ca_key)?;
+    let key = KeyPair::generate_for(&PKCS_ED25519)?;
+    let mut own = CertificateParams::new(vec![
+        warren_transport::SERVER_NAME.to_owned(),
+        name.to_owned(),
+    ])?;
+    own.extended_key_usages = vec![
+        ExtendedKeyUsagePurpose::ServerAuth,
+        ExtendedKeyUsagePurpose::ClientAuth,
+    ];
+    let certificate = own.signed_by(&key, &Issuer::new(authority, ca_key))?;
+    Ok(Tls::from_pem(
+        certificate.pem().as_bytes(),
+        key.serialize_pem().as_bytes(),
+        ca.pem().as_bytes(),
+    )?)
+}
+
+/// Returns the size of the file system that contains `dir`.
+fn disk_bytes(dir: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(dir).ok()?;
+    Some(disk.f_blocks * disk.f_frsize)
+}
+
+/// Returns a probe for the space available to the server's user on the file system that contains
+/// `dir`.
+pub(crate) fn free_disk(dir: PathBuf) -> FreeDiskProbe {
+    FreeDiskProbe::new(move || {
+        let stats = rustix::fs::statvfs(&dir).ok()?;
+        Some(stats.f_bavail * stats.f_frsize)
+    })
+}
