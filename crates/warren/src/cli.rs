@@ -41,5 +41,5 @@ pub(crate) enum Command {
     },
     /// Write the manual pages to a directory.
     #[command(hide = true)]
-    Manual { folder: PathBuf },
+    Manual { dir: PathBuf },
 }

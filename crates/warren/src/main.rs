@@ -107,7 +107,7 @@ fn main() -> ExitCode {
         println!("{} {verdict}", path.display());
         return ExitCode::SUCCESS;
     }
-    if let Some(Command::Manual { folder: dir }) = &arguments.command {
+    if let Some(Command::Manual { dir }) = &arguments.command {
         let written = std::fs::create_dir_all(dir)
             .and_then(|()| clap_mangen::generate_to(Arguments::command(), dir));
         return written.map_or_else(|error| fail(EX_UNAVAILABLE, &error), |()| ExitCode::SUCCESS);

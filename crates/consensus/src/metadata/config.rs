@@ -32,7 +32,7 @@ pub struct Config {
     pub rejoins: bool,
     /// Whether the data may be a restored backup. The node then participates in Raft only after all
     /// other nodes have reported their Raft positions.
-    pub may_be_copy: bool,
+    pub may_be_restored: bool,
     /// Number of shards, if this node bootstraps the cluster.
     pub shards: u16,
     /// The highest feature level that this node supports. Lower than [`Level::NEWEST`] only to
@@ -80,7 +80,7 @@ impl Config {
             amqp: String::new(),
             http: String::new(),
             rejoins: false,
-            may_be_copy: false,
+            may_be_restored: false,
             shards: 12,
             max_level: FeatureLevel::NEWEST,
             heartbeat: Duration::from_millis(100),
@@ -98,7 +98,7 @@ impl Config {
     }
 
     pub(crate) fn validate(&self) -> Result<(), OpenError> {
-        let invalid = |why: String| Err(OpenError::Config(why));
+        let invalid = |reason: String| Err(OpenError::Config(reason));
         let (min_timeout, max_timeout) = self.election_timeout;
         if self.name.is_empty() {
             return invalid("the node name must not be empty".into());
@@ -187,10 +187,10 @@ pub enum ProposeError {
     },
     /// The change will never be applied: it does not fit in an entry, or another process is running
     /// with this node's id.
-    #[error("the change was refused: {why}")]
+    #[error("the change was refused: {reason}")]
     Refused {
         /// Human-readable reason.
-        why: String,
+        reason: String,
     },
     /// The command needs a higher feature level than the cluster has reached. Nothing was proposed.
     #[error(

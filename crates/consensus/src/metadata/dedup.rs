@@ -160,7 +160,7 @@ impl Dedup {
 
     /// Loads one stored record. The caller passes only this module's keys, in key order.
     pub(crate) fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), Malformed> {
-        let bad = |why: &str| Malformed::new("deduplication record", why);
+        let bad = |reason: &str| Malformed::new("deduplication record", reason);
         let archive = strip_version(value, "deduplication record")?;
         let (kind, rest) = key.split_first().ok_or_else(|| bad("empty key"))?;
         let (node, rest) = rest

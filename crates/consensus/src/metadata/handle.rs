@@ -238,7 +238,7 @@ impl Metadata {
             }
         });
         core.start_task(|core| async move { core.exchange_generations().await });
-        if core.config.may_be_copy {
+        if core.config.may_be_restored {
             core.start_task(|core| async move { core.catch_up_to_lower_bounds().await });
         }
         core.start_task(|core| async move { core.watch_leadership().await });

@@ -413,11 +413,11 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
         };
         let restored = restore(records.iter().cloned().map(Ok)).map_err(io::Error::other)?;
         if restored.position.applied != meta.last_log_id {
-            let why = format!(
+            let reason = format!(
                 "contents end at {:?}, expected {:?}",
                 restored.position.applied, meta.last_log_id
             );
-            return Err(Malformed::new("snapshot", why).io());
+            return Err(Malformed::new("snapshot", reason).io());
         }
         let writes = std::iter::once(Write::DeleteAll).chain(
             records

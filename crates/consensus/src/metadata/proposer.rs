@@ -64,11 +64,8 @@ pub(crate) enum BatchError {
 
 /// Sends a batch to a leader and calls back once with the result. It must send within the call, so
 /// that batches that arrive do so in order.
-pub(crate) type SendBatch = Box<
-    dyn Fn(NodeId, Vec<Proposal>, Box<dyn FnOnce(BatchResult) + std::marker::Send>)
-        + std::marker::Send
-        + Sync,
->;
+pub(crate) type SendBatch =
+    Box<dyn Fn(NodeId, Vec<Proposal>, Box<dyn FnOnce(BatchResult) + Send>) + Send + Sync>;
 
 /// Queues, sends and retries this node's proposals.
 pub(crate) struct Proposer {
@@ -341,7 +338,8 @@ impl ProposalQueue {
                     continue;
                 }
                 Decision::Late => Err(ProposeError::Refused {
-                    why: "a newer incarnation of this node is proposing with this node's id".into(),
+                    reason: "a newer incarnation of this node is proposing with this node's id"
+                        .into(),
                 }),
             };
             if let Some(waiting) = pending.result_tx.take() {

@@ -18,7 +18,7 @@ use crate::metadata::lease::table::{AppliedReport, LeaseRefusal};
 use crate::metadata::{BOOTSTRAP, MetadataCore};
 use crate::raft::entry::{Malformed, Proposal};
 use crate::raft::log::METADATA;
-use crate::raft::serve as serve_raft;
+use crate::raft::serve;
 use crate::raft::wire::{Notification, Reply, ReplySender, Request, unpack_entries};
 
 impl MetadataCore {
@@ -136,20 +136,20 @@ impl MetadataCore {
                 committed,
             } => match unpack_entries(bulk) {
                 Ok(entries) => {
-                    let rpc = serve_raft::append_request(vote, previous, committed, entries);
-                    self.reply_in_order(serve_raft::append(raft, acker, rpc), reply_to);
+                    let rpc = serve::append_request(vote, previous, committed, entries);
+                    self.reply_in_order(serve::append(raft, acker, rpc), reply_to);
                 }
                 Err(error) => reply_to.send(&Reply::Failed(error.to_string())),
             },
             Request::Vote(candidacy) => {
-                self.reply_in_order(serve_raft::vote(raft, acker, candidacy, false), reply_to)
+                self.reply_in_order(serve::vote(raft, acker, candidacy, false), reply_to)
             }
             Request::PreVote(candidacy) => {
-                self.reply_in_order(serve_raft::vote(raft, acker, candidacy, true), reply_to)
+                self.reply_in_order(serve::vote(raft, acker, candidacy, true), reply_to)
             }
             Request::Transfer { from, to, last } => {
-                let rpc = serve_raft::transfer_request(from, to, last);
-                self.reply_in_order(serve_raft::transfer(raft, acker, rpc), reply_to);
+                let rpc = serve::transfer_request(from, to, last);
+                self.reply_in_order(serve::transfer(raft, acker, rpc), reply_to);
             }
             Request::Snapshot {
                 transfer,
@@ -200,7 +200,7 @@ impl MetadataCore {
         reply: impl Future<Output = Reply> + Send + 'static,
         reply_to: ReplySender,
     ) {
-        serve_raft::reply_in_order(reply, reply_to, |rest| drop(self.spawn(rest)));
+        serve::reply_in_order(reply, reply_to, |rest| drop(self.spawn(rest)));
     }
 
     fn handle_proposals(
@@ -300,13 +300,13 @@ impl MetadataCore {
             ));
         }
         if names != self.config.names() {
-            let why = format!(
+            let reason = format!(
                 "node '{}' is configured with the nodes {:?}, not {names:?}; the list must be the same on all nodes",
                 self.config.name,
                 self.config.names()
             );
-            tracing::error!(%why, "failed to bootstrap the cluster: node lists differ");
-            return Reply::Refused(why);
+            tracing::error!(%reason, "failed to bootstrap the cluster: node lists differ");
+            return Reply::Refused(reason);
         }
         if requester.as_deref() != names.first().map(String::as_str) {
             return Reply::Refused(format!(

@@ -37,11 +37,11 @@ impl IncomingSnapshot {
 
     fn add_part(&mut self, transfer: u64, number: u64, bulk: Bytes) -> Result<(), Malformed> {
         if (transfer, number) != (self.transfer, self.next) {
-            let why = format!(
+            let reason = format!(
                 "part {number} of transfer {transfer} after {} parts of transfer {}",
                 self.next, self.transfer
             );
-            return Err(Malformed::new("snapshot", why));
+            return Err(Malformed::new("snapshot", reason));
         }
         self.digest.update(&bulk);
         self.next += 1;

@@ -31,17 +31,17 @@ const MEMBERSHIP: u8 = 2;
 
 /// Error for stored or received bytes that cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("malformed {what}: {why}")]
+#[error("malformed {item}: {reason}")]
 pub(crate) struct Malformed {
-    pub(crate) what: &'static str,
-    pub(crate) why: String,
+    pub(crate) item: &'static str,
+    pub(crate) reason: String,
 }
 
 impl Malformed {
-    pub(crate) fn new(what: &'static str, why: impl ToString) -> Self {
+    pub(crate) fn new(item: &'static str, reason: impl ToString) -> Self {
         Self {
-            what,
-            why: why.to_string(),
+            item,
+            reason: reason.to_string(),
         }
     }
 
@@ -121,7 +121,7 @@ pub(crate) fn required_level(proposals: &[Proposal]) -> FeatureLevel {
 pub(crate) fn strip_level<'a>(
     bytes: &'a [u8],
     max_level: FeatureLevel,
-    what: &'static str,
+    item: &'static str,
 ) -> Result<&'a [u8], Malformed> {
     match bytes.split_first() {
         Some((level, rest))
@@ -130,29 +130,29 @@ pub(crate) fn strip_level<'a>(
             Ok(rest)
         }
         Some((level, _)) => Err(Malformed::new(
-            what,
+            item,
             format!(
                 "feature level {level}, but this release supports up to {max_level}; run the newer release"
             ),
         )),
-        None => Err(Malformed::new(what, "empty")),
+        None => Err(Malformed::new(item, "empty")),
     }
 }
 
 /// Strips the leading version byte. Fails unless it equals `VERSION`.
 pub(crate) fn strip_version<'a>(
     bytes: &'a [u8],
-    what: &'static str,
+    item: &'static str,
 ) -> Result<&'a [u8], Malformed> {
     match bytes.split_first() {
         Some((&VERSION, rest)) => Ok(rest),
         Some((version, _)) => Err(Malformed::new(
-            what,
+            item,
             format!(
                 "format version {version}, but this release supports {VERSION}; run the newer release"
             ),
         )),
-        None => Err(Malformed::new(what, "empty")),
+        None => Err(Malformed::new(item, "empty")),
     }
 }
 

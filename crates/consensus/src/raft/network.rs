@@ -166,7 +166,7 @@ impl GroupConnection {
             });
         async move {
             match Reply::decode(&sent?.await?.head)? {
-                Reply::Failed(why) => Err(RaftRpcError::Failed(why)),
+                Reply::Failed(reason) => Err(RaftRpcError::Failed(reason)),
                 reply => Ok(reply),
             }
         }
@@ -423,8 +423,8 @@ impl GroupConnection {
         vote: Vote,
         snapshot: Snapshot<CommittedLeaderIdOf<TypeConfig>, NodeId, Member, SnapshotData>,
     ) -> Result<SnapshotResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let malformed = |why: &dyn std::fmt::Display| {
-            RPCError::from(RaftRpcError::Malformed(Malformed::new("snapshot", why)))
+        let malformed = |reason: &dyn std::fmt::Display| {
+            RPCError::from(RaftRpcError::Malformed(Malformed::new("snapshot", reason)))
         };
         let scan = match snapshot.snapshot {
             SnapshotData::Scan(scan) => scan,

@@ -371,17 +371,17 @@ pub(crate) enum Notification {
 }
 
 macro_rules! versioned_archive {
-    ($type:ident, $what:literal) => {
+    ($type:ident, $item:literal) => {
         impl $type {
             pub(crate) fn encode(&self) -> Result<Bytes, Malformed> {
                 let bytes = rkyv::api::high::to_bytes_in::<_, rancor::Error>(self, vec![VERSION])
-                    .map_err(|e| Malformed::new($what, e))?;
+                    .map_err(|e| Malformed::new($item, e))?;
                 Ok(bytes.into())
             }
 
             pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-                rkyv::from_bytes::<Self, rancor::Error>(strip_version(bytes, $what)?)
-                    .map_err(|e| Malformed::new($what, e))
+                rkyv::from_bytes::<Self, rancor::Error>(strip_version(bytes, $item)?)
+                    .map_err(|e| Malformed::new($item, e))
             }
         }
     };

@@ -236,7 +236,7 @@ impl DataGenerations {
         if let Some(record) = record {
             (state.own, state.known) = decode(&record)?;
         }
-        if config.may_be_copy {
+        if config.may_be_restored {
             let others = members.keys().filter(|name| **name != config.name);
             self.set_lower_bounds(Some(VoteLowerBounds::new(
                 others.cloned().collect(),

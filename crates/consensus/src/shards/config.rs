@@ -41,7 +41,7 @@ impl ShardsConfig {
     /// Builds openraft's configuration for `shard`.
     pub(super) fn raft(&self, shard: ShardId) -> Result<openraft::Config, ShardOpenError> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let invalid = |why: String| ShardOpenError::Raft { shard, why };
+        let invalid = |reason: String| ShardOpenError::Raft { shard, reason };
         if self.heartbeat < Duration::from_millis(10) || self.lease < self.heartbeat * 3 {
             return Err(invalid(format!(
                 "heartbeat {:?} and lease {:?}: the heartbeat must be at least 10 ms, and the lease at least three heartbeats",
@@ -96,22 +96,22 @@ pub enum ShardOpenError {
     },
     /// Stored data could not be decoded, or the state and the log are inconsistent.
     #[error(
-        "failed to open shard {shard}: {why}; restore this node from its peers: wipe its data directory and let it join again",
+        "failed to open shard {shard}: {reason}; restore this node from its peers: wipe its data directory and let it join again",
         shard = shard.0
     )]
     Malformed {
         /// The shard.
         shard: ShardId,
         /// The reason.
-        why: String,
+        reason: String,
     },
     /// The configuration is invalid, or openraft failed to start.
-    #[error("failed to start the Raft group of shard {shard}: {why}", shard = shard.0)]
+    #[error("failed to start the Raft group of shard {shard}: {reason}", shard = shard.0)]
     Raft {
         /// The shard.
         shard: ShardId,
         /// Human-readable reason.
-        why: String,
+        reason: String,
     },
     /// This node's shard groups have been shut down.
     #[error("this node is shutting down")]
@@ -150,12 +150,12 @@ pub enum ChangeError {
         to: NodeId,
     },
     /// The change did not complete in time. It may still complete; check the shard's status.
-    #[error("shard {shard}: {what} did not complete within {waited:?}", shard = shard.0)]
+    #[error("shard {shard}: {operation} did not complete within {waited:?}", shard = shard.0)]
     TimedOut {
         /// The shard.
         shard: ShardId,
         /// The operation that did not complete.
-        what: &'static str,
+        operation: &'static str,
         /// The timeout that elapsed.
         waited: Duration,
     },
@@ -166,11 +166,11 @@ pub enum ChangeError {
         shard: ShardId,
     },
     /// The group refused the change, or stopped during it.
-    #[error("shard {shard}: {why}", shard = shard.0)]
+    #[error("shard {shard}: {reason}", shard = shard.0)]
     Refused {
         /// The shard.
         shard: ShardId,
         /// Human-readable reason.
-        why: String,
+        reason: String,
     },
 }

@@ -37,7 +37,7 @@ use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order::{self, CallQueue};
 use crate::raft::log::{self, RaftLog};
 use crate::raft::network::{GroupNetwork, NetworkConfig};
-use crate::raft::wire::{GroupId as Address, WireSlot};
+use crate::raft::wire::{GroupId, WireSlot};
 use crate::raft::{
     CallbackResponder, LeaderId, LogId, Member, Membership, MetricsReceiver, Payload, Spawner,
     TypeConfig,
@@ -121,7 +121,7 @@ impl ShardGroup {
             bootstrap_members,
         } = args;
         let storage = generations.storage();
-        let malformed = |why: String| ShardOpenError::Malformed { shard, why };
+        let malformed = |reason: String| ShardOpenError::Malformed { shard, reason };
         let storage_error = |source: StorageError| ShardOpenError::Storage { shard, source };
         let raft_config = Arc::new(config.raft(shard)?);
         let is_being_cleared =
@@ -183,7 +183,7 @@ impl ShardGroup {
             .await
             .map_err(|error| ShardOpenError::Raft {
                 shard,
-                why: error.to_string(),
+                reason: error.to_string(),
             })?;
         running.store(true, Ordering::Release);
         generations.add_group(log::group_of(shard), raft.metrics());
@@ -538,7 +538,7 @@ fn membership(members: &[NodeId]) -> Result<Membership, String> {
 
 fn network_config(shard: ShardId, config: &ShardsConfig) -> NetworkConfig {
     NetworkConfig {
-        group: Address::Shard(shard),
+        group: GroupId::Shard(shard),
         heartbeats: TrafficClass::ShardHeartbeat,
         appends: TrafficClass::Shard,
         snapshots: TrafficClass::Shard,

@@ -150,7 +150,7 @@ impl Shards {
         let opened = inner.runtime.spawn(opening).await;
         let group = opened.map_err(|error| ShardOpenError::Raft {
             shard,
-            why: error.to_string(),
+            reason: error.to_string(),
         })??;
         let rejected = {
             let mut groups = inner.groups.write();
@@ -302,7 +302,7 @@ impl Shards {
         task.await.unwrap_or_else(|error| {
             Err(ChangeError::Refused {
                 shard,
-                why: error.to_string(),
+                reason: error.to_string(),
             })
         })
     }

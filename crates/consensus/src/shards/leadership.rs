@@ -200,7 +200,7 @@ impl ShardGroup {
         if near.await.is_none() {
             return Err(ChangeError::TimedOut {
                 shard,
-                what: "catch-up of the next leader",
+                operation: "catch-up of the next leader",
                 waited: CATCH_UP_TIMEOUT,
             });
         }
@@ -217,11 +217,11 @@ impl ShardGroup {
             Some(leader) if leader == to => Ok(()),
             Some(leader) => Err(ChangeError::Refused {
                 shard,
-                why: format!("node {leader} was elected instead of node {to}"),
+                reason: format!("node {leader} was elected instead of node {to}"),
             }),
             None => Err(ChangeError::TimedOut {
                 shard,
-                what: "the election of the next leader",
+                operation: "the election of the next leader",
                 waited,
             }),
         }

@@ -131,7 +131,7 @@ impl ShardGroup {
                 None => {
                     return Err(ChangeError::TimedOut {
                         shard: self.shard,
-                        what: "catch-up of new replicas",
+                        operation: "catch-up of new replicas",
                         waited: timeout,
                     });
                 }
@@ -143,7 +143,7 @@ impl ShardGroup {
     /// Commits a membership change, retrying while an earlier one is uncommitted.
     async fn commit<R, F>(
         &self,
-        what: &'static str,
+        operation: &'static str,
         change: impl Fn() -> F,
     ) -> Result<(), ChangeError>
     where
@@ -153,7 +153,7 @@ impl ShardGroup {
         loop {
             let timed_out = ChangeError::TimedOut {
                 shard: self.shard,
-                what,
+                operation,
                 waited: COMMIT_TIMEOUT,
             };
             match tokio::time::timeout_at(until, change()).await {
@@ -168,7 +168,7 @@ impl ShardGroup {
                 Ok(Err(error)) => {
                     return Err(ChangeError::Refused {
                         shard: self.shard,
-                        why: format!("{what} failed: {error}"),
+                        reason: format!("{operation} failed: {error}"),
                     });
                 }
             }

@@ -18,9 +18,9 @@ use super::group::ShardGroup;
 use super::snapshots::SnapshotPart;
 use crate::raft::entry::{LogIdRecord, Malformed};
 use crate::raft::log;
-use crate::raft::serve as serve_raft;
+use crate::raft::serve;
 use crate::raft::wire::{
-    BulkFormat, Candidacy, GroupId as Address, Reply, ReplySender, Request, unpack_entries,
+    BulkFormat, Candidacy, GroupId, Reply, ReplySender, Request, unpack_entries,
     unpack_single_entry,
 };
 use crate::raft::{Entry, LogId};
@@ -33,7 +33,7 @@ pub(crate) fn handle_request(
     frame: Frame,
     reply_to: ReplySender,
 ) {
-    let (shard, format, request) = match Address::decode_shard_head(&frame.head) {
+    let (shard, format, request) = match GroupId::decode_shard_head(&frame.head) {
         Ok(read) => read,
         Err(error) => {
             tracing::warn!(%from, ?class, %error, "failed to decode a shard request");
@@ -82,16 +82,16 @@ impl ShardGroup {
                 committed,
             } => match decode_entries(previous, format, bulk) {
                 Ok(entries) => {
-                    let rpc = serve_raft::append_request(vote, previous, committed, entries);
+                    let rpc = serve::append_request(vote, previous, committed, entries);
                     let group = Arc::clone(self);
                     let append = async move {
-                        let reply = serve_raft::append(raft, acker, rpc).await;
+                        let reply = serve::append(raft, acker, rpc).await;
                         if accepts_leader(&reply) {
                             group.leader_monitor.reset();
                         }
                         reply
                     };
-                    serve_raft::reply_in_order(append, reply_to, spawn);
+                    serve::reply_in_order(append, reply_to, spawn);
                 }
                 Err(error) => reply_to.send(&Reply::Failed(error.to_string())),
             },
@@ -113,20 +113,20 @@ impl ShardGroup {
                 ))
             }
             Request::Vote(candidacy) => {
-                let vote = serve_raft::vote(raft, acker, candidacy, false);
-                serve_raft::reply_in_order(vote, reply_to, spawn);
+                let vote = serve::vote(raft, acker, candidacy, false);
+                serve::reply_in_order(vote, reply_to, spawn);
             }
             Request::PreVote(candidacy) => {
-                let vote = serve_raft::vote(raft, acker, candidacy, true);
-                serve_raft::reply_in_order(vote, reply_to, spawn);
+                let vote = serve::vote(raft, acker, candidacy, true);
+                serve::reply_in_order(vote, reply_to, spawn);
             }
             Request::Transfer {
                 from: vote,
                 to,
                 last,
             } => {
-                let rpc = serve_raft::transfer_request(vote, to, last);
-                serve_raft::reply_in_order(serve_raft::transfer(raft, acker, rpc), reply_to, spawn);
+                let rpc = serve::transfer_request(vote, to, last);
+                serve::reply_in_order(serve::transfer(raft, acker, rpc), reply_to, spawn);
             }
             Request::Snapshot {
                 transfer,

@@ -60,7 +60,7 @@ impl SnapshotTransfer {
         };
         let expected = (incoming.from, incoming.transfer, incoming.next);
         if expected != (part.from, part.transfer, part.number) {
-            let why = format!(
+            let reason = format!(
                 "part {} of transfer {} of node {} after {} parts of transfer {} of node {}",
                 part.number,
                 part.transfer,
@@ -69,7 +69,7 @@ impl SnapshotTransfer {
                 incoming.transfer,
                 incoming.from
             );
-            return Err(Malformed::new("snapshot", why));
+            return Err(Malformed::new("snapshot", reason));
         }
         incoming.next += 1;
         incoming.digest.update(&part.bulk);

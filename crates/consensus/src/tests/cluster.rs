@@ -30,7 +30,7 @@ pub(crate) struct Node {
     incarnation: u64,
     /// The highest feature level that the node supports at its next start.
     pub(crate) max_level: FeatureLevel,
-    pub(crate) may_be_copy: bool,
+    pub(crate) may_be_restored: bool,
     seeds: Vec<PeerAddress>,
     pub(crate) disk: Disk,
     pub(crate) running: Option<Metadata>,
@@ -118,7 +118,7 @@ impl MetadataCluster {
             id: NodeId(id),
             incarnation: 0,
             max_level: FeatureLevel::NEWEST,
-            may_be_copy: false,
+            may_be_restored: false,
             seeds: seeds.to_vec(),
             disk: disk(),
             running: None,
@@ -142,7 +142,7 @@ impl MetadataCluster {
         config.seeds = node.seeds.clone();
         config.shards = 4;
         config.max_level = node.max_level;
-        config.may_be_copy = node.may_be_copy;
+        config.may_be_restored = node.may_be_restored;
         (self.adjust)(&mut config);
         let generations = DataGenerations::new(Arc::new(node.disk.open()));
         let metadata = Metadata::open(config, generations, node.hooks.clone())

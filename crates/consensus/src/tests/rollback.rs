@@ -253,9 +253,9 @@ async fn rolling_restart_does_not_wait_for_absent_node() {
 }
 
 impl MetadataCluster {
-    /// Restores a backup and sets `may_be_copy` on the node.
+    /// Restores a backup and sets `may_be_restored` on the node.
     async fn restore_flagged(&mut self, name: &str, disk: Disk) {
-        self.nodes.get_mut(name).unwrap().may_be_copy = true;
+        self.nodes.get_mut(name).unwrap().may_be_restored = true;
         self.restore(name, disk).await;
     }
 

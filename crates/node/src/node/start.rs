@@ -130,7 +130,7 @@ impl Node {
         group.http = config.http.clone();
         group.seeds = config.peers.clone();
         group.rejoins = config.rejoins;
-        group.may_be_copy = config.may_be_restored;
+        group.may_be_restored = config.may_be_restored;
         group.shards = config.shards;
         group.max_level = config.max_feature_level;
         group.first_commands = first_commands;

@@ -166,8 +166,8 @@ impl MetadataCore {
                 .await
             {
                 Some(Reply::Done) => {}
-                Some(Reply::Refused(why)) => {
-                    return tracing::error!(peer = %peer.name, %why, "failed to bootstrap the cluster: a peer refused to be a bootstrap member");
+                Some(Reply::Refused(reason)) => {
+                    return tracing::error!(peer = %peer.name, %reason, "failed to bootstrap the cluster: a peer refused to be a bootstrap member");
                 }
                 Some(_) | None => return,
             }
@@ -237,11 +237,11 @@ impl MetadataCore {
         match self.send_request(leader, &request, JOIN_TIMEOUT).await {
             Some(Reply::Joined) => tracing::debug!(node = %self.config.name, "joined the cluster"),
             // The request is retried ten times per second, so log each reason only once.
-            Some(Reply::Refused(why)) => {
+            Some(Reply::Refused(reason)) => {
                 let mut last_refusal = self.last_join_refusal.lock();
-                if *last_refusal != why {
-                    tracing::warn!(node = %self.config.name, %why, "request to join the cluster was refused; retrying");
-                    *last_refusal = why;
+                if *last_refusal != reason {
+                    tracing::warn!(node = %self.config.name, %reason, "request to join the cluster was refused; retrying");
+                    *last_refusal = reason;
                 }
             }
             Some(Reply::NotLeader { leader: next }) => {

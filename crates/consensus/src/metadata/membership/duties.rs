@@ -106,10 +106,10 @@ impl MetadataCore {
         if level >= self.config.max_level {
             return;
         }
-        let known = self.common_level();
-        if known > level {
-            tracing::info!(%known, "all nodes upgraded; raising the cluster feature level");
-            self.propose_while_leading(Command::RaiseLevel { level: known.0 })
+        let common = self.common_level();
+        if common > level {
+            tracing::info!(level = %common, "all nodes upgraded; raising the cluster feature level");
+            self.propose_while_leading(Command::RaiseLevel { level: common.0 })
                 .await;
         }
     }

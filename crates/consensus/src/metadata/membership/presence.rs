@@ -181,7 +181,7 @@ impl MetadataCore {
         let incarnation = up.incarnation;
         match self.propose(Command::NodeUp(up), PROPOSE_TIMEOUT).await {
             Some(CommandOutcome::Refused(refusal)) => {
-                tracing::warn!(node = %self.config.name, why = %refusal.text, "failed to mark this node up; retrying");
+                tracing::warn!(node = %self.config.name, reason = %refusal.text, "failed to mark this node up; retrying");
                 false
             }
             Some(CommandOutcome::Done | CommandOutcome::Retry | CommandOutcome::Queue { .. }) => {
