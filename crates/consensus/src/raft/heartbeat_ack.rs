@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
+use warren_model::planted;
 
 use crate::raft::{LeaderId, LogId, Vote};
 
@@ -59,6 +60,9 @@ impl HeartbeatAcker {
     /// Waits until a heartbeat from `leader` at log position `previous` may be acknowledged, and
     /// records the acknowledgement.
     pub(crate) async fn ack_heartbeat(&self, leader: LeaderId, previous: Option<LogId>) {
+        if planted!(HeartbeatsBehindDisk) {
+            return std::future::pending().await;
+        }
         let mut changes = self.state.subscribe();
         while !self.try_ack_heartbeat(leader, previous) {
             // Cannot fail: the sender lives as long as `self`.

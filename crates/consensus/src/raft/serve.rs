@@ -77,7 +77,7 @@ pub(crate) async fn append<M: RaftStateMachine<TypeConfig>>(
             Ok(AppendEntriesResponse::HigherVote(vote)) => Reply::HigherVote(vote.into()),
             Err(error) => Reply::Failed(error.to_string()),
         },
-        () = acker.ack_heartbeat(leader, previous), if is_heartbeat && !warren_model::planted!(HeartbeatsBehindDisk) => Reply::Appended,
+        () = acker.ack_heartbeat(leader, previous), if is_heartbeat => Reply::Appended,
     }
 }
 

@@ -140,7 +140,10 @@ impl PeerReports {
     /// Evaluates the reports. `timeout` is how long to wait for missing peers once a majority has
     /// reported.
     pub(crate) fn evaluate(&mut self, now: Instant, timeout: Duration) -> RollbackVerdict {
-        if self.later.is_some() && !planted!(OlderCopyTrusted) {
+        if planted!(OlderCopyTrusted) {
+            self.later = None;
+        }
+        if self.later.is_some() {
             return RollbackVerdict::RolledBack;
         }
         if self.others.keys().all(|name| self.has_reported(name)) {

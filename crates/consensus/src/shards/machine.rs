@@ -61,9 +61,10 @@ impl ShardMachine {
     /// Syncs the applied entries and starts a checkpoint. No entry is applied in between, because
     /// openraft makes one state machine call at a time.
     async fn begin_checkpoint(&self) -> StartedCheckpoint {
-        if let (Some(applied), _) = self.feed.progress()
-            && !planted!(CheckpointBeforeSync)
-        {
+        if planted!(CheckpointBeforeSync) {
+            return self.feed.checkpoint().map_err(Malformed::io);
+        }
+        if let (Some(applied), _) = self.feed.progress() {
             self.log.sync_through(applied).await?;
         }
         self.feed.checkpoint().map_err(Malformed::io)

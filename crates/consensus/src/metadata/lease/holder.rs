@@ -100,9 +100,13 @@ impl Lease {
     }
 
     fn publish(&self, state: &LeaseState) {
-        let holds = state.in_service
-            && (state.applied >= state.must_apply || planted!(LeaseWithoutTable))
-            && !state.released;
+        if planted!(LeaseWithoutTable) && state.applied < state.must_apply {
+            return self.publish(&LeaseState {
+                must_apply: 0,
+                ..*state
+            });
+        }
+        let holds = state.in_service && state.applied >= state.must_apply && !state.released;
         let until = if holds {
             nanos(self.base, state.until)
         } else {

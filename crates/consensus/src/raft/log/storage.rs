@@ -38,9 +38,12 @@ impl RaftLog {
     /// Reads the next chunk of committed entries, and fails if the first is missing. openraft
     /// itself would skip missing entries and count them as applied.
     fn read_committed(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
+        if planted!(MissingPassedOver) {
+            return self.read(from, until, APPLY_BYTES_MAX);
+        }
         let entries = self.read(from, until, APPLY_BYTES_MAX)?;
         let first = entries.first().map(|first| first.log_id.index);
-        if first == Some(from) || planted!(MissingPassedOver) {
+        if first == Some(from) {
             return Ok(entries);
         }
         Err(io::Error::other(StorageError::Corrupt {
@@ -55,9 +58,21 @@ impl RaftLog {
     /// Encodes an entry for storage. A newly proposed entry loses its payload if the gate rejects
     /// its term.
     fn encode_for_storage(&self, mut entry: Entry) -> Result<LogEntry, Malformed> {
-        if let (EntryPayload::Normal(payload), Some(gate)) = (&entry.payload, &self.gate)
-            && (payload.is_new() || planted!(GateOnSentEntries))
-            && !gate.allows_term(entry.log_id.committed_leader_id().term)
+        let term = entry.log_id.committed_leader_id().term;
+        let is_rejected = || {
+            self.gate
+                .as_ref()
+                .is_some_and(|gate| !gate.allows_term(term))
+        };
+        if planted!(GateOnSentEntries)
+            && matches!(entry.payload, EntryPayload::Normal(_))
+            && is_rejected()
+        {
+            entry.payload = EntryPayload::Blank;
+        }
+        if let EntryPayload::Normal(payload) = &entry.payload
+            && payload.is_new()
+            && is_rejected()
         {
             entry.payload = EntryPayload::Blank;
         }
@@ -165,10 +180,12 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.acker.before_vote(vote.leader_id).await;
-        let began = Instant::now();
-        if !planted!(VoteNotPersisted) {
-            self.put(VOTE, &VoteRecord::from(*vote)).await?;
+        if planted!(VoteNotPersisted) {
+            self.acker.after_vote(vote, std::time::Duration::ZERO);
+            return Ok(());
         }
+        let began = Instant::now();
+        self.put(VOTE, &VoteRecord::from(*vote)).await?;
         self.acker.after_vote(vote, began.elapsed());
         Ok(())
     }
