@@ -37,6 +37,7 @@ use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order;
 use crate::raft::log::{METADATA, RaftLog};
 use crate::raft::network::{GroupNetwork, NetworkConfig};
+use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::{LeaderHint, Notification, Reply, ReplySender, Request, Wire, WireSlot};
 use crate::raft::{CallbackResponder, LeaderId, LogId, Payload, Raft, Spawner, WriteResult};
 use crate::recovery::{DataGenerations, RollbackStatus};
@@ -62,6 +63,7 @@ impl fmt::Debug for Metadata {
 pub(crate) struct MetadataCore {
     pub(crate) config: Config,
     pub(crate) generations: DataGenerations,
+    pub(crate) vote_policy: Mutex<VotePolicy>,
     pub(crate) raft: Raft,
     pub(crate) heartbeat_acker: Arc<HeartbeatAcker>,
     pub(crate) machine: MetadataMachine,
@@ -183,6 +185,7 @@ impl Metadata {
             incarnation: AtomicU64::new(config.incarnation.0),
             config,
             generations,
+            vote_policy: Mutex::new(VotePolicy::Metadata),
             raft,
             heartbeat_acker,
             machine,

@@ -19,6 +19,7 @@ use crate::metadata::{BOOTSTRAP, MetadataCore};
 use crate::raft::entry::{Malformed, Proposal};
 use crate::raft::log::METADATA;
 use crate::raft::serve;
+use crate::raft::vote_policy::VoteKind;
 use crate::raft::wire::{Notification, Reply, ReplySender, Request, unpack_entries};
 
 impl MetadataCore {
@@ -125,7 +126,8 @@ impl MetadataCore {
             // Dropping `reply_to` signals to the requester that no reply will come.
             return;
         }
-        if let Some(refusal) = self.generations.refusal(METADATA, &request) {
+        let bound = self.generations.enforced_bound(METADATA);
+        if let Some(refusal) = bound.and_then(|bound| bound.refuse_deposed_leader(&request)) {
             return reply_to.send(&refusal);
         }
         let (raft, acker) = (self.raft.clone(), Arc::clone(&self.heartbeat_acker));
@@ -142,10 +144,26 @@ impl MetadataCore {
                 Err(error) => reply_to.send(&Reply::Failed(error.to_string())),
             },
             Request::Vote(candidacy) => {
-                self.reply_in_order(serve::vote(raft, acker, candidacy, false), reply_to)
+                let vote = serve::vote(
+                    raft,
+                    acker,
+                    &self.vote_policy,
+                    bound,
+                    VoteKind::Vote,
+                    candidacy,
+                );
+                self.reply_in_order(vote, reply_to);
             }
             Request::PreVote(candidacy) => {
-                self.reply_in_order(serve::vote(raft, acker, candidacy, true), reply_to)
+                let vote = serve::vote(
+                    raft,
+                    acker,
+                    &self.vote_policy,
+                    bound,
+                    VoteKind::PreVote,
+                    candidacy,
+                );
+                self.reply_in_order(vote, reply_to);
             }
             Request::Transfer { from, to, last } => {
                 let rpc = serve::transfer_request(from, to, last);

@@ -9,6 +9,7 @@ pub(crate) mod network;
 mod runtime;
 pub(crate) mod serve;
 mod types;
+pub(crate) mod vote_policy;
 pub(crate) mod wire;
 
 pub(crate) use types::*;

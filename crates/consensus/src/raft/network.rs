@@ -32,6 +32,7 @@ use warren_transport::{Frame, RequestError, TrafficClass};
 
 use crate::metadata::machine::SnapshotData;
 use crate::raft::entry::{Malformed, MembershipRecord};
+use crate::raft::vote_policy::{VoteKind, VotePolicy};
 use crate::raft::wire::{
     BulkFormat, Candidacy, GroupId, Reply, Request, SnapshotEnd, WireSlot, pack_entries,
     pack_record, single_entry,
@@ -174,7 +175,8 @@ impl GroupConnection {
 
     async fn request_vote(
         &self,
-        candidacy: Request,
+        kind: VoteKind,
+        candidacy: Candidacy,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let GroupNetwork {
             config,
@@ -182,10 +184,15 @@ impl GroupConnection {
             ..
         } = &self.network;
         // A candidate counts its own vote, so its own lower bound applies to its candidacy too.
-        let reply = match generations.refusal(config.group.number(), &candidacy) {
-            Some(refusal) => refusal,
-            None => {
-                self.send_request(config.heartbeats, &candidacy, NO_BULK, VOTE_TIMEOUT)
+        let bound = generations.enforced_bound(config.group.number());
+        let reply = match VotePolicy::check_lower_bound(&candidacy, bound) {
+            Err(refusal) => refusal.into(),
+            Ok(()) => {
+                let request = match kind {
+                    VoteKind::PreVote => Request::PreVote(candidacy),
+                    VoteKind::Vote => Request::Vote(candidacy),
+                };
+                self.send_request(config.heartbeats, &request, NO_BULK, VOTE_TIMEOUT)
                     .await?
             }
         };
@@ -340,7 +347,7 @@ impl RaftNetworkV2<TypeConfig> for GroupConnection {
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request_vote(Request::Vote(candidacy(&rpc))).await
+        self.request_vote(VoteKind::Vote, candidacy(&rpc)).await
     }
 
     async fn pre_vote(
@@ -348,7 +355,7 @@ impl RaftNetworkV2<TypeConfig> for GroupConnection {
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request_vote(Request::PreVote(candidacy(&rpc))).await
+        self.request_vote(VoteKind::PreVote, candidacy(&rpc)).await
     }
 
     async fn full_snapshot(

@@ -9,18 +9,24 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use futures::future::BoxFuture;
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
 use openraft::storage::RaftStateMachine;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 use warren_model::NodeId;
 
 use crate::raft::entry::{LogIdRecord, VoteRecord};
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order;
+use crate::raft::vote_policy::{VoteKind, VotePolicy, Voter};
 use crate::raft::wire::{Candidacy, Reply, ReplySender};
 use crate::raft::{Entry, LogId, TypeConfig};
+use crate::recovery::vote_bound::RaftPosition;
 
 type Raft<M> = openraft::Raft<TypeConfig, M>;
 
@@ -81,27 +87,56 @@ pub(crate) async fn append<M: RaftStateMachine<TypeConfig>>(
     }
 }
 
-pub(crate) async fn vote<M: RaftStateMachine<TypeConfig>>(
+/// Checks a vote request against the group's `policy` within this call. The future passes the
+/// request to openraft, unless it was refused.
+pub(crate) fn vote<M: RaftStateMachine<TypeConfig>>(
     raft: Raft<M>,
     acker: Arc<HeartbeatAcker>,
+    policy: &Mutex<VotePolicy>,
+    lower_bound: Option<RaftPosition>,
+    kind: VoteKind,
     candidacy: Candidacy,
-    is_pre_vote: bool,
+) -> impl Future<Output = Reply> + use<M> {
+    let (vote, is_candidate) = {
+        let metrics = raft.metrics();
+        let latest = metrics.borrow_watched();
+        let voted = latest.vote.leader_id;
+        let is_candidate = latest.state == ServerState::Candidate && voted.node_id == latest.id;
+        ((voted.term, voted.node_id), is_candidate)
+    };
+    let voter = Voter {
+        now: Instant::now(),
+        lower_bound,
+        vote,
+        is_candidate,
+        is_in_cooldown: acker.is_in_vote_cooldown(),
+    };
+    let checked = policy.lock().check(kind, &candidacy, &voter);
+    async move {
+        match checked {
+            Ok(()) => submit_vote(raft, &acker, kind, candidacy).await,
+            Err(refusal) => refusal.into(),
+        }
+    }
+}
+
+async fn submit_vote<M: RaftStateMachine<TypeConfig>>(
+    raft: Raft<M>,
+    acker: &HeartbeatAcker,
+    kind: VoteKind,
+    candidacy: Candidacy,
 ) -> Reply {
     if candidacy.transfer {
         acker.release(candidacy.vote.term.saturating_sub(1));
-    }
-    if is_pre_vote && acker.is_in_vote_cooldown() {
-        return Reply::Failed("pre-vote refused: this node voted a moment ago".into());
     }
     let request = VoteRequest {
         vote: candidacy.vote.into(),
         last_log_id: candidacy.last.map(LogId::from),
         leadership_transfer: candidacy.transfer,
     };
-    let response = if is_pre_vote {
-        raft.pre_vote(request).await
-    } else {
-        raft.vote(request).await
+    let response = match kind {
+        VoteKind::PreVote => raft.pre_vote(request).await,
+        VoteKind::Vote => raft.vote(request).await,
     };
     match response {
         Ok(VoteResponse {

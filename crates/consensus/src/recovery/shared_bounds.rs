@@ -11,7 +11,6 @@ use warren_model::planted;
 use super::DataGenerations;
 use super::vote_bound::{RaftPosition, VoteLowerBounds};
 use crate::raft::MetricsReceiver;
-use crate::raft::wire::{Reply, Request};
 
 impl DataGenerations {
     pub(super) fn set_lower_bounds(&self, bounds: Option<VoteLowerBounds>) {
@@ -46,14 +45,13 @@ impl DataGenerations {
         self.inner.lower_bounds.borrow().as_ref()?.for_group(group)
     }
 
-    /// Returns a refusal if `request`, from a peer or from this node, is below the group's lower
-    /// bound.
+    /// Returns the lower bound that Raft requests in `group` are checked against.
     #[inline]
-    pub(crate) fn refusal(&self, group: u64, request: &Request) -> Option<Reply> {
+    pub(crate) fn enforced_bound(&self, group: u64) -> Option<RaftPosition> {
         if !self.inner.has_lower_bounds.load(Ordering::Acquire) {
             return None;
         }
-        self.lower_bound(group)?.refusal(request)
+        self.lower_bound(group)
     }
 
     /// Removes the lower bounds, once this node has reached them.

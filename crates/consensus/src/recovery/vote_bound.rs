@@ -31,7 +31,7 @@ pub(crate) struct RaftPosition {
 }
 
 impl RaftPosition {
-    fn last(self) -> Option<LogId> {
+    pub(crate) fn last(self) -> Option<LogId> {
         self.last.map(LogId::from)
     }
 
@@ -54,34 +54,31 @@ impl RaftPosition {
         self.higher(other) == self
     }
 
-    /// Returns the refusal that a replica at this position would send, if it would refuse
-    /// `request`. The refusal carries the vote, from which the sender learns the term.
-    pub(crate) fn refusal(self, request: &Request) -> Option<Reply> {
+    pub(crate) fn vote_record(self) -> VoteRecord {
         let (term, node) = self.vote;
-        let vote = VoteRecord {
+        VoteRecord {
             term,
             node,
             committed: false,
-        };
+        }
+    }
+
+    /// Returns a refusal if `request` comes from a leader that a replica at this position would no
+    /// longer follow. The refusal carries the vote, from which the leader learns the term.
+    /// `VotePolicy` checks candidates.
+    pub(crate) fn refuse_deposed_leader(self, request: &Request) -> Option<Reply> {
+        let vote = self.vote_record();
         let is_deposed = |leader: &VoteRecord| (leader.term, leader.node) < self.vote;
         match request {
-            Request::Vote(candidacy) | Request::PreVote(candidacy) => {
-                // This node may have forgotten a vote in that term, so require a later one.
-                let is_late = candidacy.vote.term <= term;
-                let refusal = Reply::Vote {
-                    vote,
-                    granted: false,
-                    last: self.last,
-                };
-                (is_late || candidacy.last.map(LogId::from) < self.last()).then_some(refusal)
-            }
             Request::Append { vote: leader, .. } => {
                 is_deposed(leader).then_some(Reply::HigherVote(vote))
             }
             Request::Snapshot { end, .. } => {
                 is_deposed(&end.as_ref()?.vote).then_some(Reply::Snapshot { vote })
             }
-            Request::Transfer { .. }
+            Request::Vote(_)
+            | Request::PreVote(_)
+            | Request::Transfer { .. }
             | Request::Propose { .. }
             | Request::Renew { .. }
             | Request::Release { .. }
@@ -152,7 +149,6 @@ impl VoteLowerBounds {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::wire::Candidacy;
 
     fn last(term: u64, index: u64) -> Option<LogIdRecord> {
         Some(LogIdRecord {
@@ -207,35 +203,9 @@ mod tests {
     }
 
     #[test]
-    fn candidate_needs_later_term_and_up_to_date_log() {
-        let bound = position(4, last(3, 9));
-        for (term, last, is_refused) in [
-            (5, last(3, 9), false),
-            (5, last(4, 2), false),
-            (5, last(3, 8), true),
-            (5, None, true),
-            (4, last(3, 9), true),
-        ] {
-            let candidacy = Candidacy {
-                vote: vote(term, 9),
-                last,
-                transfer: false,
-            };
-            let refusal = is_refused.then_some(Reply::Vote {
-                vote: vote(4, 5),
-                granted: false,
-                last: bound.last,
-            });
-            for request in [Request::Vote(candidacy), Request::PreVote(candidacy)] {
-                assert_eq!(bound.refusal(&request), refusal, "{request:?}");
-            }
-        }
-    }
-
-    #[test]
     fn append_from_deposed_leader_is_refused() {
         let refusal = |term, node| {
-            position(4, None).refusal(&Request::Append {
+            position(4, None).refuse_deposed_leader(&Request::Append {
                 vote: vote(term, node),
                 previous: None,
                 committed: None,

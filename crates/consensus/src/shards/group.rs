@@ -24,7 +24,6 @@ use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
 use warren_transport::TrafficClass;
 
-use super::ballot::Ballot;
 use super::config::{ShardOpenError, ShardsConfig};
 use super::heartbeats::LeaderMonitor;
 use super::leadership::LogHistory;
@@ -37,6 +36,7 @@ use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order::{self, CallQueue};
 use crate::raft::log::{self, RaftLog};
 use crate::raft::network::{GroupNetwork, NetworkConfig};
+use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::{GroupId, WireSlot};
 use crate::raft::{
     CallbackResponder, LeaderId, LogId, Member, Membership, MetricsReceiver, Payload, Spawner,
@@ -84,12 +84,10 @@ pub(crate) struct ShardGroup {
     stopped: AtomicBool,
     /// Whether openraft has stopped, on request or after a failure.
     pub(super) ended: AtomicBool,
-    /// This replica does not vote before this time. Before the restart it may have acknowledged a
-    /// leader, which relies on that for one lease period.
-    pub(super) votes_from: Instant,
-    pub(super) ballot: Mutex<Ballot>,
-    /// See [`RaftLog::last_cleared`].
-    pub(super) last_cleared: Option<LogId>,
+    /// This replica neither votes nor stands for election before this time. Before the restart it
+    /// may have acknowledged a leader, which relies on that for one lease period.
+    votes_from: Instant,
+    pub(super) vote_policy: Mutex<VotePolicy>,
     /// Counts heartbeat intervals without a message from the leader.
     pub(super) leader_monitor: LeaderMonitor,
     spawner: Spawner,
@@ -214,8 +212,7 @@ impl ShardGroup {
             stopped: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             votes_from,
-            ballot: Mutex::default(),
-            last_cleared,
+            vote_policy: Mutex::new(VotePolicy::for_shard(votes_from, last_cleared)),
             leader_monitor: LeaderMonitor::new(),
             spawner,
             runtime,

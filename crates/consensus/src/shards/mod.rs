@@ -22,7 +22,6 @@
 //! replica within `apply`. It is copied once when encoded for the log, and once per follower if
 //! several entries are packed into one append.
 
-mod ballot;
 mod config;
 mod group;
 mod handle;

@@ -1,29 +1,25 @@
 //! Handles peers' Raft requests to a shard group.
 //!
 //! The transport's tasks call these functions, which return without waiting. Appends reach openraft
-//! in arrival order. A vote request can be refused before openraft sees it: if it is below the
-//! lower bound of a restored backup, if this replica has just restarted, if the candidate lacks
-//! entries that this replica once held, or if another candidate has the vote for that term.
+//! in arrival order. Vote requests first pass the group's `VotePolicy`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use openraft::ServerState;
-use tokio::time::Instant;
 use warren_model::{NodeId, ShardId};
 use warren_transport::{Frame, TrafficClass};
 
 use super::group::ShardGroup;
 use super::snapshots::SnapshotPart;
+use crate::raft::Entry;
 use crate::raft::entry::{LogIdRecord, Malformed};
 use crate::raft::log;
 use crate::raft::serve;
+use crate::raft::vote_policy::VoteKind;
 use crate::raft::wire::{
-    BulkFormat, Candidacy, GroupId, Reply, ReplySender, Request, unpack_entries,
-    unpack_single_entry,
+    BulkFormat, GroupId, Reply, ReplySender, Request, unpack_entries, unpack_single_entry,
 };
-use crate::raft::{Entry, LogId};
 
 /// Decodes a request and dispatches it to its shard's group.
 pub(crate) fn handle_request(
@@ -64,16 +60,11 @@ impl ShardGroup {
                 self.shard.0
             )));
         }
-        if let Some(refusal) = self
-            .generations
-            .refusal(log::group_of(self.shard), &request)
-        {
+        let bound = self.generations.enforced_bound(log::group_of(self.shard));
+        if let Some(refusal) = bound.and_then(|bound| bound.refuse_deposed_leader(&request)) {
             return reply_to.send(&refusal);
         }
         let spawn = |rest| drop(self.spawn(rest));
-        // A leader that transfers leadership no longer relies on its lease.
-        let may_vote =
-            |candidacy: &Candidacy| candidacy.transfer || Instant::now() >= self.votes_from;
         let (raft, acker) = (self.raft.clone(), Arc::clone(&self.heartbeat_acker));
         match request {
             Request::Append {
@@ -95,29 +86,26 @@ impl ShardGroup {
                 }
                 Err(error) => reply_to.send(&Reply::Failed(error.to_string())),
             },
-            Request::Vote(candidacy) | Request::PreVote(candidacy) if !may_vote(&candidacy) => {
-                reply_to.send(&Reply::Failed(
-                    "vote refused: this node has just restarted".into(),
-                ))
-            }
-            Request::Vote(candidacy) | Request::PreVote(candidacy)
-                if candidacy.last.map(LogId::from) < self.last_cleared =>
-            {
-                reply_to.send(&Reply::Failed(
-                    "vote refused: the candidate lacks entries that this replica once held".into(),
-                ))
-            }
-            Request::Vote(candidacy) if !self.try_grant_vote(&candidacy) => {
-                reply_to.send(&Reply::Failed(
-                    "vote refused: already voted for another candidate in this term".into(),
-                ))
-            }
             Request::Vote(candidacy) => {
-                let vote = serve::vote(raft, acker, candidacy, false);
+                let vote = serve::vote(
+                    raft,
+                    acker,
+                    &self.vote_policy,
+                    bound,
+                    VoteKind::Vote,
+                    candidacy,
+                );
                 serve::reply_in_order(vote, reply_to, spawn);
             }
             Request::PreVote(candidacy) => {
-                let vote = serve::vote(raft, acker, candidacy, true);
+                let vote = serve::vote(
+                    raft,
+                    acker,
+                    &self.vote_policy,
+                    bound,
+                    VoteKind::PreVote,
+                    candidacy,
+                );
                 serve::reply_in_order(vote, reply_to, spawn);
             }
             Request::Transfer {
@@ -154,19 +142,6 @@ impl ShardGroup {
                 "request is not supported by shard groups".into(),
             )),
         }
-    }
-}
-
-impl ShardGroup {
-    fn try_grant_vote(&self, candidacy: &Candidacy) -> bool {
-        let (known, is_candidate) = self.with_metrics(|metrics| {
-            let known = metrics.vote.leader_id;
-            let is_candidate =
-                metrics.state == ServerState::Candidate && known.node_id == self.me();
-            ((known.term, known.node_id), is_candidate)
-        });
-        let candidate = (candidacy.vote.term, candidacy.vote.node);
-        self.ballot.lock().try_grant(candidate, known, is_candidate)
     }
 }
 
