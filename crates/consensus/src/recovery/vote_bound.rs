@@ -93,7 +93,7 @@ impl RaftPosition {
 }
 
 /// The peers' reported positions, from which each group's lower bound is derived.
-#[derive(Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub(crate) struct VoteLowerBounds {
     /// Names of the other members, from the newest membership reported. Nodes may have joined or
     /// left since the backup was taken.

@@ -1,0 +1,386 @@
+//! The recovery state machine. It does no I/O and reads no clock.
+//!
+//! ```text
+//! Pending ── enough reports, none later ──> Participating
+//!    │                                           │
+//!    └───── a peer knows a later generation ─────┴──> RolledBack (final)
+//! ```
+//!
+//! Its inputs are link events, peers' reports, peers' Raft positions and time. After each input,
+//! `DataGenerations` calls [`RecoveryState::advance`], the only place where the status changes. It
+//! then publishes the status, the admitted peers and the lower bounds.
+//!
+//! A possibly restored backup starts with lower bounds. It stays `Pending` until every peer has
+//! reported its positions, and keeps the bounds while `Participating` until it has caught up.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use tokio::time::Instant;
+use warren_model::{Incarnation, NodeId, planted};
+
+use super::peer_reports::{DataGeneration, PeerReports, RollbackVerdict};
+use super::vote_bound::VoteLowerBounds;
+use crate::metadata::Config;
+use crate::raft::LogId;
+use crate::raft::entry::{Malformed, VERSION, strip_version};
+use crate::raft::wire::Notification;
+
+/// Result of the rollback check at startup.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+pub enum RollbackStatus {
+    /// Not enough peers have reported yet.
+    #[default]
+    Pending,
+    /// No rollback was detected, and the node participates in Raft.
+    Participating,
+    /// A peer knows a later generation of this node's data. The node does not participate in Raft.
+    RolledBack {
+        /// Whether the rollback was detected only after the node had started to participate.
+        late: bool,
+    },
+}
+
+/// Everything that a node knows about whether its data is current.
+#[derive(Default)]
+pub(super) struct RecoveryState {
+    status: RollbackStatus,
+    /// Set while the data may be a restored backup that has not caught up.
+    lower_bounds: Option<VoteLowerBounds>,
+    /// This node's latest durable generation.
+    own: DataGeneration,
+    /// The incarnation that is currently writing.
+    incarnation: Incarnation,
+    /// The latest known generation of each peer.
+    known: BTreeMap<NodeId, DataGeneration>,
+    reports: PeerReports,
+    /// The connected peers.
+    linked: BTreeMap<NodeId, LinkedPeer>,
+    /// How long to wait for missing reports once a majority has reported.
+    report_timeout: Duration,
+}
+
+struct LinkedPeer {
+    name: String,
+    /// Whether the peer's release supports data generations.
+    supports_generations: bool,
+    /// Whether the peer has reported on this link.
+    has_reported: bool,
+    /// Whether the peer reported an older generation of its own data than this node knows.
+    is_rolled_back: bool,
+}
+
+impl RecoveryState {
+    /// Returns the state at startup, given the stored `record`. `members` maps each member's name
+    /// to whether it votes, as of the last applied entry, `applied`.
+    pub(super) fn new(
+        config: &Config,
+        record: Option<&[u8]>,
+        members: BTreeMap<String, bool>,
+        applied: Option<LogId>,
+    ) -> Result<Self, Malformed> {
+        let (own, known) = record.map(decode).transpose()?.unwrap_or_default();
+        let others = members.keys().filter(|name| **name != config.name);
+        let lower_bounds = config
+            .may_be_restored
+            .then(|| VoteLowerBounds::new(others.cloned().collect(), applied));
+        Ok(Self {
+            status: RollbackStatus::Pending,
+            lower_bounds,
+            own,
+            incarnation: config.incarnation,
+            known,
+            reports: PeerReports::new(own, &config.name, members),
+            linked: BTreeMap::new(),
+            // Wait as long as it takes for an unresponsive node to be marked down.
+            report_timeout: config.lease + config.node_down_after,
+        })
+    }
+
+    /// Returns the state of a node that assumes its data to be current.
+    pub(super) fn unchecked() -> Self {
+        Self {
+            status: RollbackStatus::Participating,
+            ..Self::default()
+        }
+    }
+
+    /// Updates the status from the inputs so far. Returns the time at which to call it again if no
+    /// other input arrives.
+    pub(super) fn advance(&mut self, now: Instant) -> Option<Instant> {
+        use RollbackStatus::{Participating, Pending, RolledBack};
+        let verdict = self.reports.evaluate(now, self.report_timeout);
+        let (status, deadline) = match (self.status, verdict) {
+            (RolledBack { late }, _) => (RolledBack { late }, None),
+            (Pending, RollbackVerdict::RolledBack) => (RolledBack { late: false }, None),
+            (Participating, RollbackVerdict::RolledBack) => (RolledBack { late: true }, None),
+            (Participating, _) => (Participating, None),
+            (Pending, _) if self.lacks_positions() => (Pending, None),
+            (Pending, RollbackVerdict::Undecided(deadline)) => (Pending, deadline),
+            (Pending, RollbackVerdict::Current) => (Participating, None),
+        };
+        self.status = status;
+        deadline
+    }
+
+    /// Whether the lower bounds still lack some member's positions. No timeout applies to those.
+    fn lacks_positions(&self) -> bool {
+        if planted!(CopiesImpatient) {
+            return false;
+        }
+        self.lower_bounds()
+            .is_some_and(|bounds| !bounds.awaited_peers().is_empty())
+    }
+
+    pub(super) fn status(&self) -> RollbackStatus {
+        self.status
+    }
+
+    pub(super) fn lower_bounds(&self) -> Option<&VoteLowerBounds> {
+        self.lower_bounds.as_ref()
+    }
+
+    /// Returns the peers whose Raft requests this node may serve: those that have reported on their
+    /// current link and are not themselves rolled back.
+    pub(super) fn admitted_peers(&self) -> impl Iterator<Item = NodeId> {
+        let is_participating = self.status == RollbackStatus::Participating;
+        self.linked
+            .iter()
+            .filter(move |(_, peer)| is_participating && peer.has_reported && !peer.is_rolled_back)
+            .map(|(node, _)| *node)
+    }
+
+    /// Returns the report to send to each connected peer.
+    pub(super) fn outgoing_reports(&self) -> Vec<(NodeId, Notification)> {
+        let report = |node: &NodeId| Some((*node, self.report_for(*node)?));
+        self.linked.keys().filter_map(report).collect()
+    }
+
+    pub(super) fn report_for(&self, to: NodeId) -> Option<Notification> {
+        let peer = self
+            .linked
+            .get(&to)
+            .filter(|peer| peer.supports_generations)?;
+        // Until the peer has reported, send only the generation found at startup. Otherwise its
+        // report could echo a generation of this run, which would be mistaken for one of an earlier
+        // run. A rolled-back node has nothing newer to report either.
+        let is_rolled_back = matches!(self.status, RollbackStatus::RolledBack { .. });
+        let own = if self.reports.has_reported(&peer.name) && !is_rolled_back {
+            self.own
+        } else {
+            self.reports.at_startup()
+        };
+        Some(Notification::Generations {
+            own: own.0,
+            yours: self.known.get(&to).copied().unwrap_or_default().0,
+        })
+    }
+
+    /// Registers a new link. A peer whose release predates generations counts as having reported.
+    pub(super) fn handle_link_up(&mut self, node: NodeId, name: &str, supports_generations: bool) {
+        let peer = LinkedPeer {
+            name: name.to_owned(),
+            supports_generations,
+            has_reported: !supports_generations,
+            is_rolled_back: false,
+        };
+        self.linked.insert(node, peer);
+        if !supports_generations {
+            self.reports.record(name, None, self.own);
+        }
+    }
+
+    pub(super) fn handle_link_down(&mut self, node: NodeId) {
+        self.linked.remove(&node);
+    }
+
+    /// Handles a peer's report of its own generation, `theirs`, and of the latest one that it knows
+    /// of this node, `ours`.
+    pub(super) fn handle_report(
+        &mut self,
+        from: NodeId,
+        theirs: DataGeneration,
+        ours: DataGeneration,
+    ) -> ReportEffects {
+        let known = self.known.entry(from).or_default();
+        let (is_rolled_back, must_persist) = (theirs < *known, theirs > *known);
+        *known = theirs.max(*known);
+        let mut must_reply = false;
+        if let Some(peer) = self.linked.get_mut(&from) {
+            if !peer.has_reported {
+                (peer.has_reported, peer.is_rolled_back) = (true, is_rolled_back);
+            }
+            must_reply =
+                !self.reports.has_reported(&peer.name) && self.own != self.reports.at_startup();
+            self.reports.record(&peer.name, Some(ours), self.own);
+        }
+        ReportEffects {
+            must_persist,
+            must_reply,
+        }
+    }
+
+    /// Records peers' positions or members in the lower bounds, if there are any.
+    pub(super) fn update_lower_bounds(&mut self, update: impl FnOnce(&mut VoteLowerBounds)) {
+        if let Some(bounds) = &mut self.lower_bounds {
+            update(bounds);
+        }
+    }
+
+    /// Records that this node has durably reached its lower bounds.
+    pub(super) fn handle_caught_up(&mut self) {
+        self.lower_bounds = None;
+    }
+
+    /// Records that this node continues under a higher incarnation.
+    pub(super) fn handle_incarnation(&mut self, incarnation: Incarnation) {
+        self.incarnation = self.incarnation.max(incarnation);
+    }
+
+    /// Returns the generation to persist next, or `None` if this node does not participate. Forgets
+    /// the peers that `should_retain` rejects.
+    pub(super) fn next_generation(
+        &mut self,
+        has_raft_writes: bool,
+        should_retain: impl Fn(NodeId) -> bool,
+    ) -> Option<DataGeneration> {
+        if self.status != RollbackStatus::Participating {
+            return None;
+        }
+        self.known.retain(|node, _| should_retain(*node));
+        Some(if has_raft_writes {
+            self.own
+                .max(DataGeneration::before(self.incarnation))
+                .next()
+        } else {
+            self.own
+        })
+    }
+
+    /// Records that a new generation is durable, so that it may be reported.
+    pub(super) fn handle_persisted(&mut self, generation: DataGeneration) {
+        self.own = generation;
+    }
+
+    /// Adopts the later generation that a peer knows, if any. Returns the incarnation that wrote it
+    /// and the record to persist.
+    pub(super) fn accept_loss(&mut self) -> Option<(Incarnation, Bytes)> {
+        let later = self.reports.later()?;
+        self.own = self.own.max(later);
+        Some((later.incarnation(), self.encode(self.own)))
+    }
+
+    /// Encodes the stored record with the generation found at startup.
+    pub(super) fn encode_reverted(&self) -> Bytes {
+        self.encode(self.reports.at_startup())
+    }
+
+    /// Encodes the stored record, with `own` as this node's generation: a version byte, `u64 own`,
+    /// then `u64 node, u64 generation` for each peer. Integers are little-endian.
+    pub(super) fn encode(&self, own: DataGeneration) -> Bytes {
+        let mut bytes = vec![VERSION];
+        bytes.put_u64_le(own.0);
+        for (node, generation) in &self.known {
+            bytes.put_u64_le(node.0);
+            bytes.put_u64_le(generation.0);
+        }
+        bytes.into()
+    }
+}
+
+/// The work that a peer's report causes.
+pub(super) struct ReportEffects {
+    /// The peer's generation has advanced, so the stored record is outdated.
+    pub(super) must_persist: bool,
+    /// The peer has so far been sent only the generation found at startup, and there is a later one.
+    pub(super) must_reply: bool,
+}
+
+fn decode(record: &[u8]) -> Result<(DataGeneration, BTreeMap<NodeId, DataGeneration>), Malformed> {
+    let number = |rest: &mut &[u8]| {
+        let read = rest.try_get_u64_le();
+        read.map_err(|_| Malformed::new("data generations", "truncated"))
+    };
+    let mut rest = strip_version(record, "data generations")?;
+    let own = DataGeneration(number(&mut rest)?);
+    let mut known = BTreeMap::new();
+    while !rest.is_empty() {
+        let node = NodeId(number(&mut rest)?);
+        known.insert(node, DataGeneration(number(&mut rest)?));
+    }
+    Ok((own, known))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RollbackStatus::{Participating, Pending, RolledBack};
+    use super::*;
+
+    const B: NodeId = NodeId(2);
+    const C: NodeId = NodeId(3);
+
+    /// Returns the state of node "a" at generation 5, with links to its peers "b" and "c".
+    fn started() -> RecoveryState {
+        let members = ["a", "b", "c"].map(|name| (name.to_owned(), true));
+        let mut state = RecoveryState {
+            own: DataGeneration(5),
+            reports: PeerReports::new(DataGeneration(5), "a", members.into()),
+            ..RecoveryState::default()
+        };
+        state.handle_link_up(B, "b", true);
+        state.handle_link_up(C, "c", true);
+        state
+    }
+
+    fn report(state: &mut RecoveryState, from: NodeId, ours: u64) -> RollbackStatus {
+        state.handle_report(from, DataGeneration(1), DataGeneration(ours));
+        state.advance(Instant::now());
+        state.status()
+    }
+
+    #[test]
+    fn rollback_after_participating_is_late_and_admits_no_peer() {
+        let mut state = started();
+        assert_eq!(report(&mut state, B, 5), Pending);
+        assert_eq!(state.admitted_peers().count(), 0);
+        state.advance(Instant::now() + Duration::from_secs(1));
+        assert_eq!(state.admitted_peers().collect::<Vec<_>>(), [B]);
+        assert_eq!(report(&mut state, C, 6), RolledBack { late: true });
+        assert_eq!(report(&mut state, B, 5), RolledBack { late: true });
+        assert_eq!(state.admitted_peers().count(), 0);
+        assert_eq!(state.next_generation(true, |_| true), None);
+    }
+
+    #[test]
+    fn restored_backup_waits_for_positions_of_all_peers() {
+        let mut state = started();
+        state.lower_bounds = Some(VoteLowerBounds::new(["c".to_owned()].into(), None));
+        report(&mut state, B, 5);
+        assert_eq!(report(&mut state, C, 5), Pending);
+        state.update_lower_bounds(|bounds| bounds.record_positions("c", Vec::new()));
+        state.advance(Instant::now());
+        assert_eq!(state.status(), Participating);
+    }
+
+    #[test]
+    fn record_encoding_matches_golden_bytes() {
+        let state = RecoveryState {
+            known: [
+                (NodeId(7), DataGeneration(8)),
+                (NodeId(0x0102), DataGeneration(1 << 32)),
+            ]
+            .into(),
+            ..RecoveryState::default()
+        };
+        let bytes = state.encode(DataGeneration(5));
+        assert_eq!(
+            &bytes[..],
+            b"\x01\x05\0\0\0\0\0\0\0\
+              \x07\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0\
+              \x02\x01\0\0\0\0\0\0\0\0\0\0\x01\0\0\0"
+        );
+        assert_eq!(decode(&bytes).unwrap(), (DataGeneration(5), state.known));
+        assert!(decode(&bytes[..20]).is_err());
+    }
+}
