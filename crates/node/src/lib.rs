@@ -69,6 +69,7 @@ pub use placement::quorum_critical::CriticalShards;
 pub use publish::OutgoingMessage;
 pub use publish::single::{PublishError, publish};
 pub use recovery::RecoveryAction;
+pub use recovery::supervisor::{RecoveryEvent, RecoveryHost};
 pub use stats::Counters;
 pub use stats::latency::Latency;
 pub use stats::meter::{CountAndRate, MessageStats, add_stats};

@@ -33,6 +33,7 @@ use crate::connection::task::InboxMessage;
 use crate::placement::placer_inbox::PlacerInbox;
 use crate::publish::replies::Recipients;
 use crate::recovery::RecoveryAction;
+use crate::recovery::supervisor::{self, Faults, RecoveryEvent, RecoveryHost};
 use crate::stats::Counters;
 use crate::worker::WorkerMessage;
 use crate::{AccessControl, Admin, Alarms, PlacementView};
@@ -339,6 +340,18 @@ impl Node {
     /// decided. The node does not participate in Raft until the action is taken.
     pub fn recovery_action(&self) -> Option<RecoveryAction> {
         self.placer_inbox.recovery_action.get().copied()
+    }
+
+    /// Waits until failed, rolled-back or corrupt storage requires the caller to act, and acting is
+    /// safe for the cluster.
+    pub async fn wait_for_recovery(self: &Arc<Self>, host: &impl RecoveryHost) -> RecoveryEvent {
+        let faults = || Faults {
+            failure: self.storage_failure(),
+            rollback: self.recovery_action(),
+            corruption: self.storage_corruption(),
+        };
+        let has_quorum = async || self.placement().has_quorum_without_self().await;
+        supervisor::supervise(host, faults, has_quorum).await
     }
 
     /// Returns storage statistics since the storage was opened.

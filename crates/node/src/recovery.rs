@@ -1,11 +1,15 @@
 //! Recovery of a node whose data was rolled back by restoring a backup.
-//! `warren_consensus::Editions` detects the rollback and keeps the node from participating in Raft.
+//! `DataGenerations` detects the rollback and keeps the node from participating in Raft.
 //!
 //! Once every Raft group has a quorum without the node, it quarantines its data and resyncs from
 //! its peers. Until then its data may be the best remaining copy.
 //!
 //! A two-node cluster never has a quorum without one of its nodes. There, however, the peer has
 //! everything that was ever confirmed, so the node rejoins with its older data.
+//!
+//! [`supervisor`] combines the resulting action with the other storage faults.
+
+pub(crate) mod supervisor;
 
 use crate::cluster::rpc::{AdminRequest, NodeResponses};
 use crate::node::{Node, store_incarnation};

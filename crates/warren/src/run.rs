@@ -9,21 +9,18 @@ use crate::setup::{free_disk, node_config, tls_listeners};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use warren_node::{Certificate, Node, NodeError, ProcessFiles, RecoveryAction};
+use warren_node::{Certificate, Node, NodeError, ProcessFiles, RecoveryEvent, RecoveryHost};
 use warren_storage::{Storage as _, StorageError};
 use warren_storage_rocksdb::RocksStorage;
 use warren_transport::{Tls, TokioNetwork};
 
-/// How often the storage is checked for failures, corruption and rollback.
-const STORAGE_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How often free disk space is checked before restarting after a storage failure.
-const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// The minimum free disk space for that restart, regardless of the configuration. It is enough to
-/// open the storage.
+/// The minimum free disk space for a restart after a storage failure, regardless of the
+/// configuration. It is enough to open the storage.
 const RESTART_FREE_BYTES_MIN: u64 = 32 << 20;
 /// How long shutdown may take when the node cannot rely on its storage.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Runs a node until a stop signal arrives. If its storage needs recovery, restarts the process.
 pub(crate) async fn run(
     file: ConfigFile,
     files: ProcessFiles,
@@ -119,59 +116,48 @@ pub(crate) async fn run(
     for (protocol, address) in tls_listeners(&file) {
         tracing::info!(protocol, address, "listening with TLS");
     }
-    let stop_reason = tokio::select! {
+    let recovery = tokio::select! {
         signal = stop_signal() => {
             tracing::info!(signal = signal?, "stopping");
-            StopReason::Signal
+            None
         }
-        _ = wait_for_storage_failure(&node, &file) => StopReason::StorageFailed,
-        corruption = wait_for_corruption(&node, &file) => StopReason::Corrupt(corruption),
-        remedy = wait_for_rollback(&node, &file) => StopReason::RolledBack(remedy),
+        event = node.wait_for_recovery(&file) => Some(event),
     };
     serving.abort_all();
-    match stop_reason {
-        StopReason::Signal => {
+    match recovery {
+        None => {
             node.shutdown().await;
             api.abort_all();
             copy_marker::renew_if_complete(node, file.node.data_dir).await;
             Ok(())
         }
-        StopReason::StorageFailed => {
-            // Attempt a graceful shutdown, but with a timeout, because the storage may not respond.
+        Some(RecoveryEvent::Restart) => {
+            // The storage may not respond, and the node may no longer vote or acknowledge entries.
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
             Err(restart())
         }
-        StopReason::Corrupt(corruption) => {
+        Some(RecoveryEvent::Quarantine { reason }) => {
             node.shutdown().await;
-            Err(quarantine_and_restart(&file, corruption))
-        }
-        StopReason::RolledBack(RecoveryAction::Quarantine) => {
-            node.shutdown().await;
-            let quarantined = quarantine::quarantine(
-                &file.node.data_dir,
-                &"data rollback detected (restored backup?)",
-            );
-            Err(quarantined.err().unwrap_or_else(restart))
-        }
-        StopReason::RolledBack(RecoveryAction::Restart) => {
-            // The node may no longer vote or acknowledge entries, so a graceful shutdown cannot
-            // complete.
-            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
+            quarantine::quarantine(&file.node.data_dir, &reason)?;
             Err(restart())
         }
     }
 }
 
-/// Why a node stops running.
-enum StopReason {
-    /// The process received a stop signal.
-    Signal,
-    /// The storage stopped accepting writes, and enough disk space is free to restart.
-    StorageFailed,
-    /// The stored data is corrupt, and the other nodes can continue without this one.
-    Corrupt(StorageError),
-    /// The stored data has been rolled back.
-    RolledBack(RecoveryAction),
+impl RecoveryHost for ConfigFile {
+    fn has_peers(&self) -> bool {
+        self.cluster.peers.len() >= 2
+    }
+
+    fn has_quarantined_data(&self) -> bool {
+        quarantine::has_quarantined_data(&self.node.data_dir)
+    }
+
+    fn has_space_to_restart(&self) -> bool {
+        let needed = self.limits.disk_free_bytes_min.max(RESTART_FREE_BYTES_MIN);
+        let free = free_disk(self.node.data_dir.clone()).free_bytes();
+        free.is_none_or(|free| free >= needed)
+    }
 }
 
 /// Quarantines corrupt data and restarts, so that the node resyncs from its peers. Returns only if
@@ -181,76 +167,12 @@ enum StopReason {
 /// in Raft either way, and its new identity becomes a member only with the votes of a quorum of the
 /// existing members.
 fn quarantine_and_restart(file: &ConfigFile, corruption: StorageError) -> anyhow::Error {
-    if file.cluster.peers.len() < 2 {
+    if !file.has_peers() {
         return corruption.into();
     }
     match quarantine::quarantine(&file.node.data_dir, &corruption) {
         Ok(()) => restart(),
         Err(error) => error,
-    }
-}
-
-/// Waits until corruption has been detected and the other nodes can continue while this one
-/// resyncs.
-async fn wait_for_corruption(node: &Arc<Node>, file: &ConfigFile) -> StorageError {
-    let mut logged = false;
-    loop {
-        tokio::time::sleep(STORAGE_POLL_INTERVAL).await;
-        let Some(corruption) = node.storage_corruption() else {
-            continue;
-        };
-        let resync_blocker = if file.cluster.peers.len() < 2 {
-            "there is no peer to resync from"
-        } else if quarantine::has_quarantined_data(&file.node.data_dir) {
-            "quarantined data already exists; check the disk, then remove the `damaged` directory"
-        } else if !node.placement().has_quorum_without_self().await {
-            "the cluster still needs this node; it will resync once all peers are up and have caught up"
-        } else {
-            return corruption;
-        };
-        if !std::mem::replace(&mut logged, true) {
-            tracing::error!(%corruption, resync_blocker, "stored data is corrupt; serving only the intact data until this node can resync");
-        }
-    }
-}
-
-/// Waits until a data rollback has been detected and a recovery action is possible.
-async fn wait_for_rollback(node: &Arc<Node>, file: &ConfigFile) -> RecoveryAction {
-    let mut logged = false;
-    loop {
-        tokio::time::sleep(STORAGE_POLL_INTERVAL).await;
-        let Some(remedy) = node.recovery_action() else {
-            continue;
-        };
-        if remedy != RecoveryAction::Quarantine
-            || !quarantine::has_quarantined_data(&file.node.data_dir)
-        {
-            return remedy;
-        }
-        if !std::mem::replace(&mut logged, true) {
-            tracing::error!(
-                "data rollback detected (restored backup?), but quarantined data already exists; not participating in Raft; check the disk, then remove the `damaged` directory"
-            );
-        }
-    }
-}
-
-/// Waits until the storage has failed and enough disk space is free to restart.
-async fn wait_for_storage_failure(node: &Arc<Node>, file: &ConfigFile) -> StorageError {
-    let free = free_disk(file.node.data_dir.clone());
-    let needed = file.limits.disk_free_bytes_min.max(RESTART_FREE_BYTES_MIN);
-    let failure = loop {
-        tokio::time::sleep(STORAGE_POLL_INTERVAL).await;
-        if let Some(failure) = node.storage_failure() {
-            break failure;
-        }
-    };
-    tracing::error!(%failure, "storage failed; not participating in Raft; will restart once enough disk space is free");
-    loop {
-        tokio::time::sleep(RESTART_DELAY).await;
-        if free.free_bytes().is_none_or(|free| free >= needed) {
-            return failure;
-        }
     }
 }
 

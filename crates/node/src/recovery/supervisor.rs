@@ -1,0 +1,101 @@
+//! Turns the faults of a node's storage into one event for the program that runs the node.
+//!
+//! There are three faults: failed writes, rolled-back data and corrupt data. Each has one remedy,
+//! which is postponed while it is unsafe or impossible. The faults are checked in that order, and
+//! one whose remedy is postponed does not hold up the others.
+
+use super::RecoveryAction;
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_storage::StorageError;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The minimum time between a storage failure and the restart, which limits the restart rate.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// What the program running a node must do now to recover its storage.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RecoveryEvent {
+    /// Restart with the same data. The node no longer participates in Raft, so a graceful shutdown
+    /// may not complete.
+    Restart,
+    /// Shut down, quarantine the data and restart empty. The peers have all data.
+    Quarantine {
+        /// Why the data is unusable.
+        reason: String,
+    },
+}
+
+/// The facts that recovery needs from the program running a node.
+pub trait RecoveryHost {
+    /// Whether other nodes are configured, from which this node could resync.
+    fn has_peers(&self) -> bool;
+    /// Whether data from an earlier quarantine still exists, which prevents another.
+    fn has_quarantined_data(&self) -> bool;
+    /// Whether enough disk space is free to open the storage again.
+    fn has_space_to_restart(&self) -> bool;
+}
+
+/// The faults that a node has detected so far.
+pub(crate) struct Faults {
+    pub(crate) failure: Option<StorageError>,
+    /// The action after a rollback, once it is safe for the cluster.
+    pub(crate) rollback: Option<RecoveryAction>,
+    pub(crate) corruption: Option<StorageError>,
+}
+
+/// Waits until one of `faults` can be remedied. Logs each fault once while it waits.
+pub(crate) async fn supervise(
+    host: &impl RecoveryHost,
+    faults: impl Fn() -> Faults,
+    has_quorum_without_self: impl AsyncFn() -> bool,
+) -> RecoveryEvent {
+    let mut failed_at = None;
+    let (mut logged_rollback, mut logged_corruption) = (false, false);
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Faults {
+            failure,
+            rollback,
+            corruption,
+        } = faults();
+        if let Some(failure) = failure {
+            let since = *failed_at.get_or_insert_with(|| {
+                tracing::error!(%failure, "storage failed; not participating in Raft; will restart once enough disk space is free");
+                Instant::now()
+            });
+            if since.elapsed() >= RESTART_DELAY && host.has_space_to_restart() {
+                return RecoveryEvent::Restart;
+            }
+        }
+        match rollback {
+            Some(RecoveryAction::Restart) => return RecoveryEvent::Restart,
+            Some(RecoveryAction::Quarantine) if !host.has_quarantined_data() => {
+                let reason = "data rollback detected (restored backup?)".to_owned();
+                return RecoveryEvent::Quarantine { reason };
+            }
+            Some(RecoveryAction::Quarantine) if !logged_rollback => {
+                logged_rollback = true;
+                tracing::error!(
+                    "data rollback detected (restored backup?), but quarantined data already exists; not participating in Raft; check the disk, then remove the `damaged` directory"
+                );
+            }
+            Some(RecoveryAction::Quarantine) | None => {}
+        }
+        if let Some(corruption) = corruption {
+            let resync_blocker = if !host.has_peers() {
+                "there is no peer to resync from"
+            } else if host.has_quarantined_data() {
+                "quarantined data already exists; check the disk, then remove the `damaged` directory"
+            } else if !has_quorum_without_self().await {
+                "the cluster still needs this node; it will resync once all peers are up and have caught up"
+            } else {
+                let reason = corruption.to_string();
+                return RecoveryEvent::Quarantine { reason };
+            };
+            if !std::mem::replace(&mut logged_corruption, true) {
+                tracing::error!(%corruption, resync_blocker, "stored data is corrupt; serving only the intact data until this node can resync");
+            }
+        }
+    }
+}
