@@ -5,6 +5,7 @@
 //! - `test` runs every check.
 //! - `package` builds the distribution packages.
 //! - `simulate` runs the deterministic simulator.
+//! - `screenshot` regenerates the README's screenshot.
 //!
 //! `Repository` locates the checkout and builds its binaries. Missing system packages are installed
 //! if possible; otherwise the error gives the command that installs them.
@@ -43,6 +44,8 @@ enum Task {
     Package(dist::Arguments),
     /// Run the deterministic simulator with these arguments.
     Simulate(simulate::Arguments),
+    /// Regenerate the README's screenshot of the management UI.
+    Screenshot,
 }
 
 fn main() -> ExitCode {
@@ -58,6 +61,7 @@ fn main() -> ExitCode {
         Task::Test(arguments) => checks::run(&arguments),
         Task::Package(arguments) => dist::run(&arguments),
         Task::Simulate(arguments) => simulate::run(&arguments),
+        Task::Screenshot => checks::screenshot(),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

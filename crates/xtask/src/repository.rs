@@ -219,13 +219,30 @@ impl Repository {
 
     /// Builds a binary that only tests use, reusing the artifacts of the test build.
     pub fn build_test_binary(&self, program: &str) -> Result<PathBuf> {
+        Ok(self.build_with_tests(&["--bin", program])?.join(program))
+    }
+
+    /// Builds the manual's Rust examples and returns their directory.
+    pub fn build_examples(&self) -> Result<PathBuf> {
+        let mut targets = Vec::new();
+        for entry in std::fs::read_dir(self.root.join("crates/docs/examples/rust"))? {
+            let file = entry?.path();
+            let name = file.file_stem().unwrap_or_default();
+            targets.push(format!("--example={}", name.display()));
+        }
+        let targets: Vec<&str> = targets.iter().map(String::as_str).collect();
+        Ok(self.build_with_tests(&targets)?.join("examples"))
+    }
+
+    /// Builds `targets` with the features of the test build and returns the output directory.
+    fn build_with_tests(&self, targets: &[&str]) -> Result<PathBuf> {
         let mut cargo = self.compiler(&["build"])?;
-        cargo.args(test_packages()).args(["--bin", program]);
+        cargo.args(test_packages()).args(targets);
         // Include one small test target: cargo enables the features of dev-dependencies only when
         // it builds a test.
         cargo.args(["--test", "simulated"]);
         run::execute(&mut cargo)?;
-        Ok(self.target().join("debug").join(program))
+        Ok(self.target().join("debug"))
     }
 
     /// Returns the directory of the sample cluster configuration.

@@ -59,7 +59,10 @@ fn prepare_programs(repository: &Repository, suite: Suite) -> Result<Vec<(&'stat
     let mut variables = vec![("WARREN_PACKAGES", directory.clone())];
     match suite {
         Suite::Standard | Suite::Frameworks | Suite::Browser | Suite::Timed => {}
-        Suite::Clients => variables.push(("WARREN_CLIENT_LAPIN", build_lapin_client(repository)?)),
+        Suite::Clients => variables.extend([
+            ("WARREN_CLIENT_LAPIN", build_lapin_client(repository)?),
+            ("WARREN_RUST_EXAMPLES", repository.build_examples()?),
+        ]),
         Suite::Tools => packages::unpack(&UNPACKED, &directory)?,
         Suite::Rabbitmq => {
             for version in RABBITMQ_VERSIONS {
@@ -77,6 +80,16 @@ fn prepare_programs(repository: &Repository, suite: Suite) -> Result<Vec<(&'stat
 /// Builds the Rust test client and returns its path.
 pub fn build_lapin_client(repository: &Repository) -> Result<PathBuf> {
     repository.build_test_binary("warren-client-lapin")
+}
+
+/// Regenerates the README's screenshot of the management UI.
+pub fn screenshot() -> Result<()> {
+    let repository = Repository::find()?;
+    packages::ensure(&browser_requirements())?;
+    repository.build()?;
+    let mut python = repository.command(python::environment(&repository)?);
+    python.env("WARREN_BIN", repository.binaries.join("warren"));
+    run::execute(python.arg("tests/blackbox/screenshot.py"))
 }
 
 /// Returns a pytest command for `tests`, with the paths of the release binaries in its environment.

@@ -11,6 +11,7 @@ mod cargo;
 mod cluster;
 mod crash;
 mod debian_root;
+mod docs;
 mod install;
 mod python;
 mod released;
@@ -27,6 +28,7 @@ use anyhow::{Context as _, Result, bail};
 
 use crate::repository::Repository;
 use beside::BackgroundJob;
+pub use blackbox::screenshot;
 pub use rules::pure_packages;
 use steps::{CONCURRENT_STAGES, FULL_ONLY, QUICK, Step};
 

@@ -12,12 +12,12 @@ use crate::packages::{self, Requirement};
 use crate::repository::Repository;
 use crate::run;
 
-/// Runs ruff on `tests` with the rules in `tests/ruff.toml`.
+/// Runs ruff on `tests` and the manual's examples with the rules in `tests/ruff.toml`.
 pub fn lint(repository: &Repository) -> Result<()> {
     let python = environment(repository)?;
     let mut ruff = repository.command(python);
     ruff.args(["-m", "ruff", "check", "--quiet", "--no-cache"]);
-    ruff.args(["--config", "tests/ruff.toml", "tests"]);
+    ruff.args(["--config", "tests/ruff.toml", "tests", "crates/docs"]);
     run::execute(&mut ruff)
 }
 

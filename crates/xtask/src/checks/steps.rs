@@ -7,8 +7,8 @@ use clap::ValueEnum;
 
 use super::blackbox::{self, Suite};
 use super::{
-    Arguments, TimeBudget, cargo, cluster, crash, install, python, released, rules, simulations,
-    web,
+    Arguments, TimeBudget, cargo, cluster, crash, docs, install, python, released, rules,
+    simulations, web,
 };
 use crate::repository::Repository;
 use crate::run;
@@ -27,7 +27,9 @@ pub enum Step {
     Fmt,
     /// Dependencies between crates and modules, and the restrictions on pure crates.
     Rules,
-    /// Python lints for `tests`.
+    /// Links in Markdown files, and configuration keys missing from the manual.
+    Docs,
+    /// Python lints for `tests` and the manual's examples.
     Python,
     /// Type checks, lints and formatting of the management UI.
     Web,
@@ -93,9 +95,10 @@ pub enum Step {
 }
 
 /// The first steps of the standard tier.
-pub const QUICK: [Step; 7] = [
+pub const QUICK: [Step; 8] = [
     Step::Fmt,
     Step::Rules,
+    Step::Docs,
     Step::Python,
     Step::Web,
     Step::Clippy,
@@ -158,6 +161,7 @@ impl Step {
             }
             Self::Fmt => run::execute(&mut repository.cargo(&["fmt", "--all", "--check"])),
             Self::Rules => rules::check(repository),
+            Self::Docs => docs::check(repository),
             Self::Python => python::lint(repository),
             Self::Web => web::lint(repository),
             Self::Clippy => cargo::clippy(repository),

@@ -1,0 +1,110 @@
+"""Runs the manual's tutorial, routing guide and example programs as they are written."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Iterator
+
+import pytest
+
+import transcript
+from own import OwnCluster, own_cluster
+from targets import HOST, REPOSITORY, from_environment
+
+DOCS = REPOSITORY / "crates/docs"
+EXAMPLES = sorted(path.stem for path in (DOCS / "examples/rust").glob("*.rs"))
+RELEASE = REPOSITORY / "target/release"
+ENVIRONMENT = {
+    "WARRENCTL": str(RELEASE / "warrenctl"),
+    "WARREN_XTASK": str(RELEASE / "xtask"),
+    **{name: value for name, value in os.environ.items() if name not in ("WARREN_URL", "WARREN_USER", "WARREN_PASSWORD")},
+}
+WARRENCTL = 'warrenctl() { "$WARRENCTL" "$@"; }'
+#: Makes `cargo xtask cluster` use the existing binaries and the test's data directory.
+CARGO = """
+cargo() {
+    [ "$1 $2" = "xtask cluster" ] || return 127
+    shift 2
+    case $1 in -* | "") set -- --no-build "$@" ;; esac
+    "$WARREN_XTASK" cluster "$@" --data-dir "$TUTORIAL_DATA"
+}
+trap 'cargo xtask cluster down' EXIT
+"""
+#: The tutorial uses the default ports, which the shared cluster holds.
+PRIVATE_NETWORK = [
+    *("unshare", "--user", "--map-current-user", "--keep-caps", "--net", "--"),
+    *("sh", "-c", 'ip link set lo up && exec "$@"', "sh"),
+]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OwnCluster]:
+    """One node whose default virtual host the examples have to themselves."""
+    with own_cluster(tmp_path_factory.mktemp("examples"), size=1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def three_nodes(tmp_path: Path) -> Iterator[OwnCluster]:
+    with own_cluster(tmp_path) as cluster:
+        cluster.settle()
+        yield cluster
+
+
+def amqp_url(cluster: OwnCluster, node: int) -> str:
+    return f"amqp://guest:guest@{HOST}:{cluster.amqp(node)[1]}/%2F"
+
+
+def check_example(name: str, command: list[str | Path], cluster: OwnCluster) -> None:
+    [step] = [step for step in transcript.parse(DOCS / "examples/README.md") if step.command.endswith(f"/{name}.py")]
+    environment = {**ENVIRONMENT, "AMQP_URL": amqp_url(cluster, 1)}
+    result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=90)
+    assert result.returncode == 0, result.stderr
+    step.check(result.stdout)
+
+
+def test_tutorial_prints_the_documented_output(tmp_path: Path) -> None:
+    from_environment().skip_on("rabbitmq", "the tutorial starts Warren")
+    if subprocess.run([*PRIVATE_NETWORK, "true"], capture_output=True).returncode:
+        pytest.skip("this user may not create a network namespace")
+    environment = {**ENVIRONMENT, "TUTORIAL_DATA": str(tmp_path / "data")}
+    transcript.check(DOCS / "start/tutorial.md", WARRENCTL + CARGO, environment, PRIVATE_NETWORK)
+
+
+def test_routing_guide_prints_the_documented_output(cluster: OwnCluster) -> None:
+    environment = {**ENVIRONMENT, "WARREN_URL": f"http://{HOST}:{cluster.nodes[0].http}"}
+    transcript.check(DOCS / "use/routing.md", WARRENCTL, environment)
+
+
+@pytest.mark.parametrize("name", EXAMPLES)
+def test_python_example_prints_the_documented_output(cluster: OwnCluster, name: str) -> None:
+    check_example(name, [sys.executable, DOCS / f"examples/python/{name}.py"], cluster)
+
+
+@pytest.mark.parametrize("name", EXAMPLES)
+def test_rust_example_prints_the_documented_output(cluster: OwnCluster, name: str) -> None:
+    program = Path(os.environ.get("WARREN_RUST_EXAMPLES", REPOSITORY / "target/debug/examples")) / name
+    assert program.exists(), f"{program} is not built: run `cargo xtask test clients`"
+    check_example(name, [program], cluster)
+
+
+def test_reconnect_example_survives_the_loss_of_its_node(three_nodes: OwnCluster) -> None:
+    cluster = three_nodes
+    command = [sys.executable, DOCS / "examples/python/reconnect.py", *(amqp_url(cluster, node) for node in cluster.all())]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as publisher:
+
+        def publish(line: str) -> None:
+            print(line, file=publisher.stdin, flush=True)
+            assert publisher.stdout.readline() == f"confirmed {line}\n"
+
+        publish("before")
+        cluster.kill(1)
+        publish("after")
+    assert publisher.returncode == 0
+    request = {"count": 10, "ackmode": "ack_requeue_false", "encoding": "auto"}
+    messages = cluster.api(2).post("queues", "/", "example.lines", "get", body=request)
+    # Delivery is at least once, so a retry may repeat a line.
+    assert list(dict.fromkeys(message["payload"] for message in messages)) == ["before", "after"]
