@@ -30,58 +30,19 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod access;
-mod administrators;
-mod amqp;
-mod arguments;
-mod bindings;
-mod bounds;
-mod checks;
-mod columns;
-mod connections;
-mod definitions;
-mod diff;
-mod effects;
+mod api;
+mod auth;
 mod error;
-mod exchanges;
 mod exposition;
-mod extract;
-mod globals;
-mod growth;
-mod limits;
-mod listing;
-mod log;
-mod logins;
-mod majorities;
-mod membership;
-mod messages;
-mod methods;
+mod json;
 mod metrics;
-mod nodes;
 mod openapi;
-mod overview;
-mod page;
-mod parameters;
-mod permissions;
-mod phash;
-mod policies;
-mod properties;
-mod queue_details;
-mod queues;
-mod replicas;
-mod rights;
 mod router;
 mod serve;
-mod shelves;
-mod spans;
-mod stats;
-mod status;
-mod topic_permissions;
-mod users;
-mod vhosts;
-mod watermarks;
+mod server;
+mod ui;
 
-pub use log::LogWriter;
+pub use api::cluster::log::LogWriter;
 pub use router::router;
 pub use serve::{serve, serve_with};
 

@@ -23,7 +23,7 @@ def arguments(source: str, start: int) -> str:
 
 def routes() -> set[tuple[str, str]]:
     """Methods and paths in the router's source."""
-    source = (REPOSITORY / "crates/management/src/router.rs").read_text()
+    source = (REPOSITORY / "crates/management/src/router/mod.rs").read_text()
     found = set()
     for match in re.finditer(r"\.route\(", source):
         text = arguments(source, match.end())

@@ -2,7 +2,7 @@
 
 use super::Family;
 use crate::exposition::Exposition;
-use crate::listing::run_blocking;
+use crate::server::listing::run_blocking;
 use std::collections::BTreeMap;
 use std::fs::DirEntry;
 use std::path::Path;

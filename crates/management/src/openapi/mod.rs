@@ -8,7 +8,7 @@
 pub(crate) mod operations;
 mod schemas;
 
-use crate::rights::AccessRule;
+use crate::auth::rights::AccessRule;
 use axum::Json;
 use operations::{OPERATIONS, Operation, ResponseKind};
 use serde_json::{Map, Value, json};

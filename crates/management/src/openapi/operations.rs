@@ -4,7 +4,7 @@
 //! Both the OpenAPI document and the authorization middleware read this table. A route that is
 //! missing from it is refused.
 
-use crate::rights::AccessRule;
+use crate::auth::rights::AccessRule;
 use axum::http::Method;
 
 /// One HTTP method on one path.

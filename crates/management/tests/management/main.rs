@@ -7,22 +7,22 @@
 
 mod administrators;
 mod api;
+mod browse;
 mod checks;
 mod common;
 mod connections;
-mod definitions;
+mod export_import;
 mod fields;
 mod limits;
 mod logins;
 mod messages;
 mod metrics;
 mod openapi;
-mod page;
 mod parameters;
 mod policies;
 mod publishing;
 mod rights;
-mod shelves;
-mod transfer;
+mod topology;
+mod ui;
 mod vhost_details;
 mod wire;

@@ -1,0 +1,11 @@
+//! Handlers for the cluster, its nodes and their client connections.
+
+pub(crate) mod connections;
+pub(crate) mod diff;
+pub(crate) mod log;
+pub(crate) mod membership;
+pub(crate) mod nodes;
+pub(crate) mod overview;
+pub(crate) mod replicas;
+pub(crate) mod status;
+pub(crate) mod watermarks;

@@ -1,0 +1,155 @@
+//! Handlers for the cluster overview and the cluster name, in RabbitMQ's format. Fields that have
+//! no equivalent in Warren are omitted.
+
+use crate::api::cluster::{connections, nodes};
+use crate::auth::access::Access;
+use crate::error::Error;
+use crate::json::growth::{GrowthTracker, RateScope};
+use crate::json::stats;
+use crate::server::extract::JsonBody;
+use crate::{CHUNK_SIZE, NodeState, PEER_TIMEOUT, check_name, propose_change};
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use warren_model::Command;
+use warren_node::{CLUSTER_NAME, MessageStats, NodeInfo, NodeResponses, add_stats};
+use warren_routing::{NodeRecord, Table};
+
+/// Returns the cluster overview, restricted to the objects that the user may see. Message totals
+/// cover the queue leaders that responded; `silent_nodes` lists the others.
+pub(crate) async fn overview(
+    State(node): NodeState,
+    Extension(growth): Extension<GrowthTracker>,
+    Extension(access): Extension<Access>,
+) -> Json<Value> {
+    let (counts, reports, (connections, channels)) = tokio::join!(
+        node.admin().queue_counts(None, PEER_TIMEOUT),
+        node.admin().processes(PEER_TIMEOUT),
+        connections::totals(&node, &access),
+    );
+    let cluster_name = node.cluster_name();
+    let vhosts = access.visible_vhosts(&node.metadata().table().read());
+    let (mut ready, mut unacked, mut consumers) = (0, 0, 0);
+    let mut stats = MessageStats::new();
+    let unresponsive = counts.unresponsive;
+    let mut counts = counts.queues.iter().peekable();
+    while counts.peek().is_some() {
+        // Lock per chunk, because the lock delays applying log entries.
+        let table = node.metadata().table().read();
+        for (id, (count, queue_stats)) in counts.by_ref().take(CHUNK_SIZE) {
+            let queue = table.queue_by_id(*id);
+            if queue.is_some_and(|queue| vhosts.iter().any(|vhost| vhost == queue.vhost)) {
+                ready += count.ready;
+                unacked += count.unacked;
+                consumers += u64::from(count.consumers);
+                if !access.is_monitor() {
+                    add_stats(&mut stats, &queue_stats.messages());
+                }
+            }
+        }
+    }
+    let table = node.metadata().table().read();
+    let mut churn = MessageStats::new();
+    for (_, process) in &reports.responses {
+        add_stats(&mut churn, &process.churn);
+        if access.is_monitor() {
+            add_stats(&mut stats, &process.stats);
+        }
+    }
+    let unresponsive = unresponsive
+        .iter()
+        .filter_map(|id| table.node(*id))
+        .map(|member| member.name.as_str());
+    let mut overview = json!({
+        "product_name": "Warren",
+        "product_version": env!("CARGO_PKG_VERSION"),
+        "management_version": env!("CARGO_PKG_VERSION"),
+        "rabbitmq_version": node.compatible_version(),
+        "cluster_name": cluster_name,
+        "node": node.name(),
+        "rates_mode": "basic",
+        "exchange_types": nodes::exchange_types(),
+        "message_stats": stats::message_stats_json(&stats),
+        "churn_rates": stats::message_stats_json(&churn),
+        "object_totals": {
+            "connections": connections,
+            "channels": channels,
+            "exchanges": vhosts.iter().map(|vhost| table.exchange_count_of(vhost)).sum::<usize>(),
+            "queues": vhosts.iter().map(|vhost| table.queue_count_of(vhost)).sum::<usize>(),
+            "consumers": consumers,
+        },
+        "queue_totals": {"messages": ready + unacked, "messages_ready": ready, "messages_unacknowledged": unacked},
+        "silent_nodes": unresponsive.collect::<Vec<_>>(),
+    });
+    let scope = RateScope::Overview(access.name.clone());
+    for (field, details) in growth.record_and_compute_rates(scope, [ready, unacked], Instant::now())
+    {
+        overview["queue_totals"][field] = json!(details);
+    }
+    if access.is_monitor() {
+        let (listeners, contexts) = addresses(&table, &reports);
+        overview["listeners"] = listeners.into();
+        overview["contexts"] = contexts.into();
+    }
+    Json(overview)
+}
+
+/// Returns the listeners and the HTTP contexts of the nodes that responded.
+fn addresses(table: &Table, reports: &NodeResponses<NodeInfo>) -> (Vec<Value>, Vec<Value>) {
+    let is_up = |member: &&NodeRecord| member.up && reports.has_responded(member.id);
+    let mut all_listeners: Vec<Value> = table.nodes().filter(is_up).flat_map(listeners).collect();
+    let mut contexts = Vec::new();
+    for (id, process) in &reports.responses {
+        let name = table.node(*id).map_or("", |member| member.name.as_str());
+        let of_node = nodes::contexts(table.node(*id), process).into_iter();
+        contexts.extend(of_node.map(|mut context| {
+            context["node"] = json!(name);
+            context
+        }));
+        let of_node = process.listeners.iter();
+        all_listeners
+            .extend(of_node.filter_map(|(protocol, address)| listener(name, protocol, address)));
+    }
+    (all_listeners, contexts)
+}
+
+pub(crate) fn listener(node: &str, protocol: &str, address: &str) -> Option<Value> {
+    let (host, port) = address.rsplit_once(':')?;
+    let port: u16 = port.parse().ok()?;
+    Some(
+        json!({"node": node, "protocol": protocol, "ip_address": host.trim_matches(['[', ']']), "port": port}),
+    )
+}
+
+/// Returns the listeners stored in a node's routing table record.
+pub(crate) fn listeners(member: &NodeRecord) -> impl Iterator<Item = Value> + use<> {
+    [
+        listener(&member.name, "amqp", &member.amqp),
+        listener(&member.name, "http", &member.http),
+        listener(&member.name, "clustering", &member.address),
+    ]
+    .into_iter()
+    .flatten()
+}
+
+/// Returns the cluster name.
+pub(crate) async fn cluster_name(State(node): NodeState) -> Json<Value> {
+    Json(json!({"name": node.cluster_name()}))
+}
+
+/// Renames the cluster.
+pub(crate) async fn rename_cluster(
+    State(node): NodeState,
+    body: JsonBody,
+) -> Result<StatusCode, Error> {
+    let name = body.required_str("name")?;
+    check_name("cluster name", name)?;
+    let command = Command::PutGlobalParameter {
+        name: CLUSTER_NAME.into(),
+        value: json!(name).to_string(),
+    };
+    propose_change(&node, command).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

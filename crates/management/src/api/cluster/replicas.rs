@@ -1,0 +1,226 @@
+//! Handlers that show a queue's replicas and transfer or rebalance leadership.
+//!
+//! A durable queue is stored in a shard, a Raft group that it shares with other queues. Replicas
+//! and leadership belong to the shard, so these operations apply to all of its queues. Only the
+//! leader reports each replica's log index; other nodes request the replication lag from it.
+
+use crate::api::cluster::membership;
+use crate::auth::access::Access;
+use crate::error::Error;
+use crate::server::extract::{JsonBody, PathParams};
+use crate::{NodeState, PEER_TIMEOUT, propose_change};
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_model::command::QueueLocation;
+use warren_model::{Command, CommandOutcome, NodeId, ShardId};
+use warren_node::Node;
+use warren_routing::Table;
+
+/// How long to wait for a leadership transfer before responding with an error. Shorter than the
+/// request timeout.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// Returns the shard of a queue, or an error if the queue is not replicated.
+fn shard_of(table: &Table, vhost: &str, name: &str) -> Result<ShardId, Error> {
+    let queue = table
+        .queue(vhost, name)
+        .ok_or_else(|| Error::not_found(format!("no queue '{name}' in vhost '{vhost}'")))?;
+    match queue.place {
+        QueueLocation::Shard(shard) => Ok(shard),
+        QueueLocation::Node(..) => Err(Error::bad_request(format!(
+            "queue '{name}' in vhost '{vhost}' has no replicas: it is non-durable or exclusive, and is held in one node's memory"
+        ))),
+    }
+}
+
+/// Returns the state of a queue's replicas as known to this node.
+pub(crate) async fn status(
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+) -> Result<Json<Value>, Error> {
+    let shard = shard_of(&node.metadata().table().read(), &vhost, &name)?;
+    let lags = node.placement().lags(shard, PEER_TIMEOUT).await;
+    let table = node.metadata().table().read();
+    let mut response =
+        json!({"vhost": vhost, "name": name, "shard": shard.0, "asked": node.name()});
+    response["lags"] = json!(lags.unwrap_or_default());
+    if let (Some(response), Value::Object(fields)) = (
+        response.as_object_mut(),
+        shard_status_json(&node, &table, shard),
+    ) {
+        response.extend(fields);
+    }
+    Ok(Json(response))
+}
+
+fn shard_status_json(node: &Node, table: &Table, shard: ShardId) -> Value {
+    let ownership = node.queue_leaders(table);
+    let number = usize::from(shard.0);
+    let leader = ownership.shard_leaders().nth(number).flatten();
+    let preferred = ownership.preferred().nth(number).flatten();
+    let name_of = |id: NodeId| table.node(id).map(|member| member.name.as_str());
+    let local_status = node.shard_status(shard);
+    let matched = |id: NodeId| {
+        let replicas = local_status.iter().flat_map(|status| &status.replicas);
+        let found = replicas.into_iter().find(|replica| replica.node == id);
+        found.and_then(|replica| replica.matched)
+    };
+    let placed = table.placement(shard).map(|placed| &placed.replicas[..]);
+    let replicas = placed.unwrap_or_default().iter().map(|id| {
+        let member = table.node(*id);
+        let is_up = member.is_some_and(|member| member.up);
+        let state = match (leader == Some(*id), is_up) {
+            (_, false) => "down",
+            (true, true) => "leader",
+            (false, true) => "follower",
+        };
+        json!({
+            "node": name_of(*id),
+            "state": state,
+            "draining": table.is_draining(*id),
+            "last_index": matched(*id),
+        })
+    });
+    json!({
+        "leader": leader.and_then(name_of),
+        "preferred_leader": preferred.and_then(name_of),
+        "replicas": replicas.collect::<Vec<_>>(),
+        "term": local_status.as_ref().map(|local_status| local_status.term),
+        "commit_index": local_status.as_ref().and_then(|local_status| local_status.committed),
+        "changing": local_status.as_ref().map(|local_status| local_status.changing),
+    })
+}
+
+/// Transfers leadership of a queue's shard to one of its replicas. Responds once that replica
+/// leads, or with an error on timeout.
+pub(crate) async fn transfer_leader(
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    body: JsonBody,
+) -> Result<Json<Value>, Error> {
+    let deadline = Instant::now() + TRANSFER_TIMEOUT;
+    let to = body.required_str("node")?;
+    // A node that has just failed is still listed as up, and must not be chosen as leader.
+    let is_target = |id| {
+        let table = node.metadata().table().read();
+        table.node(id).is_some_and(|member| member.name == to)
+    };
+    let is_responsive = membership::wait_for_failure_detection_of(&node, is_target).await;
+    let (shard, id) = {
+        let table = node.metadata().table().read();
+        let shard = shard_of(&table, &vhost, &name)?;
+        let replicas = table.placement(shard).map(|placed| &placed.replicas[..]);
+        let has_target_name =
+            |id: &&NodeId| table.node(**id).is_some_and(|member| member.name == to);
+        let id = replicas.unwrap_or_default().iter().find(has_target_name);
+        let id = *id.ok_or_else(|| {
+            Error::bad_request(format!(
+                "node '{to}' has no replica of queue '{name}' in vhost '{vhost}'"
+            ))
+        })?;
+        if !table.node(id).is_some_and(|member| member.up) {
+            return Err(Error::bad_request(format!("node '{to}' is down")));
+        }
+        if table.is_draining(id) {
+            return Err(Error::bad_request(format!(
+                "node '{to}' is drained and cannot become leader; revive it first"
+            )));
+        }
+        (shard, id)
+    };
+    if !is_responsive {
+        return Err(Error::unavailable(format!(
+            "node '{to}' is not responding; leadership was not transferred"
+        )));
+    }
+    if let CommandOutcome::Retry =
+        propose_change(&node, Command::MoveShard { shard, to: id }).await?
+    {
+        return Err(Error::unavailable(format!(
+            "node '{to}' has just gone down; leadership was not transferred"
+        )));
+    }
+    wait_for_leadership(&node, shard, id, deadline)
+        .await
+        .map_err(|cause| Error::unavailable(format!("node '{to}' {cause}")))?;
+    let table = node.metadata().table().read();
+    Ok(Json(shard_status_json(&node, &table, shard)))
+}
+
+/// Waits until node `to` leads the shard. The error describes the outcome and is meant to follow
+/// the node's name.
+async fn wait_for_leadership(
+    node: &Node,
+    shard: ShardId,
+    to: NodeId,
+    deadline: Instant,
+) -> Result<(), &'static str> {
+    loop {
+        {
+            let table = node.metadata().table().read();
+            let ownership = node.queue_leaders(&table);
+            let number = usize::from(shard.0);
+            if ownership.shard_leaders().nth(number) == Some(Some(to)) {
+                return Ok(());
+            }
+            if !table.node(to).is_some_and(|member| member.up) {
+                return Err("went down before it became the queue leader");
+            }
+            if ownership.preferred().nth(number) != Some(Some(to)) {
+                return Err(
+                    "is no longer the preferred leader of the queue: a later change superseded this transfer",
+                );
+            }
+        }
+        if Instant::now() >= deadline {
+            return Err(
+                "is not the queue leader yet; it takes over once it has caught up, so check the queue's status",
+            );
+        }
+        tokio::time::sleep(membership::POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the shards whose leadership was transferred away from the ring's first choice, as
+/// (shard, assigned node, first choice). Skips shards whose first choice is down or draining.
+pub(crate) fn leadership_overrides(
+    table: &Table,
+) -> impl Iterator<Item = (ShardId, NodeId, NodeId)> + '_ {
+    table.shard_overrides().filter_map(|(shard, to)| {
+        let first_choice = *table.placement(shard)?.replicas.first()?;
+        let can_lead = table.node(first_choice).is_some_and(|member| member.up)
+            && !table.is_draining(first_choice);
+        (first_choice != to && can_lead).then_some((shard, to, first_choice))
+    })
+}
+
+/// Returns each transferred leadership to the ring's first choice, if that node responds. Like
+/// RabbitMQ, responds once the moves are decided; each completes when its new leader has caught up.
+pub(crate) async fn rebalance(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+) -> Result<StatusCode, Error> {
+    // A node that has just failed is still listed as up, and must not be chosen as leader.
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
+    let moves: Vec<(ShardId, NodeId)> = {
+        let table = node.metadata().table().read();
+        leadership_overrides(&table)
+            .filter(|(_, _, first_choice)| reports.has_responded(*first_choice))
+            .map(|(shard, _, first_choice)| (shard, first_choice))
+            .collect()
+    };
+    tracing::info!(
+        user = access.name,
+        shards = moves.len(),
+        "rebalancing shard leadership"
+    );
+    for (shard, to) in moves {
+        // If the target node has just gone down, the shard keeps its leader.
+        propose_change(&node, Command::MoveShard { shard, to }).await?;
+    }
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,420 @@
+//! Warren's own status routes: node health, the routing table's digest, routing explanations, the
+//! placement ring and the metadata Raft group.
+//!
+//! The placement ring assigns each shard (a Raft group that stores many durable queues) its
+//! replicas and preferred leader.
+
+use crate::api::cluster::{membership, replicas};
+use crate::api::health::quorum;
+use crate::auth::access::Access;
+use crate::error::Error;
+use crate::json::arguments;
+use crate::server::extract::QueryParams;
+use crate::{NodeState, PEER_TIMEOUT};
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::net::SocketAddr;
+use warren_model::command::Destination;
+use warren_model::{NodeId, Refusal, ShardId};
+use warren_node::{LeaderDirectory, Node, NodeInfo, NodeResponses, RollbackStatus};
+use warren_protocol::{OwnedTable, Properties, Table as FieldTable, reply_name};
+use warren_routing::{BindingExplanation, Publish, ReachedVia, RouteError, RouteStep, Table};
+
+/// Reports whether this node is serving clients, for load balancers and readiness checks. Requires
+/// no authentication.
+pub(crate) async fn health(State(node): NodeState) -> Response {
+    let failure = node.storage_failure();
+    if node.metadata().may_route() && !node.is_stopping() && failure.is_none() {
+        return Json(json!({"status": "ok"})).into_response();
+    }
+    let reason = match failure {
+        Some(failure) => format!("{failure}; the node restarts once enough disk space is free"),
+        None => not_ready_reason(&node),
+    };
+    let body = json!({"status": "unavailable", "reason": reason});
+    (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
+}
+
+/// Explains why this node is not serving clients.
+pub(crate) fn not_ready_reason(node: &Node) -> String {
+    let (status, rollback_status) = (node.metadata().status(), node.metadata().rollback_status());
+    let awaited = node.metadata().awaited_peers().join(", ");
+    let reason = if node.is_stopping() {
+        "this node is stopping"
+    } else if let RollbackStatus::RolledBack { .. } = rollback_status {
+        "data rollback detected (restored backup?); this node is not voting and will resync once its peers are up to date"
+    } else if !awaited.is_empty() {
+        &format!(
+            "this node's data may be a restored backup, so it is waiting for all other nodes; start {awaited}"
+        )
+    } else if status.cluster.is_none() {
+        "this node has not bootstrapped or joined a cluster yet"
+    } else if status.leader.is_none() || rollback_status == RollbackStatus::Pending {
+        "the metadata group has no known leader: a majority of the nodes is unreachable"
+    } else if node.metadata().is_marked_down() {
+        "the cluster has marked this node down; it is rejoining under a new incarnation"
+    } else {
+        "this node has no lease: it is catching up with the cluster or is partitioned from it"
+    };
+    reason.to_owned()
+}
+
+/// Returns the routing table's digest and applied index. Nodes at equal indexes must have equal
+/// digests.
+pub(crate) async fn digest(State(node): NodeState) -> Json<Value> {
+    let table = node.metadata().table().read();
+    Json(
+        json!({"node": node.name(), "applied_index": table.index(), "digest": hex(&table.digest()), "ring_epoch": table.epoch()}),
+    )
+}
+
+/// Returns the ring's members and each shard's replicas, leader and preferred leader, as known to
+/// this node.
+///
+/// A member is up if the routing table says so and it responds. A leader is shown only while it and
+/// a majority of the shard's replicas are up, because the loss of a leader is never announced.
+pub(crate) async fn ring(State(node): NodeState) -> Result<Json<Value>, Error> {
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
+    let table = node.metadata().table().read();
+    let ownership = node.queue_leaders(&table);
+    let is_up = |id: &NodeId| table.node(*id).is_some_and(|n| n.up) && reports.has_responded(*id);
+    let has_majority = |shard| {
+        let replicas = table.placement(shard).map(|placed| &placed.replicas);
+        replicas.is_none_or(|all| 2 * all.iter().filter(|id| is_up(id)).count() > all.len())
+    };
+    let leaders: Vec<Option<NodeId>> = (ownership.shard_leaders().zip((0..).map(ShardId)))
+        .map(|(leader, shard)| leader.filter(|id| is_up(id) && has_majority(shard)))
+        .collect();
+    let mut shards_led: BTreeMap<NodeId, u32> = BTreeMap::new();
+    for leader in leaders.iter().flatten() {
+        *shards_led.entry(*leader).or_default() += 1;
+    }
+    let members = table.nodes().map(|member| {
+        json!({
+            "node": member.id.to_string(),
+            "name": member.name,
+            "address": member.address,
+            "up": is_up(&member.id),
+            "incarnation": member.incarnation.0,
+            "shards_owned": shards_led.get(&member.id).copied().unwrap_or(0),
+        })
+    });
+    let name = |id: NodeId| table.node(id).map(|node| node.name.as_str());
+    let leader_names = leaders.iter().map(|leader| leader.and_then(name));
+    let shards = leaders
+        .iter()
+        .zip(ownership.preferred())
+        .zip((0..).map(ShardId))
+        .map(|((leader, preferred), shard)| {
+            let placed = table.placement(shard);
+            let replicas = placed.map(|p| p.replicas.iter().map(|id| name(*id)));
+            json!({
+                "shard": shard.0,
+                "leader": leader.and_then(name),
+                "preferred_leader": preferred.and_then(name),
+                "replicas": replicas.map(|names| names.collect::<Vec<_>>()),
+            })
+        });
+    let overrides = replicas::leadership_overrides(&table).map(|(shard, from, to)| {
+        json!({
+            "shard": shard.0,
+            "what": "leadership",
+            "from": name(from),
+            "to": name(to),
+        })
+    });
+    Ok(Json(json!({
+        "epoch": ownership.epoch(),
+        "shards": ownership.shards(),
+        "members": members.collect::<Vec<_>>(),
+        "owners": leader_names.collect::<Vec<_>>(),
+        "placements": shards.collect::<Vec<_>>(),
+        "moves": pending_moves(&table, &ownership, &reports),
+        "given": overrides.collect::<Vec<_>>(),
+    })))
+}
+
+/// Returns the pending replica and leadership moves.
+pub(crate) async fn plan(State(node): NodeState) -> Result<Json<Value>, Error> {
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
+    let table = node.metadata().table().read();
+    let ownership = node.queue_leaders(&table);
+    Ok(Json(
+        json!({"epoch": ownership.epoch(), "moves": pending_moves(&table, &ownership, &reports)}),
+    ))
+}
+
+/// Lists the replica moves in progress, as reported by the shard leaders, and the leaderships that
+/// will move to their preferred node once it has caught up.
+fn pending_moves(
+    table: &Table,
+    ownership: &LeaderDirectory,
+    reports: &NodeResponses<NodeInfo>,
+) -> Vec<Value> {
+    let row = |shard: u16, kind: &str, from: Option<NodeId>, to: Option<NodeId>| {
+        // A forgotten node has no name, so show its id.
+        let name = |id: NodeId| {
+            let record = table.node(id);
+            record.map_or_else(|| id.to_string(), |node| node.name.clone())
+        };
+        json!({"shard": shard, "what": kind, "from": from.map(name), "to": to.map(name)})
+    };
+    let node_reports = reports.responses.iter();
+    let replicas = node_reports.flat_map(|(_, process)| &process.replica_moves);
+    let replicas = replicas.map(|replica| {
+        let node = Some(NodeId(replica.node));
+        let (from, to) = if replica.arrives {
+            (None, node)
+        } else {
+            (node, None)
+        };
+        row(replica.shard, "replica", from, to)
+    });
+    let leaderships = ownership
+        .shard_leaders()
+        .zip(ownership.preferred())
+        .zip(0u16..)
+        .filter(|((leader, preferred), _)| preferred.is_some() && leader != preferred)
+        .map(|((leader, preferred), shard)| row(shard, "leadership", leader, preferred));
+    replicas.chain(leaderships).collect()
+}
+
+/// Returns this node's view of the metadata group. A member is up if the routing table says so and
+/// it responds.
+pub(crate) async fn cluster(
+    State(node): NodeState,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    let critical = async {
+        match parameters.is_true("health") {
+            true => Some(quorum::critical_nodes(&node).await),
+            false => None,
+        }
+    };
+    // Run both concurrently, because each may wait for an unresponsive node.
+    let (reports, critical) = tokio::join!(node.admin().processes(PEER_TIMEOUT), critical);
+    let status = node.metadata().status();
+    let table = node.metadata().table().read();
+    let members = status.members.iter().map(|member| {
+        let record = table.node(member.node);
+        let mut entry = json!({
+            "name": member.name,
+            "node": member.node.to_string(),
+            "address": record.map(|record| &record.address),
+            "amqp": record.map(|record| reachable_address(&record.amqp, &record.address)),
+            "http": record.map(|record| reachable_address(&record.http, &record.address)),
+            "up": member.up && reports.has_responded(member.node),
+            "linked": member.linked,
+            "voter": member.voter,
+            "level": member.max_level.map(|level| level.0),
+            "incarnation": record.map(|record| record.incarnation.0),
+            "last_seen_ms": member.last_seen.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
+        });
+        let process = reports.get(member.node);
+        if let Some((process, critical)) = process.zip(critical.as_ref()) {
+            entry["health"] = member_health_json(process, critical.contains(&member.node));
+            if member.node == node.id() && !process.serves && process.storage_failure.is_none() {
+                entry["health"]["problem"] = json!(not_ready_reason(&node));
+            }
+        }
+        let replicas = process.and_then(|process| process.replicas);
+        membership::add_share_fields(&mut entry, &node, &table, member.node, replicas);
+        entry
+    });
+    let leader = status
+        .leader
+        .and_then(|leader| status.members.iter().find(|member| member.node == leader));
+    Ok(Json(json!({
+        "cluster": status.cluster.map(|cluster| format!("{cluster:032x}")),
+        "node": status.name,
+        "leader": leader.map(|leader| &leader.name),
+        "term": status.term,
+        "applied_index": status.applied_index,
+        "committed_index": status.committed_index,
+        "level": status.level.0,
+        "lease_held": status.has_lease,
+        "authorities": node.config().tls.authorities(),
+        "members": members.collect::<Vec<_>>(),
+    })))
+}
+
+/// Formats a member's self-reported health, for clients that can reach only this node.
+fn member_health_json(process: &NodeInfo, is_critical: bool) -> Value {
+    let alarms = [(process.alarm, "memory"), (process.low_on_disk, "disk")];
+    let alarms = alarms
+        .iter()
+        .filter(|(low, _)| *low)
+        .map(|(_, resource)| resource);
+    json!({
+        "serves": process.serves && process.storage_failure.is_none(),
+        "problem": process.storage_failure,
+        "alarms": alarms.collect::<Vec<_>>(),
+        "linked": process.links.iter().map(|link| &link.peer).collect::<Vec<_>>(),
+        "quorum_critical": is_critical,
+    })
+}
+
+/// Returns the address at which other hosts can reach a member's listener. A wildcard address is
+/// replaced by the host of the member's peer link, because connecting to 0.0.0.0 would reach the
+/// caller's own machine.
+pub(crate) fn reachable_address(listener: &str, link: &str) -> String {
+    match (listener.parse::<SocketAddr>(), link.rsplit_once(':')) {
+        (Ok(any), Some((host, _))) if any.ip().is_unspecified() => format!("{host}:{}", any.port()),
+        _ => listener.to_owned(),
+    }
+}
+
+/// Explains to which queues a message would be routed, and why.
+pub(crate) async fn explain(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    let text = |name| parameters.get(name).unwrap_or_default();
+    let (vhost, exchange, key) = (
+        parameters.get("vhost").unwrap_or("/"),
+        crate::exchange_name(text("exchange")),
+        parameters.get("routing_key").unwrap_or_else(|| text("key")),
+    );
+    crate::check_name("routing key", key)?;
+    let mut headers = OwnedTable::new();
+    for header in parameters.all("header") {
+        let (name, value) = header
+            .split_once('=')
+            .ok_or_else(|| Error::bad_request(format!("header '{header}' is not NAME=VALUE")))?;
+        crate::check_name("header name", name)?;
+        headers.put(name, arguments::from_text(value));
+    }
+    let headers = headers.to_bytes();
+    let mut properties = Vec::new();
+    if let Ok(headers) = FieldTable::parse(&headers)
+        && !headers.is_empty()
+    {
+        Properties {
+            headers: Some(headers),
+            ..Properties::default()
+        }
+        .encode(&mut properties);
+    }
+    let keys = [key.as_bytes()];
+    let user = parameters.get("user");
+    if let Some(user) = user {
+        access.require_self_or_administrator(user)?;
+    }
+    let table = node.metadata().table().read();
+    access.require_vhost_access(&table, vhost)?;
+    if let Some(user) = user.filter(|user| table.user(user).is_none()) {
+        return Err(Error::not_found(format!("no user '{user}'")));
+    }
+    let explanation = table.explain(&Publish {
+        vhost,
+        exchange: exchange.as_bytes(),
+        routing_keys: &keys,
+        properties: &properties,
+    });
+    let ownership = node.queue_leaders(&table);
+    let refused = user.and_then(|user| {
+        node.access()
+            .check_publish(&table, user, vhost, exchange, key.as_bytes())
+            .err()
+    });
+    let queues = explanation.queues.iter().map(|(target, name)| {
+        let owner = ownership
+            .leader_of(target.place)
+            .and_then(|owner| table.node(owner));
+        let mut row = json!({"name": name, "node": owner.map(|owner| &owner.name)});
+        if let Some(user) = user {
+            row["left_out"] = json!(node.access().skips_queue(&table, user, vhost, name));
+        }
+        row
+    });
+    let queues: Vec<Value> = queues.collect();
+    let unroutable = explanation
+        .queues
+        .is_empty()
+        .then(|| unroutable_reason(vhost, key, &explanation.steps));
+    // Permissions are checked before the exchange is looked up.
+    let failed = explanation.error.as_ref().map(RouteError::refusal);
+    let error = refused.or(failed).map(|refusal| format_refusal(&refusal));
+    let unroutable = unroutable.filter(|_| error.is_none());
+    let (applied_index, ring_epoch) = (table.index(), ownership.epoch());
+    drop(table);
+    Ok(Json(json!({
+        "node": node.name(),
+        "applied_index": applied_index,
+        "ring_epoch": ring_epoch,
+        "user": user,
+        "queue_write_checks": node.settings().queue_write_checks,
+        "vhost": vhost,
+        "exchange": exchange,
+        "routing_key": key,
+        "headers": arguments::to_json(&headers),
+        "error": error,
+        "unroutable": unroutable,
+        "queues": queues,
+        "steps": explanation.steps.iter().map(step_json).collect::<Vec<_>>(),
+    })))
+}
+
+/// Explains why a permitted message reaches no queue, with one reason for each exchange at which no
+/// binding matched.
+fn unroutable_reason(vhost: &str, key: &str, steps: &[RouteStep]) -> String {
+    let is_dead_end = |step: &&RouteStep| !step.bindings.iter().any(|binding| binding.matched);
+    let reason = |step: &RouteStep| match (step.exchange.as_str(), step.bindings.is_empty()) {
+        ("", _) => format!("there is no queue '{key}' in vhost '{vhost}'"),
+        (exchange, true) => format!("exchange '{exchange}' has no bindings"),
+        (exchange, false) => format!("no binding of exchange '{exchange}' matches"),
+    };
+    let reasons: Vec<String> = steps.iter().filter(is_dead_end).map(reason).collect();
+    reasons.join("; ")
+}
+
+fn format_refusal(refusal: &Refusal) -> String {
+    format!("{} - {}", reply_name(refusal.code), refusal.text)
+}
+
+fn step_json(step: &RouteStep) -> Value {
+    let via = match &step.via {
+        ReachedVia::Publish => json!("publish"),
+        ReachedVia::Binding { from } => json!({"binding_from": from}),
+        ReachedVia::Alternate { of } => json!({"alternate_of": of}),
+    };
+    json!({
+        "exchange": step.exchange,
+        "type": step.kind,
+        "via": via,
+        "bindings": step.bindings.iter().map(binding_json).collect::<Vec<_>>(),
+        "alternate": step.alternate,
+        "alternate_outcome": step.alternate_outcome,
+    })
+}
+
+fn binding_json(binding: &BindingExplanation) -> Value {
+    let (kind, name) = match &binding.destination {
+        Destination::Queue(name) => ("queue", name),
+        Destination::Exchange(name) => ("exchange", name),
+    };
+    json!({
+        "matched": binding.matched,
+        "why": binding.why,
+        "destination_type": kind,
+        "destination": name,
+        "routing_key": String::from_utf8_lossy(&binding.key),
+        "arguments": arguments::to_json(&binding.arguments),
+    })
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes
+        .iter()
+        .fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
+            // Writing to a string cannot fail.
+            let _ = write!(text, "{byte:02x}");
+            text
+        })
+}

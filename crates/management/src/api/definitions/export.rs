@@ -1,0 +1,281 @@
+//! Exports the definitions of the whole cluster, including users and permissions, or of one virtual
+//! host.
+//!
+//! As in RabbitMQ, built-in exchanges (the default exchange and `amq.*`) and exclusive queues are
+//! omitted. Exchanges, queues and bindings can be numerous, so they are streamed. The routing table
+//! is read in chunks and may change during the export. A binding is therefore exported only if each
+//! of its endpoints was exported or is built in.
+
+use super::put_arguments;
+use crate::api::topology::bindings::{collect_bindings, put_destination};
+use crate::api::topology::{globals, parameters, policies, vhosts};
+use crate::api::users;
+use crate::api::users::{permissions, topic_permissions};
+use crate::error::Error;
+use crate::server::extract::{PathParams, QueryParams};
+use crate::server::listing::{
+    ChunkSender, ClientDisconnected, FieldSink, JsonWriter, RowSource, run_blocking,
+    streamed_response,
+};
+use crate::{CHUNK_SIZE, NodeState};
+use axum::extract::State;
+use axum::http::header::CONTENT_DISPOSITION;
+use axum::http::{HeaderMap, HeaderValue};
+use axum::response::Response;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use warren_node::Node;
+use warren_routing::{BindingCopy, BindingFilter};
+
+/// Exports the definitions of the whole cluster.
+pub(crate) async fn export_cluster(
+    State(node): NodeState,
+    parameters: QueryParams,
+) -> Result<(HeaderMap, Response), Error> {
+    let headers = download_headers(&parameters)?;
+    let (document, vhosts) = {
+        let table = node.metadata().table().read();
+        let names: Vec<String> = table.vhosts().map(str::to_owned).collect();
+        let document = json!({
+            "users": table.users().map(|user| users::user_json(&table, user)).collect::<Vec<_>>(),
+            "vhosts": names.iter().map(|name| vhosts::export_json(&table, name)).collect::<Vec<_>>(),
+            "permissions": table.permissions().map(permissions::permission_json).collect::<Vec<_>>(),
+            "topic_permissions": table.topic_permissions().map(topic_permissions::topic_permission_json).collect::<Vec<_>>(),
+            "global_parameters": table.global_parameters().map(globals::global_parameter_json).collect::<Vec<_>>(),
+        });
+        (document, names)
+    };
+    Ok((headers, stream_export(node, document, vhosts, true)))
+}
+
+/// Builds the `Content-Disposition` header if the `download` parameter gives a file name.
+fn download_headers(parameters: &QueryParams) -> Result<HeaderMap, Error> {
+    let mut headers = HeaderMap::new();
+    if let Some(name) = parameters.get("download") {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || " .-_@+()".contains(c);
+        if name.is_empty() || !name.chars().all(is_allowed) {
+            return Err(Error::bad_request(format!(
+                "invalid download file name '{name}': use letters, digits and .-_@+()"
+            )));
+        }
+        let value = HeaderValue::from_str(&format!("attachment; filename=\"{name}\""))
+            .map_err(|error| Error::bad_request(error.to_string()))?;
+        headers.insert(CONTENT_DISPOSITION, value);
+    }
+    Ok(headers)
+}
+
+/// Exports the definitions of one virtual host, without its name.
+pub(crate) async fn export_vhost(
+    State(node): NodeState,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+) -> Result<(HeaderMap, Response), Error> {
+    let headers = download_headers(&parameters)?;
+    permissions::check_vhost_and_user_exist(&node.metadata().table().read(), Some(&vhost), None)?;
+    Ok((headers, stream_export(node, json!({}), vec![vhost], false)))
+}
+
+/// Returns whether `exchange` names a built-in exchange.
+fn is_built_in(exchange: &str) -> bool {
+    exchange.is_empty() || exchange.starts_with("amq.")
+}
+
+/// Streams the fields of `document`, followed by the definitions of `vhosts`.
+fn stream_export(
+    node: Arc<Node>,
+    mut document: Value,
+    vhosts: Vec<String>,
+    includes_vhost: bool,
+) -> Response {
+    let version = node.compatible_version();
+    document["rabbit_version"] = version.as_str().into();
+    document["rabbitmq_version"] = version.into();
+    document["product_name"] = "Warren".into();
+    document["product_version"] = env!("CARGO_PKG_VERSION").into();
+    let strip_vhost = |mut row: Value| {
+        if let Some(fields) = row.as_object_mut().filter(|_| !includes_vhost) {
+            fields.remove("vhost");
+        }
+        row
+    };
+    let (mut all_parameters, mut all_policies) = (Vec::new(), Vec::new());
+    for vhost in &vhosts {
+        let table = node.metadata().table().read();
+        let parameters = parameters::parameter_rows(&table, vhost).into_iter();
+        all_parameters.extend(parameters.map(strip_vhost));
+        let policies = table.policies(vhost, false).map(policies::policy_json);
+        all_policies.extend(policies.map(strip_vhost));
+    }
+    document["parameters"] = all_parameters.into();
+    document["policies"] = all_policies.into();
+    let mut prefix = document.to_string();
+    // Remove the closing brace, because more lists follow.
+    prefix.pop();
+    let mut text = JsonWriter::default();
+    text.write_raw(&prefix);
+    let export = Export {
+        node,
+        rows: ExportRows { includes_vhost },
+        text,
+    };
+    let vhosts = vhosts.into_iter().map(ExportedVhost::new).collect();
+    streamed_response(|sender| export.write(vhosts, sender))
+}
+
+/// An export in progress.
+struct Export {
+    node: Arc<Node>,
+    rows: ExportRows,
+    text: JsonWriter,
+}
+
+/// A virtual host and the sorted names of its exchanges and queues exported so far.
+struct ExportedVhost {
+    name: String,
+    exchanges: Vec<String>,
+    queues: Vec<String>,
+}
+
+impl ExportedVhost {
+    fn new(name: String) -> Self {
+        Self {
+            name,
+            exchanges: Vec::new(),
+            queues: Vec::new(),
+        }
+    }
+
+    /// Returns whether both endpoints of a binding were exported or are built in.
+    fn has_endpoints_of(&self, binding: &BindingCopy) -> bool {
+        let is_in = |names: &[String], name: &str| {
+            let found = names.binary_search_by(|candidate| candidate.as_str().cmp(name));
+            found.is_ok()
+        };
+        let has_exchange = |name: &str| is_built_in(name) || is_in(&self.exchanges, name);
+        let has_destination = if binding.to_exchange {
+            has_exchange(&binding.destination)
+        } else {
+            is_in(&self.queues, &binding.destination)
+        };
+        has_exchange(&binding.source) && has_destination
+    }
+}
+
+impl Export {
+    async fn write(
+        mut self,
+        mut vhosts: Vec<ExportedVhost>,
+        sender: ChunkSender,
+    ) -> Result<(), ClientDisconnected> {
+        self.text.write_raw(",\"exchanges\":[");
+        for vhost in &mut vhosts {
+            let mut after = String::new();
+            while self.put_exchanges(vhost, &mut after) {
+                sender.send(&mut self.text).await?;
+            }
+        }
+        self.text.write_raw("],\"queues\":[");
+        for vhost in &mut vhosts {
+            let mut after = String::new();
+            while self.put_queues(vhost, &mut after) {
+                sender.send(&mut self.text).await?;
+            }
+        }
+        self.text.write_raw("],\"bindings\":[");
+        for vhost in vhosts {
+            let mut bindings = collect_bindings(&self.node, &vhost.name, BindingFilter::All).await;
+            let filter_bindings = move || {
+                bindings.retain(|binding| vhost.has_endpoints_of(binding));
+                bindings
+            };
+            let bindings = run_blocking(filter_bindings).await;
+            sender
+                .send_rows(&self.rows, bindings, &mut self.text)
+                .await?;
+        }
+        self.text.write_raw("]}");
+        sender.send(&mut self.text).await
+    }
+
+    /// Writes the next chunk of exchanges. Returns whether more may follow.
+    fn put_exchanges(&mut self, vhost: &mut ExportedVhost, after: &mut String) -> bool {
+        let table = self.node.metadata().table().read();
+        let (from, mut visited) = (std::mem::take(after), 0);
+        for exchange in table.exchanges_after(&vhost.name, &from).take(CHUNK_SIZE) {
+            visited += 1;
+            exchange.name.clone_into(after);
+            if is_built_in(exchange.name) {
+                continue;
+            }
+            vhost.exchanges.push(exchange.name.to_owned());
+            let fields = &mut self.text;
+            fields.begin_row(visited);
+            fields.put("name", || exchange.name);
+            fields.put("type", || exchange.kind);
+            fields.put("durable", || exchange.durable);
+            fields.put("auto_delete", || exchange.auto_delete);
+            fields.put("internal", || exchange.internal);
+            self.rows
+                .put_common_fields(exchange.vhost, exchange.arguments, fields);
+        }
+        visited == CHUNK_SIZE
+    }
+
+    /// Writes the next chunk of queues. Returns whether more may follow.
+    fn put_queues(&mut self, vhost: &mut ExportedVhost, after: &mut String) -> bool {
+        let table = self.node.metadata().table().read();
+        let (from, mut visited) = (std::mem::take(after), 0);
+        for queue in table.queues_after(&vhost.name, &from).take(CHUNK_SIZE) {
+            visited += 1;
+            queue.name.clone_into(after);
+            if queue.exclusive.is_some() {
+                continue;
+            }
+            vhost.queues.push(queue.name.to_owned());
+            let fields = &mut self.text;
+            fields.begin_row(visited);
+            fields.put("name", || queue.name);
+            fields.put("durable", || queue.durable);
+            fields.put("auto_delete", || queue.auto_delete);
+            let arguments = table.redeclarable_arguments(&queue);
+            self.rows.put_common_fields(queue.vhost, &arguments, fields);
+        }
+        visited == CHUNK_SIZE
+    }
+}
+
+/// Writes bindings in the export format.
+struct ExportRows {
+    /// Whether rows include the `vhost` field.
+    includes_vhost: bool,
+}
+
+impl ExportRows {
+    /// Writes the `arguments` and `vhost` fields with which every exported row ends.
+    fn put_common_fields(&self, vhost: &str, arguments: &[u8], fields: &mut impl FieldSink) {
+        if arguments.is_empty() {
+            fields.put("arguments", || json!({}));
+        } else {
+            let mut row = json!({});
+            put_arguments(&mut row, arguments);
+            fields.put_all(row);
+        }
+        if self.includes_vhost {
+            fields.put("vhost", || vhost);
+        }
+    }
+}
+
+impl RowSource for ExportRows {
+    type Item = BindingCopy;
+
+    fn write_rows(&self, items: &[BindingCopy], fields: &mut impl FieldSink) {
+        for (item, binding) in items.iter().enumerate() {
+            fields.begin_row(item);
+            fields.put("source", || &*binding.source);
+            put_destination(binding, fields);
+            self.put_common_fields(&binding.vhost, &binding.arguments, fields);
+        }
+    }
+}

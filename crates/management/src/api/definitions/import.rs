@@ -1,0 +1,192 @@
+//! Imports definitions as a single command, so that an import is applied on every node completely
+//! or not at all.
+//!
+//! 1. The JSON is parsed into definitions in dependency order.
+//! 2. Entries that can safely be left out are skipped (`skip_definitions`).
+//! 3. Queues are assigned their locations.
+//! 4. One command carries all definitions through the metadata log. If one is refused, the routing
+//!    table rolls back the earlier ones.
+//!
+//! A dry run applies the definitions to a scratch table (`validate_import`) and reports their
+//! effects. A refused import is validated in that way too, so that the response lists every error.
+//!
+//! Once started, an import continues even if the client disconnects. A node runs one import at a
+//! time. An import is limited by the body size and to [`IMPORTED_QUEUES_MAX`] queues.
+
+use super::parse;
+use super::parse::Definitions;
+use super::refusals::Refusals;
+use super::skip::skip_definitions;
+use super::validate::validate_import;
+use super::{import_refused, report};
+use crate::NodeState;
+use crate::api::topology::effects;
+use crate::api::users::permissions;
+use crate::auth::{access, administrators};
+use crate::error::Error;
+use crate::server::bounds::ResourceLimits;
+use crate::server::extract::{JsonBody, PathParams, QueryParams, Upload};
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use std::sync::Arc;
+use std::time::Duration;
+use warren_model::command::IMPORTED_QUEUES_MAX;
+use warren_model::{Command, CommandOutcome, Definition};
+use warren_node::Node;
+use warren_node::audit::Actor;
+
+/// Timeout for committing and applying an import.
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of attempts, each with newly chosen queue locations.
+const ATTEMPTS_MAX: usize = 5;
+
+/// Imports definitions for the whole cluster.
+pub(crate) async fn import_cluster(
+    State(node): NodeState,
+    Extension(bounds): Extension<ResourceLimits>,
+    parameters: QueryParams,
+    Upload(body): Upload,
+) -> Result<Response, Error> {
+    run_import(&node, &bounds, None, &parameters, body).await
+}
+
+/// Imports definitions into a virtual host.
+pub(crate) async fn import_vhost(
+    State(node): NodeState,
+    Extension(bounds): Extension<ResourceLimits>,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+    Upload(body): Upload,
+) -> Result<Response, Error> {
+    permissions::check_vhost_and_user_exist(&node.metadata().table().read(), Some(&vhost), None)?;
+    run_import(&node, &bounds, Some(&vhost), &parameters, body).await
+}
+
+async fn run_import(
+    node: &Arc<Node>,
+    bounds: &ResourceLimits,
+    vhost: Option<&str>,
+    parameters: &QueryParams,
+    body: JsonBody,
+) -> Result<Response, Error> {
+    let permit = bounds.acquire_import_permit()?;
+    let ignored: Vec<&str> = parameters
+        .get("ignore")
+        .unwrap_or_default()
+        .split(',')
+        .collect();
+    let (mut definitions, mut refusals) = parse::parse_definitions(node, body, vhost, &ignored);
+    check_queue_count(&definitions)?;
+    skip_definitions(node, &mut definitions).await;
+    if let Err(error) =
+        administrators::check_administrator_remains(node, parameters, definitions.users())
+    {
+        refusals.add(error.into_reason(), None);
+    }
+    let dry_run = parameters.is_true("dry_run");
+    if dry_run || !refusals.is_empty() {
+        validate_import(node, &definitions.all, &mut refusals).await;
+    }
+    refusals.into_result()?;
+    let report = if dry_run || parameters.is_true("report") {
+        Some(report::build_report(node, &definitions).await)
+    } else {
+        None
+    };
+    let headers = effects::header_from_names(
+        definitions
+            .dropped
+            .iter()
+            .map(|(object, _)| object.as_str()),
+    );
+    if !dry_run {
+        let (node, actor) = (node.clone(), access::current_actor());
+        let task = tokio::spawn(async move {
+            let result = commit_import(&node, actor, definitions).await;
+            drop(permit);
+            result
+        });
+        task.await
+            .map_err(|_| Error::unavailable("the import was interrupted; retry it"))??;
+    }
+    Ok(match report {
+        Some(report) => Json(report).into_response(),
+        None => (StatusCode::NO_CONTENT, headers).into_response(),
+    })
+}
+
+fn check_queue_count(definitions: &Definitions) -> Result<(), Error> {
+    let is_queue = |definition: &&Definition| matches!(definition, Definition::Queue(_));
+    let queues = definitions.all.iter().filter(is_queue).count();
+    if queues <= IMPORTED_QUEUES_MAX {
+        return Ok(());
+    }
+    Err(Error::bad_request(format!(
+        "nothing was imported: the file has {queues} queues, and the limit per import is {IMPORTED_QUEUES_MAX}; split the file, keeping bindings with their queues"
+    )))
+}
+
+async fn commit_import(
+    node: &Arc<Node>,
+    actor: Actor,
+    definitions: Definitions,
+) -> Result<(), Error> {
+    let Definitions {
+        mut all, passwords, ..
+    } = definitions;
+    for (index, password) in passwords {
+        if let Some(Definition::User(user)) = all.get_mut(index) {
+            node.access().set_password(user, &password).await;
+        }
+    }
+    for _ in 0..ATTEMPTS_MAX {
+        place_queues(node, &mut all)?;
+        let definitions = all.clone();
+        let actor = || actor.clone();
+        let proposed = node.propose_for(&actor, Command::Import { definitions }, IMPORT_TIMEOUT);
+        let proposed = proposed.await.map_err(|error| {
+            Error::unavailable(if error.changed_nothing() {
+                format!("nothing was imported: {error}")
+            } else {
+                format!("{error}; the import may have been applied; it is safe to retry")
+            })
+        })?;
+        match proposed.outcome {
+            CommandOutcome::Refused(refusal) => {
+                // The outcome carries only the first refusal. Validation finds all of them.
+                let mut refusals = Refusals::default();
+                validate_import(node, &all, &mut refusals).await;
+                refusals.into_result()?;
+                // Validation passed, so the cause has disappeared in the meantime.
+                return Err(import_refused(&refusal));
+            }
+            CommandOutcome::Done | CommandOutcome::Queue { .. } => return Ok(()),
+            // A node chosen for some queues has gone down, or other imports left too little room in
+            // the log entry.
+            CommandOutcome::Retry => {}
+        }
+    }
+    Err(Error::unavailable(
+        "nothing was imported: cluster membership kept changing; retry the import",
+    ))
+}
+
+/// Assigns a location to each queue.
+fn place_queues(node: &Node, definitions: &mut [Definition]) -> Result<(), Error> {
+    let table = node.metadata().table().read();
+    for definition in definitions {
+        let Definition::Queue(queue) = definition else {
+            continue;
+        };
+        let location = node.locate_new_queue(&table, queue);
+        queue.location = location.ok_or_else(|| {
+            Error::unavailable(format!(
+                "nothing was imported: no running node can host queue '{}' in vhost '{}'",
+                queue.name, queue.vhost
+            ))
+        })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,244 @@
+//! Skips the parts of an import that cannot be applied and are safe to omit, so that real-world
+//! files import unedited and repeatedly.
+//!
+//! `skip_definitions` runs after parsing and before validation. It removes:
+//!
+//! - objects that already exist with different properties;
+//! - streams, and queues and exchanges of plugin types;
+//! - bindings with a missing endpoint;
+//! - built-in exchanges and implicit bindings.
+//!
+//! Every skipped object is reported, except for the built-in ones, which already exist. A
+//! definition in a virtual host that does not exist is kept, so that the import is refused.
+//!
+//! `skip_unsupported_fields` runs before parsing and handles individual fields.
+
+use super::pairs::rows;
+use super::parse::Definitions;
+use crate::CHUNK_SIZE;
+use crate::api::cluster::nodes::EXCHANGE_TYPES;
+use crate::api::topology::vhosts::UNSET;
+use crate::api::users;
+use serde_json::{Map, Value as Json};
+use std::collections::{HashMap, HashSet};
+use warren_model::Definition;
+use warren_model::command::{Binding, DeclareExchange, Destination};
+use warren_node::Node;
+use warren_protocol::{Table as FieldTable, Value};
+use warren_routing::{Table, is_predeclared};
+
+/// The name prefix of built-in exchanges.
+const BUILT_IN_PREFIX: &str = "amq.";
+/// The prefix of plugin exchange types. An unknown type without it is a typo and is refused.
+const PLUGIN_TYPE_PREFIX: &str = "x-";
+const QUEUE_TYPE: &str = "x-queue-type";
+const STREAM: &str = "stream";
+const MQTT: &str = "rabbit_mqtt_qos0_queue";
+const MD5: &str = "rabbit_password_hashing_md5";
+
+/// The decision on whether a definition stays in the import.
+enum SkipDecision {
+    Keep,
+    /// The object exists implicitly, so it is skipped without a report.
+    BuiltIn,
+    /// The definition is skipped and reported with this reason.
+    Skip(String),
+}
+
+/// The objects defined so far by the import, on which later definitions may depend.
+#[derive(Default)]
+struct ImportedObjects {
+    vhosts: HashSet<String>,
+    /// Exchange names by virtual host.
+    exchanges: HashMap<String, HashSet<String>>,
+    queues: HashMap<String, HashSet<String>>,
+}
+
+/// Removes or rewrites the fields that would cause an entry to be refused. Returns each affected
+/// object with a note for the report.
+pub(super) fn skip_unsupported_fields(
+    table: &Table,
+    file: &mut Map<String, Json>,
+) -> Vec<(String, String)> {
+    let name = |row: &Json, key: &str| row[key].as_str().unwrap_or_default().to_owned();
+    let (mut dropped, mut stream_vhosts) = (Vec::new(), HashSet::new());
+    for vhost in rows(file, "vhosts") {
+        let name = name(vhost, "name");
+        for pointer in ["/default_queue_type", "/metadata/default_queue_type"] {
+            if let Some(kind) = vhost.pointer_mut(pointer).filter(|kind| **kind == STREAM) {
+                *kind = UNSET.into();
+                if stream_vhosts.insert(name.clone()) {
+                    let reason = "default queue type not imported: streams are not supported";
+                    dropped.push((format!("vhost '{name}'"), reason.to_owned()));
+                }
+            }
+        }
+    }
+    for queue in rows(file, "queues")
+        .iter_mut()
+        .filter(|row| row.is_object())
+    {
+        let may_stream = queue["durable"] != false && queue["auto_delete"] != true;
+        let is_stream = may_stream && stream_vhosts.contains(&name(queue, "vhost"));
+        let implied = match queue["type"].as_str() {
+            Some(STREAM | "rabbit_stream_queue") => Some(STREAM),
+            Some(MQTT) => Some(MQTT),
+            Some(_) => None,
+            None => is_stream.then_some(STREAM),
+        };
+        if queue["arguments"].is_null() && implied.is_some() {
+            queue["arguments"] = Map::new().into();
+        }
+        if let Some(Json::Object(arguments)) = queue.get_mut("arguments") {
+            arguments.retain(|key, value| key != QUEUE_TYPE || *value != UNSET);
+            if let Some(kind) = implied {
+                arguments.entry(QUEUE_TYPE).or_insert_with(|| kind.into());
+            }
+        }
+    }
+    for user in rows(file, "users") {
+        if user["hashing_algorithm"] != MD5 || !user["password_hash"].is_string() {
+            continue;
+        }
+        // A password set after the first import must survive a repeated import.
+        let name = name(user, "name");
+        let existing = table.user(&name).filter(|u| !u.password_hash.is_empty());
+        let (mut kept, consequence) = match existing {
+            Some(existing) => (
+                users::user_json(table, existing),
+                "the user keeps the current password",
+            ),
+            None => (
+                serde_json::json!({"password_hash": ""}),
+                "the user has no password until one is set",
+            ),
+        };
+        for key in ["password_hash", "hashing_algorithm"] {
+            user[key] = kept[key].take();
+        }
+        let reason = format!("MD5 password hash not imported: {consequence}");
+        dropped.push((format!("user '{name}'"), reason));
+    }
+    dropped
+}
+
+/// Removes the definitions to be skipped and records them in `definitions.dropped`.
+pub(super) async fn skip_definitions(node: &Node, definitions: &mut Definitions) {
+    let mut imported = ImportedObjects::default();
+    // Users precede all skippable definitions, so the indexes in `passwords` stay valid.
+    let mut kept = Vec::with_capacity(definitions.all.len());
+    let mut rest = std::mem::take(&mut definitions.all).into_iter().peekable();
+    while rest.peek().is_some() {
+        {
+            let table = node.metadata().table().read();
+            for definition in rest.by_ref().take(CHUNK_SIZE) {
+                match imported.decide(&table, &definition) {
+                    SkipDecision::Keep => kept.push(definition),
+                    SkipDecision::BuiltIn => {}
+                    SkipDecision::Skip(reason) => {
+                        definitions.dropped.push((definition.to_string(), reason))
+                    }
+                }
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+    definitions.all = kept;
+}
+
+impl ImportedObjects {
+    fn decide(&mut self, table: &Table, definition: &Definition) -> SkipDecision {
+        let (vhost, name) = if let Definition::Vhost { name } = definition {
+            self.vhosts.insert(name.clone());
+            return SkipDecision::Keep;
+        } else if let Definition::Exchange(new) = definition {
+            (&new.vhost, &new.name)
+        } else if let Definition::Queue(new) = definition {
+            (&new.vhost, &new.name)
+        } else if let Definition::Binding(new) = definition {
+            return self.decide_binding(table, new);
+        } else {
+            return SkipDecision::Keep;
+        };
+        if !self.has_vhost(table, vhost) {
+            return SkipDecision::Keep;
+        }
+        if let Some(kind) = unsupported_kind(definition) {
+            return SkipDecision::Skip(format!("not imported: {kind} are not supported"));
+        }
+        let by_vhost = if let Definition::Queue(_) = definition {
+            &mut self.queues
+        } else {
+            if name.is_empty() || name.starts_with(BUILT_IN_PREFIX) {
+                return SkipDecision::BuiltIn;
+            }
+            &mut self.exchanges
+        };
+        if let Some(refusal) = table.find_conflict(definition) {
+            return SkipDecision::Skip(format!("left unchanged: {}", refusal.text));
+        }
+        let names = by_vhost.entry(vhost.clone()).or_default();
+        names.insert(name.clone());
+        SkipDecision::Keep
+    }
+
+    fn decide_binding(&self, table: &Table, new: &Binding) -> SkipDecision {
+        let (vhost, source) = (&new.vhost, &new.source);
+        if !self.has_vhost(table, vhost) {
+            return SkipDecision::Keep;
+        }
+        let is_imported = |by_vhost: &HashMap<String, HashSet<String>>, name: &String| {
+            by_vhost
+                .get(vhost)
+                .is_some_and(|names| names.contains(name))
+        };
+        let has_exchange = |name: &String| {
+            is_predeclared(name)
+                || is_imported(&self.exchanges, name)
+                || table.exchange(vhost, name).is_some()
+        };
+        let has_destination = match &new.destination {
+            Destination::Exchange(name) => has_exchange(name),
+            Destination::Queue(name) if source.is_empty() && name.as_bytes() == new.key => {
+                return SkipDecision::BuiltIn;
+            }
+            Destination::Queue(name) => {
+                let existing = table.queue(vhost, name);
+                is_imported(&self.queues, name)
+                    || existing.is_some_and(|queue| queue.exclusive.is_none())
+            }
+        };
+        if source.is_empty() {
+            return SkipDecision::Skip(
+                "not imported: the default exchange cannot have explicit bindings".into(),
+            );
+        }
+        if has_exchange(source) && has_destination {
+            return SkipDecision::Keep;
+        }
+        SkipDecision::Skip(
+            "not imported: the source or destination is missing or is an exclusive queue".into(),
+        )
+    }
+
+    fn has_vhost(&self, table: &Table, name: &str) -> bool {
+        self.vhosts.contains(name) || table.vhost_exists(name)
+    }
+}
+
+/// Returns a plural description of the object's type if RabbitMQ supports it and Warren does not.
+fn unsupported_kind(definition: &Definition) -> Option<String> {
+    if let Definition::Exchange(DeclareExchange { kind, .. }) = definition {
+        let is_unsupported =
+            kind.starts_with(PLUGIN_TYPE_PREFIX) && !EXCHANGE_TYPES.contains(&kind.as_str());
+        return is_unsupported.then(|| format!("exchanges of type {kind}"));
+    }
+    let Definition::Queue(queue) = definition else {
+        return None;
+    };
+    let arguments = FieldTable::parse(&queue.arguments).unwrap_or_default();
+    let has_type = |kind: &str| matches!(arguments.get(QUEUE_TYPE), Some(Value::LongStr(value)) if value == kind.as_bytes());
+    let kinds = [(STREAM, "streams"), (MQTT, "MQTT queues")];
+    let found = kinds.into_iter().find(|(kind, _)| has_type(kind));
+    found.map(|(_, description)| description.to_owned())
+}

@@ -1,0 +1,216 @@
+//! Quorum health checks: whether the metadata group and the shards have a quorum, and whether they
+//! would keep it without a given node. A shard is a Raft group that stores many durable queues.
+//!
+//! Only nodes that respond during the check count as up, because the routing table lists a failed
+//! node as up until it is marked down.
+
+use crate::api::cluster::membership;
+use crate::api::health::checks::{failed, ok};
+use crate::auth::access::Access;
+use crate::error::Error;
+use crate::server::extract::PathParams;
+use crate::{CHUNK_SIZE, NodeState, PEER_TIMEOUT};
+use axum::Extension;
+use axum::extract::State;
+use axum::response::Response;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use warren_model::command::QueueLocation;
+use warren_model::{NodeId, ShardId};
+use warren_node::{CriticalShards, Node, NodeInfo, NodeResponses};
+use warren_routing::{Pattern, QueueView};
+
+/// Maximum number of queues listed by a failed check.
+const LISTED_QUEUES_MAX: usize = 100;
+
+/// Fails if stopping this node would cost the metadata group or any shard its quorum. Always passes
+/// in a single-node cluster, which has no redundancy to lose.
+pub(crate) async fn critical(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+) -> Result<Response, Error> {
+    // Run both concurrently, because each may wait for an unresponsive node.
+    let (reports, dependent_shards) = tokio::join!(
+        node.admin().processes(PEER_TIMEOUT),
+        node.placement().shards_depending_on(node.id())
+    );
+    let QuorumLoss {
+        loses_metadata_quorum: is_needed,
+        at_risk,
+        voters_up,
+    } = QuorumLoss::without_node(&node, node.id(), &reports, dependent_shards);
+    let vhosts = access.listed_vhosts(&node.metadata().table().read(), None);
+    if !is_needed && at_risk.is_empty() {
+        return Ok(ok());
+    }
+    let reason = if is_needed {
+        "The cluster would lose its quorum if the target node is shut down: declarations and routing would stop on all nodes"
+    } else {
+        "Queues would lose their quorum if the target node is shut down: too few other replicas of their shards are up; this affects existing and new queues"
+    };
+    let queues = queues_in(&node, &vhosts, &at_risk, |_| true).await;
+    Ok(failed(
+        reason,
+        json!({"queues": queues, "shards": at_risk.len(), "voters_up": voters_up}),
+    ))
+}
+
+/// Returns the nodes that would fail the quorum-critical check.
+pub(crate) async fn critical_nodes(node: &Arc<Node>) -> BTreeSet<NodeId> {
+    let members = node.metadata().status().members;
+    let ids = members.iter().filter(|m| m.up).map(|m| m.node);
+    let requests =
+        ids.map(|id| async move { (id, node.placement().shards_depending_on(id).await) });
+    let (reports, dependent_shards) = tokio::join!(
+        node.admin().processes(PEER_TIMEOUT),
+        futures::future::join_all(requests)
+    );
+    let critical = dependent_shards
+        .into_iter()
+        .filter_map(|(id, dependent_shards)| {
+            let loss = QuorumLoss::without_node(node, id, &reports, dependent_shards);
+            (loss.loses_metadata_quorum || !loss.at_risk.is_empty()).then_some(id)
+        });
+    critical.collect()
+}
+
+/// The quorums that would be lost if a node stopped.
+#[derive(Default)]
+struct QuorumLoss {
+    /// Whether the metadata group would lose its quorum.
+    loses_metadata_quorum: bool,
+    at_risk: BTreeSet<ShardId>,
+    voters_up: Vec<String>,
+}
+
+impl QuorumLoss {
+    /// Combines the intended replica placement from the routing table with `dependent_shards`, in
+    /// which the shard leaders report on the replicas that actually exist.
+    fn without_node(
+        node: &Node,
+        stopped: NodeId,
+        reports: &NodeResponses<NodeInfo>,
+        dependent_shards: CriticalShards,
+    ) -> Self {
+        let status = node.metadata().status();
+        if status.members.len() <= 1 {
+            return Self::default();
+        }
+        let is_responsive = |id| reports.has_responded(id);
+        let voters: Vec<_> = status.members.iter().filter(|m| m.voter).collect();
+        let up: Vec<_> = voters
+            .iter()
+            .filter(|m| m.up && is_responsive(m.node))
+            .collect();
+        let others_up = up.iter().filter(|m| m.node != stopped).count();
+        let is_voter = voters.iter().any(|m| m.node == stopped);
+        let table = node.metadata().table().read();
+        let placed = membership::shards_without_quorum(&table, stopped, is_responsive);
+        let has_replica = |shard: &ShardId| table.placed_on(stopped).any(|(s, _)| s == *shard);
+        let stuck = dependent_shards
+            .without_leader
+            .into_iter()
+            .filter(has_replica);
+        Self {
+            loses_metadata_quorum: is_voter && others_up < voters.len() / 2 + 1,
+            at_risk: placed
+                .chain(stuck)
+                .chain(dependent_shards.losing_quorum)
+                .collect(),
+            voters_up: up.iter().map(|m| m.name.clone()).collect(),
+        }
+    }
+}
+
+/// Fails if a quorum queue has no responsive leader. The path may restrict the check to one virtual
+/// host and to names that match a regular expression.
+///
+/// As in RabbitMQ, every caller gets the result, but the response lists only queues in virtual
+/// hosts that the caller may access.
+pub(crate) async fn leaders(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    PathParams(names): PathParams<BTreeMap<String, String>>,
+) -> Result<Response, Error> {
+    let pattern = names.get("pattern").map_or("", String::as_str);
+    let pattern = Pattern::new(pattern).map_err(|error| {
+        Error::bad_request(format!(
+            "pattern is not a valid regular expression: {error}"
+        ))
+    })?;
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
+    let (leaderless, vhosts, accessible): (BTreeSet<ShardId>, _, _) = {
+        let table = node.metadata().table().read();
+        let vhosts = match names.get("vhost") {
+            Some(vhost) => vec![vhost.clone()],
+            None => table.vhosts().map(str::to_owned).collect(),
+        };
+        let ownership = node.queue_leaders(&table);
+        let shards = ownership.shard_leaders().zip((0..).map(ShardId));
+        let has_responsive_leader =
+            |leader: Option<NodeId>| leader.is_some_and(|id| reports.has_responded(id));
+        let leaderless = shards.filter(|(leader, _)| !has_responsive_leader(*leader));
+        let leaderless = leaderless.map(|(_, shard)| shard).collect();
+        (leaderless, vhosts, access.listed_vhosts(&table, None))
+    };
+    let is_selected =
+        |queue: &QueueView<'_>| queue.kind == "quorum" && pattern.is_match(queue.name);
+    let mut queues = queues_in(&node, &vhosts, &leaderless, is_selected).await;
+    if queues.is_empty() {
+        return Ok(ok());
+    }
+    queues.retain(|queue| {
+        accessible
+            .iter()
+            .any(|vhost| queue["virtual_host"] == **vhost)
+    });
+    let reason = "Detected quorum queues without an elected leader";
+    Ok(failed(reason, json!({"queues": queues})))
+}
+
+/// Returns up to `LISTED_QUEUES_MAX` selected queues in `shards`, ordered by virtual host and name,
+/// in the format of RabbitMQ's health checks.
+async fn queues_in(
+    node: &Node,
+    vhosts: &[String],
+    shards: &BTreeSet<ShardId>,
+    is_selected: impl Fn(&QueueView<'_>) -> bool,
+) -> Vec<Value> {
+    let mut found = Vec::new();
+    if shards.is_empty() {
+        return found;
+    }
+    for vhost in vhosts {
+        let mut after = Some(String::new());
+        while let Some(name) = after.take() {
+            {
+                let table = node.metadata().table().read();
+                for (number, queue) in table
+                    .queues_after(vhost, &name)
+                    .take(CHUNK_SIZE)
+                    .enumerate()
+                {
+                    let is_in_shards =
+                        matches!(queue.place, QueueLocation::Shard(s) if shards.contains(&s));
+                    if is_in_shards && is_selected(&queue) {
+                        found.push(json!({
+                            "name": queue.name,
+                            "virtual_host": vhost,
+                            "type": queue.kind,
+                            "readable_name": format!("queue '{}' in vhost '{vhost}'", queue.name),
+                        }));
+                    }
+                    if found.len() == LISTED_QUEUES_MAX {
+                        return found;
+                    }
+                    if number + 1 == CHUNK_SIZE {
+                        after = Some(queue.name.to_owned());
+                    }
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+    found
+}

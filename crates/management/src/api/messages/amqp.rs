@@ -1,0 +1,291 @@
+//! An in-process AMQP client. The API uses it to get messages and to purge and delete queues
+//! through an ordinary session.
+//!
+//! `LocalClient::open` passes one end of an in-memory pipe to [`Node::serve`] and logs in on the
+//! other end with the HTTP user's credentials and address. The handler runs one or two operations
+//! and then calls `LocalClient::close`. Dropping the client also ends the session, which requeues
+//! its unacknowledged messages.
+//!
+//! Permissions, validation and replies match AMQP's because the same code produces them. All
+//! operations of a client share one deadline.
+
+use crate::auth::access::HttpLogin;
+use crate::error::Error;
+use bytes::{Buf, Bytes, BytesMut};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::time::{Instant, timeout_at};
+use warren_client::{Assembler, Closed, Event, Handshake, ReplyMethod, Termination, request};
+use warren_model::Refusal;
+use warren_node::Node;
+use warren_protocol::{
+    BasicGet, BasicNack, CONNECTION_FORCED, INTERNAL_ERROR, Method, NOT_ALLOWED, QueueDeclare,
+    QueueDelete, QueuePurge, RESOURCE_ERROR, ShortStr, parse_frame, reply_name,
+};
+
+/// Total time allowed for a client, from opening to closing.
+pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Buffer size of the pipe in each direction.
+const PIPE_BYTES: usize = 64 * 1024;
+
+/// An in-process AMQP session with one channel.
+pub(crate) struct LocalClient {
+    node: Arc<Node>,
+    stream: DuplexStream,
+    incoming: BytesMut,
+    assembler: Assembler,
+    deadline: Instant,
+}
+
+/// A message returned by `basic.get`.
+#[derive(Debug)]
+pub(crate) struct FetchedMessage {
+    pub(crate) redelivered: bool,
+    pub(crate) exchange: String,
+    pub(crate) routing_key: String,
+    /// Number of messages remaining in the queue.
+    pub(crate) message_count: u32,
+    /// The encoded property list, starting at the property flags.
+    pub(crate) properties: Bytes,
+    pub(crate) body: Vec<u8>,
+}
+
+/// How to settle fetched messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SettleMode {
+    Ack,
+    /// Reject without requeueing: the message is dropped or dead-lettered.
+    Reject,
+    Requeue,
+}
+
+/// Converts a name from a request path to a short string, failing if it is too long.
+fn to_short_str<'a>(label: &str, name: &'a str) -> Result<ShortStr<'a>, Error> {
+    crate::check_name(label, name)?;
+    Ok(ShortStr::truncated(name))
+}
+
+/// Converts the reason for which a session or channel closed into an HTTP error.
+fn close_error(end: impl Into<Termination>) -> Error {
+    let (code, text) = match end.into() {
+        Termination::Closed(Closed { code, text, .. }) => (code, text),
+        Termination::ProtocolViolation(why) => {
+            return Error::unavailable(format!(
+                "failed to read from the internal AMQP session: {why}"
+            ));
+        }
+    };
+    let reason = text
+        .strip_prefix(reply_name(code))
+        .and_then(|rest| rest.strip_prefix(" - "))
+        .unwrap_or(&text);
+    match code {
+        CONNECTION_FORCED | INTERNAL_ERROR | RESOURCE_ERROR => Error::unavailable(reason),
+        // The user has no permissions in the virtual host.
+        NOT_ALLOWED => Error::not_authorised(reason),
+        _ => Refusal::new(code, reason).into(),
+    }
+}
+
+impl LocalClient {
+    /// Opens a session in `vhost`.
+    pub(crate) async fn open(
+        node: &Arc<Node>,
+        login: &HttpLogin,
+        vhost: &str,
+    ) -> Result<Self, Error> {
+        let mut handshake = Handshake::new(warren_client::Login {
+            user: &login.user,
+            password: &login.password,
+            vhost: to_short_str("virtual host name", vhost)?,
+            properties: &[("connection_name", "HTTP API")],
+            // Otherwise a refused login would close the pipe without giving a reason.
+            capabilities: &["authentication_failure_close"],
+            channel_max: 1,
+            heartbeat_s: 0,
+        });
+        let (stream, server_end) = tokio::io::duplex(PIPE_BYTES);
+        tokio::spawn(node.clone().serve(server_end, login.peer));
+        let mut client = Self {
+            node: node.clone(),
+            stream,
+            incoming: BytesMut::new(),
+            assembler: Assembler::default(),
+            deadline: Instant::now() + SESSION_TIMEOUT,
+        };
+        while let Some((bytes, reply)) = handshake.step() {
+            client.write(&bytes).await?;
+            if let Some(reply) = reply {
+                handshake.negotiate(client.expect(reply).await?);
+            }
+        }
+        Ok(client)
+    }
+
+    /// Returns the time remaining until the client's deadline.
+    pub(crate) fn time_remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    /// Declares a durable queue with no other flags or arguments.
+    pub(crate) async fn declare(&mut self, queue: &str) -> Result<(), Error> {
+        let declare = QueueDeclare {
+            queue: to_short_str("queue name", queue)?,
+            durable: true,
+            ..QueueDeclare::default()
+        };
+        self.call(declare).await
+    }
+
+    /// Fetches one message, which must be settled later. Returns `None` if the queue is empty.
+    pub(crate) async fn get(&mut self, queue: &str) -> Result<Option<FetchedMessage>, Error> {
+        let get = BasicGet {
+            queue: to_short_str("queue name", queue)?,
+            no_ack: false,
+        };
+        self.write(&request::frame(get)).await?;
+        let event = self.next_event("basic.get-ok").await?;
+        if event == Event::Reply(ReplyMethod::Other("basic.get-empty")) {
+            return Ok(None);
+        }
+        let Event::GetOk(got) = event else {
+            return Err(unexpected_reply("basic.get-ok"));
+        };
+        Ok(Some(FetchedMessage {
+            redelivered: got.redelivered,
+            exchange: got.exchange,
+            routing_key: got.key,
+            message_count: got.remaining,
+            properties: got.properties.into(),
+            body: got.body,
+        }))
+    }
+
+    /// Settles all fetched messages and waits until the queue leader has applied the settlement, so
+    /// that later requests observe it.
+    pub(crate) async fn settle_all(&mut self, queue: &str, mode: SettleMode) -> Result<(), Error> {
+        let (delivery_tag, multiple) = (0, true);
+        let nack = |requeue| BasicNack {
+            delivery_tag,
+            multiple,
+            requeue,
+        };
+        let method: Method<'_> = match mode {
+            SettleMode::Ack => request::ack(delivery_tag, multiple).into(),
+            SettleMode::Reject => nack(false).into(),
+            SettleMode::Requeue => nack(true).into(),
+        };
+        self.write(&request::frame(method)).await?;
+        // Settlements have no reply. A passive declare has one, and the leader handles it after
+        // them.
+        let count = QueueDeclare {
+            queue: to_short_str("queue name", queue)?,
+            passive: true,
+            ..QueueDeclare::default()
+        };
+        self.call(count).await
+    }
+
+    /// Removes all ready messages from a queue.
+    pub(crate) async fn purge(&mut self, queue: &str) -> Result<(), Error> {
+        let purge = QueuePurge {
+            queue: to_short_str("queue name", queue)?,
+            no_wait: false,
+        };
+        self.call(purge).await
+    }
+
+    /// Deletes a queue. The queue leader evaluates `if_unused` and `if_empty`.
+    pub(crate) async fn delete(
+        &mut self,
+        queue: &str,
+        if_unused: bool,
+        if_empty: bool,
+    ) -> Result<(), Error> {
+        let delete = QueueDelete {
+            queue: to_short_str("queue name", queue)?,
+            if_unused,
+            if_empty,
+            no_wait: false,
+        };
+        self.call(delete).await
+    }
+
+    /// Closes the session gracefully. Completed operations remain in effect even if closing fails.
+    pub(crate) async fn close(mut self) {
+        if let Err(error) = self.call(request::close()).await {
+            tracing::debug!(
+                ?error,
+                "failed to close an internal AMQP session of the HTTP API"
+            );
+        }
+    }
+
+    async fn call<'a>(&mut self, method: impl Into<Method<'a>>) -> Result<(), Error> {
+        let method = method.into();
+        self.write(&request::frame(method)).await?;
+        self.expect(request::reply_name_for(&method))
+            .await
+            .map(drop)
+    }
+
+    async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        match timeout_at(self.deadline, self.stream.write_all(bytes)).await {
+            // A write error means that the session has ended. The next read returns the reason.
+            Ok(Ok(()) | Err(_)) => Ok(()),
+            Err(_) => Err(self.timeout_error("sending the request")),
+        }
+    }
+
+    /// Reads the next event and fails unless it is the reply called `name`.
+    async fn expect(&mut self, name: &str) -> Result<ReplyMethod, Error> {
+        if let Event::Reply(reply) = self.next_event(name).await?
+            && reply.name() == name
+        {
+            return Ok(reply);
+        }
+        Err(unexpected_reply(name))
+    }
+
+    /// Reads the next event. A close from the server is returned as an error.
+    async fn next_event(&mut self, expected: &str) -> Result<Event, Error> {
+        loop {
+            while let Some(frame) = parse_frame(&self.incoming, 0).map_err(close_error)? {
+                let (length, event) = (frame.wire_len(), self.assembler.handle_frame(frame));
+                self.incoming.advance(length);
+                if let Some(event) = event.map_err(close_error)? {
+                    return Ok(event);
+                }
+            }
+            self.incoming.reserve(PIPE_BYTES);
+            match timeout_at(self.deadline, self.stream.read_buf(&mut self.incoming)).await {
+                Ok(Ok(0) | Err(_)) => {
+                    return Err(Error::unavailable(format!(
+                        "the internal AMQP session ended before sending {expected}"
+                    )));
+                }
+                Ok(Ok(_)) => {}
+                Err(_) => return Err(self.timeout_error("waiting for the reply")),
+            }
+        }
+    }
+
+    fn timeout_error(&self, activity: &str) -> Error {
+        let cause = if self.node.alarms().is_active() {
+            "publishers are blocked: a node is low on memory or disk"
+        } else {
+            "the queue leader may be unreachable"
+        };
+        Error::unavailable(format!(
+            "timed out {activity} after {} s: {cause}; the operation may have been applied",
+            SESSION_TIMEOUT.as_secs()
+        ))
+    }
+}
+
+fn unexpected_reply(expected: &str) -> Error {
+    Error::unavailable(format!(
+        "unexpected reply from the internal AMQP session: expected {expected}"
+    ))
+}

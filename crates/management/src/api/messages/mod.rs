@@ -1,0 +1,381 @@
+//! Handlers that publish a message, get messages and purge a queue. They are meant for testing and
+//! inspection, not for production traffic.
+//!
+//! All operations run as the calling user, who needs the `management` tag and the AMQP permissions.
+//! Gets and purges use an in-process AMQP session (`LocalClient`). Fetched messages stay
+//! unacknowledged and are settled together at the end, so a request that fails requeues them.
+//!
+//! Unlike in RabbitMQ, a get returns early with the messages fetched so far when it reaches
+//! `FETCH_BYTES_MAX` or runs out of time.
+
+pub(crate) mod amqp;
+pub(crate) mod browse;
+
+use crate::api::messages::amqp::{FetchedMessage, LocalClient, SESSION_TIMEOUT, SettleMode};
+use crate::api::topology::queues;
+use crate::auth::access::HttpLogin;
+use crate::error::Error;
+use crate::json::properties;
+use crate::server::bounds::ResourceLimits;
+use crate::server::extract::{JsonBody, PathParams};
+use crate::{NodeState, exchange_name};
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+use warren_node::{Node, OutgoingMessage, PublishError};
+
+/// A request stops fetching messages once their bodies total this many bytes.
+pub(crate) const FETCH_BYTES_MAX: usize = 16 << 20;
+/// The part of the session timeout that is reserved for settling the fetched messages.
+const SETTLE_TIME_RESERVE: Duration = Duration::from_secs(2);
+
+/// Publishes a message and reports whether it was routed to a queue.
+pub(crate) async fn publish(
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    PathParams((vhost, exchange)): PathParams<(String, String)>,
+    mut body: JsonBody,
+) -> Result<Json<Value>, Error> {
+    let key = body.required_str("routing_key")?.to_owned();
+    let properties = match body.0.get("properties") {
+        None => return Err(Error::bad_request("key_missing: properties")),
+        Some(Value::Object(fields)) => properties::encode(fields)?,
+        Some(Value::Array(items)) if items.is_empty() => properties::encode(&Default::default())?,
+        Some(other) => {
+            return Err(Error::bad_request(format!(
+                "properties must be an object, not {other}"
+            )));
+        }
+    };
+    let payload = take_payload(&mut body)?;
+    drop(body);
+    let exchange = exchange_name(&exchange);
+    crate::check_name("exchange name", exchange)?;
+    crate::check_name("routing key", &key)?;
+    let message = OutgoingMessage {
+        exchange: exchange.as_bytes(),
+        routing_key: key.as_bytes(),
+        properties: &properties,
+        body: &payload,
+    };
+    let routed = publish_as(&node, &login, &vhost, &message).await?;
+    Ok(Json(json!({"routed": routed})))
+}
+
+/// Publishes with the user's permissions and waits until the queues have confirmed the message.
+/// Returns false if it was unroutable.
+pub(crate) async fn publish_as(
+    node: &Arc<Node>,
+    login: &HttpLogin,
+    vhost: &str,
+    message: &OutgoingMessage<'_>,
+) -> Result<bool, Error> {
+    let published =
+        warren_node::publish(node, &login.audit_actor(), vhost, message, SESSION_TIMEOUT).await;
+    published.map_err(|error| match error {
+        PublishError::Refused(refusal) => refusal.into(),
+        PublishError::Blocked
+        | PublishError::NoLease
+        | PublishError::Nacked
+        | PublishError::Unknown(_) => Error::unavailable(error.to_string()),
+    })
+}
+
+/// Removes the payload from the request body and decodes it.
+fn take_payload(body: &mut JsonBody) -> Result<Vec<u8>, Error> {
+    let encoding = body.required_str("payload_encoding")?.to_owned();
+    body.required_str("payload")?;
+    let Some(Value::String(payload)) = body.0.remove("payload") else {
+        return Err(Error::bad_request("key_missing: payload"));
+    };
+    match encoding.as_str() {
+        "string" => Ok(payload.into_bytes()),
+        "base64" => STANDARD
+            .decode(payload)
+            .map_err(|error| Error::bad_request(format!("payload is not base64: {error}"))),
+        other => Err(Error::bad_request(format!(
+            "unsupported payload_encoding '{other}': use string or base64"
+        ))),
+    }
+}
+
+/// The options of a get request.
+#[derive(Debug, PartialEq, Eq)]
+struct GetOptions {
+    count: u64,
+    settle: SettleMode,
+    base64: bool,
+    truncate: Option<usize>,
+}
+
+impl GetOptions {
+    fn parse(body: &JsonBody) -> Result<Self, Error> {
+        let settle = match body.required_str("ackmode")? {
+            "ack_requeue_false" => SettleMode::Ack,
+            "reject_requeue_false" => SettleMode::Reject,
+            "ack_requeue_true" | "reject_requeue_true" => SettleMode::Requeue,
+            other => {
+                return Err(Error::bad_request(format!(
+                    "unknown ackmode '{other}': use ack_requeue_true, ack_requeue_false, reject_requeue_true or reject_requeue_false"
+                )));
+            }
+        };
+        let base64 = match body.required_str("encoding")? {
+            "auto" => false,
+            "base64" => true,
+            other => {
+                return Err(Error::bad_request(format!(
+                    "unsupported encoding '{other}': use auto or base64"
+                )));
+            }
+        };
+        let count =
+            optional_u64(body, "count")?.ok_or_else(|| Error::bad_request("key_missing: count"))?;
+        let truncate = optional_u64(body, "truncate")?;
+        Ok(Self {
+            count,
+            settle,
+            base64,
+            truncate: truncate.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX)),
+        })
+    }
+
+    fn format_message(&self, fetched: FetchedMessage) -> Value {
+        message_json(fetched, self.base64, self.truncate)
+    }
+}
+
+/// Formats a message as RabbitMQ's API does, with at most `truncate` bytes of its body.
+pub(crate) fn message_json(
+    fetched: FetchedMessage,
+    base64: bool,
+    truncate: Option<usize>,
+) -> Value {
+    let FetchedMessage {
+        redelivered,
+        exchange,
+        routing_key,
+        message_count,
+        properties,
+        mut body,
+    } = fetched;
+    let payload_bytes = body.len();
+    body.truncate(truncate.unwrap_or(usize::MAX));
+    let text = if base64 {
+        Err(body)
+    } else {
+        String::from_utf8(body).map_err(std::string::FromUtf8Error::into_bytes)
+    };
+    let (payload, payload_encoding) = match text {
+        Ok(text) => (text, "string"),
+        Err(bytes) => (STANDARD.encode(bytes), "base64"),
+    };
+    json!({
+        "payload_bytes": payload_bytes,
+        "redelivered": redelivered,
+        "exchange": exchange,
+        "routing_key": routing_key,
+        "message_count": message_count,
+        "properties": properties::to_json(&properties),
+        "payload": payload,
+        "payload_encoding": payload_encoding,
+    })
+}
+
+/// Returns an optional non-negative integer field, which may also be given as a string.
+pub(crate) fn optional_u64(body: &JsonBody, key: &str) -> Result<Option<u64>, Error> {
+    let number = match body.0.get(key) {
+        None | Some(Value::Null) => return Ok(None),
+        Some(Value::Number(number)) => number.as_u64(),
+        Some(Value::String(text)) => text.parse().ok(),
+        Some(Value::Bool(_) | Value::Array(_) | Value::Object(_)) => None,
+    };
+    match number {
+        Some(number) => Ok(Some(number)),
+        None => Err(Error::bad_request(format!(
+            "{key} must be a non-negative integer"
+        ))),
+    }
+}
+
+/// Fetches messages from a queue and settles them as `ackmode` specifies.
+pub(crate) async fn get(
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    Extension(bounds): Extension<ResourceLimits>,
+    PathParams((vhost, queue)): PathParams<(String, String)>,
+    body: JsonBody,
+) -> Result<Json<Value>, Error> {
+    {
+        let table = node.metadata().table().read();
+        table
+            .queue(&vhost, &queue)
+            .ok_or_else(|| queues::queue_not_found(&vhost, &queue))?;
+    }
+    let options = GetOptions::parse(&body)?;
+    let mut client = LocalClient::open(&node, &login, &vhost).await?;
+    let mut memory = bounds.reserve_memory(0)?;
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    while (rows.len() as u64) < options.count
+        && bytes < FETCH_BYTES_MAX
+        && client.time_remaining() > SETTLE_TIME_RESERVE
+    {
+        let Some(fetched) = client.get(&queue).await? else {
+            break;
+        };
+        let size = fetched.body.len();
+        let permit = bounds.reserve_memory(size);
+        if let (Err(error), true) = (&permit, rows.is_empty()) {
+            // Ending the session requeues the message.
+            return Err(error.clone());
+        }
+        bytes += size;
+        rows.push(options.format_message(fetched));
+        match permit {
+            Ok(permit) => memory.merge(permit),
+            // The memory limit is reached, so respond with the messages fetched so far.
+            Err(_) => break,
+        }
+    }
+    if !rows.is_empty() {
+        client.settle_all(&queue, options.settle).await?;
+    }
+    client.close().await;
+    drop(memory);
+    Ok(Json(Value::Array(rows)))
+}
+
+/// Removes all ready messages from a queue.
+pub(crate) async fn purge(
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    PathParams((vhost, queue)): PathParams<(String, String)>,
+) -> Result<StatusCode, Error> {
+    let mut client = LocalClient::open(&node, &login, &vhost).await?;
+    client.purge(&queue).await?;
+    client.close().await;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+
+    fn body(value: Value) -> JsonBody {
+        JsonBody(value.as_object().unwrap().clone())
+    }
+
+    fn parse_options(change: impl FnOnce(&mut Value)) -> Result<GetOptions, Error> {
+        let mut value = json!({"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"});
+        change(&mut value);
+        GetOptions::parse(&body(value))
+    }
+
+    #[test]
+    fn get_options_are_parsed_and_validated() {
+        let plain = parse_options(|_| {}).unwrap();
+        let expected = GetOptions {
+            count: 1,
+            settle: SettleMode::Ack,
+            base64: false,
+            truncate: None,
+        };
+        assert_eq!(plain, expected);
+        assert_eq!(parse_options(|v| v["count"] = json!("7")).unwrap().count, 7);
+        assert_eq!(
+            parse_options(|v| v["truncate"] = json!(5))
+                .unwrap()
+                .truncate,
+            Some(5)
+        );
+        for (mode, settle) in [
+            ("ack_requeue_true", SettleMode::Requeue),
+            ("reject_requeue_true", SettleMode::Requeue),
+            ("reject_requeue_false", SettleMode::Reject),
+        ] {
+            assert_eq!(
+                parse_options(|v| v["ackmode"] = json!(mode))
+                    .unwrap()
+                    .settle,
+                settle
+            );
+        }
+        for (key, bad) in [
+            ("count", json!(-1)),
+            ("count", json!(1.5)),
+            ("count", json!(null)),
+            ("ackmode", json!("get")),
+            ("encoding", json!("utf8")),
+            ("truncate", json!("x")),
+        ] {
+            assert!(
+                parse_options(|v| v[key] = bad.clone()).is_err(),
+                "{key} {bad}"
+            );
+        }
+    }
+
+    #[test]
+    fn payload_is_string_if_utf8_else_base64() {
+        let render = |bytes: &[u8], change: fn(&mut Value)| {
+            let fetched = FetchedMessage {
+                redelivered: false,
+                exchange: String::new(),
+                routing_key: "k".into(),
+                message_count: 0,
+                properties: Bytes::from_static(&[0, 0]),
+                body: bytes.to_vec(),
+            };
+            let row = parse_options(change).unwrap().format_message(fetched);
+            (
+                row["payload"].as_str().unwrap().to_owned(),
+                row["payload_encoding"].as_str().unwrap().to_owned(),
+                row["payload_bytes"].as_u64().unwrap(),
+            )
+        };
+        let row = |payload: &str, encoding: &str, bytes| (payload.into(), encoding.into(), bytes);
+        assert_eq!(render("ü".as_bytes(), |_| {}), row("ü", "string", 2));
+        assert_eq!(render(b"", |_| {}), row("", "string", 0));
+        assert_eq!(render(b"\xff", |_| {}), row("/w==", "base64", 1));
+        assert_eq!(
+            render(b"a", |v| v["encoding"] = json!("base64")),
+            row("YQ==", "base64", 1)
+        );
+        assert_eq!(
+            render(b"abcd", |v| v["truncate"] = json!(2)),
+            row("ab", "string", 4)
+        );
+        assert_eq!(
+            render("aü".as_bytes(), |v| v["truncate"] = json!(2)),
+            row("YcM=", "base64", 3)
+        );
+    }
+
+    #[test]
+    fn payload_is_decoded_by_its_encoding() {
+        let read = |value: Value| take_payload(&mut body(value));
+        assert_eq!(
+            read(json!({"payload": "", "payload_encoding": "string"})).unwrap(),
+            b""
+        );
+        assert_eq!(
+            read(json!({"payload": "/w==", "payload_encoding": "base64"})).unwrap(),
+            b"\xff"
+        );
+        for bad in [
+            json!({"payload": "*", "payload_encoding": "base64"}),
+            json!({"payload": "x", "payload_encoding": "utf8"}),
+            json!({"payload": "x"}),
+            json!({"payload": 1, "payload_encoding": "string"}),
+            json!({"payload_encoding": "string"}),
+        ] {
+            assert!(read(bad.clone()).is_err(), "{bad}");
+        }
+    }
+}

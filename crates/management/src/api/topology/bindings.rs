@@ -1,0 +1,416 @@
+//! Handlers for bindings. Listings include the default exchange's implicit binding of every queue
+//! under its own name.
+//!
+//! A binding is identified by its source, destination and properties key (see
+//! `rabbitmq_properties_key`). The key is already escaped, and must be percent-encoded again in a
+//! path. A key that lacks the second encoding is accepted if it is unambiguous.
+
+use crate::api::topology::{exchanges, queues};
+use crate::auth::access::Access;
+use crate::error::Error;
+use crate::json::{arguments, phash};
+use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::server::listing::{
+    FieldSink, JsonWriter, Listing, RowSource, Selection, raw_json_response, run_blocking,
+};
+use crate::{CHUNK_SIZE, NodeState, check_name, exchange_name, propose_if_permitted};
+use axum::Extension;
+use axum::extract::State;
+use axum::http::{HeaderName, StatusCode, header};
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use std::sync::Arc;
+use warren_model::Command;
+use warren_model::command::{Binding, Destination};
+use warren_node::Node;
+use warren_protocol::Table as FieldTable;
+use warren_routing::{BindingCopy, BindingFilter, BindingScan, QueueView, Table, properties_key};
+
+/// The characters that are escaped in a properties key and in a path.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+
+/// Path parameters: virtual host, source, destination type (`q` or `e`) and destination.
+type BindingPath = (String, String, String, String);
+
+/// Writes the rows of a binding listing.
+struct BindingRows;
+
+impl RowSource for BindingRows {
+    type Item = BindingCopy;
+
+    fn write_rows(&self, items: &[BindingCopy], fields: &mut impl FieldSink) {
+        for (item, binding) in items.iter().enumerate() {
+            fields.begin_row(item);
+            fields.put("source", || &*binding.source);
+            fields.put("vhost", || &*binding.vhost);
+            put_destination(binding, fields);
+            fields.put("arguments", || arguments::to_json(&binding.arguments));
+            fields.put("properties_key", || rabbitmq_properties_key(binding));
+        }
+    }
+}
+
+/// Writes a binding's destination and routing key.
+pub(crate) fn put_destination(binding: &BindingCopy, fields: &mut impl FieldSink) {
+    let kind = if binding.to_exchange {
+        "exchange"
+    } else {
+        "queue"
+    };
+    fields.put("destination", || &*binding.destination);
+    fields.put("destination_type", || kind);
+    fields.put("routing_key", || String::from_utf8_lossy(&binding.key));
+}
+
+/// Returns the properties key in RabbitMQ's format: the escaped routing key, followed by a hash of
+/// the arguments if there are any.
+fn rabbitmq_properties_key(binding: &BindingCopy) -> String {
+    let key = properties_key(&binding.key, &[]);
+    if binding.arguments.is_empty() {
+        return key;
+    }
+    let hash = phash::hash_table(FieldTable::parse(&binding.arguments).unwrap_or_default());
+    let hash = URL_SAFE_NO_PAD.encode(hash.to_be_bytes());
+    format!("{}~{hash}", key.trim_end_matches('~'))
+}
+
+fn binding_response(binding: BindingCopy) -> Response {
+    let mut text = JsonWriter::default();
+    BindingRows.write_rows(&[binding], &mut text);
+    raw_json_response(text.take())
+}
+
+/// Returns the implicit binding from the default exchange to `queue`.
+fn implicit_binding(vhost: &Arc<str>, queue: &str) -> BindingCopy {
+    BindingCopy {
+        vhost: vhost.clone(),
+        source: "".into(),
+        to_exchange: false,
+        destination: queue.into(),
+        key: queue.as_bytes().into(),
+        arguments: Box::default(),
+    }
+}
+
+pub(crate) async fn list_all(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    parameters: QueryParams,
+) -> Result<Response, Error> {
+    list_bindings(&node, &access, None, &parameters).await
+}
+
+pub(crate) async fn list(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+) -> Result<Response, Error> {
+    list_bindings(&node, &access, Some(&vhost), &parameters).await
+}
+
+async fn list_bindings(
+    node: &Node,
+    access: &Access,
+    vhost: Option<&str>,
+    parameters: &QueryParams,
+) -> Result<Response, Error> {
+    let listing = Listing::new(parameters)?;
+    let vhosts = access.listed_vhosts(&node.metadata().table().read(), vhost);
+    let mut all = Vec::new();
+    for vhost in &vhosts {
+        all.extend(implicit_bindings(node, vhost).await);
+        all.extend(collect_bindings(node, vhost, BindingFilter::All).await);
+    }
+    listing_response(&listing, all).await
+}
+
+async fn listing_response(
+    listing: &Listing,
+    bindings: Vec<BindingCopy>,
+) -> Result<Response, Error> {
+    // Bindings have no name for the filter to match.
+    let (mut selection, is_match) = (Selection::default(), listing.matches_name(""));
+    for binding in bindings {
+        selection.add(binding, is_match);
+    }
+    let selected = listing.select_page(&BindingRows, selection).await?;
+    Ok(listing.respond(BindingRows, selected))
+}
+
+async fn implicit_bindings(node: &Node, vhost: &str) -> Vec<BindingCopy> {
+    let (mut all, name) = (Vec::new(), vhost.into());
+    let add = |queue: &QueueView<'_>| all.push(implicit_binding(&name, queue.name));
+    queues::for_each(node, vhost, add).await;
+    all
+}
+
+/// Copies the selected bindings out of the routing table, a chunk at a time, and returns them in
+/// table order. Bindings created or deleted concurrently may be missing.
+pub(crate) async fn collect_bindings(
+    node: &Node,
+    vhost: &str,
+    wanted: BindingFilter<'_>,
+) -> Vec<BindingCopy> {
+    let mut walk = BindingScan::new(vhost, wanted);
+    while node
+        .metadata()
+        .table()
+        .read()
+        .copy_bindings(&mut walk, CHUNK_SIZE)
+    {
+        tokio::task::yield_now().await;
+    }
+    let mut copies = walk.into_bindings();
+    let sort = move || {
+        copies.sort_unstable();
+        // A binding that was deleted and recreated may have been copied twice.
+        copies.dedup();
+        copies
+    };
+    run_blocking(sort).await
+}
+
+pub(crate) async fn list_by_source(
+    State(node): NodeState,
+    PathParams((vhost, exchange)): PathParams<(String, String)>,
+    parameters: QueryParams,
+) -> Result<Response, Error> {
+    let (listing, source) = (Listing::new(&parameters)?, exchange_name(&exchange));
+    {
+        let table = node.metadata().table().read();
+        let found = table.exchange(&vhost, source);
+        found.ok_or_else(|| exchanges::exchange_not_found(&vhost, source))?;
+    }
+    let bindings = if source.is_empty() {
+        implicit_bindings(&node, &vhost).await
+    } else {
+        collect_bindings(&node, &vhost, BindingFilter::From(source)).await
+    };
+    listing_response(&listing, bindings).await
+}
+
+pub(crate) async fn list_to_exchange(
+    State(node): NodeState,
+    PathParams((vhost, exchange)): PathParams<(String, String)>,
+    parameters: QueryParams,
+) -> Result<Response, Error> {
+    let listing = Listing::new(&parameters)?;
+    let destination = Destination::Exchange(exchange_name(&exchange).to_owned());
+    listing_response(
+        &listing,
+        bindings_to(&node, &vhost, None, &destination).await?,
+    )
+    .await
+}
+
+pub(crate) async fn list_to_queue(
+    State(node): NodeState,
+    PathParams((vhost, queue)): PathParams<(String, String)>,
+    parameters: QueryParams,
+) -> Result<Response, Error> {
+    let listing = Listing::new(&parameters)?;
+    let destination = Destination::Queue(queue);
+    listing_response(
+        &listing,
+        bindings_to(&node, &vhost, None, &destination).await?,
+    )
+    .await
+}
+
+pub(crate) async fn list_between(
+    State(node): NodeState,
+    PathParams(path_params): PathParams<BindingPath>,
+    parameters: QueryParams,
+) -> Result<Response, Error> {
+    let listing = Listing::new(&parameters)?;
+    let (vhost, source, destination) = parse_binding_path(path_params)?;
+    let bindings = bindings_to(&node, &vhost, Some(&source), &destination).await?;
+    listing_response(&listing, bindings).await
+}
+
+/// Returns the bindings to a queue or exchange, optionally only those from `source`.
+async fn bindings_to(
+    node: &Node,
+    vhost: &str,
+    source: Option<&str>,
+    destination: &Destination,
+) -> Result<Vec<BindingCopy>, Error> {
+    check_endpoints_exist(&node.metadata().table().read(), vhost, source, destination)?;
+    let mut all = match destination {
+        Destination::Queue(name) if source.is_none_or(str::is_empty) => {
+            vec![implicit_binding(&vhost.into(), name)]
+        }
+        Destination::Queue(_) | Destination::Exchange(_) => Vec::new(),
+    };
+    let explicit = collect_bindings(node, vhost, BindingFilter::To(destination))
+        .await
+        .into_iter();
+    all.extend(explicit.filter(|binding| source.is_none_or(|source| *binding.source == *source)));
+    Ok(all)
+}
+
+fn check_endpoints_exist(
+    table: &Table,
+    vhost: &str,
+    source: Option<&str>,
+    destination: &Destination,
+) -> Result<(), Error> {
+    if let Some(source) = source {
+        table
+            .exchange(vhost, source)
+            .ok_or_else(|| exchanges::exchange_not_found(vhost, source))?;
+    }
+    match destination {
+        Destination::Queue(name) => table
+            .queue(vhost, name)
+            .map(drop)
+            .ok_or_else(|| queues::queue_not_found(vhost, name)),
+        Destination::Exchange(name) => table
+            .exchange(vhost, name)
+            .map(drop)
+            .ok_or_else(|| exchanges::exchange_not_found(vhost, name)),
+    }
+}
+
+fn parse_binding_path(
+    (vhost, source, kind, name): BindingPath,
+) -> Result<(String, String, Destination), Error> {
+    let destination = match kind.as_str() {
+        "q" => Destination::Queue(name),
+        "e" => Destination::Exchange(exchange_name(&name).to_owned()),
+        _ => {
+            return Err(Error::not_found(format!(
+                "invalid destination type '{kind}': use q for a queue or e for an exchange"
+            )));
+        }
+    };
+    Ok((vhost, exchange_name(&source).to_owned(), destination))
+}
+
+/// Creates a binding. The `Location` header of the response identifies it.
+pub(crate) async fn post(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    PathParams(path_params): PathParams<BindingPath>,
+    body: JsonBody,
+) -> Result<(StatusCode, [(HeaderName, String); 1]), Error> {
+    let (vhost, source, destination) = parse_binding_path(path_params)?;
+    let key = body.optional_str("routing_key")?.unwrap_or_default();
+    check_name("routing key", key)?;
+    let binding = Binding {
+        vhost,
+        source,
+        destination,
+        key: key.as_bytes().to_vec(),
+        arguments: body.arguments()?,
+        session: node.own_session(),
+    };
+    check_endpoints_exist(
+        &node.metadata().table().read(),
+        &binding.vhost,
+        Some(&binding.source),
+        &binding.destination,
+    )?;
+    propose_if_permitted(&node, &access, Command::Bind(binding.clone())).await?;
+    // The binding may already have been deleted. With an empty key, the location then refers to the
+    // list of bindings between the two endpoints.
+    let created = node.metadata().table().read().binding(&binding);
+    let properties_key = created
+        .as_ref()
+        .map(rabbitmq_properties_key)
+        .unwrap_or_default();
+    let (Destination::Queue(name) | Destination::Exchange(name)) = &binding.destination;
+    let location = format!(
+        "{}/{}",
+        utf8_percent_encode(name, ESCAPED),
+        utf8_percent_encode(&properties_key, ESCAPED)
+    );
+    Ok((StatusCode::CREATED, [(header::LOCATION, location)]))
+}
+
+pub(crate) async fn get(
+    State(node): NodeState,
+    PathParams((vhost, source, kind, name, requested_key)): PathParams<(
+        String,
+        String,
+        String,
+        String,
+        String,
+    )>,
+) -> Result<Response, Error> {
+    let (vhost, source, destination) = parse_binding_path((vhost, source, kind, name))?;
+    let all = bindings_to(&node, &vhost, Some(&source), &destination).await?;
+    find_by_properties_key(all, &requested_key).map(binding_response)
+}
+
+pub(crate) async fn delete(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    PathParams((vhost, source, kind, name, requested_key)): PathParams<(
+        String,
+        String,
+        String,
+        String,
+        String,
+    )>,
+) -> Result<StatusCode, Error> {
+    let (vhost, source, destination) = parse_binding_path((vhost, source, kind, name))?;
+    let all = bindings_to(&node, &vhost, Some(&source), &destination).await?;
+    if source.is_empty() {
+        return Err(Error::not_authorised(
+            "operation not permitted on the default exchange",
+        ));
+    }
+    let existing = find_by_properties_key(all, &requested_key)?;
+    let binding = Binding {
+        vhost,
+        source,
+        destination,
+        key: existing.key.into(),
+        arguments: existing.arguments.into(),
+        session: node.own_session(),
+    };
+    propose_if_permitted(&node, &access, Command::Unbind(binding)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Finds a binding by its properties key. Without an exact match, compares against the unescaped
+/// keys and accepts the result only if it is unique.
+fn find_by_properties_key(
+    bindings: Vec<BindingCopy>,
+    requested_key: &str,
+) -> Result<BindingCopy, Error> {
+    let unescaped = |key: &str| {
+        percent_decode_str(key)
+            .decode_utf8_lossy()
+            .replace('+', " ")
+    };
+    let normalized = requested_key.replace('+', " ");
+    let mut candidates = Vec::new();
+    for binding in bindings {
+        // Tools may have stored a key in the format of an earlier release.
+        let names = [
+            rabbitmq_properties_key(&binding),
+            properties_key(&binding.key, &binding.arguments),
+        ];
+        if names.iter().any(|name| name == requested_key) {
+            return Ok(binding);
+        }
+        if names.iter().any(|name| unescaped(name) == normalized) {
+            candidates.push(binding);
+        }
+    }
+    match candidates.pop() {
+        Some(binding) if candidates.is_empty() => Ok(binding),
+        Some(_) | None => Err(binding_not_found(requested_key)),
+    }
+}
+
+fn binding_not_found(properties_key: &str) -> Error {
+    Error::not_found(format!(
+        "no binding '{properties_key}' between this source and destination"
+    ))
+}

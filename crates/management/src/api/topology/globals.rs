@@ -1,0 +1,91 @@
+//! Handlers for global parameters, which are named JSON values. Warren stores all of them, but only
+//! `cluster_name` has an effect.
+
+use crate::error::Error;
+use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::server::listing;
+use crate::{NodeState, check_name, propose_change, put_status};
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+use warren_model::Command;
+use warren_node::Node;
+
+pub(crate) fn global_parameter_json((name, value): (&str, &str)) -> Value {
+    // The stored text was serialized from JSON, so it parses.
+    let value: Value = serde_json::from_str(value).unwrap_or_default();
+    json!({"name": name, "value": value})
+}
+
+/// Returns the name and the serialized JSON value of the parameter in `body`.
+pub(crate) fn parse_global_parameter(body: &JsonBody) -> Result<(String, String), Error> {
+    let name = body.required_str("name")?;
+    check_name("parameter name", name)?;
+    Ok((name.to_owned(), serialized_value(body)?))
+}
+
+fn serialized_value(body: &JsonBody) -> Result<String, Error> {
+    let value = body.0.get("value");
+    value
+        .map(Value::to_string)
+        .ok_or_else(|| Error::bad_request("key_missing: value"))
+}
+
+pub(crate) async fn list(
+    State(node): NodeState,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    listing::list_from_table(&node, &parameters, |table| {
+        Ok(table
+            .global_parameters()
+            .map(global_parameter_json)
+            .collect())
+    })
+}
+
+pub(crate) async fn get(
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+) -> Result<Json<Value>, Error> {
+    let table = node.metadata().table().read();
+    let found = table
+        .global_parameters()
+        .find(|(candidate, _)| *candidate == name);
+    found
+        .map(|parameter| Json(global_parameter_json(parameter)))
+        .ok_or_else(|| global_parameter_not_found(&name))
+}
+
+fn parameter_exists(node: &Node, name: &str) -> bool {
+    let table = node.metadata().table().read();
+    table
+        .global_parameters()
+        .any(|(candidate, _)| candidate == name)
+}
+
+pub(crate) async fn put(
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+    body: JsonBody,
+) -> Result<StatusCode, Error> {
+    check_name("parameter name", &name)?;
+    let (existed, value) = (parameter_exists(&node, &name), serialized_value(&body)?);
+    propose_change(&node, Command::PutGlobalParameter { name, value }).await?;
+    Ok(put_status(existed))
+}
+
+pub(crate) async fn delete(
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+) -> Result<StatusCode, Error> {
+    if !parameter_exists(&node, &name) {
+        return Err(global_parameter_not_found(&name));
+    }
+    propose_change(&node, Command::DeleteGlobalParameter { name }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn global_parameter_not_found(name: &str) -> Error {
+    Error::not_found(format!("no global parameter '{name}'"))
+}

@@ -1,0 +1,296 @@
+//! Handlers for the limits of virtual hosts and users, and their conversion for exports and
+//! imports.
+//!
+//! A negative value is stored and means unlimited.
+
+use crate::auth::access::Access;
+use crate::error::Error;
+use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::server::listing;
+use crate::{NodeState, propose_change};
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use serde_json::{Map, Value, json};
+use warren_model::Command;
+use warren_model::command::{UserLimit, VhostLimit};
+use warren_node::Node;
+use warren_routing::{Limits, Table};
+
+/// The parameter component that holds virtual host limits in RabbitMQ's exports.
+pub(crate) const COMPONENT: &str = "vhost-limits";
+/// The name of the parameter that holds a virtual host's limits.
+const PARAMETER: &str = "limits";
+
+const VHOST_LIMITS: [(&str, VhostLimit); 2] = [
+    ("max-connections", VhostLimit::MaxConnections),
+    ("max-queues", VhostLimit::MaxQueues),
+];
+const USER_LIMITS: [(&str, UserLimit); 2] = [
+    ("max-connections", UserLimit::MaxConnections),
+    ("max-channels", UserLimit::MaxChannels),
+];
+
+fn limits_json<L: Copy + Ord>(names: &[(&str, L)], limits: &Limits<L>) -> Value {
+    let named = names.iter().filter_map(|(name, limit)| {
+        let value = limits.get(limit)?;
+        Some(((*name).to_owned(), Value::from(*value)))
+    });
+    Value::Object(named.collect())
+}
+
+/// Returns a user's limits as a JSON object, which is empty if none are set.
+pub(crate) fn user_limits_json(table: &Table, user: &str) -> Value {
+    let limits = table.user_limits(user);
+    limits.map_or_else(|| json!({}), |limits| limits_json(&USER_LIMITS, limits))
+}
+
+/// Returns a virtual host's limits as the parameter that RabbitMQ exports, or `None` if none are
+/// set.
+pub(crate) fn as_parameter(table: &Table, vhost: &str) -> Option<Value> {
+    let limits = table.vhost_limits(vhost)?;
+    Some(json!({
+        "vhost": vhost,
+        "component": COMPONENT,
+        "name": PARAMETER,
+        "value": limits_json(&VHOST_LIMITS, limits),
+    }))
+}
+
+fn parse_limit_name<L: Copy>(names: &[(&str, L)], name: &str) -> Result<L, Error> {
+    let found = names.iter().find(|(candidate, _)| *candidate == name);
+    found.map(|(_, limit)| *limit).ok_or_else(|| {
+        let all: Vec<&str> = names.iter().map(|(name, _)| *name).collect();
+        Error::bad_request(format!(
+            "'{name}' is not recognised as a limit; valid limits are {}",
+            all.join(" and ")
+        ))
+    })
+}
+
+fn parse_integer(name: &str, value: &Value) -> Result<i64, Error> {
+    value
+        .as_i64()
+        .ok_or_else(|| Error::bad_request(format!("{name} must be an integer, not {value}")))
+}
+
+/// Parses limits given as an object, or as the list of pairs that `rabbitmqctl export_definitions`
+/// writes. PHP also encodes an empty object as a list.
+fn parse_limits_object(value: &Value) -> Result<Map<String, Value>, Error> {
+    let fields = match value {
+        Value::Object(fields) => Some(fields.clone()),
+        Value::Null => Some(Map::new()),
+        Value::Array(pairs) => pairs.iter().map(parse_pair).collect(),
+        Value::Bool(_) | Value::Number(_) | Value::String(_) => None,
+    };
+    fields.ok_or_else(|| Error::bad_request(format!("limits must be an object, not {value}")))
+}
+
+/// Parses a key-value pair such as `["max-queues", 10]`.
+pub(crate) fn parse_pair(value: &Value) -> Option<(String, Value)> {
+    match value.as_array()?.as_slice() {
+        [Value::String(name), value] => Some((name.clone(), value.clone())),
+        _ => None,
+    }
+}
+
+/// Returns commands that set the virtual host limits listed in `value`.
+pub(crate) fn parse_vhost_limits(vhost: &str, value: &Value) -> Result<Vec<Command>, Error> {
+    let set = |(name, value): (&String, &Value)| {
+        Ok(Command::SetVhostLimit {
+            vhost: vhost.to_owned(),
+            limit: parse_limit_name(&VHOST_LIMITS, name)?,
+            value: Some(parse_integer(name, value)?),
+        })
+    };
+    parse_limits_object(value)?.iter().map(set).collect()
+}
+
+/// Returns commands that set the limits listed in a `vhost-limits` parameter and clear all others.
+pub(crate) fn parse_limits_parameter(vhost: &str, value: &Value) -> Result<Vec<Command>, Error> {
+    let mut all = parse_vhost_limits(vhost, value)?;
+    let named = parse_limits_object(value)?;
+    let others = VHOST_LIMITS
+        .iter()
+        .filter(|(name, _)| !named.contains_key(*name));
+    all.extend(others.map(|(_, limit)| Command::SetVhostLimit {
+        vhost: vhost.to_owned(),
+        limit: *limit,
+        value: None,
+    }));
+    Ok(all)
+}
+
+/// Returns commands that set the user limits listed in `value`.
+pub(crate) fn parse_user_limits(user: &str, value: &Value) -> Result<Vec<Command>, Error> {
+    let set = |(name, value): (&String, &Value)| {
+        Ok(Command::SetUserLimit {
+            user: user.to_owned(),
+            limit: parse_limit_name(&USER_LIMITS, name)?,
+            value: Some(parse_integer(name, value)?),
+        })
+    };
+    parse_limits_object(value)?.iter().map(set).collect()
+}
+
+fn limit_from_body(name: &str, body: &JsonBody) -> Result<i64, Error> {
+    match body.0.get("value") {
+        Some(value) => parse_integer(name, value),
+        None => Err(Error::bad_request("key_missing: value")),
+    }
+}
+
+pub(crate) async fn list_vhost_limits(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    listing::list_from_table(&node, &parameters, |table| {
+        let visible = access.visible_vhosts(table);
+        let all = table.all_vhost_limits();
+        let all = all.filter(|(vhost, _)| visible.iter().any(|name| name == vhost));
+        let row =
+            |(vhost, limits)| json!({"vhost": vhost, "value": limits_json(&VHOST_LIMITS, limits)});
+        Ok(all.map(row).collect())
+    })
+}
+
+pub(crate) async fn get_vhost_limits(
+    State(node): NodeState,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    listing::list_from_table(&node, &parameters, |table| {
+        let limits = table.vhost_limits(&vhost);
+        let row = |limits| json!({"vhost": vhost, "value": limits_json(&VHOST_LIMITS, limits)});
+        Ok(limits.into_iter().map(row).collect())
+    })
+}
+
+pub(crate) async fn list_user_limits(
+    State(node): NodeState,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    listing::list_from_table(&node, &parameters, |table| {
+        let row =
+            |(user, limits)| json!({"user": user, "value": limits_json(&USER_LIMITS, limits)});
+        Ok(table.all_user_limits().map(row).collect())
+    })
+}
+
+pub(crate) async fn get_user_limits(
+    State(node): NodeState,
+    PathParams(user): PathParams<String>,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    listing::list_from_table(&node, &parameters, |table| {
+        if table.user(&user).is_none() {
+            return Err(no_user(&user));
+        }
+        let limits = table.user_limits(&user);
+        let row = |limits| json!({"user": user, "value": limits_json(&USER_LIMITS, limits)});
+        Ok(limits.into_iter().map(row).collect())
+    })
+}
+
+fn check_vhost_exists(node: &Node, vhost: &str) -> Result<(), Error> {
+    let exists = node.metadata().table().read().vhost_exists(vhost);
+    exists.then_some(()).ok_or_else(|| Error::no_vhost(vhost))
+}
+
+pub(crate) async fn put_vhost(
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    body: JsonBody,
+) -> Result<StatusCode, Error> {
+    check_vhost_exists(&node, &vhost)?;
+    let set = Command::SetVhostLimit {
+        vhost,
+        limit: parse_limit_name(&VHOST_LIMITS, &name)?,
+        value: Some(limit_from_body(&name, &body)?),
+    };
+    propose_change(&node, set).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(crate) async fn put_user(
+    State(node): NodeState,
+    PathParams((user, name)): PathParams<(String, String)>,
+    body: JsonBody,
+) -> Result<StatusCode, Error> {
+    let set = Command::SetUserLimit {
+        user,
+        limit: parse_limit_name(&USER_LIMITS, &name)?,
+        value: Some(limit_from_body(&name, &body)?),
+    };
+    propose_change(&node, set).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Clears a virtual host limit. Clearing a limit that is not set succeeds, as in RabbitMQ.
+pub(crate) async fn delete_vhost(
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+) -> Result<StatusCode, Error> {
+    check_vhost_exists(&node, &vhost)?;
+    let clear = Command::SetVhostLimit {
+        vhost,
+        limit: parse_limit_name(&VHOST_LIMITS, &name)?,
+        value: None,
+    };
+    propose_change(&node, clear).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Clears a user limit. Clearing a limit that is not set succeeds.
+pub(crate) async fn delete_user(
+    State(node): NodeState,
+    PathParams((user, name)): PathParams<(String, String)>,
+) -> Result<StatusCode, Error> {
+    let clear = Command::SetUserLimit {
+        user,
+        limit: parse_limit_name(&USER_LIMITS, &name)?,
+        value: None,
+    };
+    propose_change(&node, clear).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn no_user(name: &str) -> Error {
+    Error::not_found(format!("user '{name}' not found"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_parameter_replaces_all_limits_but_vhost_entry_merges() {
+        let set = |limit, value| Command::SetVhostLimit {
+            vhost: "v".into(),
+            limit,
+            value,
+        };
+        let input = json!({"max-queues": 5});
+        let max_queues = set(VhostLimit::MaxQueues, Some(5));
+        assert_eq!(
+            parse_vhost_limits("v", &input).unwrap(),
+            std::slice::from_ref(&max_queues)
+        );
+        assert_eq!(
+            parse_limits_parameter("v", &input).unwrap(),
+            [max_queues, set(VhostLimit::MaxConnections, None)]
+        );
+        assert!(parse_vhost_limits("v", &json!([])).unwrap().is_empty());
+        for bad in [
+            json!({"max-queues": "5"}),
+            json!({"max-queues": 1.5}),
+            json!({"max-channels": 5}),
+            json!([1]),
+            json!(1),
+        ] {
+            assert!(parse_vhost_limits("v", &bad).is_err(), "{bad}");
+        }
+        assert!(parse_user_limits("u", &json!({"max-queues": 1})).is_err());
+    }
+}

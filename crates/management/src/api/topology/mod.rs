@@ -1,0 +1,12 @@
+//! Handlers for virtual hosts and the objects declared in them.
+
+pub(crate) mod bindings;
+pub(crate) mod effects;
+pub(crate) mod exchanges;
+pub(crate) mod globals;
+pub(crate) mod limits;
+pub(crate) mod parameters;
+pub(crate) mod policies;
+pub(crate) mod queue_details;
+pub(crate) mod queues;
+pub(crate) mod vhosts;

@@ -1,0 +1,407 @@
+//! Handlers for policies and operator policies.
+//!
+//! Administrators manage both kinds. Policymakers manage ordinary policies in the virtual hosts
+//! where they have permissions. Keys and values are validated as in RabbitMQ, so that mistakes are
+//! reported immediately. [`crate::api::topology::effects`] determines which keys have an effect.
+
+use crate::api::topology::effects;
+use crate::auth::access::Access;
+use crate::error::Error;
+use crate::json::arguments;
+use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::server::listing;
+use crate::{NodeState, check_name, propose_change, put_status};
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::{Extension, Json};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+use warren_model::command::{ApplyTo, Policy};
+use warren_model::{Command, Definition};
+use warren_routing::{EffectivePolicy, Pattern, QUEUE_VERSION};
+
+/// The parameter component that holds operator policies in RabbitMQ's exports.
+pub(crate) const OPERATOR_COMPONENT: &str = "operator_policy";
+
+/// Whether a route manages policies or operator policies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PolicyKind {
+    Policy,
+    Operator,
+}
+
+impl PolicyKind {
+    pub(crate) fn path(self) -> &'static str {
+        match self {
+            Self::Policy => "policies",
+            Self::Operator => "operator-policies",
+        }
+    }
+
+    fn is_operator(self) -> bool {
+        self == Self::Operator
+    }
+}
+
+/// The source of a policy, which determines how strictly it is validated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PolicySource {
+    /// A direct API request.
+    Request,
+    /// An imported export. It may contain keys of older RabbitMQ releases or of plugins, which are
+    /// stored but have no effect.
+    Export,
+}
+
+/// The type of value that a policy key accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ValueType {
+    /// An integer in an inclusive range.
+    Number(i64, i64),
+    /// Any number from 1 to 1000.
+    Factor,
+    /// The current queue version. Exports may also use version 1.
+    QueueVersion,
+    /// Any string.
+    Text,
+    /// One of the listed strings.
+    OneOf(&'static [&'static str]),
+}
+
+/// An integer greater than or equal to `min`.
+const fn at_least(min: i64) -> ValueType {
+    ValueType::Number(min, i64::MAX)
+}
+
+/// All policy keys up to RabbitMQ 4.3, with their value types and whether operator policies may set
+/// them.
+const KEYS: [(&str, ValueType, bool); 28] = [
+    ("alternate-exchange", ValueType::Text, false),
+    ("message-ttl", at_least(0), true),
+    ("expires", at_least(1), true),
+    ("max-length", at_least(0), true),
+    ("max-length-bytes", at_least(0), true),
+    ("max-in-memory-length", at_least(0), true),
+    ("max-in-memory-bytes", at_least(0), true),
+    // A negative value means unlimited.
+    ("delivery-limit", at_least(i64::MIN), true),
+    ("target-group-size", at_least(1), true),
+    ("initial-cluster-size", at_least(0), false),
+    ("dead-letter-exchange", ValueType::Text, false),
+    ("dead-letter-routing-key", ValueType::Text, false),
+    (
+        "dead-letter-strategy",
+        ValueType::OneOf(&["at-most-once", "at-least-once"]),
+        false,
+    ),
+    (
+        "overflow",
+        ValueType::OneOf(&["drop-head", "reject-publish", "reject-publish-dlx"]),
+        true,
+    ),
+    (
+        "queue-leader-locator",
+        ValueType::OneOf(&["client-local", "balanced", "random", "least-leaders"]),
+        false,
+    ),
+    (
+        "queue-master-locator",
+        ValueType::OneOf(&["client-local", "min-masters", "random"]),
+        true,
+    ),
+    ("queue-mode", ValueType::OneOf(&["default", "lazy"]), false),
+    ("queue-version", ValueType::QueueVersion, true),
+    ("consumer-timeout", at_least(0), true),
+    ("consumer-disconnected-timeout", at_least(0), true),
+    (
+        "delayed-retry-type",
+        ValueType::OneOf(&["all", "failed", "returned", "disabled"]),
+        true,
+    ),
+    ("delayed-retry-min", at_least(1), true),
+    ("delayed-retry-max", at_least(1), true),
+    ("delayed-retry-multiplier", ValueType::Factor, true),
+    ("expiry", ValueType::OneOf(&["head", "exact"]), true),
+    ("max-age", ValueType::Text, false),
+    ("stream-max-segment-size-bytes", at_least(0), false),
+    (
+        "stream-filter-size-bytes",
+        ValueType::Number(16, 255),
+        false,
+    ),
+];
+
+/// Prefixes of the keys for mirrored queues (RabbitMQ 3.13 and earlier), federation and sharding.
+const UNSUPPORTED_KEY_PREFIXES: [&str; 4] = [
+    "ha-",
+    "federation-upstream",
+    "shards-per-node",
+    "routing-key",
+];
+/// RabbitMQ's names for the values of `apply-to`.
+const APPLY_TO: [(&str, ApplyTo); 6] = [
+    ("all", ApplyTo::All),
+    ("exchanges", ApplyTo::Exchanges),
+    ("queues", ApplyTo::Queues),
+    ("classic_queues", ApplyTo::ClassicQueues),
+    ("quorum_queues", ApplyTo::QuorumQueues),
+    ("streams", ApplyTo::Streams),
+];
+
+fn apply_to_name(policy: &Policy) -> &'static str {
+    let found = APPLY_TO.iter().find(|(_, value)| *value == policy.apply_to);
+    found.map_or("all", |(name, _)| name)
+}
+
+pub(crate) fn policy_json(policy: &Policy) -> Value {
+    json!({
+        "vhost": policy.vhost,
+        "name": policy.name,
+        "pattern": policy.pattern,
+        "apply-to": apply_to_name(policy),
+        "definition": arguments::to_json(&policy.definition),
+        "priority": policy.priority,
+    })
+}
+
+/// Formats an operator policy as a parameter, as RabbitMQ exports it.
+pub(crate) fn as_parameter(policy: &Policy) -> Value {
+    json!({
+        "vhost": policy.vhost,
+        "component": OPERATOR_COMPONENT,
+        "name": policy.name,
+        "value": {
+            "pattern": policy.pattern,
+            "apply-to": apply_to_name(policy),
+            "definition": arguments::to_json(&policy.definition),
+            "priority": policy.priority,
+        },
+    })
+}
+
+/// The fields of a queue or exchange that describe the policies applied to it.
+#[derive(Serialize)]
+pub(crate) struct AppliedPolicies<'a> {
+    policy: Option<&'a str>,
+    operator_policy: Option<&'a str>,
+    effective_policy_definition: Value,
+}
+
+impl<'a> AppliedPolicies<'a> {
+    /// Returns `None` if no policy applies.
+    pub(crate) fn from_effective(effective: &EffectivePolicy<'a>) -> Option<Self> {
+        if effective.policy.is_none() && effective.operator_policy.is_none() {
+            return None;
+        }
+        Some(Self {
+            policy: effective.policy,
+            operator_policy: effective.operator_policy,
+            effective_policy_definition: arguments::to_json(&effective.definition),
+        })
+    }
+
+    /// Adds the fields to an existing JSON object.
+    pub(crate) fn add_to(self, row: &mut Value) {
+        row["policy"] = json!(self.policy);
+        row["operator_policy"] = json!(self.operator_policy);
+        row["effective_policy_definition"] = self.effective_policy_definition;
+    }
+}
+
+/// Parses and validates a policy from a request body.
+pub(crate) fn parse_policy(
+    kind: PolicyKind,
+    origin: PolicySource,
+    vhost: String,
+    name: String,
+    body: &JsonBody,
+) -> Result<Policy, Error> {
+    let pattern = body.required_str("pattern")?.to_owned();
+    if let Err(error) = Pattern::new(&pattern) {
+        return Err(Error::bad_request(format!(
+            "pattern is not a valid regular expression: {error}"
+        )));
+    }
+    let requested = body.optional_str("apply-to")?.unwrap_or("all");
+    let entry = APPLY_TO.iter().find(|(entry, _)| *entry == requested);
+    let (_, apply_to) = entry.ok_or_else(|| {
+        let names = APPLY_TO.map(|(name, _)| name).join(", ");
+        Error::bad_request(format!(
+            "apply-to must be one of {names}, not '{requested}'"
+        ))
+    })?;
+    let priority = match body.0.get("priority") {
+        None | Some(Value::Null) => 0,
+        Some(number) => number.as_i64().ok_or_else(|| {
+            Error::bad_request(format!("priority must be an integer, not {number}"))
+        })?,
+    };
+    let definition = match body.0.get("definition") {
+        Some(Value::Object(definition)) if !definition.is_empty() => definition,
+        None => return Err(Error::bad_request("key_missing: definition")),
+        Some(other) => {
+            return Err(Error::bad_request(format!(
+                "definition must be an object with at least one key, not {other}"
+            )));
+        }
+    };
+    check_definition(kind, origin, definition)?;
+    Ok(Policy {
+        vhost,
+        operator: kind.is_operator(),
+        name,
+        pattern,
+        apply_to: *apply_to,
+        priority,
+        definition: arguments::to_table(definition)?,
+    })
+}
+
+fn check_definition(
+    kind: PolicyKind,
+    origin: PolicySource,
+    definition: &Map<String, Value>,
+) -> Result<(), Error> {
+    for (key, value) in definition {
+        if origin == PolicySource::Export
+            && UNSUPPORTED_KEY_PREFIXES
+                .iter()
+                .any(|prefix| key.starts_with(prefix))
+        {
+            continue;
+        }
+        let entry = KEYS.iter().find(|(entry, ..)| entry == key);
+        let Some((_, value_type, allowed_for_operators)) = entry else {
+            return Err(Error::bad_request(format!(
+                "'{key}' is not recognised in a policy"
+            )));
+        };
+        if kind.is_operator() && !allowed_for_operators {
+            return Err(Error::bad_request(format!(
+                "'{key}' is not recognised in an operator policy"
+            )));
+        }
+        let (is_valid, expected) = match value_type {
+            ValueType::Number(min, max) => (
+                value
+                    .as_i64()
+                    .is_some_and(|number| (*min..=*max).contains(&number)),
+                match (*min, *max) {
+                    (i64::MIN, i64::MAX) => "an integer".to_owned(),
+                    (_, i64::MAX) => format!("an integer of at least {min}"),
+                    _ => format!("an integer from {min} to {max}"),
+                },
+            ),
+            ValueType::Factor => (
+                value.as_f64().is_some_and(|n| (1.0..=1000.0).contains(&n)),
+                "a number from 1 to 1000".to_owned(),
+            ),
+            ValueType::QueueVersion => (
+                *value == QUEUE_VERSION || origin == PolicySource::Export && *value == 1,
+                QUEUE_VERSION.to_string(),
+            ),
+            ValueType::Text => (value.is_string(), "a string".to_owned()),
+            ValueType::OneOf(texts) => (
+                value.as_str().is_some_and(|text| texts.contains(&text)),
+                format!("one of {}", texts.join(", ")),
+            ),
+        };
+        if !is_valid {
+            return Err(Error::bad_request(format!(
+                "{key} must be {expected}, not {value}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn list_all(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    Extension(kind): Extension<PolicyKind>,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    list_policies(&node, &access, kind, None, &parameters)
+}
+
+pub(crate) async fn list(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    Extension(kind): Extension<PolicyKind>,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    list_policies(&node, &access, kind, Some(&vhost), &parameters)
+}
+
+fn list_policies(
+    node: &warren_node::Node,
+    access: &Access,
+    kind: PolicyKind,
+    vhost: Option<&str>,
+    parameters: &QueryParams,
+) -> Result<Json<Value>, Error> {
+    listing::list_from_table(node, parameters, |table| {
+        let vhosts = access.listed_vhosts(table, vhost);
+        let policies = vhosts
+            .iter()
+            .flat_map(|vhost| table.policies(vhost, kind.is_operator()));
+        Ok(policies.map(policy_json).collect())
+    })
+}
+
+pub(crate) async fn get(
+    State(node): NodeState,
+    Extension(kind): Extension<PolicyKind>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+) -> Result<Json<Value>, Error> {
+    let table = node.metadata().table().read();
+    let found = table.policy(&vhost, kind.is_operator(), &name);
+    found
+        .map(|policy| Json(policy_json(policy)))
+        .ok_or_else(|| policy_not_found(&vhost, &name))
+}
+
+/// Creates or replaces a policy, which takes effect immediately. Responds with 201 if it is new,
+/// otherwise 204.
+pub(crate) async fn put(
+    State(node): NodeState,
+    Extension(kind): Extension<PolicyKind>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    body: JsonBody,
+) -> Result<(StatusCode, HeaderMap), Error> {
+    check_name("policy name", &name)?;
+    let existed = {
+        let table = node.metadata().table().read();
+        table.policy(&vhost, kind.is_operator(), &name).is_some()
+    };
+    let policy = parse_policy(kind, PolicySource::Request, vhost, name, &body)?;
+    let headers = effects::without_effect_header(&Definition::Policy(policy.clone()));
+    propose_change(&node, Command::PutPolicy(policy)).await?;
+    Ok((put_status(existed), headers))
+}
+
+pub(crate) async fn delete(
+    State(node): NodeState,
+    Extension(kind): Extension<PolicyKind>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+) -> Result<StatusCode, Error> {
+    {
+        let table = node.metadata().table().read();
+        if table.policy(&vhost, kind.is_operator(), &name).is_none() {
+            return Err(policy_not_found(&vhost, &name));
+        }
+    }
+    let operator = kind.is_operator();
+    let delete = Command::DeletePolicy {
+        vhost,
+        operator,
+        name,
+    };
+    propose_change(&node, delete).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn policy_not_found(vhost: &str, name: &str) -> Error {
+    Error::not_found(format!("no policy '{name}' in vhost '{vhost}'"))
+}

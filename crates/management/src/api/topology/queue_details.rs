@@ -1,0 +1,196 @@
+//! Reports queue state other than message counts: the effective settings, and details from the
+//! queue leader such as byte counts and delayed or parked messages. The details are exposed as JSON
+//! fields, metrics and a health check.
+//!
+//! A parked message is one that had to be dead-lettered but had no destination.
+
+use crate::api::health::checks;
+use crate::auth::access::Access;
+use crate::exposition::Exposition;
+use crate::json::arguments;
+use crate::server::listing::FieldSink;
+use crate::{NodeState, PEER_TIMEOUT};
+use axum::Extension;
+use axum::extract::State;
+use axum::response::Response;
+use serde_json::{Value, json};
+use warren_model::command::QueueLocation;
+use warren_node::QueueStats;
+use warren_protocol::TableBuilder;
+use warren_queue::numbers::QueueGauges;
+use warren_routing::{QueueView, SettingSource, Table};
+
+/// Time without traffic after which a queue is reported as idle.
+const IDLE_MS: u64 = 5000;
+/// Maximum number of queues listed by the health check.
+const LISTED_QUEUES_MAX: usize = 100;
+
+/// Returns the total body size of the ready and unacknowledged messages.
+fn message_bytes(details: &QueueGauges) -> u64 {
+    details.ready_bytes + details.unacked_bytes
+}
+
+/// Writes a queue's details, using RabbitMQ's field names where they exist.
+pub(crate) fn put_details(
+    location: QueueLocation,
+    details: &QueueGauges,
+    now_ms: u64,
+    fields: &mut impl FieldSink,
+) {
+    let is_stored = matches!(location, QueueLocation::Shard(_));
+    for (name, number) in [
+        ("message_bytes", message_bytes(details)),
+        ("message_bytes_ready", details.ready_bytes),
+        ("message_bytes_unacknowledged", details.unacked_bytes),
+        (
+            "message_bytes_persistent",
+            message_bytes(details) * u64::from(is_stored),
+        ),
+        ("memory", details.memory_bytes),
+        ("messages_delayed", details.delayed),
+        ("messages_dead_lettering", details.dead_lettering),
+        ("messages_parked", details.parked),
+        ("oldest_message_age_ms", details.oldest_age_ms),
+    ] {
+        fields.put(name, || number);
+    }
+    fields.put("paused", || details.paused);
+    for name in ["consumer_utilisation", "consumer_capacity"] {
+        fields.put(name, || f64::from(u8::from(details.has_capacity)));
+    }
+    if details.active_ms > 0 && details.active_ms + IDLE_MS <= now_ms {
+        fields.put("idle_since", || timestamp(details.active_ms));
+    }
+}
+
+/// Formats a Unix time in milliseconds as RabbitMQ does.
+fn timestamp(ms: u64) -> String {
+    let at = time::OffsetDateTime::UNIX_EPOCH
+        .saturating_add(time::Duration::milliseconds(ms.cast_signed()));
+    let (hour, minute, second, milli) = at.to_hms_milli();
+    format!(
+        "{}T{hour:02}:{minute:02}:{second:02}.{milli:03}+00:00",
+        at.date()
+    )
+}
+
+/// Returns a queue's effective settings, each with its source.
+pub(crate) fn settings_json(table: &Table, queue: &QueueView<'_>) -> Vec<Value> {
+    let setting_json = |(key, value, source)| {
+        let value = arguments::to_json(TableBuilder::new().put(key, &value).as_table().as_bytes());
+        let source = match source {
+            SettingSource::Argument => "argument",
+            SettingSource::Policy => "policy",
+            SettingSource::OperatorPolicy => "operator_policy",
+        };
+        json!({"key": key, "value": value[key], "source": source})
+    };
+    table
+        .setting_sources(queue)
+        .into_iter()
+        .map(setting_json)
+        .collect()
+}
+
+/// A gauge: its name, its help text, and a function that extracts its value for one queue.
+type Gauge = (&'static str, &'static str, fn(&QueueGauges) -> f64);
+
+const OLDEST: &str = "warren_queue_oldest_message_age_seconds";
+const GAUGES: [Gauge; 5] = [
+    (OLDEST, "Age of the oldest ready message", |d| {
+        d.oldest_age_ms as f64 / 1000.0
+    }),
+    (
+        "warren_queue_messages_delayed",
+        "Messages waiting for their delay to expire",
+        |d| d.delayed as f64,
+    ),
+    (
+        "warren_queue_messages_dead_lettering",
+        "Dead-lettered messages not yet confirmed by their destination queues",
+        |d| d.dead_lettering as f64,
+    ),
+    (
+        "warren_queue_messages_parked",
+        "Messages parked because they could not be dead-lettered to any queue",
+        |d| d.parked as f64,
+    ),
+    ("warren_queue_paused", "Queues paused by an operator", |d| {
+        u8::from(d.paused).into()
+    }),
+];
+
+/// Writes the gauges aggregated over a node's queues: the maximum for the message age, and the sum
+/// for all others.
+pub(crate) fn write_aggregated_metrics<'a>(
+    out: &mut Exposition,
+    queues: impl Iterator<Item = &'a QueueStats> + Clone,
+) {
+    for (name, help, value_of) in GAUGES {
+        let combine = if name == OLDEST {
+            f64::max
+        } else {
+            |a, b| a + b
+        };
+        out.gauge(
+            name,
+            help,
+            queues
+                .clone()
+                .map(|stats| value_of(stats.details()))
+                .fold(0.0, combine),
+        );
+    }
+}
+
+/// Writes the gauges for each queue, labelled by virtual host and name.
+pub(crate) fn write_per_queue_metrics<'a>(
+    out: &mut Exposition,
+    queues: impl Iterator<Item = (&'a str, &'a str, &'a QueueStats)> + Clone,
+) {
+    for (name, help, value_of) in GAUGES {
+        out.family(name, "gauge", help);
+        for (vhost, queue, stats) in queues.clone() {
+            out.sample(
+                name,
+                &[("vhost", vhost), ("queue", queue)],
+                value_of(stats.details()),
+            );
+        }
+    }
+}
+
+/// Health check that fails if a queue visible to the user has parked messages.
+pub(crate) async fn check_parked(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+) -> Response {
+    let counts = node.admin().queue_counts(None, PEER_TIMEOUT / 2).await;
+    let table = node.metadata().table().read();
+    let parked = counts.queues.iter().filter_map(|(id, (_, stats))| {
+        let parked = Some(stats.details().parked).filter(|parked| *parked > 0)?;
+        let queue = table
+            .queue_by_id(*id)
+            .filter(|queue| access.can_access_vhost(&table, queue.vhost))?;
+        Some(json!({"vhost": queue.vhost, "name": queue.name, "messages_parked": parked}))
+    });
+    let queues: Vec<Value> = parked.take(LISTED_QUEUES_MAX).collect();
+    if queues.is_empty() {
+        return checks::ok();
+    }
+    checks::failed(
+        "There are queues with parked messages",
+        json!({"queues": queues}),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn timestamp_uses_rabbitmq_format() {
+        assert_eq!(
+            super::timestamp(1_709_168_523_004),
+            "2024-02-29T01:02:03.004+00:00"
+        );
+    }
+}

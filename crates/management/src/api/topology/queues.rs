@@ -1,0 +1,497 @@
+//! Handlers for queues. Definitions come from the local routing table, and counts from the queue
+//! leaders.
+//!
+//! A listing first selects queues by name, reading the table a chunk at a time. It then fetches
+//! counts and writes rows only for the queues in the response. Counts of all selected queues are
+//! fetched only if sorting needs them.
+//!
+//! A queue whose leader does not respond is listed with state `down` and without counts.
+
+use crate::api::cluster::connections;
+use crate::api::messages::amqp::LocalClient;
+use crate::api::topology::{effects, policies, queue_details};
+use crate::auth::access::{Access, HttpLogin};
+use crate::error::Error;
+use crate::json::arguments;
+use crate::json::growth;
+use crate::json::growth::{GrowthTracker, RateScope};
+use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::server::listing::{
+    FieldSink, JsonWriter, Listing, RowSource, Selection, raw_json_response,
+};
+use crate::{
+    CHANGE_TIMEOUT, CHUNK_SIZE, NodeState, PEER_TIMEOUT, check_name, propose_if_permitted,
+    put_status,
+};
+use axum::Extension;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use std::sync::Arc;
+use tokio::time::Instant;
+use warren_model::command::{DeclareQueue, QueueLocation};
+use warren_model::{Command, CommandOutcome, Definition, QueueId, SessionId, ShardId};
+use warren_node::{LeaderDirectory, Node, QueueCounts};
+use warren_routing::{NodeRecord, QueueView, Table};
+
+/// The JSON keys of `AppliedPolicies`.
+const POLICY_FIELDS: [&str; 3] = ["policy", "operator_policy", "effective_policy_definition"];
+
+pub(crate) async fn list_all(
+    State(node): NodeState,
+    Extension(growth): Extension<GrowthTracker>,
+    Extension(access): Extension<Access>,
+    parameters: QueryParams,
+) -> Result<Response, Error> {
+    list_queues(&node, growth, &access, None, &parameters).await
+}
+
+pub(crate) async fn list(
+    State(node): NodeState,
+    Extension(growth): Extension<GrowthTracker>,
+    Extension(access): Extension<Access>,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+) -> Result<Response, Error> {
+    list_queues(&node, growth, &access, Some(&vhost), &parameters).await
+}
+
+async fn list_queues(
+    node: &Arc<Node>,
+    growth: GrowthTracker,
+    access: &Access,
+    vhost: Option<&str>,
+    parameters: &QueryParams,
+) -> Result<Response, Error> {
+    let listing = Listing::new(parameters)?;
+    let detail = StatsDetail::from_query(parameters);
+    let vhosts = access.listed_vhosts(&node.metadata().table().read(), vhost);
+    let mut selection = Selection::default();
+    for vhost in &vhosts {
+        let select =
+            |queue: &QueueView<'_>| selection.add(queue.id, listing.matches_name(queue.name));
+        for_each(node, vhost, select).await;
+    }
+    let mut queues = QueueRows::without_counts(node, growth);
+    if !listing.sorted_by().is_empty() {
+        let detail = detail.required_for(listing.sorted_by());
+        queues = queues.fetch_counts(&selection.items, detail).await;
+    }
+    selection = listing.select_page(&queues, selection).await?;
+    let detail = detail.required_for(listing.columns());
+    if queues.detail != detail {
+        queues = queues.fetch_counts(&selection.items, detail).await;
+    }
+    Ok(listing.respond(queues, selection))
+}
+
+/// Calls `visit` for each queue of a virtual host in name order, releasing the table lock between
+/// chunks.
+pub(crate) async fn for_each(
+    node: &Node,
+    vhost: &str,
+    mut visit: impl FnMut(&QueueView<'_>) + Send,
+) {
+    let mut after = String::new();
+    loop {
+        let mut visited = 0;
+        {
+            let table = node.metadata().table().read();
+            let mut last = None;
+            for queue in table.queues_after(vhost, &after).take(CHUNK_SIZE) {
+                visited += 1;
+                visit(&queue);
+                last = Some(queue.name);
+            }
+            after = last.unwrap_or_default().to_owned();
+        }
+        if visited < CHUNK_SIZE {
+            return;
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// The statistics to report for queues, selected by RabbitMQ's `disable_stats` and
+/// `enable_queue_totals` parameters.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum StatsDetail {
+    All,
+    /// Message counts only.
+    Totals,
+    /// Definitions only, without contacting the queue leaders.
+    Disabled,
+}
+
+/// Fields that are available without contacting the queue leaders.
+const LOCAL_FIELDS: [&str; 10] = [
+    "name",
+    "vhost",
+    "type",
+    "durable",
+    "auto_delete",
+    "exclusive",
+    "arguments",
+    "node",
+    "members",
+    "leader",
+];
+
+impl StatsDetail {
+    fn from_query(parameters: &QueryParams) -> Self {
+        match ["disable_stats", "enable_queue_totals"].map(|name| parameters.is_true(name)) {
+            [false, _] => Self::All,
+            [true, true] => Self::Totals,
+            [true, false] => Self::Disabled,
+        }
+    }
+
+    /// Returns `Disabled` if `fields` need no statistics, otherwise `self`. An empty slice means
+    /// all fields.
+    fn required_for(self, fields: &[String]) -> Self {
+        let is_local = |field: &String| LOCAL_FIELDS.contains(&field.as_str());
+        if !fields.is_empty() && fields.iter().all(is_local) {
+            Self::Disabled
+        } else {
+            self
+        }
+    }
+}
+
+/// Writes the rows of a queue listing, using the counts fetched from the queue leaders.
+struct QueueRows {
+    node: Arc<Node>,
+    detail: StatsDetail,
+    counts: QueueCounts,
+    growth: GrowthTracker,
+    requested_at: Instant,
+}
+
+impl RowSource for QueueRows {
+    type Item = QueueId;
+
+    fn write_rows(&self, items: &[QueueId], fields: &mut impl FieldSink) {
+        let table = self.node.metadata().table().read();
+        let ownership = self.node.queue_leaders(&table);
+        for (item, id) in items.iter().enumerate() {
+            if let Some(queue) = table.queue_by_id(*id) {
+                fields.begin_row(item);
+                self.put_queue(&queue, &table, &ownership, fields);
+            }
+        }
+    }
+}
+
+impl QueueRows {
+    /// Creates a row source that has not fetched any counts.
+    fn without_counts(node: &Arc<Node>, growth: GrowthTracker) -> Self {
+        Self {
+            node: node.clone(),
+            growth,
+            requested_at: Instant::now(),
+            detail: StatsDetail::Disabled,
+            counts: QueueCounts::default(),
+        }
+    }
+
+    /// Fetches the counts of at least the queues in `ids`.
+    async fn fetch_counts(self, ids: &[QueueId], detail: StatsDetail) -> Self {
+        // For many queues, requesting all counts is faster than sending the list of ids.
+        let ids = (ids.len() <= CHUNK_SIZE).then(|| ids.to_vec());
+        let counts = match detail {
+            StatsDetail::All | StatsDetail::Totals => {
+                self.node.admin().queue_counts(ids, PEER_TIMEOUT).await
+            }
+            StatsDetail::Disabled => QueueCounts::default(),
+        };
+        Self {
+            detail,
+            counts,
+            ..self
+        }
+    }
+
+    /// Writes a queue's fields under RabbitMQ's names, omitting those that are unknown or not
+    /// requested.
+    fn put_queue(
+        &self,
+        queue: &QueueView<'_>,
+        table: &Table,
+        ownership: &LeaderDirectory,
+        fields: &mut impl FieldSink,
+    ) {
+        let assigned = ownership.leader_of(queue.place);
+        let leader = match self.detail {
+            StatsDetail::Disabled => assigned,
+            StatsDetail::All | StatsDetail::Totals => {
+                self.counts.reporting_node(queue.place, ownership)
+            }
+        };
+        let is_running = leader.is_some();
+        let node = leader.or(assigned).and_then(|leader| table.node(leader));
+        let node = node.map(|node| node.name.as_str());
+        fields.put("name", || queue.name);
+        fields.put("vhost", || queue.vhost);
+        fields.put("type", || queue.kind);
+        fields.put("durable", || queue.durable);
+        fields.put("auto_delete", || queue.auto_delete);
+        fields.put("exclusive", || queue.exclusive.is_some());
+        fields.put("arguments", || arguments::to_json(queue.arguments));
+        fields.put("node", || node);
+        fields.put("state", || if is_running { "running" } else { "down" });
+        if POLICY_FIELDS.iter().any(|field| fields.wants(field)) {
+            let effective = table.policy_of_queue(queue.vhost, queue.name, queue.kind);
+            if let Some(applied) = policies::AppliedPolicies::from_effective(&effective) {
+                fields.put_all(serde_json::to_value(applied).unwrap_or_default());
+            }
+        }
+        if let QueueLocation::Shard(shard) = queue.place {
+            self.put_replicas(shard, table, fields);
+            fields.put("leader", || node);
+        }
+        if is_running && self.detail != StatsDetail::Disabled {
+            self.put_counts(queue, fields);
+        }
+        if is_running && self.detail == StatsDetail::All {
+            self.put_growth(queue.id, fields);
+        }
+    }
+
+    fn put_growth(&self, queue: QueueId, fields: &mut impl FieldSink) {
+        if !growth::RATE_FIELDS.iter().any(|field| fields.wants(field)) {
+            return;
+        }
+        let queue_counts = self.counts.queues.get(&queue);
+        let lengths = queue_counts.map_or([0; 2], |(counts, ..)| [counts.ready, counts.unacked]);
+        for (field, details) in self.growth.record_and_compute_rates(
+            RateScope::Queue(queue),
+            lengths,
+            self.requested_at,
+        ) {
+            fields.put(field, || details);
+        }
+    }
+
+    /// Writes the nodes that have a replica of the queue, and those of them that are running.
+    fn put_replicas(&self, shard: ShardId, table: &Table, fields: &mut impl FieldSink) {
+        let members = || {
+            let placed = table.placement(shard).map(|placed| &placed.replicas[..]);
+            let ids = placed.unwrap_or_default().iter();
+            ids.filter_map(|id| table.node(*id))
+        };
+        let is_running =
+            |member: &&NodeRecord| member.up && !self.counts.unresponsive.contains(&member.id);
+        fields.put("members", || node_names(members()));
+        fields.put("online", || node_names(members().filter(is_running)));
+    }
+
+    fn put_counts(&self, queue: &QueueView<'_>, fields: &mut impl FieldSink) {
+        // The leader has no state for a queue that has never been used.
+        let (counts, stats) = self
+            .counts
+            .queues
+            .get(&queue.id)
+            .copied()
+            .unwrap_or_default();
+        fields.put("messages", || {
+            counts.ready + counts.unacked + stats.details().delayed
+        });
+        fields.put("messages_ready", || counts.ready);
+        fields.put("messages_unacknowledged", || counts.unacked);
+        if self.detail == StatsDetail::Totals {
+            return;
+        }
+        let now_ms = (self.node.settings().wall_clock_ms)();
+        queue_details::put_details(queue.place, stats.details(), now_ms, fields);
+        fields.put("consumers", || counts.consumers);
+        if fields.wants("message_stats") {
+            let stats = stats.messages();
+            if !stats.is_empty() {
+                fields.put("message_stats", || {
+                    crate::json::stats::message_stats_json(&stats)
+                });
+            }
+        }
+    }
+}
+
+fn node_names<'a>(nodes: impl Iterator<Item = &'a NodeRecord>) -> Vec<&'a str> {
+    nodes.map(|node| node.name.as_str()).collect()
+}
+
+pub(crate) async fn get(
+    State(node): NodeState,
+    Extension(growth): Extension<GrowthTracker>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+) -> Result<Response, Error> {
+    let (id, settings) = {
+        let table = node.metadata().table().read();
+        let queue = table.queue(&vhost, &name);
+        let queue = queue.ok_or_else(|| queue_not_found(&vhost, &name))?;
+        (queue.id, queue_details::settings_json(&table, &queue))
+    };
+    let queues = QueueRows::without_counts(&node, growth)
+        .fetch_counts(&[id], StatsDetail::All)
+        .await;
+    let consumers = connections::consumers_of_queue(&node, id).await;
+    let mut text = JsonWriter::default();
+    queues.write_rows(&[id], &mut text);
+    if text.row_count() == 0 {
+        return Err(queue_not_found(&vhost, &name));
+    }
+    text.put("rules", || settings);
+    text.put("consumer_details", || consumers);
+    Ok(raw_json_response(text.take()))
+}
+
+/// Declares a queue. Responds with 201 if it is new and 204 if an equivalent one exists.
+pub(crate) async fn put(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    body: JsonBody,
+) -> Result<(StatusCode, HeaderMap), Error> {
+    check_name("queue name", &name)?;
+    if body.flag("exclusive")? {
+        return Err(Error::bad_request(
+            "an exclusive queue belongs to a connection: declare it over AMQP",
+        ));
+    }
+    let (durable, auto_delete, arguments) = (
+        body.flag("durable")?,
+        body.flag("auto_delete")?,
+        body.arguments()?,
+    );
+    let queue = NewQueue {
+        vhost,
+        name,
+        durable,
+        auto_delete,
+        server_named: false,
+        arguments,
+    };
+    // The location is a placeholder; these checks ignore it.
+    let declared = queue.to_declaration(QueueLocation::Shard(ShardId(0)), node.own_session());
+    let command = Command::DeclareQueue(declared.clone());
+    node.access().check_change(&access.name, &command)?;
+    node.metadata()
+        .table()
+        .read()
+        .check_supported_values(&declared)?;
+    let is_new = declare_queue(&node, &access, &queue).await?;
+    let headers = effects::without_effect_header(&Definition::Queue(declared));
+    Ok((put_status(!is_new), headers))
+}
+
+/// A queue declaration made by the API rather than by an AMQP connection.
+#[derive(Clone, Debug)]
+pub(crate) struct NewQueue {
+    pub(crate) vhost: String,
+    pub(crate) name: String,
+    pub(crate) durable: bool,
+    pub(crate) auto_delete: bool,
+    /// The name was originally generated by a server, so the `amq.` prefix is allowed.
+    pub(crate) server_named: bool,
+    pub(crate) arguments: Vec<u8>,
+}
+
+impl NewQueue {
+    pub(crate) fn to_declaration(&self, place: QueueLocation, session: SessionId) -> DeclareQueue {
+        DeclareQueue {
+            vhost: self.vhost.clone(),
+            name: self.name.clone(),
+            durable: self.durable,
+            exclusive: false,
+            auto_delete: self.auto_delete,
+            server_named: self.server_named,
+            arguments: self.arguments.clone(),
+            session,
+            location: place,
+        }
+    }
+}
+
+/// Chooses a location for the queue and declares it. Returns whether the queue is new.
+async fn declare_queue(node: &Arc<Node>, access: &Access, queue: &NewQueue) -> Result<bool, Error> {
+    let NewQueue { vhost, name, .. } = queue;
+    let mut declare = queue.to_declaration(QueueLocation::Shard(ShardId(0)), node.own_session());
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    while Instant::now() < deadline {
+        let place = node.locate_new_queue(&node.metadata().table().read(), &declare);
+        let Some(place) = place else { break };
+        declare.location = place;
+        match propose_if_permitted(node, access, Command::DeclareQueue(declare.clone())).await? {
+            CommandOutcome::Queue { created, .. } => return Ok(created),
+            CommandOutcome::Done | CommandOutcome::Refused(_) => return Ok(false),
+            // The chosen node has gone down. The table now reflects that, so choose again.
+            CommandOutcome::Retry => {}
+        }
+    }
+    Err(Error::unavailable(format!(
+        "failed to declare queue '{name}' in vhost '{vhost}': no running node can host it"
+    )))
+}
+
+/// Deletes a queue. A conditional delete (`if-empty`, `if-unused`) runs in an AMQP session of the
+/// user, so that the queue leader evaluates the condition.
+pub(crate) async fn delete(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    Extension(login): Extension<HttpLogin>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    parameters: QueryParams,
+) -> Result<StatusCode, Error> {
+    let queue_id = {
+        let table = node.metadata().table().read();
+        let queue = table
+            .queue(&vhost, &name)
+            .ok_or_else(|| queue_not_found(&vhost, &name))?;
+        if queue.exclusive.is_some() {
+            return Err(Error::bad_request(format!(
+                "cannot obtain exclusive access to locked queue '{name}' in vhost '{vhost}'"
+            )));
+        }
+        queue.id
+    };
+    let [if_empty, if_unused] = ["if-empty", "if-unused"].map(|name| parameters.is_true(name));
+    if if_empty || if_unused {
+        let mut client = LocalClient::open(&node, &login, &vhost).await?;
+        client.delete(&name, if_unused, if_empty).await?;
+        client.close().await;
+        return Ok(StatusCode::NO_CONTENT);
+    }
+    let delete = Command::DeleteQueue {
+        vhost,
+        name,
+        only: Some(queue_id),
+        session: node.own_session(),
+    };
+    propose_if_permitted(&node, &access, delete).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Accepts RabbitMQ's sync actions for mirrored queues and does nothing. Warren's replicas always
+/// synchronize automatically.
+pub(crate) async fn run_action(
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    body: Result<JsonBody, Error>,
+) -> Result<StatusCode, Error> {
+    let exists = {
+        let table = node.metadata().table().read();
+        table.queue(&vhost, &name).is_some()
+    };
+    if !exists {
+        return Err(queue_not_found(&vhost, &name));
+    }
+    match body?.required_str("action")? {
+        "sync" | "cancel_sync" => Ok(StatusCode::NO_CONTENT),
+        other => Err(Error::bad_request(format!(
+            "unknown action '{other}': use sync or cancel_sync"
+        ))),
+    }
+}
+
+pub(crate) fn queue_not_found(vhost: &str, name: &str) -> Error {
+    Error::not_found(format!("no queue '{name}' in vhost '{vhost}'"))
+}

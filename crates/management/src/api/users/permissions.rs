@@ -1,0 +1,184 @@
+//! Handlers for users' configure, write and read permissions in virtual hosts.
+
+use crate::error::Error;
+use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::server::listing;
+use crate::{NodeState, propose_change, put_status};
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+use warren_model::Command;
+use warren_model::command::Permission;
+use warren_node::Node;
+use warren_routing::{Pattern, Table};
+
+pub(crate) fn permission_json(permission: &Permission) -> Value {
+    let Permission {
+        user,
+        vhost,
+        configure,
+        write,
+        read,
+    } = permission;
+    json!({"user": user, "vhost": vhost, "configure": configure, "write": write, "read": read})
+}
+
+pub(crate) async fn list(
+    State(node): NodeState,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    listing::list_from_table(&node, &parameters, |table| {
+        Ok(table.permissions().map(permission_json).collect())
+    })
+}
+
+pub(crate) async fn list_by_user(
+    State(node): NodeState,
+    PathParams(user): PathParams<String>,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    listing::list_from_table(&node, &parameters, |table| {
+        check_vhost_and_user_exist(table, None, Some(&user))?;
+        let of_user = |permission: &&Permission| permission.user == user;
+        Ok(table
+            .permissions()
+            .filter(of_user)
+            .map(permission_json)
+            .collect())
+    })
+}
+
+pub(crate) async fn list_by_vhost(
+    State(node): NodeState,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    listing::list_from_table(&node, &parameters, |table| {
+        check_vhost_and_user_exist(table, Some(&vhost), None)?;
+        let of_vhost = |permission: &&Permission| permission.vhost == vhost;
+        Ok(table
+            .permissions()
+            .filter(of_vhost)
+            .map(permission_json)
+            .collect())
+    })
+}
+
+pub(crate) async fn get(
+    State(node): NodeState,
+    PathParams((vhost, user)): PathParams<(String, String)>,
+) -> Result<Json<Value>, Error> {
+    let table = node.metadata().table().read();
+    check_vhost_and_user_exist(&table, Some(&vhost), Some(&user))?;
+    table
+        .permission(&user, &vhost)
+        .map(|permission| Json(permission_json(permission)))
+        .ok_or_else(|| permission_not_found(&vhost, &user))
+}
+
+pub(crate) async fn put(
+    State(node): NodeState,
+    PathParams((vhost, user)): PathParams<(String, String)>,
+    body: JsonBody,
+) -> Result<StatusCode, Error> {
+    let permission = parse_permission(user, vhost, &body)?;
+    let existed = {
+        let table = node.metadata().table().read();
+        check_vhost_and_user_exist(&table, Some(&permission.vhost), Some(&permission.user))?;
+        table
+            .permission(&permission.user, &permission.vhost)
+            .is_some()
+    };
+    propose_change(&node, Command::SetPermission(permission)).await?;
+    Ok(put_status(existed))
+}
+
+pub(crate) async fn delete(
+    State(node): NodeState,
+    PathParams((vhost, user)): PathParams<(String, String)>,
+) -> Result<StatusCode, Error> {
+    if node
+        .metadata()
+        .table()
+        .read()
+        .permission(&user, &vhost)
+        .is_none()
+    {
+        return Err(permission_not_found(&vhost, &user));
+    }
+    propose_change(&node, Command::ClearPermission { user, vhost }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Parses a permission from a request body.
+pub(crate) fn parse_permission(
+    user: String,
+    vhost: String,
+    body: &JsonBody,
+) -> Result<Permission, Error> {
+    Ok(Permission {
+        user,
+        vhost,
+        configure: required_pattern(body, "configure")?,
+        write: required_pattern(body, "write")?,
+        read: required_pattern(body, "read")?,
+    })
+}
+
+/// Parses the optional `permissions` field of a user's body, which is keyed by virtual host.
+pub(crate) fn parse_user_permissions(
+    node: &Node,
+    user: &str,
+    body: &JsonBody,
+) -> Result<Vec<Permission>, Error> {
+    let by_vhost = match body.0.get("permissions") {
+        None | Some(Value::Null) => return Ok(Vec::new()),
+        Some(Value::Object(by_vhost)) => by_vhost,
+        Some(other) => {
+            return Err(Error::bad_request(format!(
+                "permissions must be an object, not {other}"
+            )));
+        }
+    };
+    let parse_entry = |(vhost, patterns): (&String, &Value)| {
+        check_vhost_and_user_exist(&node.metadata().table().read(), Some(vhost), None)?;
+        let patterns = patterns.as_object().cloned().unwrap_or_default();
+        parse_permission(user.to_owned(), vhost.clone(), &JsonBody(patterns))
+            .map_err(|error| error.with_context(vhost))
+    };
+    by_vhost.iter().map(parse_entry).collect()
+}
+
+fn permission_not_found(vhost: &str, user: &str) -> Error {
+    Error::not_found(format!(
+        "user '{user}' has no permissions in vhost '{vhost}'"
+    ))
+}
+
+/// Fails with 404 if the given virtual host or user does not exist.
+pub(crate) fn check_vhost_and_user_exist(
+    table: &Table,
+    vhost: Option<&str>,
+    user: Option<&str>,
+) -> Result<(), Error> {
+    if let Some(vhost) = vhost.filter(|vhost| !table.vhost_exists(vhost)) {
+        return Err(Error::no_vhost(vhost));
+    }
+    match user.filter(|user| table.user(user).is_none()) {
+        Some(user) => Err(Error::not_found(format!("user '{user}' not found"))),
+        None => Ok(()),
+    }
+}
+
+/// Returns a required field after checking that it is a valid regular expression. An empty pattern
+/// matches nothing.
+fn required_pattern(body: &JsonBody, key: &str) -> Result<String, Error> {
+    let text = body.required_str(key)?;
+    match Pattern::new(text) {
+        Ok(_) => Ok(text.to_owned()),
+        Err(error) => Err(Error::bad_request(format!(
+            "{key} is not a valid regular expression: {error}"
+        ))),
+    }
+}

@@ -1,0 +1,5 @@
+//! Authentication of requests, and the rules that authorize them.
+
+pub(crate) mod access;
+pub(crate) mod administrators;
+pub(crate) mod rights;

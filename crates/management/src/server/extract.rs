@@ -1,0 +1,213 @@
+//! axum extractors for path parameters, query parameters and JSON bodies. Their rejections use the
+//! API's error format.
+
+use crate::error::Error;
+use axum::body::Bytes;
+use axum::extract::multipart::MultipartError;
+use axum::extract::{FromRequest, FromRequestParts, Multipart, Path, Query, Request};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use encoding_rs::UTF_8;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+/// The percent-decoded path parameters.
+pub(crate) struct PathParams<T>(pub(crate) T);
+
+impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for PathParams<T> {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
+        match Path::<T>::from_request_parts(parts, state).await {
+            Ok(Path(names)) => Ok(Self(names)),
+            Err(rejection) => Err(Error::bad_request(rejection.body_text())),
+        }
+    }
+}
+
+/// The query parameters, in request order.
+pub(crate) struct QueryParams(Vec<(String, String)>);
+
+impl QueryParams {
+    /// Returns the first value of the parameter `name`.
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.0
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
+    }
+
+    /// Returns all values of the parameter `name`.
+    pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.0
+            .iter()
+            .filter(move |(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn from_pairs(pairs: &[(&str, &str)]) -> Self {
+        Self(
+            pairs
+                .iter()
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+                .collect(),
+        )
+    }
+
+    /// Returns whether the parameter `name` has the value `true`.
+    pub(crate) fn is_true(&self, name: &str) -> bool {
+        self.get(name) == Some("true")
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for QueryParams {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
+        match Query::from_request_parts(parts, state).await {
+            Ok(Query(pairs)) => Ok(Self(pairs)),
+            Err(rejection) => Err(Error::bad_request(rejection.body_text())),
+        }
+    }
+}
+
+/// A request body that holds a JSON object. An empty body or `null` counts as an empty object. The
+/// content type is ignored, as in RabbitMQ.
+pub(crate) struct JsonBody(pub(crate) Map<String, Value>);
+
+impl<S: Send + Sync> FromRequest<S> for JsonBody {
+    type Rejection = Error;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Error> {
+        let parsed = Self::parse(&read_body(request, state).await?)?;
+        Ok(parsed.unwrap_or_else(|| Self(Map::new())))
+    }
+}
+
+async fn read_body<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes, Error> {
+    let read = Bytes::from_request(request, state).await;
+    read.map_err(|rejection| body_read_error(rejection.status(), rejection.body_text()))
+}
+
+/// Converts a failure to read the body into an API error.
+fn body_read_error(status: StatusCode, reason: String) -> Error {
+    match status {
+        StatusCode::PAYLOAD_TOO_LARGE => Error::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "bad_request",
+            "Exceeded HTTP request body size limit",
+        ),
+        _ => Error::bad_request(reason),
+    }
+}
+
+/// A JSON object sent as the body or as a multipart file upload (`curl -F file=@definitions.json`).
+pub(crate) struct Upload(pub(crate) JsonBody);
+
+/// The name of the multipart field that holds the file.
+const FILE: &str = "file";
+
+impl<S: Send + Sync> FromRequest<S> for Upload {
+    type Rejection = Error;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Error> {
+        let kind = request.headers().get(header::CONTENT_TYPE);
+        let is_multipart =
+            kind.is_some_and(|kind| kind.as_bytes().starts_with(b"multipart/form-data"));
+        if !is_multipart {
+            return Self::parse(&read_body(request, state).await?);
+        }
+        let mut multipart = Multipart::from_request(request, state)
+            .await
+            .map_err(|rejection| Error::bad_request(rejection.body_text()))?;
+        let bad = |error: MultipartError| body_read_error(error.status(), error.body_text());
+        while let Some(field) = multipart.next_field().await.map_err(bad)? {
+            if field.name() == Some(FILE) {
+                let bytes = field.bytes().await.map_err(bad)?;
+                return Self::parse(&bytes);
+            }
+        }
+        Err(Error::bad_request(format!(
+            "the form has no field named {FILE}"
+        )))
+    }
+}
+
+impl Upload {
+    /// Parses an upload. An empty file is rejected because it usually results from a failed export.
+    fn parse(bytes: &[u8]) -> Result<Self, Error> {
+        let parsed = JsonBody::parse(bytes)?.map(Self);
+        parsed.ok_or_else(|| Error::bad_request("not_json: the file or body is empty"))
+    }
+}
+
+impl JsonBody {
+    /// Parses a JSON object. Accepts a byte order mark, and UTF-16, which PowerShell writes when it
+    /// redirects output. Returns `None` for an empty body or `null`.
+    fn parse(bytes: &[u8]) -> Result<Option<Self>, Error> {
+        let (text, _, is_malformed) = UTF_8.decode(bytes);
+        if is_malformed {
+            return Err(Error::bad_request("not_json: the body is not valid UTF-8"));
+        }
+        if text.trim_ascii().is_empty() {
+            return Ok(None);
+        }
+        match serde_json::from_str(&text) {
+            Ok(Value::Object(fields)) => Ok(Some(Self(fields))),
+            Ok(Value::Null) => Ok(None),
+            Ok(Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_)) => {
+                Err(Error::bad_request("the body must be a JSON object"))
+            }
+            Err(error) => Err(Error::bad_request(format!("not_json: {error}"))),
+        }
+    }
+
+    /// Returns a required string field.
+    pub(crate) fn required_str(&self, key: &str) -> Result<&str, Error> {
+        self.optional_str(key)?
+            .ok_or_else(|| Error::bad_request(format!("key_missing: {key}")))
+    }
+
+    /// Returns an optional string field.
+    pub(crate) fn optional_str(&self, key: &str) -> Result<Option<&str>, Error> {
+        match self.0.get(key) {
+            None | Some(Value::Null) => Ok(None),
+            Some(Value::String(text)) => Ok(Some(text)),
+            Some(other) => Err(Error::bad_request(format!(
+                "{key} must be a string, not {other}"
+            ))),
+        }
+    }
+
+    /// Returns a boolean field, which may also be given as a string. Defaults to false.
+    pub(crate) fn flag(&self, key: &str) -> Result<bool, Error> {
+        self.flag_or(key, false)
+    }
+
+    /// Returns a boolean field, which may also be given as a string, or `default` if it is absent.
+    pub(crate) fn flag_or(&self, key: &str, default: bool) -> Result<bool, Error> {
+        match self.0.get(key) {
+            None | Some(Value::Null) => Ok(default),
+            Some(Value::Bool(value)) => Ok(*value),
+            Some(Value::String(text)) if text == "true" => Ok(true),
+            Some(Value::String(text)) if text == "false" => Ok(false),
+            Some(other) => Err(Error::bad_request(format!(
+                "{key} must be true or false, not {other}"
+            ))),
+        }
+    }
+
+    /// Returns the `arguments` field, encoded as raw field table entries.
+    pub(crate) fn arguments(&self) -> Result<Vec<u8>, Error> {
+        match self.0.get("arguments") {
+            None | Some(Value::Null) => Ok(Vec::new()),
+            Some(Value::Object(fields)) => crate::json::arguments::to_table(fields),
+            // PHP encodes an empty map as an empty array.
+            Some(Value::Array(items)) if items.is_empty() => Ok(Vec::new()),
+            Some(other) => Err(Error::bad_request(format!(
+                "arguments must be an object, not {other}"
+            ))),
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! HTTP support that all handlers share: extractors, resource limits, tracing and list responses.
+
+pub(crate) mod bounds;
+pub(crate) mod extract;
+pub(crate) mod listing;
+pub(crate) mod methods;
+pub(crate) mod spans;

@@ -1,0 +1,114 @@
+//! Serves the management UI's static files, which are embedded in the binary unmodified. They
+//! reveal nothing about the cluster, so they require no authentication.
+
+use crate::error::Error;
+use crate::server::extract::PathParams;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::LazyLock;
+
+/// Forbids inline and third-party content. Requiring Trusted Types without allowing any policy
+/// makes the browser refuse every conversion of a string to markup.
+const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
+    frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
+
+macro_rules! embedded {
+    ($($name:literal),* $(,)?) => {
+        &[$(($name, include_str!(concat!("../../web/", $name)))),*]
+    };
+}
+
+const FILES: &[(&str, &str)] = embedded![
+    "app.js",
+    "index.html",
+    "lib/api.js",
+    "lib/dom.js",
+    "lib/format.js",
+    "lib/session.js",
+    "lib/shards.js",
+    "lib/view.js",
+    "logo.svg",
+    "parts/bindings.js",
+    "parts/chart.js",
+    "parts/consumers.js",
+    "parts/dialog.js",
+    "parts/fields.js",
+    "parts/listing.js",
+    "parts/login.js",
+    "parts/messages.js",
+    "parts/problems.js",
+    "parts/publish.js",
+    "parts/queue-actions.js",
+    "parts/ring-picture.js",
+    "parts/rules.js",
+    "parts/shell.js",
+    "parts/table.js",
+    "parts/traffic.js",
+    "parts/unique.js",
+    "parts/widgets.js",
+    "sections.js",
+    "style/base.css",
+    "style/parts.css",
+    "style/pictures.css",
+    "style/shell.css",
+    "topology/graph.js",
+    "topology/layout.js",
+    "topology/picture.js",
+    "views/channels.js",
+    "views/connections.js",
+    "views/definitions.js",
+    "views/exchanges.js",
+    "views/limits.js",
+    "views/log.js",
+    "views/overview.js",
+    "views/permissions.js",
+    "views/policies.js",
+    "views/queue.js",
+    "views/queues.js",
+    "views/ring.js",
+    "views/topology.js",
+    "views/users.js",
+    "views/vhosts.js",
+];
+
+/// One ETag for all files, so that a browser detects any upgrade.
+static ETAG: LazyLock<String> = LazyLock::new(|| {
+    let mut hasher = DefaultHasher::new();
+    FILES.hash(&mut hasher);
+    format!("\"{:x}\"", hasher.finish())
+});
+
+/// `GET /`.
+pub(crate) async fn index(headers: HeaderMap) -> Result<Response, Error> {
+    file(PathParams("index.html".to_owned()), headers).await
+}
+
+/// `GET /web/{*file}`.
+pub(crate) async fn file(
+    PathParams(name): PathParams<String>,
+    request_headers: HeaderMap,
+) -> Result<Response, Error> {
+    let found = FILES.iter().find(|(candidate, _)| *candidate == name);
+    let (_, text) = found.ok_or_else(|| Error::not_found("Not Found"))?;
+    let kind = match name.rsplit('.').next() {
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/html; charset=utf-8",
+    };
+    let headers = [
+        (header::CONTENT_TYPE, kind),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (header::CACHE_CONTROL, "no-cache"),
+        (header::ETAG, ETAG.as_str()),
+    ];
+    let cached_tag = request_headers.get(header::IF_NONE_MATCH);
+    if cached_tag.is_some_and(|tag| tag == ETAG.as_str()) {
+        return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
+    }
+    Ok((headers, *text).into_response())
+}

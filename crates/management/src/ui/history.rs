@@ -1,0 +1,115 @@
+//! `GET /api/history?vhost=V&queue=Q`: message rates and queue lengths of the last ten minutes,
+//! restricted to the queues that the user may see.
+
+use crate::NodeState;
+use crate::api::topology::queues;
+use crate::auth::access::Access;
+use crate::error::Error;
+use crate::server::extract::QueryParams;
+use axum::extract::State;
+use axum::{Extension, Json};
+use serde_json::{Map, Value, json};
+use warren_model::QueueId;
+use warren_node::{HistorySample, QueueMetrics};
+use warren_routing::Table;
+
+/// Maximum number of queues listed as the busiest.
+const BUSIEST_QUEUES_MAX: usize = 8;
+
+/// The set of queues that the history sums over.
+enum HistoryScope {
+    Cluster,
+    Vhosts(Vec<String>),
+    Queue(QueueId),
+}
+
+impl HistoryScope {
+    fn from_query(table: &Table, access: &Access, parameters: &QueryParams) -> Result<Self, Error> {
+        let vhost = parameters.get("vhost");
+        if let Some(vhost) = vhost {
+            access.require_vhost_access(table, vhost)?;
+        }
+        match (vhost, parameters.get("queue")) {
+            (Some(vhost), Some(name)) => match table.queue(vhost, name) {
+                Some(queue) => Ok(Self::Queue(queue.id)),
+                None => Err(queues::queue_not_found(vhost, name)),
+            },
+            (None, Some(_)) => Err(Error::bad_request(
+                "the queue parameter requires the vhost parameter",
+            )),
+            (None, None) if access.is_monitor() => Ok(Self::Cluster),
+            (_, None) => Ok(Self::Vhosts(access.listed_vhosts(table, vhost))),
+        }
+    }
+
+    fn figures(&self, sample: &HistorySample) -> Option<QueueMetrics> {
+        match self {
+            // An incomplete sample would show a false dip, so leave a gap instead.
+            _ if sample.partial => None,
+            Self::Cluster => Some(sample.all),
+            Self::Queue(id) => sample.queues.get(&id.0),
+            Self::Vhosts(names) => {
+                names
+                    .iter()
+                    .try_fold(QueueMetrics::default(), |mut sum, name| {
+                        sum += sample.vhosts.get(name)?;
+                        Some(sum)
+                    })
+            }
+        }
+    }
+}
+
+pub(crate) async fn get(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    let scope = HistoryScope::from_query(&node.metadata().table().read(), &access, &parameters)?;
+    let history = node.admin().history();
+    let samples = history.iter().filter_map(|sample| {
+        let figures = scope.figures(sample)?;
+        Some(json!({
+            // An age, unlike a timestamp, does not depend on the browser's clock.
+            "age_ms": sample.at.elapsed().as_millis() as u64,
+            "publish": figures.publish,
+            "deliver": figures.deliver,
+            "ready": figures.ready,
+            "unacked": figures.unacked,
+        }))
+    });
+    let mut response = json!({"samples": samples.collect::<Vec<_>>(), "busiest": [], "loads": {}});
+    if let Some(last) = history.last() {
+        let table = node.metadata().table().read();
+        let vhost_filter = parameters.get("vhost");
+        let is_visible = |vhost: &str| {
+            access.can_access_vhost(&table, vhost) && vhost_filter.is_none_or(|o| o == vhost)
+        };
+        response["busiest"] = busiest(&table, last, is_visible);
+        if access.is_monitor() {
+            response["loads"] = loads(&table, last).into();
+        }
+    }
+    Ok(Json(response))
+}
+
+fn busiest(table: &Table, sample: &HistorySample, is_visible: impl Fn(&str) -> bool) -> Value {
+    let mut all: Vec<_> = sample.queues.kept.iter().collect();
+    all.sort_by(|a, b| b.1.weight().total_cmp(&a.1.weight()));
+    let rows = all.into_iter().filter_map(|(id, figures)| {
+        let queue = table
+            .queue_by_id(QueueId(*id))
+            .filter(|q| is_visible(q.vhost))?;
+        let mut row = json!(figures);
+        row["vhost"] = queue.vhost.into();
+        row["name"] = queue.name.into();
+        Some(row)
+    });
+    rows.take(BUSIEST_QUEUES_MAX).collect()
+}
+
+fn loads(table: &Table, sample: &HistorySample) -> Map<String, Value> {
+    let loads = sample.loads.iter();
+    let named = loads.filter_map(|(id, load)| Some((table.node(*id)?.name.clone(), json!(load))));
+    named.collect()
+}

@@ -1,0 +1,202 @@
+//! `GET /api/topology/{vhost}?name=PART`: exchanges and their binding destinations, for the UI's
+//! topology diagram. Only the busiest are returned, so that the diagram stays readable; the others
+//! are counted.
+
+use crate::api::topology::bindings;
+use crate::json::arguments;
+use crate::server::extract::{PathParams, QueryParams};
+use crate::server::listing::run_blocking;
+use crate::{CHUNK_SIZE, NAME_BYTES_MAX, NodeState, PEER_TIMEOUT};
+use axum::Json;
+use axum::extract::State;
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use warren_node::{MessageStats, Node, QueueCounts};
+use warren_routing::{BindingCopy, BindingFilter, DELAYED, DELAYED_TYPE, ExchangeView, Table};
+
+const EXCHANGES_MAX: usize = 40;
+/// Maximum number of destinations returned per exchange.
+const DESTINATIONS_MAX: usize = 40;
+/// Maximum number of binding keys returned per destination.
+const KEYS_MAX: usize = 3;
+
+#[derive(Serialize)]
+struct TopologyExchange {
+    name: String,
+    #[serde(rename = "type")]
+    kind: &'static str,
+    #[serde(skip)]
+    routes_by_headers: bool,
+    alternate: Option<String>,
+    /// Messages per second that clients publish to the exchange.
+    rate: f64,
+    /// Number of destinations that match the filter. `ends` holds the first of them.
+    end_count: usize,
+    ends: Vec<TopologyDestination>,
+}
+
+/// A destination queue or exchange, summarizing all bindings to it from one exchange.
+#[derive(Serialize)]
+struct TopologyDestination {
+    name: String,
+    is_exchange: bool,
+    bindings: usize,
+    keys: Vec<String>,
+    /// Messages per second that reach the queue from any source.
+    rate: f64,
+    messages: u64,
+}
+
+pub(crate) async fn get(
+    State(node): NodeState,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+) -> Json<Value> {
+    let (mut bindings, counts, (published, _)) = tokio::join!(
+        bindings::collect_bindings(&node, &vhost, BindingFilter::All),
+        node.admin().queue_counts(None, PEER_TIMEOUT),
+        node.admin().exchange_stats(None, PEER_TIMEOUT),
+    );
+    let search_term = parameters.get("name").unwrap_or_default().to_lowercase();
+    let draw = move || {
+        let is_match =
+            |text: &str| search_term.is_empty() || text.to_lowercase().contains(&search_term);
+        let total = bindings.len();
+        let mut exchanges = collect_exchanges(&node, &vhost);
+        clear_ignored_keys(&mut bindings, &exchanges);
+        bindings.retain(|b| {
+            is_match(&b.source) || is_match(&b.destination) || is_match(&binding_label(b))
+        });
+        let by_source = bindings.chunk_by(|a, b| a.source == b.source);
+        let by_source: BTreeMap<_, _> = by_source.map(|all| (&*all[0].source, all)).collect();
+        exchanges.retain_mut(|exchange| {
+            let stats = published.get(&(vhost.clone(), exchange.name.clone()));
+            exchange.rate = stats.map_or(0.0, |stats| rate(stats, "publish_in"));
+            // Every virtual host has the standard `amq.*` exchanges, and most of them are unused.
+            let is_used = exchange.rate > 0.0 || !exchange.name.starts_with("amq.");
+            by_source.contains_key(&*exchange.name) || (is_used && is_match(&exchange.name))
+        });
+        let exchange_count = exchanges.len();
+        exchanges.sort_by(|a, b| b.rate.total_cmp(&a.rate));
+        exchanges.truncate(EXCHANGES_MAX);
+        for exchange in &mut exchanges {
+            let bindings = by_source.get(&*exchange.name).copied();
+            exchange.ends = group_destinations(&node, bindings.unwrap_or_default(), &counts);
+            exchange.end_count = exchange.ends.len();
+            exchange.ends.truncate(DESTINATIONS_MAX);
+        }
+        json!({"binding_count": total, "exchange_count": exchange_count, "exchanges": exchanges})
+    };
+    Json(run_blocking(draw).await)
+}
+
+fn rate(stats: &MessageStats, name: &str) -> f64 {
+    stats.get(name).map_or(0.0, |rated| rated.rate)
+}
+
+/// Returns a binding's label: its routing key, or its arguments if the key is empty, as on a
+/// headers exchange.
+fn binding_label(binding: &BindingCopy) -> String {
+    if !binding.key.is_empty() {
+        return String::from_utf8_lossy(&binding.key).into_owned();
+    }
+    let arguments = arguments::to_json(&binding.arguments);
+    let fields = arguments.as_object().into_iter().flatten();
+    let pairs: Vec<_> = fields
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    let text = pairs.join(" ");
+    text[..text.floor_char_boundary(NAME_BYTES_MAX)].to_owned()
+}
+
+/// Returns all exchanges except the default one, with rates and destinations left empty.
+fn collect_exchanges(node: &Node, vhost: &str) -> Vec<TopologyExchange> {
+    let mut all: Vec<TopologyExchange> = Vec::new();
+    loop {
+        let table = node.metadata().table().read();
+        let before = all.len();
+        let remaining = table.exchanges_after(vhost, all.last().map_or("", |last| &last.name));
+        all.extend(remaining.take(CHUNK_SIZE).map(|exchange| TopologyExchange {
+            name: exchange.name.to_owned(),
+            kind: exchange.kind,
+            routes_by_headers: routes_by_headers(&exchange),
+            alternate: alternate_exchange(&table, &exchange),
+            rate: 0.0,
+            end_count: 0,
+            ends: Vec::new(),
+        }));
+        if all.len() < before + CHUNK_SIZE {
+            return all;
+        }
+    }
+}
+
+fn routes_by_headers(exchange: &ExchangeView<'_>) -> bool {
+    match exchange.kind {
+        DELAYED => arguments::to_json(exchange.arguments)[DELAYED_TYPE] == "headers",
+        kind => kind == "headers",
+    }
+}
+
+/// Clears the routing keys of bindings from headers exchanges, which ignore them, so that the
+/// diagram does not show them.
+fn clear_ignored_keys(bindings: &mut [BindingCopy], exchanges: &[TopologyExchange]) {
+    let by_headers = exchanges
+        .iter()
+        .filter(|exchange| exchange.routes_by_headers);
+    let by_headers: BTreeSet<&str> = by_headers.map(|exchange| &*exchange.name).collect();
+    for binding in bindings
+        .iter_mut()
+        .filter(|b| by_headers.contains(&*b.source))
+    {
+        binding.key = Default::default();
+    }
+}
+
+fn alternate_exchange(table: &Table, exchange: &ExchangeView<'_>) -> Option<String> {
+    let policy = table.policy_of_exchange(exchange.vhost, exchange.name);
+    let alternate_in = |raw| {
+        Some(
+            arguments::to_json(raw)["alternate-exchange"]
+                .as_str()?
+                .to_owned(),
+        )
+    };
+    alternate_in(exchange.arguments).or_else(|| alternate_in(&policy.definition))
+}
+
+/// Groups one exchange's sorted bindings by destination. Exchanges come first, followed by the
+/// busiest queues.
+fn group_destinations(
+    node: &Arc<Node>,
+    bindings: &[BindingCopy],
+    counts: &QueueCounts,
+) -> Vec<TopologyDestination> {
+    let by_destination =
+        bindings.chunk_by(|a, b| a.to_exchange == b.to_exchange && a.destination == b.destination);
+    let summarize = |bindings: &[BindingCopy]| {
+        let first = &bindings[0];
+        let table = node.metadata().table().read();
+        let queue = table.queue(&first.vhost, &first.destination);
+        let queue = queue.filter(|_| !first.to_exchange);
+        let queue_counts = queue.and_then(|queue| counts.queues.get(&queue.id));
+        TopologyDestination {
+            name: first.destination.to_string(),
+            is_exchange: first.to_exchange,
+            bindings: bindings.len(),
+            keys: bindings.iter().take(KEYS_MAX).map(binding_label).collect(),
+            rate: queue_counts.map_or(0.0, |(_, stats)| rate(&stats.messages(), "publish")),
+            messages: queue_counts.map_or(0, |(counts, _)| counts.ready + counts.unacked),
+        }
+    };
+    let mut destinations: Vec<TopologyDestination> = by_destination.map(summarize).collect();
+    destinations.sort_by(|a, b| {
+        let by_kind = b.is_exchange.cmp(&a.is_exchange);
+        by_kind
+            .then(b.rate.total_cmp(&a.rate))
+            .then(b.messages.cmp(&a.messages))
+    });
+    destinations
+}

@@ -1,0 +1,48 @@
+//! `GET /api/ring/what-if/{node}`: predicts the shard leaders after a running node fails, or after
+//! a node that is down returns. Replica placement is assumed not to change.
+
+use crate::api::cluster::nodes;
+use crate::error::Error;
+use crate::server::extract::PathParams;
+use crate::{NodeState, PEER_TIMEOUT};
+use axum::Json;
+use axum::extract::State;
+use serde_json::{Value, json};
+use warren_model::{NodeId, ShardId};
+use warren_node::preferred_leader_among;
+
+pub(crate) async fn get(
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+) -> Result<Json<Value>, Error> {
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
+    let members = node.metadata().status().members;
+    let voters: Vec<NodeId> = members.iter().filter(|m| m.voter).map(|m| m.node).collect();
+    let table = node.metadata().table().read();
+    let toggled = nodes::find_node(&table, &name)?.id;
+    let is_up = |id: NodeId| table.node(id).is_some_and(|n| n.up) && reports.has_responded(id);
+    let would_be_up = |id: NodeId| is_up(id) != (id == toggled);
+    let has_majority =
+        |group: &[NodeId]| group.iter().filter(|id| would_be_up(**id)).count() * 2 > group.len();
+    let leaders = (0..node.queue_leaders(&table).shards())
+        .map(ShardId)
+        .map(|shard| {
+            table
+                .placement(shard)
+                .filter(|placed| has_majority(&placed.replicas))?;
+            Some(
+                &table
+                    .node(preferred_leader_among(&table, shard, would_be_up)?)?
+                    .name,
+            )
+        });
+    let (exclusive, non_durable) = table.count_node_local_queues(toggled);
+    Ok(Json(json!({
+        "node": name,
+        "event": if is_up(toggled) { "loss" } else { "return" },
+        "leaders": leaders.collect::<Vec<_>>(),
+        "cluster_has_majority": has_majority(&voters),
+        "queues_lost": if is_up(toggled) { exclusive + non_durable } else { 0 },
+        "connections_lost": reports.get(toggled).map_or(0, |process| process.connections),
+    })))
+}
