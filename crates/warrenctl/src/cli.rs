@@ -10,11 +10,12 @@ use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 
-use crate::commands::{
-    alias, binding, cert, channel, check, cluster, completions, config, connection, consumer,
-    definitions, exchange, limit, log, manual, message, node, parameter, password, permission,
-    policy, queue, ring, routing, topic_permission, user, vhost,
-};
+use crate::commands::clients::{channel, connection, consumer};
+use crate::commands::cluster::{check, log, node, ring};
+use crate::commands::local::{cert, completions, config, manual};
+use crate::commands::topology::{binding, exchange, limit, parameter, policy, queue, vhost};
+use crate::commands::users::{password, permission, topic_permission, user};
+use crate::commands::{cluster, definitions, message, rabbitmqctl, routing};
 
 /// Inspect and manage a Warren cluster through the HTTP API of any node.
 #[derive(Debug, Parser)]
@@ -47,7 +48,7 @@ pub struct Arguments {
     pub deadline: Option<Duration>,
     /// Additional options of the rabbitmqctl-compatible commands.
     #[arg(skip)]
-    pub alike: alias::Options,
+    pub alike: rabbitmqctl::Options,
     /// Whether the command line has `--password` but no `--user`. The operator may then have meant
     /// the password for the user being created or changed.
     #[arg(skip)]
@@ -90,14 +91,14 @@ pub fn rank_suggestions(mut error: clap::Error) -> clap::Error {
 
 /// Builds the complete clap command, including the rabbitmqctl options.
 pub fn command() -> clap::Command {
-    alias::add_common_options(Arguments::command())
+    rabbitmqctl::add_common_options(Arguments::command())
 }
 
 impl Arguments {
     /// Extracts the arguments from parsed matches.
     pub fn from_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
         let mut arguments = Self::from_arg_matches(matches)?;
-        arguments.alike = alias::parse_common_options(matches)?;
+        arguments.alike = rabbitmqctl::parse_common_options(matches)?;
         let on_command_line =
             |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
         arguments.lone_password = on_command_line("password") && !on_command_line("user");
@@ -226,7 +227,7 @@ pub enum Noun {
     Completions(completions::Options),
     /// Commands compatible with rabbitmqctl.
     #[command(flatten)]
-    Alias(alias::Command),
+    Alias(rabbitmqctl::Command),
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //! connection and start responding to a read within [`READ_TIMEOUT`], and to a change within
 //! [`CHANGE_TIMEOUT`]. `--deadline` overrides both.
 
-mod refusals;
+pub mod remedies;
 mod tls;
 mod url;
 
@@ -19,8 +19,8 @@ use serde_json::Value;
 
 use crate::failure::Failure;
 use crate::profile::ApiTarget;
-pub use refusals::shell_quote;
-use refusals::{error_reason, grant_command, missing_vhost, permission_set_command};
+pub use remedies::shell_quote;
+use remedies::{error_reason, grant_command, missing_vhost, permission_set_command};
 use tls::{scheme_mismatch, tls_config};
 use url::{base_url, with_query};
 pub use url::{exchange_segment, segment};

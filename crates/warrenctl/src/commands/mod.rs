@@ -4,40 +4,17 @@
 //! response. `main` calls `run`, which also implements `--watch`. Results go to standard output;
 //! status messages and prompts go to standard error.
 
-pub mod alias;
 pub mod arguments;
-pub mod binding;
-pub mod cert;
-pub mod channel;
-pub mod check;
+pub mod clients;
 pub mod cluster;
-pub mod completions;
-pub mod config;
-pub mod connection;
-pub mod consumer;
 pub mod definitions;
-pub mod exchange;
-mod for_rabbitmq;
-mod health;
-pub mod join;
-pub mod limit;
 mod listing;
-pub mod log;
-pub mod manual;
+pub mod local;
 pub mod message;
-pub mod new_cluster;
-pub mod node;
-pub mod parameter;
-pub mod password;
-pub mod permission;
-pub mod policy;
-pub mod queue;
-pub mod ring;
+pub mod rabbitmqctl;
 pub mod routing;
-mod shelf;
-pub mod topic_permission;
-pub mod user;
-pub mod vhost;
+pub mod topology;
+pub mod users;
 
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::sync::mpsc;
@@ -49,6 +26,11 @@ use crate::cli::{Arguments, Format, Noun};
 use crate::client::{Client, Method, Request};
 use crate::failure::Failure;
 use crate::{output, profile};
+use clients::{channel, connection, consumer};
+use cluster::{check, log, new_cluster, node, ring};
+use local::{cert, completions, config, manual};
+use topology::{binding, exchange, limit, parameter, policy, queue, vhost};
+use users::{password, permission, topic_permission, user};
 
 /// The API client and output settings that are passed to every command.
 pub struct Context {
@@ -74,7 +56,7 @@ impl Context {
         columns: &[&str],
     ) -> Result<(), Failure> {
         let mut rows = listing::rows(response, path)?.to_vec();
-        let mut static_columns = alias::api_fields(path);
+        let mut static_columns = rabbitmqctl::api_fields(path);
         static_columns.extend(columns);
         let sort = self.sort.iter().map(|by| output::sort_column(by));
         for column in self.columns.iter().map(String::as_str).chain(sort) {
@@ -299,7 +281,7 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
         Noun::Message(verb) => message::run(&context, verb),
         Noun::Definitions(verb) => definitions::run(&context, verb),
         Noun::Check(options) => check::run(&context, options),
-        Noun::Alias(command) => alias::run(&context, command, &arguments.alike),
+        Noun::Alias(command) => rabbitmqctl::run(&context, command, &arguments.alike),
         Noun::Log(verb) => log::run(&context, verb),
         Noun::Password(verb) => password::run(verb),
         Noun::Cert(verb) => cert::run(verb, arguments.quiet),
@@ -325,7 +307,9 @@ fn new_password_hint(noun: &Noun) -> Option<&'static str> {
             "--password is your own login password; set the user's new password with --new-password or --password-stdin",
         );
     }
-    if let Noun::Alias(alias::Command::AddUser(_) | alias::Command::ChangePassword(_)) = noun {
+    if let Noun::Alias(rabbitmqctl::Command::AddUser(_) | rabbitmqctl::Command::ChangePassword(_)) =
+        noun
+    {
         return Some(
             "--password is your own login password; put the user's new password after the user name, or omit it to be prompted",
         );

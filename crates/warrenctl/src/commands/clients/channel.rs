@@ -1,0 +1,60 @@
+//! `warrenctl channel`: lists and shows channels across the cluster.
+
+use clap::Subcommand;
+
+use crate::client::segment;
+use crate::commands::Context;
+use crate::commands::listing::ListOptions;
+use crate::failure::Failure;
+
+/// Default columns of `channel list`.
+pub const COLUMNS: [&str; 9] = [
+    "name",
+    "node",
+    "user",
+    "vhost",
+    "confirm",
+    "consumer_count",
+    "messages_unacknowledged",
+    "messages_unconfirmed",
+    "prefetch_count",
+];
+
+/// Subcommands of `warrenctl channel`.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// List channels.
+    #[command(after_help = "Example: warrenctl channel list --vhost /")]
+    List(ListOptions),
+    /// Show a channel with its consumers and rates.
+    #[command(after_help = "Example: warrenctl channel show '10.0.0.7:40012 -> 10.0.0.1:5672 (1)'")]
+    Show(ChannelArg),
+}
+
+/// Argument that names a channel.
+#[derive(Debug, clap::Args)]
+pub struct ChannelArg {
+    /// Channel name, as shown by `channel list`.
+    name: String,
+}
+
+/// Runs a `channel` subcommand.
+pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
+    match verb {
+        Verb::List(ListOptions { vhost }) => list(context, vhost.as_deref(), &COLUMNS),
+        Verb::Show(ChannelArg { name }) => {
+            let path = format!("/api/channels/{}", segment(name));
+            context.print_object(&context.client.get(&path, &[])?)
+        }
+    }
+}
+
+/// Lists channels with the given columns.
+pub fn list(context: &Context, vhost: Option<&str>, columns: &[&str]) -> Result<(), Failure> {
+    let path = match vhost {
+        Some(vhost) => format!("/api/vhosts/{}/channels", segment(vhost)),
+        None => "/api/channels".to_owned(),
+    };
+    let response = context.client.get(&path, &[])?;
+    context.print_list(&response, &path, columns)
+}

@@ -1,0 +1,372 @@
+//! `warrenctl definitions`: exports and imports definitions in RabbitMQ's JSON format.
+//!
+//! Unless `--yes` is set, an import starts with a dry run and prompts if it would change existing
+//! objects. Exported files are readable only by their owner, because they contain secrets.
+
+pub mod rabbitmq_export;
+
+use std::fs::{File, Permissions};
+use std::io::Write as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Subcommand;
+use serde_json::Value;
+
+use super::Context;
+use super::users::user::Force;
+use crate::client::{Method, Request, segment};
+use crate::failure::Failure;
+use crate::output;
+use crate::text;
+
+/// Response timeout for exports and imports, which are slow for large definitions.
+const DEFINITIONS_TIMEOUT: Duration = Duration::from_secs(130);
+
+/// API path of the cluster-wide definitions.
+const CLUSTER_DEFINITIONS_PATH: &str = "/api/definitions";
+
+/// Maximum number of changed users listed by name.
+const LISTED_USERS_MAX: usize = 20;
+
+/// Subcommands of `warrenctl definitions`.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Export the definitions of the cluster or of one virtual host.
+    #[command(after_help = "Example: warrenctl definitions export cluster.json")]
+    Export(Export),
+    /// Import definitions from a file or standard input. If any definition is invalid, nothing is
+    /// imported.
+    ///
+    /// Prompts for confirmation if existing users, policies or other objects would change.
+    #[command(after_help = "Example: warrenctl definitions import cluster.json --dry-run")]
+    Import(Import),
+}
+
+/// Arguments shared by export and import.
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Definitions file; omit it or use - for standard input or output.
+    file: Option<PathBuf>,
+    /// Export only this virtual host, or import a single-vhost file into it; it must already exist.
+    #[arg(long)]
+    vhost: Option<String>,
+}
+
+/// Arguments of `definitions export`.
+#[derive(Debug, clap::Args)]
+pub struct Export {
+    #[command(flatten)]
+    options: Options,
+    /// Omit and report items that RabbitMQ rejects: passwords set in Warren and Warren-specific
+    /// policy keys. Also report items that need RabbitMQ 4.3 or a plugin.
+    #[arg(long)]
+    for_rabbitmq: bool,
+}
+
+/// Arguments of `definitions import`.
+#[derive(Debug, clap::Args)]
+pub struct Import {
+    #[command(flatten)]
+    options: Options,
+    /// Validate the definitions and show the changes without importing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Skip these kinds of definitions, for example policies,parameters.
+    #[arg(long, value_name = "KIND,…")]
+    ignore: Option<String>,
+    #[command(flatten)]
+    force: Force,
+}
+
+impl Options {
+    fn path(&self) -> String {
+        match &self.vhost {
+            Some(vhost) => format!("/api/definitions/{}", segment(vhost)),
+            None => CLUSTER_DEFINITIONS_PATH.to_owned(),
+        }
+    }
+}
+
+/// Returns the file path, or `None` if it is absent or `-`.
+fn file_path(file: Option<&PathBuf>) -> Option<&PathBuf> {
+    file.filter(|file| file.as_os_str() != "-")
+}
+
+/// Runs a `definitions` subcommand.
+pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
+    match verb {
+        Verb::Export(Export {
+            options,
+            for_rabbitmq,
+        }) => export(
+            context,
+            options.file.as_ref(),
+            &options.path(),
+            *for_rabbitmq,
+        ),
+        Verb::Import(import) => {
+            let Import {
+                options,
+                dry_run,
+                ignore,
+                force,
+            } = import;
+            let (path, ignore) = (options.path(), ignore.as_deref());
+            self::import(
+                context,
+                options.file.as_ref(),
+                &path,
+                *dry_run,
+                ignore,
+                *force,
+            )
+        }
+    }
+}
+
+/// Writes definitions to a file, or prints them.
+pub fn export(
+    context: &Context,
+    file: Option<&PathBuf>,
+    path: &str,
+    for_rabbitmq: bool,
+) -> Result<(), Failure> {
+    let mut response = context.with_progress("exporting definitions", || {
+        context.client.send_request(&Request {
+            timeout: Some(DEFINITIONS_TIMEOUT),
+            ..Request::new(Method::Get, path)
+        })
+    })?;
+    if for_rabbitmq {
+        for note in rabbitmq_export::adapt(&mut response) {
+            context.print_status(&note);
+        }
+    }
+    let text = format!("{response:#}\n");
+    let Some(file) = file_path(file) else {
+        return output::write(&text);
+    };
+    write_privately(context, file, &text)
+        .map_err(|error| Failure::Output(format!("{}: {error}", file.display())))?;
+    context.print_status(&format!("definitions written to {}", file.display()));
+    Ok(())
+}
+
+/// Writes a file that only its owner can read, because definitions contain password hashes and
+/// shovel passwords.
+fn write_privately(context: &Context, path: &Path, text: &str) -> std::io::Result<()> {
+    const PRIVATE: u32 = 0o600;
+    let mut options = File::options();
+    let options = options.write(true).create(true).truncate(true);
+    let mut file = options.mode(PRIVATE).open(path)?;
+    // An existing file keeps its mode when opened. Changing the mode fails if another user owns the
+    // file.
+    if file.metadata()?.is_file()
+        && let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE))
+    {
+        context.print_status(&format!(
+            "failed to restrict permissions, so other users may be able to read {}: {error}",
+            path.display()
+        ));
+    }
+    file.write_all(text.as_bytes())
+}
+
+/// Imports definitions from a file, or from standard input.
+pub fn import(
+    context: &Context,
+    file: Option<&PathBuf>,
+    path: &str,
+    dry_run: bool,
+    ignore: Option<&str>,
+    force: Force,
+) -> Result<(), Failure> {
+    let (name, read) = match file_path(file) {
+        Some(file) => (file.display().to_string(), text::read_file(file)),
+        None => ("standard input".to_owned(), text::read_stdin()),
+    };
+    let text = read.map_err(|error| Failure::Input(format!("failed to read {name}: {error}")))?;
+    let definitions: Value = serde_json::from_str(&text)
+        .map_err(|error| Failure::Data(format!("{name} is not JSON: {error}")))?;
+    if path == CLUSTER_DEFINITIONS_PATH && is_single_vhost_export(&definitions) {
+        return Err(Failure::Data(format!(
+            "{name} contains the definitions of one virtual host but does not name it; select the target with --vhost"
+        )));
+    }
+    let post = |action: &str, mode: &str| {
+        let mut query = vec![(mode, "true")];
+        query.extend(ignore.map(|kinds| ("ignore", kinds)));
+        query.extend(force.query());
+        context
+            .with_progress(&format!("{action} the definitions in {name}"), || {
+                context.client.send_request(&Request {
+                    query: &query,
+                    body: Some(&definitions),
+                    timeout: Some(DEFINITIONS_TIMEOUT),
+                    ..Request::new(Method::Post, path)
+                })
+            })
+            .map_err(rewrite_ignore_hint)
+    };
+    if dry_run {
+        let report = post("checking", "dry_run")?;
+        return output::print(context.format, &report, || format_dry_run(&report));
+    }
+    if !context.yes
+        && let Some(changes) = change_summary(&post("checking", "dry_run")?)
+    {
+        context.confirm(&format!(
+            "Change existing definitions: {changes} (see --dry-run for the full plan)"
+        ))?;
+    }
+    let report = post("importing", "report")?;
+    context.print_status(&format!(
+        "imported the definitions in {name}: {}",
+        import_summary(&report)
+    ));
+    let ineffective = format_without_effect(&report);
+    if !ineffective.is_empty() {
+        context.print_status(&format!("accepted but has no effect:\n{ineffective}"));
+    }
+    Ok(())
+}
+
+/// Returns whether the definitions were exported from a single virtual host. Queues, exchanges and
+/// bindings then have no `vhost` field, although policies and parameters still do.
+fn is_single_vhost_export(definitions: &Value) -> bool {
+    let kinds = ["queues", "exchanges", "bindings"];
+    let lists = kinds.iter().filter_map(|kind| definitions[kind].as_array());
+    let mut all = lists.flatten().peekable();
+    all.peek().is_some() && all.all(|object| object.is_object() && object.get("vhost").is_none())
+}
+
+/// Rewrites the API's hint about `?ignore=` to name the `--ignore` flag.
+fn rewrite_ignore_hint(failure: Failure) -> Failure {
+    if let Failure::Data(text) = &failure {
+        let hint = "use `definitions import` with --ignore ";
+        return Failure::Data(text.replace("add ?ignore=", hint));
+    }
+    failure
+}
+
+/// Formats the result of a dry run.
+fn format_dry_run(report: &Value) -> String {
+    let ineffective = format_without_effect(report);
+    let rest = if ineffective.is_empty() {
+        "all definitions are supported\n".to_owned()
+    } else {
+        format!("accepted but has no effect:\n{ineffective}")
+    };
+    format!("would be imported: {}\n{rest}", import_summary(report))
+}
+
+/// Summarizes how many objects an import creates and changes.
+fn import_summary(report: &Value) -> String {
+    let new = match format_counts(report, "creates", "") {
+        Some(new) => format!("new {new}"),
+        None => "nothing new".to_owned(),
+    };
+    match change_summary(report) {
+        Some(changed) => format!("{new}; changed {changed}"),
+        None => format!("{new}; existing objects unchanged"),
+    }
+}
+
+/// Summarizes the changes to existing objects, if any. Users are listed by name, because a wrong
+/// change locks them out.
+fn change_summary(report: &Value) -> Option<String> {
+    let users = report.get("changed_users").and_then(Value::as_array);
+    let named = users.into_iter().flatten().map(|user| {
+        let parts = user["changes"].as_array().into_iter().flatten();
+        let parts: Vec<&str> = parts.filter_map(Value::as_str).collect();
+        format!("{}: {}", output::cell(&user["name"]), parts.join(", "))
+    });
+    let mut named: Vec<String> = named.collect();
+    if named.len() > LISTED_USERS_MAX {
+        let more = named.split_off(LISTED_USERS_MAX).len();
+        named.push(format!(
+            "and {more} more, listed by --dry-run --output json"
+        ));
+    }
+    format_counts(report, "changes", &named.join("; "))
+}
+
+/// Formats the nonzero counts per kind under `key` in the report. `users` is appended to the user
+/// count.
+fn format_counts(report: &Value, key: &str, users: &str) -> Option<String> {
+    let fields = report
+        .get(key)
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten();
+    let nonzero = fields.filter(|(_, count)| count.as_u64() != Some(0));
+    let texts: Vec<String> = nonzero
+        .map(|(kind, count)| match kind.as_str() {
+            "users" if !users.is_empty() => format!("{count} users ({users})"),
+            kind => format!("{count} {}", kind.replace('_', " ")),
+        })
+        .collect();
+    (!texts.is_empty()).then(|| texts.join(", "))
+}
+
+/// Lists the imported settings that have no effect in Warren, one line per object.
+fn format_without_effect(report: &Value) -> String {
+    let rows = report.get("without_effect").and_then(Value::as_array);
+    let text = |row: &Value, key: &str| output::cell(row.get(key).unwrap_or(&Value::Null));
+    let mut lines: Vec<(String, String)> = Vec::new();
+    for row in rows.into_iter().flatten() {
+        let (object, setting) = (text(row, "object"), text(row, "what"));
+        match lines.last_mut() {
+            Some((last, parts)) if *last == object => *parts += &format!(", {setting}"),
+            Some(_) | None => lines.push((object, setting)),
+        }
+    }
+    let lines = lines
+        .iter()
+        .map(|(object, parts)| format!("  {object}: {parts}\n"));
+    lines.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn change_summary_lists_changed_users() {
+        let user = |name: &str| json!({"name": name, "changes": ["password", "tags"]});
+        let report = |users: Vec<Value>| json!({"changes": {"users": users.len(), "queues": 0}, "changed_users": users});
+        assert_eq!(change_summary(&report(vec![])), None);
+        let two = change_summary(&report(vec![user("a"), user("b")])).unwrap();
+        assert_eq!(two, "2 users (a: password, tags; b: password, tags)");
+        let many = report((0..25).map(|n| user(&n.to_string())).collect());
+        assert!(change_summary(&many).unwrap().contains("and 5 more"));
+        let older = json!({"changes": {"users": 1}});
+        assert_eq!(
+            change_summary(&older).unwrap(),
+            "1 users",
+            "an older node does not report the names"
+        );
+    }
+
+    #[test]
+    fn single_vhost_export_is_detected_by_missing_vhost_fields() {
+        let policies = json!([{"name": "p", "vhost": "shop"}]);
+        let single_vhost =
+            json!({"queues": [{"name": "q"}], "exchanges": [], "policies": policies});
+        assert!(is_single_vhost_export(&single_vhost));
+        for other in [
+            json!({"queues": [{"name": "q", "vhost": "shop"}], "exchanges": [{"name": "e"}]}),
+            json!({"queues": [], "policies": policies}),
+            json!({"queues": [7]}),
+            json!([]),
+        ] {
+            assert!(!is_single_vhost_export(&other), "{other}");
+        }
+    }
+}

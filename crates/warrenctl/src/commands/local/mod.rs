@@ -1,0 +1,6 @@
+//! Commands that generate files or text without contacting a node.
+
+pub mod cert;
+pub mod completions;
+pub mod config;
+pub mod manual;

@@ -1,0 +1,280 @@
+//! Subcommands of `queue` and `message` that operate on a queue's contents: peek, move, return dead
+//! letters, manage parked messages, and pause deliveries.
+//!
+//! A parked message is a dead letter that had no destination and stays in its queue. The node
+//! limits the duration of a bulk request and returns a cursor when time runs out;
+//! `send_with_cursor` repeats the request until it completes.
+
+use serde_json::{Value, json};
+
+use crate::client::{Method, Request};
+use crate::commands::listing::VhostResource;
+use crate::commands::{Context, arguments};
+use crate::failure::Failure;
+use crate::output;
+
+/// Columns of a message list. The last one applies only to parked messages.
+const COLUMNS: [&str; 7] = [
+    "routing_key",
+    "exchange",
+    "age_ms",
+    "payload_bytes",
+    "payload",
+    "properties",
+    "reason",
+];
+
+/// Arguments of `message peek`.
+#[derive(Debug, clap::Args)]
+pub struct Peek {
+    #[command(flatten)]
+    queue: VhostResource,
+    /// Maximum number of messages to show, up to 1000.
+    #[arg(long, default_value_t = 10)]
+    count: u32,
+    /// Show at most BYTES of each body.
+    #[arg(long, value_name = "BYTES", default_value_t = 1000)]
+    truncate: u32,
+}
+
+/// Arguments of `queue parked`. An action applies to all parked messages of the queue.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("action").conflicts_with_all(["count", "truncate"]))]
+pub struct Parked {
+    #[command(flatten)]
+    shown: Peek,
+    /// Make the parked messages ready again, resetting their TTL and delivery count.
+    #[arg(long = "return", group = "action")]
+    back: bool,
+    /// Move the parked messages to this queue.
+    #[arg(long, value_name = "QUEUE", group = "action")]
+    move_to: Option<String>,
+    /// Delete the parked messages.
+    #[arg(long, group = "action")]
+    delete: bool,
+}
+
+/// Arguments of `message move`.
+#[derive(Debug, clap::Args)]
+pub struct Move {
+    #[command(flatten)]
+    queue: VhostResource,
+    /// Destination queue.
+    target: String,
+    /// Maximum number of messages; defaults to all ready messages.
+    #[arg(long)]
+    count: Option<u64>,
+}
+
+/// Arguments of `message return`.
+#[derive(Debug, clap::Args)]
+pub struct Return {
+    #[command(flatten)]
+    queue: VhostResource,
+    /// Return only messages last dead-lettered for this reason.
+    #[arg(long, value_parser = ["rejected", "expired", "maxlen", "delivery_limit"])]
+    reason: Option<String>,
+    /// Return only messages that entered this queue at least SECONDS ago.
+    #[arg(long, value_name = "SECONDS")]
+    older_than: Option<u32>,
+    /// Return only messages that entered this queue at most SECONDS ago.
+    #[arg(long, value_name = "SECONDS")]
+    newer_than: Option<u32>,
+    /// Return only messages with this header; may be repeated.
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = arguments::pair)]
+    headers: Vec<(String, Value)>,
+    /// Include messages whose x-death header was written by another broker or a publisher, and so
+    /// may name any queue.
+    #[arg(long)]
+    foreign: bool,
+    /// Show how many messages would go to each queue, without moving any.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+fn path(queue: &VhostResource, endpoint: &str) -> String {
+    format!("{}/{endpoint}", queue.path("queues"))
+}
+
+/// Pauses or resumes deliveries from a queue.
+pub fn set_paused(context: &Context, queue: &VhostResource, paused: bool) -> Result<(), Failure> {
+    let (method, action) = if paused {
+        (Method::Put, "paused")
+    } else {
+        (Method::Delete, "resumed")
+    };
+    context.send_change(
+        method,
+        &path(queue, "pause"),
+        None,
+        &format!("queue '{}' {action}", queue.name),
+    )
+}
+
+/// Shows ready messages.
+pub fn peek(context: &Context, options: &Peek) -> Result<(), Failure> {
+    show(context, options, "messages", &COLUMNS[..COLUMNS.len() - 1])
+}
+
+fn show(
+    context: &Context,
+    options: &Peek,
+    endpoint: &str,
+    columns: &[&str],
+) -> Result<(), Failure> {
+    let (path, count, truncate) = (
+        path(&options.queue, endpoint),
+        options.count.to_string(),
+        options.truncate.to_string(),
+    );
+    let response = context
+        .client
+        .get(&path, &[("count", &count), ("truncate", &truncate)])?;
+    context.print_list(&response, &path, columns)
+}
+
+/// Shows, moves, returns or deletes parked messages.
+pub fn parked(context: &Context, options: &Parked) -> Result<(), Failure> {
+    let queue = &options.shown.queue;
+    if let Some(target) = &options.move_to {
+        post(
+            context,
+            &path(queue, "parked/move"),
+            json!({"queue": target}),
+            "moved",
+        )
+    } else if options.back {
+        post(
+            context,
+            &path(queue, "parked/return"),
+            json!({}),
+            "returned",
+        )
+    } else if options.delete {
+        context.confirm(&format!(
+            "Delete the parked messages of queue '{}' in vhost '{}'",
+            queue.name, queue.vhost
+        ))?;
+        let deleted = send_bulk_request(context, Method::Delete, &path(queue, "parked"), None)?;
+        print_counts(context, &deleted, "deleted")
+    } else {
+        show(context, &options.shown, "parked", &COLUMNS)
+    }
+}
+
+/// Moves ready messages.
+pub fn move_to(context: &Context, options: &Move) -> Result<(), Failure> {
+    let body = json!({"queue": options.target, "count": options.count});
+    post(context, &path(&options.queue, "move"), body, "moved")
+}
+
+/// Returns dead letters to their source queues.
+pub fn return_dead_letters(context: &Context, options: &Return) -> Result<(), Failure> {
+    let ms = |seconds: Option<u32>| seconds.map(|seconds| u64::from(seconds) * 1000);
+    let body = json!({
+        "reason": options.reason,
+        "min_age_ms": ms(options.older_than),
+        "max_age_ms": ms(options.newer_than),
+        "headers": arguments::object(&options.headers),
+        "foreign": options.foreign,
+        "dry_run": options.dry_run,
+    });
+    let done = if options.dry_run {
+        "would be returned"
+    } else {
+        "returned"
+    };
+    post(context, &path(&options.queue, "return"), body, done)
+}
+
+fn post(context: &Context, path: &str, body: Value, done: &str) -> Result<(), Failure> {
+    let response = send_bulk_request(context, Method::Post, path, Some(body))?;
+    print_counts(context, &response, done)
+}
+
+fn send_bulk_request(
+    context: &Context,
+    method: Method,
+    path: &str,
+    body: Option<Value>,
+) -> Result<Value, Failure> {
+    send_with_cursor(body, |query, body| {
+        context.client.send_request(&Request {
+            query,
+            body,
+            ..Request::new(method, path)
+        })
+    })
+}
+
+/// Repeats a request from the returned `from` cursor until it completes, and sums the counts in the
+/// responses.
+fn send_with_cursor(
+    mut body: Option<Value>,
+    mut send: impl FnMut(&[(&str, &str)], Option<&Value>) -> Result<Value, Failure>,
+) -> Result<Value, Failure> {
+    let number = |value: &Value| value.as_u64().unwrap_or(0);
+    let limit = body.as_ref().and_then(|body| body["count"].as_u64());
+    let mut sum = send(&[], body.as_ref())?;
+    while let Some(from) = sum["from"].as_str() {
+        let done = number(&sum["messages"]);
+        if let (Some(body), Some(limit)) = (&mut body, limit) {
+            body["count"] = limit.saturating_sub(done).into();
+        }
+        let mut next = send(&[("from", from)], body.as_ref())?;
+        next["messages"] = (done + number(&next["messages"])).into();
+        for field in ["queues", "missing"] {
+            for (name, count) in sum[field].as_object().into_iter().flatten() {
+                next[field][name] = (number(count) + number(&next[field][name])).into();
+            }
+        }
+        sum = next;
+    }
+    Ok(sum)
+}
+
+fn print_counts(context: &Context, response: &Value, done: &str) -> Result<(), Failure> {
+    output::print(context.format, response, || {
+        let noun = if response["messages"] == 1 {
+            "message"
+        } else {
+            "messages"
+        };
+        let mut text = format!("{} {noun} {done}\n", response["messages"]);
+        for (field, label) in [
+            ("queues", "to queue"),
+            ("missing", "not returned: missing queue"),
+        ] {
+            for (name, count) in response[field].as_object().into_iter().flatten() {
+                text += &format!("  {count} {label} '{}'\n", output::cell(&json!(name)));
+            }
+        }
+        text
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bulk_request_resumes_from_cursor() {
+        let mut responses = vec![
+            json!({"messages": 4, "more": false, "queues": {"a": 1, "c": 3}}),
+            json!({"messages": 3, "more": true, "from": "here", "queues": {"a": 2, "b": 1}}),
+        ];
+        let mut requests = Vec::new();
+        let sum = send_with_cursor(Some(json!({"count": 10})), |query, body| {
+            requests.push(json!([query, body]));
+            Ok(responses.pop().unwrap_or_default())
+        });
+        assert_eq!(
+            json!(requests),
+            json!([[[], {"count": 10}], [[["from", "here"]], {"count": 7}]])
+        );
+        assert_eq!(
+            sum.unwrap_or_default(),
+            json!({"messages": 7, "more": false, "queues": {"a": 3, "b": 1, "c": 3}})
+        );
+    }
+}

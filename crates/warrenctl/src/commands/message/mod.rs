@@ -1,0 +1,158 @@
+//! `warrenctl message`: publishes, inspects and moves messages over the HTTP API, for testing and
+//! troubleshooting. Applications should use AMQP.
+
+pub mod browse;
+
+use std::io::Read as _;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use super::listing::VhostResource;
+use super::topology::queue;
+use super::{Context, arguments};
+use crate::client::{Method, exchange_segment, segment, shell_quote};
+use crate::failure::Failure;
+
+const COLUMNS: [&str; 7] = [
+    "routing_key",
+    "exchange",
+    "redelivered",
+    "message_count",
+    "payload_bytes",
+    "payload",
+    "properties",
+];
+
+/// Subcommands of `warrenctl message`.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Publish a message and report whether it was routed to a queue.
+    #[command(
+        after_help = "Example: warrenctl message publish --exchange events --key orders.new --payload hello --property delivery_mode=2"
+    )]
+    Publish(Publish),
+    /// Get messages from a queue; they are requeued unless --take is given.
+    #[command(after_help = "Example: warrenctl message get orders --count 5")]
+    Get(Get),
+    /// Show a queue's next messages without removing them or marking them as redelivered.
+    #[command(after_help = "Example: warrenctl message peek orders --count 5")]
+    Peek(browse::Peek),
+    /// Move a queue's ready messages to another queue.
+    #[command(after_help = "Example: warrenctl message move orders orders.later --count 100")]
+    Move(browse::Move),
+    /// Return dead letters to the queues that last dead-lettered them.
+    #[command(
+        after_help = "Example: warrenctl message return orders.dead --reason rejected --dry-run"
+    )]
+    Return(browse::Return),
+    /// Delete all ready messages from a queue.
+    #[command(after_help = "Example: warrenctl message purge orders --yes")]
+    Purge(VhostResource),
+}
+
+/// Arguments of `message publish`.
+#[derive(Debug, clap::Args)]
+pub struct Publish {
+    /// Exchange; the default exchange routes to the queue named by the routing key.
+    #[arg(long, default_value = "amq.default")]
+    exchange: String,
+    /// Routing key.
+    #[arg(long, default_value = "")]
+    key: String,
+    /// Virtual host.
+    #[arg(long, default_value = "/")]
+    vhost: String,
+    /// Message body; read from standard input if omitted.
+    #[arg(long)]
+    payload: Option<String>,
+    /// Message property, such as delivery_mode=2 or headers={"a":1}; may be repeated.
+    #[arg(long = "property", value_name = "NAME=VALUE", value_parser = arguments::pair)]
+    properties: Vec<(String, Value)>,
+}
+
+/// Arguments of `message get`.
+#[derive(Debug, clap::Args)]
+pub struct Get {
+    #[command(flatten)]
+    queue: VhostResource,
+    /// Maximum number of messages.
+    #[arg(long, default_value_t = 1)]
+    count: u32,
+    /// Remove the messages from the queue.
+    #[arg(long)]
+    take: bool,
+    /// Show at most BYTES of each body.
+    #[arg(long, value_name = "BYTES")]
+    truncate: Option<u32>,
+}
+
+/// Runs a `message` subcommand.
+pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
+    match verb {
+        Verb::Publish(message) => publish(context, message),
+        Verb::Get(options) => {
+            let mode = if options.take {
+                "ack_requeue_false"
+            } else {
+                "ack_requeue_true"
+            };
+            let mut body = json!({"count": options.count, "ackmode": mode, "encoding": "auto"});
+            if let Some(bytes) = options.truncate {
+                body["truncate"] = json!(bytes);
+            }
+            let path = format!("{}/get", options.queue.path("queues"));
+            let response = context.client.send(Method::Post, &path, Some(&body))?;
+            context.print_list(&response, &path, &COLUMNS)
+        }
+        Verb::Peek(options) => browse::peek(context, options),
+        Verb::Move(options) => browse::move_to(context, options),
+        Verb::Return(options) => browse::return_dead_letters(context, options),
+        Verb::Purge(queue) => {
+            context.confirm(&format!(
+                "Purge all ready messages from queue '{}' in vhost '{}'",
+                queue.name, queue.vhost
+            ))?;
+            queue::purge(context, queue)
+        }
+    }
+}
+
+fn publish(context: &Context, message: &Publish) -> Result<(), Failure> {
+    let payload = match &message.payload {
+        Some(text) => text.as_bytes().to_vec(),
+        None => {
+            let mut bytes = Vec::new();
+            std::io::stdin().read_to_end(&mut bytes).map_err(|error| {
+                Failure::Input(format!(
+                    "failed to read the body from standard input: {error}"
+                ))
+            })?;
+            bytes
+        }
+    };
+    let body = json!({
+        "routing_key": message.key,
+        "properties": arguments::object(&message.properties),
+        "payload": STANDARD.encode(payload),
+        "payload_encoding": "base64",
+    });
+    let path = format!(
+        "/api/exchanges/{}/{}/publish",
+        segment(&message.vhost),
+        exchange_segment(&message.exchange)
+    );
+    let response = context.client.send(Method::Post, &path, Some(&body))?;
+    if response["routed"] == true {
+        context.print_status("published and routed");
+        return Ok(());
+    }
+    Err(Failure::Data(format!(
+        "published, but not routed to any queue; `warrenctl routing explain {} {} --vhost {}` shows why",
+        shell_quote(&message.exchange),
+        shell_quote(&message.key),
+        shell_quote(&message.vhost)
+    )))
+}

@@ -1,0 +1,149 @@
+//! Options common to all rabbitmqctl-compatible commands.
+//!
+//! They keep rabbitmqctl's meaning: `--quiet` keeps table headers, whereas `--silent` omits them.
+//! They are accepted before or after the command name and rejected for native commands.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use clap::parser::ValueSource;
+use clap::{Args, FromArgMatches as _, Subcommand as _, ValueEnum};
+
+use super::Command;
+use crate::cli::Format;
+use crate::commands::{Context, cluster};
+use crate::failure::Failure;
+
+/// Additional options of the rabbitmqctl-compatible commands.
+#[derive(Debug, Default, Args)]
+pub struct Options {
+    /// Output format: json, csv, table (tab-separated) or pretty_table.
+    #[arg(long, value_enum)]
+    formatter: Option<Formatter>,
+    /// Suppress status messages and table headers.
+    #[arg(long, short)]
+    silent: bool,
+    /// Suppress table headers.
+    #[arg(long)]
+    no_table_headers: bool,
+    /// Send the command to this node.
+    #[arg(long, short, value_name = "NODE")]
+    node: Option<String>,
+    /// Request timeout, like --deadline; for await_startup and await_online_nodes, the total time
+    /// to wait.
+    #[arg(long, short, value_name = "SECONDS", value_parser = crate::cli::seconds)]
+    pub timeout: Option<Duration>,
+    /// Whether `--output` was given on the command line.
+    #[arg(skip)]
+    is_output_said: bool,
+}
+
+/// Output formats under their rabbitmqctl names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "snake_case")]
+enum Formatter {
+    /// JSON.
+    Json,
+    /// Comma-separated values.
+    Csv,
+    /// Tab-separated columns.
+    Table,
+    /// Aligned columns.
+    PrettyTable,
+}
+
+/// Adds these options to every rabbitmqctl-compatible subcommand. They are also added, hidden, to
+/// the top level, because rabbitmqctl accepts them before the command name.
+pub fn add_common_options(command: clap::Command) -> clap::Command {
+    let template = Options::augment_args(clap::Command::new("rabbitmqctl"));
+    // Copy only the arguments: `augment_args` would also replace each subcommand's description with
+    // that of `Options`.
+    let common_args: Vec<clap::Arg> = template.get_arguments().cloned().collect();
+    let command = command.args(common_args.iter().map(|arg| arg.clone().hide(true)));
+    command_names().into_iter().fold(command, |command, name| {
+        command.mut_subcommand(name, |subcommand| subcommand.args(&common_args))
+    })
+}
+
+fn command_names() -> Vec<String> {
+    let all = Command::augment_subcommands(clap::Command::new("rabbitmqctl"));
+    let names = all.get_subcommands().map(|c| c.get_name().to_owned());
+    names.collect()
+}
+
+/// Extracts these options from the matches. Fails if they are used with a native command.
+pub fn parse_common_options(matches: &clap::ArgMatches) -> Result<Options, clap::Error> {
+    let before = Options::from_arg_matches(matches)?;
+    match matches.subcommand() {
+        Some((name, sub_matches)) if command_names().iter().any(|candidate| candidate == name) => {
+            let has_output_flag = matches.value_source("output") == Some(ValueSource::CommandLine);
+            Ok(Options {
+                is_output_said: has_output_flag,
+                ..Options::from_arg_matches(sub_matches)?.or(before)
+            })
+        }
+        Some((name, _)) if before.is_given() => Err(clap::Error::raw(
+            clap::error::ErrorKind::UnknownArgument,
+            format!(
+                "--formatter, --silent, --no-table-headers, --node and --timeout apply only to rabbitmqctl's commands, not to `{name}`; \
+                 use --output, --quiet, --url and --deadline\n"
+            ),
+        )),
+        Some(_) | None => Ok(Options::default()),
+    }
+}
+
+impl Options {
+    fn or(self, before: Self) -> Self {
+        Self {
+            formatter: self.formatter.or(before.formatter),
+            silent: self.silent || before.silent,
+            no_table_headers: self.no_table_headers || before.no_table_headers,
+            node: self.node.or(before.node),
+            timeout: self.timeout.or(before.timeout),
+            is_output_said: self.is_output_said || before.is_output_said,
+        }
+    }
+
+    fn is_given(&self) -> bool {
+        self.formatter.is_some()
+            || self.silent
+            || self.no_table_headers
+            || self.node.is_some()
+            || self.timeout.is_some()
+    }
+
+    /// Returns a copy of `context` with these options applied and confirmation prompts disabled.
+    pub fn apply(&self, context: &Context) -> Result<Context, Failure> {
+        let mut client = match &self.node {
+            Some(node) => cluster::client_for_node(context, node)?,
+            None => context.client.clone(),
+        };
+        if let Some(timeout) = self.timeout {
+            client = client.with_timeout(timeout);
+        }
+        let format = match self.formatter {
+            // Scripts written for rabbitmqctl split its output at tabs.
+            None if !self.is_output_said && !std::io::stdout().is_terminal() => Format::Tabs,
+            None => context.format,
+            Some(Formatter::Json) => Format::Json,
+            Some(Formatter::Csv) => Format::Csv,
+            Some(Formatter::Table) => Format::Tabs,
+            Some(Formatter::PrettyTable) => Format::Table,
+        };
+        Ok(Context {
+            client,
+            format,
+            columns: context.columns.clone(),
+            sort: context.sort.clone(),
+            quiet: context.quiet || self.silent,
+            headings: !(self.silent || self.no_table_headers),
+            yes: true,
+        })
+    }
+
+    /// Returns whether JSON output includes only the displayed columns, as rabbitmqctl's does.
+    pub fn restricts_json_columns(&self) -> bool {
+        self.formatter.is_some()
+    }
+}

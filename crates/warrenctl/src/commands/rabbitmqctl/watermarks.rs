@@ -1,0 +1,82 @@
+//! Sets a node's memory and disk alarm thresholds, using rabbitmqctl's syntax and size units.
+
+use serde_json::{Value, json};
+
+use crate::client::{Method, segment};
+use crate::commands::Context;
+use crate::failure::Failure;
+
+/// Implements `set_vm_memory_high_watermark FRACTION` and its `absolute SIZE` variant.
+pub fn set_memory(context: &Context, args: &[String]) -> Result<(), Failure> {
+    let amount = match args {
+        [fraction] => parse_memory_factor(fraction, 1.0),
+        [kind, size] if kind == "absolute" => parse_size(size),
+        _ => None,
+    };
+    let usage = "expected a fraction of memory from 0 to 1, or `absolute` and a size such as 2GiB";
+    set(context, "memory", amount, usage)
+}
+
+/// Implements `set_disk_free_limit SIZE` and its `mem_relative FACTOR` variant.
+pub fn set_disk_free(context: &Context, args: &[String]) -> Result<(), Failure> {
+    let amount = match args {
+        [size] => parse_size(size),
+        [kind, factor] if kind == "mem_relative" => parse_memory_factor(factor, f64::MAX),
+        _ => None,
+    };
+    let usage = "expected a size such as 5GB, or `mem_relative` and a factor such as 1.5";
+    set(context, "disk_free", amount, usage)
+}
+
+fn set(context: &Context, key: &str, amount: Option<Value>, usage: &str) -> Result<(), Failure> {
+    let amount = amount.ok_or_else(|| Failure::Usage(usage.to_owned()))?;
+    let overview = context.client.get("/api/overview", &[])?;
+    let node = overview["node"].as_str().unwrap_or_default();
+    let path = format!("/api/nodes/{}/watermarks", segment(node));
+    let done = format!("limit set on {node} until its next restart");
+    context.send_change(Method::Put, &path, Some(&json!({key: amount})), &done)
+}
+
+fn parse_memory_factor(text: &str, max: f64) -> Option<Value> {
+    let factor: f64 = text.parse().ok()?;
+    (0.0..=max)
+        .contains(&factor)
+        .then(|| json!({"of_memory": factor}))
+}
+
+/// Parses a size with RabbitMQ's units: `kB` is 1000 bytes; `k`, `Ki` and `kiB` are 1024.
+fn parse_size(text: &str) -> Option<Value> {
+    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = text[digits.len()..].to_ascii_lowercase();
+    let factor = match unit.split_at_checked(1) {
+        None => 1,
+        Some((prefix, rest)) => {
+            let base: u64 = match rest {
+                "b" => 1000,
+                "" | "i" | "ib" => 1024,
+                _ => return None,
+            };
+            base.pow("kmgtp".find(prefix)? as u32 + 1)
+        }
+    };
+    Some(json!({"bytes": digits.parse::<u64>().ok()?.checked_mul(factor)?}))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_use_rabbitmq_units() {
+        let read = |text| parse_size(text).and_then(|amount| amount["bytes"].as_u64());
+        let good = ["7", "2kB", "2k", "1MiB", "3GB", "1Gi"].map(read);
+        assert_eq!(
+            good,
+            [7, 2000, 2048, 1 << 20, 3_000_000_000, 1 << 30].map(Some)
+        );
+        assert_eq!(
+            ["", "GB", "-1", "1x", "1MBit", "99999PB", "1ü"].map(read),
+            [None; 7]
+        );
+    }
+}

@@ -1,0 +1,118 @@
+//! `warrenctl exchange`: lists, shows, declares and deletes exchanges.
+
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use crate::client::{Method, Request, exchange_segment, segment};
+use crate::commands::listing;
+use crate::commands::listing::{ListOptions, VhostResource};
+use crate::commands::{Context, arguments};
+use crate::failure::Failure;
+
+const COLUMNS: [&str; 7] = [
+    "vhost",
+    "name",
+    "type",
+    "durable",
+    "auto_delete",
+    "internal",
+    "arguments",
+];
+
+/// Subcommands of `warrenctl exchange`.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// List exchanges.
+    #[command(after_help = "Example: warrenctl exchange list --vhost /")]
+    List(ListOptions),
+    /// Show an exchange.
+    #[command(after_help = "Example: warrenctl exchange show amq.topic")]
+    Show(VhostResource),
+    /// Declare an exchange; an equivalent existing exchange is left unchanged.
+    #[command(
+        after_help = "Example: warrenctl exchange declare events --type topic --argument alternate-exchange=lost"
+    )]
+    Declare(Declare),
+    /// Delete an exchange and its bindings.
+    #[command(after_help = "Example: warrenctl exchange delete events --if-unused --yes")]
+    Delete(Delete),
+}
+
+/// Arguments of `exchange declare`.
+#[derive(Debug, clap::Args)]
+pub struct Declare {
+    #[command(flatten)]
+    exchange: VhostResource,
+    /// Exchange type: direct, fanout, topic, headers, x-consistent-hash or x-delayed-message.
+    #[arg(long = "type", default_value = "direct")]
+    kind: String,
+    /// Make the exchange non-durable: it is deleted once all nodes have stopped.
+    #[arg(long)]
+    transient: bool,
+    /// Delete the exchange when its last binding is removed.
+    #[arg(long)]
+    auto_delete: bool,
+    /// Accept messages only from other exchanges.
+    #[arg(long)]
+    internal: bool,
+    /// Optional exchange argument; may be repeated.
+    #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = arguments::pair)]
+    arguments: Vec<(String, Value)>,
+}
+
+/// Arguments of `exchange delete`.
+#[derive(Debug, clap::Args)]
+pub struct Delete {
+    #[command(flatten)]
+    exchange: VhostResource,
+    /// Delete the exchange only if it has no bindings.
+    #[arg(long)]
+    if_unused: bool,
+}
+
+fn path(exchange: &VhostResource) -> String {
+    let VhostResource { name, vhost } = exchange;
+    format!(
+        "/api/exchanges/{}/{}",
+        segment(vhost),
+        exchange_segment(name)
+    )
+}
+
+/// Runs an `exchange` subcommand.
+pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
+    match verb {
+        Verb::List(options) => listing::list(context, "exchanges", options, &COLUMNS),
+        Verb::Show(exchange) => context.print_object(&context.client.get(&path(exchange), &[])?),
+        Verb::Declare(declare) => {
+            let body = json!({
+                "type": declare.kind,
+                "durable": !declare.transient,
+                "auto_delete": declare.auto_delete,
+                "internal": declare.internal,
+                "arguments": arguments::object(&declare.arguments),
+            });
+            let path = path(&declare.exchange);
+            let done = format!("exchange '{}' declared", declare.exchange.name);
+            context.send_change(Method::Put, &path, Some(&body), &done)
+        }
+        Verb::Delete(options) => {
+            let VhostResource { name, vhost } = &options.exchange;
+            context.confirm(&format!(
+                "Delete exchange '{name}' in vhost '{vhost}' and its bindings"
+            ))?;
+            let query: &[(&str, &str)] = if options.if_unused {
+                &[("if-unused", "true")]
+            } else {
+                &[]
+            };
+            let path = path(&options.exchange);
+            context.client.send_request(&Request {
+                query,
+                ..Request::new(Method::Delete, &path)
+            })?;
+            context.print_status(&format!("exchange '{name}' deleted"));
+            Ok(())
+        }
+    }
+}

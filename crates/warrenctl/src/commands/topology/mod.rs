@@ -1,0 +1,9 @@
+//! Commands for virtual hosts and the objects declared in them.
+
+pub mod binding;
+pub mod exchange;
+pub mod limit;
+pub mod parameter;
+pub mod policy;
+pub mod queue;
+pub mod vhost;

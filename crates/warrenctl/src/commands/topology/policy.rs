@@ -1,0 +1,164 @@
+//! `warrenctl policy` and `warrenctl operator-policy`. A policy applies settings to the queues and
+//! exchanges whose names match its pattern; an operator policy caps those settings. Both nouns
+//! share the same subcommands.
+
+use clap::{Subcommand, ValueEnum};
+use serde_json::{Value, json};
+
+use crate::client::{Method, segment};
+use crate::commands::listing::{ListOptions, VhostResource};
+use crate::commands::{Context, arguments};
+use crate::failure::Failure;
+
+const COLUMNS: [&str; 6] = [
+    "vhost",
+    "name",
+    "pattern",
+    "apply-to",
+    "definition",
+    "priority",
+];
+
+/// Subcommands of `warrenctl policy` and `warrenctl operator-policy`.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// List policies.
+    #[command(after_help = "Example: warrenctl policy list --vhost /")]
+    List(ListOptions),
+    /// Show a policy.
+    #[command(after_help = "Example: warrenctl policy show lost")]
+    Show(VhostResource),
+    /// Create or replace a policy; it takes effect immediately.
+    #[command(
+        after_help = "Example: warrenctl policy declare lost --pattern '^events' --apply-to exchanges --set alternate-exchange=lost"
+    )]
+    Declare(Declare),
+    /// Delete a policy.
+    #[command(after_help = "Example: warrenctl policy delete lost --yes")]
+    Delete(VhostResource),
+}
+
+/// The kind of object that a policy applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "snake_case")]
+pub enum ApplyTo {
+    /// Queues and exchanges.
+    All,
+    /// Exchanges.
+    Exchanges,
+    /// Queues of all types.
+    Queues,
+    /// Classic queues.
+    ClassicQueues,
+    /// Quorum queues.
+    QuorumQueues,
+    /// Streams.
+    Streams,
+}
+
+impl ApplyTo {
+    fn name(self) -> String {
+        let value = self.to_possible_value();
+        value.map_or_else(String::new, |value| value.get_name().to_owned())
+    }
+}
+
+/// Arguments of `policy declare`.
+#[derive(Debug, clap::Args)]
+pub struct Declare {
+    #[command(flatten)]
+    policy: VhostResource,
+    /// Regular expression matched against queue and exchange names.
+    #[arg(long, value_name = "REGEX")]
+    pattern: String,
+    /// Kind of object that the policy applies to.
+    #[arg(long, value_enum, default_value_t = ApplyTo::All)]
+    apply_to: ApplyTo,
+    /// Priority; if several policies match, the highest priority wins.
+    #[arg(long, default_value_t = 0, allow_hyphen_values = true)]
+    priority: i64,
+    /// Policy key and value; may be repeated.
+    #[arg(long = "set", value_name = "NAME=VALUE", value_parser = arguments::pair, required = true)]
+    definition: Vec<(String, Value)>,
+}
+
+/// Distinguishes regular policies from operator policies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PolicyKind {
+    /// A regular policy.
+    Policy,
+    /// An operator policy.
+    Operator,
+}
+
+impl PolicyKind {
+    fn path(self) -> &'static str {
+        match self {
+            Self::Policy => "policies",
+            Self::Operator => "operator-policies",
+        }
+    }
+
+    fn noun(self) -> &'static str {
+        match self {
+            Self::Policy => "policy",
+            Self::Operator => "operator policy",
+        }
+    }
+}
+
+/// Runs a `policy` or `operator-policy` subcommand.
+pub fn run(context: &Context, kind: PolicyKind, verb: &Verb) -> Result<(), Failure> {
+    match verb {
+        Verb::List(options) => list(context, kind, options.vhost.as_deref()),
+        Verb::Show(policy) => {
+            context.print_object(&context.client.get(&policy.path(kind.path()), &[])?)
+        }
+        Verb::Declare(options) => {
+            let definition = arguments::object(&options.definition);
+            let body = json!({
+                "pattern": options.pattern,
+                "apply-to": options.apply_to.name(),
+                "priority": options.priority,
+                "definition": definition,
+            });
+            put(context, kind, &options.policy, &body)
+        }
+        Verb::Delete(policy) => {
+            context.confirm(&format!(
+                "Delete {} '{}' in vhost '{}'",
+                kind.noun(),
+                policy.name,
+                policy.vhost
+            ))?;
+            delete(context, kind, policy)
+        }
+    }
+}
+
+/// Lists policies.
+pub fn list(context: &Context, kind: PolicyKind, vhost: Option<&str>) -> Result<(), Failure> {
+    let path = match vhost {
+        Some(vhost) => format!("/api/{}/{}", kind.path(), segment(vhost)),
+        None => format!("/api/{}", kind.path()),
+    };
+    let response = context.client.get(&path, &[])?;
+    context.print_list(&response, &path, &COLUMNS)
+}
+
+/// Creates or replaces a policy from its JSON representation.
+pub fn put(
+    context: &Context,
+    kind: PolicyKind,
+    policy: &VhostResource,
+    body: &Value,
+) -> Result<(), Failure> {
+    let done = format!("{} '{}' set", kind.noun(), policy.name);
+    context.send_change(Method::Put, &policy.path(kind.path()), Some(body), &done)
+}
+
+/// Deletes a policy without prompting.
+pub fn delete(context: &Context, kind: PolicyKind, policy: &VhostResource) -> Result<(), Failure> {
+    let description = format!("{} '{}'", kind.noun(), policy.name);
+    context.delete_resource(&policy.path(kind.path()), &description)
+}

@@ -1,0 +1,295 @@
+//! `warrenctl queue`: manages queues and their replicas.
+//!
+//! A durable queue is stored in a shard, a Raft group that it shares with other queues. The replica
+//! and leader commands therefore act on the whole shard.
+
+use std::time::Duration;
+
+use clap::{Subcommand, ValueEnum};
+use serde_json::{Value, json};
+
+use crate::client::{Method, Request};
+use crate::commands::listing;
+use crate::commands::listing::{ListOptions, VhostResource};
+use crate::commands::message::browse;
+use crate::commands::{Context, arguments, cluster};
+use crate::failure::Failure;
+use crate::output;
+
+const COLUMNS: [&str; 11] = [
+    "vhost",
+    "name",
+    "durable",
+    "exclusive",
+    "auto_delete",
+    "messages_ready",
+    "messages_unacknowledged",
+    "messages",
+    "consumers",
+    "node",
+    "arguments",
+];
+
+/// Subcommands of `warrenctl queue`.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// List queues.
+    #[command(after_help = "Example: warrenctl queue list --vhost / --sort -messages")]
+    List(ListOptions),
+    /// Show a queue with its consumers and rates.
+    #[command(after_help = "Example: warrenctl queue show orders")]
+    Show(VhostResource),
+    /// Declare a queue; an equivalent existing queue is left unchanged.
+    #[command(
+        after_help = "Example: warrenctl queue declare orders --type quorum --argument x-max-length=1000"
+    )]
+    Declare(Declare),
+    /// Delete a queue and its messages.
+    #[command(after_help = "Example: warrenctl queue delete orders --if-empty --yes")]
+    Delete(Delete),
+    /// Show a durable queue's replicas, their leader and each replica's progress.
+    ///
+    /// The replicas and the leader belong to the queue's shard, which other queues share.
+    #[command(after_help = "Example: warrenctl queue quorum-status orders --vhost shop")]
+    QuorumStatus(VhostResource),
+    /// Transfer leadership of a durable queue, and of all other queues in its shard, to another
+    /// replica.
+    #[command(after_help = "Example: warrenctl queue transfer-leader orders node2 --wait")]
+    TransferLeader(TransferLeader),
+    /// Move a node's share of replicas back to it, like `cluster revive`; the placement ring
+    /// selects them.
+    #[command(after_help = "Example: warrenctl queue grow node3 --wait")]
+    Grow(cluster::NodeMoveArgs),
+    /// Move all replicas and leaderships off a node, like `cluster drain`.
+    #[command(after_help = "Example: warrenctl queue shrink node3 --wait --yes")]
+    Shrink(cluster::NodeMoveArgs),
+    /// Delete all ready messages from a queue.
+    #[command(after_help = "Example: warrenctl queue purge orders --yes")]
+    Purge(VhostResource),
+    /// Stop deliveries from a queue until it is resumed; it still accepts publishes.
+    #[command(after_help = "Example: warrenctl queue pause orders")]
+    Pause(VhostResource),
+    /// Resume deliveries from a paused queue.
+    #[command(after_help = "Example: warrenctl queue resume orders")]
+    Resume(VhostResource),
+    /// Show, return, move or delete a queue's parked messages: dead letters that had no
+    /// destination.
+    #[command(after_help = "Example: warrenctl queue parked orders --return")]
+    Parked(browse::Parked),
+}
+
+/// Arguments of `queue declare`.
+#[derive(Debug, clap::Args)]
+pub struct Declare {
+    #[command(flatten)]
+    queue: VhostResource,
+    /// Queue type; defaults to the virtual host's default queue type.
+    #[arg(long = "type", value_enum)]
+    kind: Option<QueueTypeArg>,
+    /// Make the queue non-durable: it is lost when its node stops.
+    #[arg(long)]
+    transient: bool,
+    /// Delete the queue when its last consumer is gone.
+    #[arg(long)]
+    auto_delete: bool,
+    /// Optional queue argument; may be repeated.
+    #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = arguments::pair)]
+    arguments: Vec<(String, Value)>,
+}
+
+/// Queue types.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum QueueTypeArg {
+    /// Quorum queue; durable queues of both types are replicated.
+    Quorum,
+    /// Classic queue, without the features specific to quorum queues.
+    Classic,
+}
+
+const QUEUE_TYPE_ARGUMENT: &str = "x-queue-type";
+
+impl Declare {
+    /// Returns the queue arguments, including `x-queue-type` if `--type` is set.
+    fn arguments(&self) -> Result<Value, Failure> {
+        let mut all = arguments::object(&self.arguments);
+        if let Some(kind) = self.kind {
+            if all.get(QUEUE_TYPE_ARGUMENT).is_some() {
+                return Err(Failure::Usage(format!(
+                    "set the queue type with either --type or --argument {QUEUE_TYPE_ARGUMENT}, not both"
+                )));
+            }
+            all[QUEUE_TYPE_ARGUMENT] = match kind {
+                QueueTypeArg::Quorum => "quorum".into(),
+                QueueTypeArg::Classic => "classic".into(),
+            };
+        }
+        Ok(all)
+    }
+}
+
+/// Arguments of `queue delete`.
+#[derive(Debug, clap::Args)]
+pub struct Delete {
+    #[command(flatten)]
+    queue: VhostResource,
+    /// Delete the queue only if it has no messages.
+    #[arg(long)]
+    if_empty: bool,
+    /// Delete the queue only if it has no consumers.
+    #[arg(long)]
+    if_unused: bool,
+}
+
+/// Arguments of `queue transfer-leader`.
+#[derive(Debug, clap::Args)]
+pub struct TransferLeader {
+    #[command(flatten)]
+    queue: VhostResource,
+    /// New leader, which must have a replica of the queue.
+    node: String,
+    /// Wait until the node is the leader, even if it must catch up first.
+    #[arg(long)]
+    wait: bool,
+    /// Maximum time to wait.
+    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
+    timeout: u64,
+}
+
+const REPLICA_COLUMNS: [&str; 4] = ["node", "state", "last_index", "draining"];
+
+/// Returns the path of one of a queue's quorum endpoints.
+fn quorum_path(queue: &VhostResource, endpoint: &str) -> String {
+    format!("{}/{endpoint}", queue.path("queues/quorum"))
+}
+
+/// Prints a queue's replica status as reported by its leader, or by the selected node if the leader
+/// cannot be queried.
+pub fn quorum_status(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
+    let path = quorum_path(queue, "status");
+    let mut response = context.client.get(&path, &[])?;
+    let leader = response.get("leader").and_then(Value::as_str);
+    if let Some(leader) = leader.filter(|leader| response["asked"] != **leader)
+        && let Ok(client) = cluster::client_for_node(context, leader)
+        && let Ok(from_leader) = client.get(&path, &[])
+    {
+        response = from_leader;
+    }
+    let replicas = listing::rows(response.get("replicas").unwrap_or(&Value::Null), &path)?;
+    output::print(context.format, &response, || {
+        let field = |name: &str| output::cell(response.get(name).unwrap_or(&Value::Null));
+        format!(
+            "shard {}, leader {}, preferred leader {}, term {}, commit index {}\n\n{}",
+            field("shard"),
+            field("leader"),
+            field("preferred_leader"),
+            field("term"),
+            field("commit_index"),
+            output::Table::from_objects(&REPLICA_COLUMNS, replicas)
+        )
+    })
+}
+
+fn transfer_leader(context: &Context, options: &TransferLeader) -> Result<(), Failure> {
+    let TransferLeader { queue, node, .. } = options;
+    let path = quorum_path(queue, "leader");
+    let body = json!({"node": node});
+    let goal = format!("node '{node}' leads queue '{}'", queue.name);
+    match context.client.send(Method::Put, &path, Some(&body)) {
+        Ok(_) => {
+            context.print_status(&goal);
+            return Ok(());
+        }
+        // The transfer may have been accepted and still be in progress.
+        Err(Failure::Unavailable(reason)) if options.wait => {
+            let status = context.client.get(&quorum_path(queue, "status"), &[])?;
+            if status["preferred_leader"] != node.as_str() {
+                return Err(Failure::Unavailable(reason));
+            }
+        }
+        Err(failure) => return Err(failure),
+    }
+    cluster::poll_until(context, Duration::from_secs(options.timeout), &goal, || {
+        let response = context.client.get(&quorum_path(queue, "status"), &[])?;
+        let leader = response.get("leader").unwrap_or(&Value::Null);
+        Ok((leader != node.as_str())
+            .then(|| format!("{} is still the leader", output::cell(leader))))
+    })
+}
+
+/// Runs a `queue` subcommand.
+pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
+    match verb {
+        Verb::List(options) => listing::list(context, "queues", options, &COLUMNS),
+        Verb::Show(queue) => context.print_object(&context.client.get(&queue.path("queues"), &[])?),
+        Verb::Declare(declare) => {
+            let body = json!({
+                "durable": !declare.transient,
+                "auto_delete": declare.auto_delete,
+                "arguments": declare.arguments()?,
+            });
+            let path = declare.queue.path("queues");
+            let done = format!("queue '{}' declared", declare.queue.name);
+            context.send_change(Method::Put, &path, Some(&body), &done)
+        }
+        Verb::Delete(options) => {
+            let VhostResource { name, vhost } = &options.queue;
+            context.confirm(&format!(
+                "Delete queue '{name}' in vhost '{vhost}' and its messages"
+            ))?;
+            delete(context, options)
+        }
+        Verb::QuorumStatus(queue) => quorum_status(context, queue),
+        Verb::TransferLeader(options) => transfer_leader(context, options),
+        Verb::Grow(options) => cluster::revive(context, options),
+        Verb::Shrink(options) => cluster::drain(context, options),
+        Verb::Pause(queue) => browse::set_paused(context, queue, true),
+        Verb::Resume(queue) => browse::set_paused(context, queue, false),
+        Verb::Parked(options) => browse::parked(context, options),
+        Verb::Purge(queue) => {
+            context.confirm(&format!(
+                "Purge all ready messages from queue '{}' in vhost '{}'",
+                queue.name, queue.vhost
+            ))?;
+            purge(context, queue)
+        }
+    }
+}
+
+fn delete(context: &Context, options: &Delete) -> Result<(), Failure> {
+    let mut query = Vec::new();
+    if options.if_empty {
+        query.push(("if-empty", "true"));
+    }
+    if options.if_unused {
+        query.push(("if-unused", "true"));
+    }
+    let path = options.queue.path("queues");
+    context.client.send_request(&Request {
+        query: &query,
+        ..Request::new(Method::Delete, &path)
+    })?;
+    context.print_status(&format!("queue '{}' deleted", options.queue.name));
+    Ok(())
+}
+
+/// Deletes a queue without prompting.
+pub fn delete_now(
+    context: &Context,
+    queue: VhostResource,
+    if_empty: bool,
+    if_unused: bool,
+) -> Result<(), Failure> {
+    let options = Delete {
+        queue,
+        if_empty,
+        if_unused,
+    };
+    delete(context, &options)
+}
+
+/// Purges a queue without prompting.
+pub fn purge(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
+    let path = format!("{}/contents", queue.path("queues"));
+    let done = format!("queue '{}' purged", queue.name);
+    context.send_change(Method::Delete, &path, None, &done)
+}

@@ -1,0 +1,112 @@
+//! `warrenctl vhost`: lists, shows, declares and deletes virtual hosts.
+
+use clap::Subcommand;
+use serde_json::json;
+
+use crate::client::{Method, segment};
+use crate::commands::Context;
+use crate::failure::Failure;
+
+const COLUMNS: [&str; 4] = ["name", "description", "tags", "default_queue_type"];
+
+/// Subcommands of `warrenctl vhost`.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// List virtual hosts.
+    #[command(after_help = "Example: warrenctl vhost list")]
+    List,
+    /// Show a virtual host.
+    #[command(after_help = "Example: warrenctl vhost show shop")]
+    Show(VhostArg),
+    /// Create a virtual host, or update the given settings of an existing one.
+    #[command(
+        visible_alias = "add",
+        after_help = "Example: warrenctl vhost declare shop --description 'Orders and stock' --default-queue-type quorum"
+    )]
+    Declare(Declare),
+    /// Delete a virtual host and everything in it.
+    #[command(after_help = "Example: warrenctl vhost delete shop --yes")]
+    Delete(VhostArg),
+}
+
+/// A virtual host's name and metadata.
+#[derive(Debug, clap::Args)]
+pub struct Declare {
+    /// Virtual host name.
+    pub name: String,
+    /// Free-form description.
+    #[arg(long)]
+    description: Option<String>,
+    /// Comma-separated informational tags.
+    #[arg(long, value_delimiter = ',')]
+    tags: Option<Vec<String>>,
+    /// Type of queues declared without one: classic or quorum.
+    #[arg(long, value_name = "TYPE")]
+    default_queue_type: Option<String>,
+    /// Protect the virtual host from deletion: true or false.
+    #[arg(long, value_name = "BOOL")]
+    protected_from_deletion: Option<bool>,
+}
+
+/// Argument that names a virtual host.
+#[derive(Debug, clap::Args)]
+pub struct VhostArg {
+    /// Virtual host name.
+    name: String,
+}
+
+/// Runs a `vhost` subcommand.
+pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
+    match verb {
+        Verb::List => list(context, &COLUMNS),
+        Verb::Show(VhostArg { name }) => {
+            context.print_object(&context.client.get(&path(name), &[])?)
+        }
+        Verb::Declare(options) => declare(context, options),
+        Verb::Delete(VhostArg { name }) => {
+            context.confirm(&format!("Delete vhost '{name}' and everything in it"))?;
+            delete(context, name)
+        }
+    }
+}
+
+fn path(name: &str) -> String {
+    format!("/api/vhosts/{}", segment(name))
+}
+
+/// Lists virtual hosts with the given columns.
+pub fn list(context: &Context, columns: &[&str]) -> Result<(), Failure> {
+    let response = context.client.get("/api/vhosts", &[])?;
+    context.print_list(&response, "/api/vhosts", columns)
+}
+
+/// Creates a virtual host or updates its metadata.
+pub fn declare(context: &Context, options: &Declare) -> Result<(), Failure> {
+    let mut body = json!({});
+    if let Some(description) = &options.description {
+        body["description"] = json!(description);
+    }
+    if let Some(tags) = &options.tags {
+        body["tags"] = json!(tags);
+    }
+    if let Some(kind) = &options.default_queue_type {
+        body["default_queue_type"] = json!(kind);
+    }
+    if let Some(is_protected) = options.protected_from_deletion {
+        body["protected_from_deletion"] = json!(is_protected);
+    }
+    let done = format!("vhost '{}' declared", options.name);
+    context.send_change(Method::Put, &path(&options.name), Some(&body), &done)
+}
+
+/// Updates the metadata of a virtual host. Fails if it does not exist.
+pub fn update(context: &Context, options: &Declare) -> Result<(), Failure> {
+    context.client.get(&path(&options.name), &[])?;
+    declare(context, options)
+}
+
+/// Deletes a virtual host without prompting.
+pub fn delete(context: &Context, name: &str) -> Result<(), Failure> {
+    let done = format!("vhost '{name}' deleted");
+    context.send_change(Method::Delete, &path(name), None, &done)
+}

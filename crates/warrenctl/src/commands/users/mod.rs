@@ -1,0 +1,6 @@
+//! Commands for users, their passwords and their permissions.
+
+pub mod password;
+pub mod permission;
+pub mod topic_permission;
+pub mod user;
