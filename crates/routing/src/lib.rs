@@ -25,59 +25,35 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod apply;
 mod arguments;
-mod bindings;
-mod check;
-mod declare;
-mod delete;
-mod describe;
-mod digest;
+mod command;
 mod exchange;
-mod explain;
-mod hash;
-mod import;
-mod limits;
-mod locator;
-mod members;
-mod names;
-mod parameters;
-mod pattern;
-mod pcre;
 mod policy;
-mod queue;
-mod queue_arguments;
 mod record;
-mod restore;
 mod route;
-mod rules;
-mod slab;
 mod table;
 mod text;
-mod topic_permissions;
-mod vhost_details;
-mod view;
-mod walk;
+mod vhost;
 
-pub use apply::{ApplyOutput, RecordChange, TableEvent};
-pub use check::{
+pub use command::apply::{ApplyOutput, RecordChange, TableEvent};
+pub use command::check::{
     CheckResult, binding_record_key, check_exchange_declared, check_exchange_deletion,
     check_not_default, check_queue_declared, exchange_record_key, queue_record_key,
 };
-pub use describe::{RecordDescription, describe_record};
+pub use command::import::ImportEffect;
+pub use command::members::{NodeRecord, PlacementRecord};
 pub use exchange::delayed::{DELAYED, DELAYED_TYPE};
 pub use exchange::is_predeclared;
-pub use explain::{BindingExplanation, ReachedVia, RouteExplanation, RouteStep};
-pub use import::ImportEffect;
-pub use limits::Limits;
-pub use locator::Locator;
-pub use members::{NodeRecord, PlacementRecord};
-pub use pattern::{Pattern, PatternError};
 pub use policy::EffectivePolicy;
-pub use queue_arguments::{QUEUE_VERSION, QUORUM, check_consumer, queue_types};
+pub use policy::locator::Locator;
+pub use policy::pattern::{Pattern, PatternError};
+pub use policy::queue_arguments::{QUEUE_VERSION, QUORUM, check_consumer, queue_types};
+pub use policy::queue_settings::{SettingSource, is_setting_argument, is_setting_policy_key};
 pub use record::RoutingRecordError;
+pub use record::describe::{RecordDescription, describe_record};
+pub use route::explain::{BindingExplanation, ReachedVia, RouteExplanation, RouteStep};
 pub use route::{Publish, Route, RouteError, RouteTarget};
-pub use rules::{SettingSource, is_setting_argument, is_setting_policy_key};
 pub use table::Table;
-pub use view::{BindingView, ExchangeView, QueueView, properties_key};
-pub use walk::{BindingCopy, BindingFilter, BindingScan};
+pub use table::binding_scan::{BindingCopy, BindingFilter, BindingScan};
+pub use table::view::{BindingView, ExchangeView, QueueView, properties_key};
+pub use vhost::limits::Limits;

@@ -17,8 +17,8 @@
 
 use super::{BadProperties, ExchangeType, Lookup, NewBinding, ParsedProperties, Scratch, Store};
 use crate::arguments::as_text;
-use crate::bindings::End;
-use crate::hash::{StableHasher, mix};
+use crate::table::bindings::End;
+use crate::table::hash::{StableHasher, mix};
 use crate::text;
 use std::collections::BTreeMap;
 use std::sync::Arc;

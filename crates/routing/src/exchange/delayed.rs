@@ -6,7 +6,7 @@
 
 use super::{BadProperties, ExchangeType, Lookup, Matcher, NewBinding, Scratch, Store};
 use crate::arguments::as_text;
-use crate::bindings::End;
+use crate::table::bindings::End;
 use warren_model::Refusal;
 use warren_protocol::Table;
 

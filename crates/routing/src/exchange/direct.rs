@@ -4,9 +4,9 @@
 //! one lookup plus the matching bindings.
 
 use super::{BadProperties, ExchangeType, Lookup, NewBinding, Scratch, Store};
-use crate::bindings::{BindingList, End};
-use crate::hash;
-use crate::slab::NONE;
+use crate::table::bindings::{BindingList, End};
+use crate::table::hash;
+use crate::table::slab::NONE;
 use hashbrown::HashTable;
 use warren_model::Refusal;
 use warren_protocol::Table;

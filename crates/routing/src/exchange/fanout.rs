@@ -2,7 +2,7 @@
 //! exchange's binding list.
 
 use super::{BadProperties, ExchangeType, Lookup, NewBinding, Scratch, Store};
-use crate::bindings::{BindingList, End};
+use crate::table::bindings::{BindingList, End};
 use warren_model::Refusal;
 use warren_protocol::Table;
 

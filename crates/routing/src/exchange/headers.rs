@@ -12,7 +12,7 @@
 
 use super::{BadProperties, ExchangeType, Lookup, NewBinding, ParsedProperties, Scratch, Store};
 use crate::arguments::{as_float, as_text};
-use crate::bindings::End;
+use crate::table::bindings::End;
 use crate::text;
 use warren_model::Refusal;
 use warren_protocol::{Table, Value};

@@ -14,9 +14,9 @@ mod fanout;
 mod headers;
 mod topic;
 
-use crate::bindings::{Bindings, End, ListHead};
-use crate::hash::NumberSet;
-use crate::names::Interner;
+use crate::table::bindings::{Bindings, End, ListHead};
+use crate::table::hash::NumberSet;
+use crate::table::names::Interner;
 use smallvec::SmallVec;
 use std::cell::OnceCell;
 use std::sync::Arc;

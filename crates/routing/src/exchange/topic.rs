@@ -12,10 +12,11 @@
 //! that do not match are never visited.
 
 use super::{BadProperties, ExchangeType, Lookup, NewBinding, Scratch, Store};
-use crate::bindings::{BindingList, End};
-use crate::hash::{self, NumberSet};
-use crate::names::{Interner, Symbol};
-use crate::slab::{NONE, Slab};
+use crate::table::bindings::{BindingList, End};
+use crate::table::hash;
+use crate::table::hash::NumberSet;
+use crate::table::names::{Interner, Symbol};
+use crate::table::slab::{NONE, Slab};
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 use warren_model::Refusal;

@@ -8,8 +8,8 @@ use warren_model::command::{
 use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, SessionId, ShardId};
 
 use super::{BindingKey, QueueValue, Record, RoutingRecordError, VERSION, kind};
-use crate::limits::Limits;
-use crate::members::{NodeRecord, PlacementRecord};
+use crate::command::members::{NodeRecord, PlacementRecord};
+use crate::vhost::limits::Limits;
 
 impl<'a> Record<'a> {
     /// Decodes one record. References to other records are not checked.

@@ -8,8 +8,8 @@ use warren_model::command::{
 use warren_model::{FeatureLevel, NodeId, ShardId};
 
 use super::{BindingKey, QueueValue, VERSION, kind};
-use crate::limits::Limits;
-use crate::members::{NodeRecord, PlacementRecord};
+use crate::command::members::{NodeRecord, PlacementRecord};
+use crate::vhost::limits::Limits;
 
 pub(crate) fn cluster_key() -> Vec<u8> {
     vec![kind::CLUSTER]

@@ -8,7 +8,9 @@
 //! these bytes, so each record must have exactly one encoding.
 
 mod decode;
+pub(crate) mod describe;
 mod encode;
+pub(crate) mod restore;
 
 pub(crate) use encode::*;
 
@@ -19,8 +21,8 @@ use warren_model::command::{
 };
 use warren_model::{FeatureLevel, NodeId, QueueId, SessionId, ShardId};
 
-use crate::limits::Limits;
-use crate::members::{NodeRecord, PlacementRecord};
+use crate::command::members::{NodeRecord, PlacementRecord};
+use crate::vhost::limits::Limits;
 
 /// The format version of record values. Only version 1 exists.
 const VERSION: u8 = 1;

@@ -3,7 +3,7 @@
 //! The table stores them and sessions enforce them. They are deleted with their user or virtual
 //! host. As in RabbitMQ, they survive deleting and redeclaring the exchange.
 
-use crate::apply::{ApplyOutput, TableEvent};
+use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::record;
 use crate::table::Table;
 use std::collections::BTreeMap;

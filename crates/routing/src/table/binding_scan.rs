@@ -12,8 +12,8 @@
 //! Cost: each call examines up to `batch_size` slots, whether or not they match the filter. A
 //! binding list no longer than that is copied in one call. Names are shared rather than copied.
 
-use crate::bindings::{BindingList, End, ListHead};
 use crate::table::Table;
+use crate::table::bindings::{BindingList, End, ListHead};
 use std::sync::Arc;
 use warren_model::command::{Binding, Destination};
 

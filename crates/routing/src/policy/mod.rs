@@ -16,12 +16,17 @@
 //! Cost: while any policy of a virtual host sets a cached key, each policy change visits all its
 //! exchanges or queues. A declaration scans the virtual host's policies.
 
-use crate::apply::{ApplyOutput, TableEvent};
+pub(crate) mod locator;
+pub(crate) mod pattern;
+pub(crate) mod pcre;
+pub(crate) mod queue_arguments;
+pub(crate) mod queue_settings;
+
+use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::exchange::Exchange;
-use crate::pattern::Pattern;
-use crate::queue::Queue;
-use crate::queue_arguments;
+use crate::policy::pattern::Pattern;
 use crate::record;
+use crate::table::queue::Queue;
 use crate::table::{Table, set_group_size};
 use std::collections::BTreeMap;
 use warren_model::command::{ApplyTo, Policy};

@@ -7,14 +7,14 @@
 //! another session (405), then any other error.
 
 use crate::arguments;
-use crate::bindings::End;
 use crate::exchange::{Exchange, Matcher};
-use crate::queue::Queue;
-use crate::queue_arguments;
+use crate::policy::queue_arguments;
 use crate::record::{self, BindingKey};
 use crate::table::Table;
+use crate::table::bindings::End;
+use crate::table::queue::Queue;
+use crate::table::view::QueueView;
 use crate::text;
-use crate::view::QueueView;
 use std::borrow::Cow;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
 use warren_model::{CommandOutcome, Refusal, SessionId};

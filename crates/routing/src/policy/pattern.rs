@@ -6,7 +6,7 @@
 //!
 //! Both engines differ from PCRE in syntax, so patterns first pass through `translate_pcre`.
 
-use crate::pcre::{expand_word_boundaries, translate_pcre};
+use crate::policy::pcre::{expand_word_boundaries, translate_pcre};
 use thiserror::Error;
 use warren_model::FeatureLevel;
 

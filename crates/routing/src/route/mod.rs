@@ -12,10 +12,12 @@
 //! Cost: the sum of the visited matchers' costs. Routing does not allocate once the caller's
 //! [`Route`] has reached its usual capacity.
 
-use crate::bindings::End;
+pub(crate) mod explain;
+
 use crate::exchange::{BadProperties, Lookup, Matcher, Message, Scratch};
-use crate::hash::NumberSet;
 use crate::table::Table;
+use crate::table::bindings::End;
+use crate::table::hash::NumberSet;
 use crate::text;
 use warren_model::command::QueueLocation;
 use warren_model::{QueueId, Refusal};

@@ -7,8 +7,8 @@
 //!
 //! Cost: that of the single commands, plus one undo step per definition.
 
-use crate::apply::ApplyOutput;
-use crate::check::CheckResult;
+use crate::command::apply::ApplyOutput;
+use crate::command::check::CheckResult;
 use crate::table::Table;
 use warren_model::command::{Binding, TopicPermission};
 use warren_model::{Command, CommandOutcome, Definition, QueueId, Refusal};

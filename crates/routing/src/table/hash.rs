@@ -3,7 +3,7 @@
 //! The fast hashes serve in-memory indexes and may change in any build. The stable hash chooses the
 //! destination in an `x-consistent-hash` exchange and must never change.
 
-use crate::slab::NONE;
+use crate::table::slab::NONE;
 
 /// Size up to which a [`NumberSet`] uses linear search.
 const LINEAR_SEARCH_MAX: usize = 24;

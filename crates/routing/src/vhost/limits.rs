@@ -4,7 +4,7 @@
 //! Connection and channel limits are only stored here; the nodes that serve the clients enforce
 //! them. Setting a limit never removes existing objects.
 
-use crate::apply::{ApplyOutput, TableEvent};
+use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::record;
 use crate::table::Table;
 use crate::text;

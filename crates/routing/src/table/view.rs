@@ -3,10 +3,10 @@
 //! Cost: queues and exchanges are kept sorted, so listing a page takes time proportional to its
 //! size. Bindings are sorted on demand, one source exchange at a time.
 
-use crate::bindings::{BindingList, End};
-use crate::members::{NodeRecord, PlacementRecord};
-use crate::queue_arguments;
+use crate::command::members::{NodeRecord, PlacementRecord};
+use crate::policy::queue_arguments;
 use crate::table::Table;
+use crate::table::bindings::{BindingList, End};
 use std::cmp::Ordering;
 use std::ops::Bound;
 use warren_model::command::{Destination, Permission, QueueLocation, User};

@@ -4,19 +4,27 @@
 //! Every change to a record must go through `put`, `replace` or `erase`. They update the digest and
 //! report the change for storage.
 
-use crate::apply::{ApplyOutput, RecordChange};
-use crate::bindings::{Bindings, End};
-use crate::digest::Digest;
+pub(crate) mod binding_scan;
+pub(crate) mod bindings;
+pub(crate) mod digest;
+pub(crate) mod hash;
+pub(crate) mod names;
+pub(crate) mod queue;
+pub(crate) mod slab;
+pub(crate) mod view;
+
+use crate::command::apply::{ApplyOutput, RecordChange};
+use crate::command::members::{NodeRecord, PlacementRecord};
 use crate::exchange::Exchange;
-use crate::hash;
-use crate::limits::Limits;
-use crate::members::{NodeRecord, PlacementRecord};
-use crate::names::Interner;
 use crate::policy::Policies;
-use crate::queue::Queue;
-use crate::slab::Slab;
+use crate::table::bindings::{Bindings, End};
+use crate::table::digest::Digest;
+use crate::table::names::Interner;
+use crate::table::queue::Queue;
+use crate::table::slab::Slab;
 use crate::text;
-use crate::topic_permissions::UserTopicPermissions;
+use crate::vhost::limits::Limits;
+use crate::vhost::topic_permissions::UserTopicPermissions;
 use hashbrown::HashTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -12,7 +12,7 @@
 //! A node that was marked down during a partition may come up again with the same incarnation. Its
 //! sessions then find that their queues have been deleted.
 
-use crate::apply::{ApplyOutput, TableEvent};
+use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::record;
 use crate::table::Table;
 use warren_model::command::{NodeUp, Placement};

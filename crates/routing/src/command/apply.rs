@@ -5,7 +5,7 @@
 //! ids are derived from the log index and the position in the entry, so all nodes assign identical
 //! ids.
 
-use crate::import;
+use crate::command::import;
 use crate::table::Table;
 use warren_model::command::QueueLocation;
 use warren_model::{Command, CommandOutcome, FeatureLevel, NodeId, QueueId, ShardId};

@@ -1,7 +1,7 @@
 //! The routing table's in-memory definition of a queue. Messages are stored elsewhere, by the
 //! queue's leader.
 
-use crate::bindings::ListHead;
+use crate::table::bindings::ListHead;
 use std::sync::Arc;
 use warren_model::command::QueueLocation;
 use warren_model::{QueueId, SessionId};

@@ -6,13 +6,13 @@
 //! Cost: proportional to the number of deleted objects. Deleting a queue walks its own binding
 //! list, never those of the exchanges.
 
-use crate::apply::{ApplyOutput, TableEvent};
-use crate::bindings::{BindingList, End};
-use crate::check::check_exchange_deletion;
+use crate::command::apply::{ApplyOutput, TableEvent};
+use crate::command::check::check_exchange_deletion;
 use crate::exchange::Store;
 use crate::record;
-use crate::slab::NONE;
 use crate::table::Table;
+use crate::table::bindings::{BindingList, End};
+use crate::table::slab::NONE;
 use crate::text;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -228,7 +228,7 @@ impl Table {
     }
 
     /// Returns the list of bindings whose destination is `end`.
-    pub(crate) fn incoming_mut(&mut self, end: End) -> &mut crate::bindings::ListHead {
+    pub(crate) fn incoming_mut(&mut self, end: End) -> &mut crate::table::bindings::ListHead {
         match (end.as_queue(), end.as_exchange()) {
             (Some(queue), _) => &mut self.queues[queue].incoming,
             (None, Some(exchange)) => &mut self.exchanges[exchange].incoming,

@@ -4,10 +4,10 @@
 //! Bindings are evaluated one at a time. This is slow, but independent of the indexes that routing
 //! uses, so tests cross-check the two.
 
-use crate::bindings::{BindingList, End};
 use crate::exchange::{BadProperties, Lookup, Message};
 use crate::route::{Publish, RouteError, RouteTarget};
 use crate::table::Table;
+use crate::table::bindings::{BindingList, End};
 use warren_model::command::Destination;
 
 /// A trace of how a message would be routed.

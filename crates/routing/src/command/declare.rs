@@ -4,18 +4,18 @@
 //! Each handler is called from `apply` or an import. It validates first and only then updates the
 //! records and indexes, so a refused command changes nothing.
 
-use crate::apply::{ApplyOutput, TableEvent};
 use crate::arguments;
-use crate::bindings::{BindingList, End, ListHead};
-use crate::check::CheckResult;
+use crate::command::apply::{ApplyOutput, TableEvent};
+use crate::command::check::CheckResult;
 use crate::exchange::{Exchange, Matcher, NewBinding, PREDECLARED, Store};
-use crate::limits::Limits;
-use crate::names::Symbol;
 use crate::policy::Policies;
-use crate::queue::Queue;
 use crate::record::{self, BindingKey, QueueValue};
+use crate::table::bindings::{BindingList, End, ListHead};
+use crate::table::names::Symbol;
+use crate::table::queue::Queue;
 use crate::table::{Table, Vhost};
 use crate::text;
+use crate::vhost::limits::Limits;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -380,7 +380,7 @@ impl Exchange {
             },
         };
         let matcher = Matcher::new(kind, arguments, &resource)
-            .ok_or_else(|| crate::check::unknown_type(kind))??;
+            .ok_or_else(|| crate::command::check::unknown_type(kind))??;
         let [durable, auto_delete, internal] = flags;
         Ok(Self {
             vhost,

@@ -10,9 +10,9 @@
 //! Cost: 44 bytes per binding, plus about 10 in the identity index. Removal takes constant time, so
 //! deleting a queue costs time proportional to its own bindings.
 
-use crate::hash;
-use crate::names::Symbol;
-use crate::slab::{NONE, Slab};
+use crate::table::hash;
+use crate::table::names::Symbol;
+use crate::table::slab::{NONE, Slab};
 use hashbrown::HashTable;
 use std::sync::Arc;
 

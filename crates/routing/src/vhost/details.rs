@@ -4,12 +4,13 @@
 //! provided that the queue's flags allow that type. A queue therefore keeps its type when the
 //! default changes. A redeclaration without a type is compared as if it named the current default.
 
-use crate::apply::ApplyOutput;
 use crate::arguments;
-use crate::queue_arguments::{self, DEFAULT_TYPE, TYPE};
+use crate::command::apply::ApplyOutput;
+use crate::policy::queue_arguments;
+use crate::policy::queue_arguments::{DEFAULT_TYPE, TYPE};
 use crate::record;
 use crate::table::Table;
-use crate::view::QueueView;
+use crate::table::view::QueueView;
 use std::borrow::Cow;
 use warren_model::Refusal;
 use warren_model::command::{DeclareQueue, VhostDetails};

@@ -6,9 +6,9 @@
 //! wrong type is treated as absent, because releases that ignored the setting may have stored one.
 
 use crate::arguments::as_text;
-use crate::queue_arguments::QUORUM;
+use crate::policy::queue_arguments::QUORUM;
 use crate::table::Table;
-use crate::view::QueueView;
+use crate::table::view::QueueView;
 use warren_model::command::DeclareQueue;
 use warren_model::rules::{DeadLetterStrategy, DeadLetterTarget, DelayedRetry, Overflow};
 use warren_model::{FeatureLevel, QueueSettings};

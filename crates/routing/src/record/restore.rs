@@ -7,11 +7,11 @@
 //! digest.
 
 use crate::arguments;
-use crate::bindings::{End, ListHead};
 use crate::exchange::Exchange;
-use crate::queue::Queue;
 use crate::record::{self, BindingKey, Record, RoutingRecordError};
 use crate::table::Table;
+use crate::table::bindings::{End, ListHead};
+use crate::table::queue::Queue;
 
 impl Table {
     /// Returns all records, sorted by key.

@@ -5,8 +5,8 @@
 //!
 //! Cost: about 40 bytes for a string of up to 16 bytes, which is stored inline.
 
-use crate::hash;
-use crate::slab::Slab;
+use crate::table::hash;
+use crate::table::slab::Slab;
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 

@@ -316,8 +316,10 @@ fn check_value(argument: &str, value: &Value<'_>, table: Table<'_>) -> Result<()
             &["disabled", "all", "failed", "returned"],
             "invalid_delayed_retry_type",
         ),
-        "x-delayed-retry-multiplier" => (crate::rules::multiplier_thousandths(value).map(drop))
-            .ok_or_else(|| "\"expected a number from 1 to 1000\"".to_owned()),
+        "x-delayed-retry-multiplier" => {
+            (crate::policy::queue_settings::multiplier_thousandths(value).map(drop))
+                .ok_or_else(|| "\"expected a number from 1 to 1000\"".to_owned())
+        }
         "x-max-length"
         | "x-max-length-bytes"
         | "x-max-in-memory-length"

@@ -5,7 +5,7 @@
 //! corresponding policy keys.
 
 use crate::arguments::as_text;
-use crate::queue_arguments::type_name;
+use crate::policy::queue_arguments::type_name;
 use crate::table::Table;
 use warren_model::command::DeclareQueue;
 use warren_protocol::Table as FieldTable;

@@ -3,7 +3,7 @@
 //! The table stores them for the management API and does not interpret them. They are deleted with
 //! their virtual host.
 
-use crate::apply::ApplyOutput;
+use crate::command::apply::ApplyOutput;
 use crate::record;
 use crate::table::Table;
 use warren_model::Refusal;

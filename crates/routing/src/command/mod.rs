@@ -1,0 +1,8 @@
+//! Validates metadata commands and applies them to the table.
+
+pub(crate) mod apply;
+pub(crate) mod check;
+pub(crate) mod declare;
+pub(crate) mod delete;
+pub(crate) mod import;
+pub(crate) mod members;
