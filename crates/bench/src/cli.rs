@@ -3,9 +3,9 @@
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::rules::QueueFeature;
-use crate::target::Target;
+use crate::client::target::Target;
 use crate::workloads::Workload;
+use crate::workloads::queue_features::QueueFeature;
 
 /// Benchmark an AMQP 0-9-1 broker and verify its deliveries. Only loopback addresses are accepted.
 #[derive(Debug, Parser)]

@@ -1,24 +1,22 @@
 //! `warren-bench`: benchmarks an AMQP 0-9-1 broker and verifies its deliveries.
 //!
-//! In a load test, the `Plan` in [`plan`] defines the queues and the expected destination of each
-//! message, and [`topology_routes`] declares them. [`load`] starts a connection and a thread for
-//! each [`producer`] and [`consumer`], samples the shared [`meter`], waits for the remaining
-//! deliveries and passes them to the [`checker`]. [`report`] prints a summary line and a line of
-//! JSON.
+//! Each subcommand is a module of [`workloads`]. In a load test, a plan in [`verify`] defines the
+//! queues and the expected destination of each message. The producers and consumers in [`client`]
+//! each have a connection and a thread. When the remaining deliveries have arrived, [`verify`]
+//! checks them against the publishes, and [`report`] prints a summary line and a line of JSON.
 //!
-//! [`declare`] measures declarations. [`rules`] and [`calls`] measure throughput without verifying
-//! each message. [`compare`] runs the named [`workloads`], each a command line of this program,
-//! against two brokers alternately.
+//! The other workloads measure declarations, queue features and RPC without verifying each message,
+//! or run named command lines of this program against two brokers alternately.
 //!
 //! The only workspace crates it depends on are `warren-client` and `warren-protocol`, so it works
 //! with any broker.
 //!
 //! # Invariants
 //!
-//! - Only loopback addresses are accepted ([`target`]).
+//! - Only loopback addresses are accepted ([`client::target`]).
 //! - Every wait has a timeout. A run terminates whatever the broker does, and deletes the objects
 //!   it declared.
-//! - Every message of a load test carries its run id, stream and sequence number ([`body`]), so
+//! - Every message of a load test carries its run id, stream and sequence number in its body, so
 //!   that each loss, duplicate and reordering is detected. A message counts as lost only if the
 //!   consumers went idle without it, never because time ran out.
 //! - Producers wait once `--backlog` deliveries are pending. The backlog is unbounded only on
@@ -26,8 +24,8 @@
 //!
 //! # Cost
 //!
-//! A producer patches 16 bytes per message in prebuilt frames ([`ring`]) and writes 64 KiB at a
-//! time. A consumer reads up to 256 KiB at a time and parses deliveries in place ([`deliveries`]).
+//! A producer patches 16 bytes per message in prebuilt frames and writes 64 KiB at a
+//! time. A consumer reads up to 256 KiB at a time and parses deliveries in place.
 //! The checker uses one bit per message. There is no allocation per message.
 //!
 //! # Exit codes
@@ -37,27 +35,10 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod bitmap;
-mod body;
-mod calls;
-mod checker;
 mod cli;
-mod compare;
-mod confirms;
-mod connection;
-mod consumer;
-mod declare;
-mod deliveries;
-mod histogram;
-mod load;
-mod meter;
-mod plan;
-mod producer;
+mod client;
 mod report;
-mod ring;
-mod rules;
-mod target;
-mod topology;
+mod verify;
 mod workloads;
 
 use std::process::ExitCode;
@@ -65,6 +46,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 
 use cli::{Cli, Command};
+use workloads::{compare, declare, load, queue_features, rpc};
 
 /// Exit code for lost confirmed messages.
 const EXIT_LOST: u8 = 1;
@@ -81,8 +63,8 @@ fn main() -> ExitCode {
             report.print();
             0
         }),
-        Command::Rules(options) => rules::run(&options).map(print_rate),
-        Command::Calls(options) => calls::run(&options).map(print_rate),
+        Command::Rules(options) => queue_features::run(&options).map(print_rate),
+        Command::Calls(options) => rpc::run(&options).map(print_rate),
         Command::Compare(options) => compare::run(&options),
     };
     match outcome {

@@ -1,14 +1,17 @@
 //! Formats the results of a load test as a summary line and a line of JSON, and derives the exit
 //! code.
 
+pub mod histogram;
+pub mod meter;
+
 use std::io::{self, Write as _};
 
 use serde_json::{Value, json};
 
-use crate::checker::DeliveryVerdict;
 use crate::cli::LoadOptions;
-use crate::histogram::Histogram;
-use crate::meter::MeterSample;
+use crate::report::histogram::Histogram;
+use crate::report::meter::MeterSample;
+use crate::verify::checker::DeliveryVerdict;
 use crate::{EXIT_FAILED, EXIT_LOST};
 
 /// Prints a line to standard output. Write errors are ignored, because a reader such as `head` may
@@ -144,7 +147,7 @@ impl LoadReport {
                 line += &format!(", {count} {label}");
             }
         }
-        if verdict.missing == 0 && counts == crate::checker::AnomalyCounts::default() {
+        if verdict.missing == 0 && counts == crate::verify::checker::AnomalyCounts::default() {
             line += ", none lost, duplicated or reordered";
         }
         line

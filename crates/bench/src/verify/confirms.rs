@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 
 use anyhow::{Result, ensure};
 
-use crate::bitmap::Bitmap;
-use crate::histogram::Histogram;
+use crate::report::histogram::Histogram;
+use crate::verify::bitmap::Bitmap;
 
 /// The acks and nacks that a producer has received.
 #[derive(Debug, Default)]

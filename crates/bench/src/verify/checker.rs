@@ -11,10 +11,10 @@
 
 use std::sync::Arc;
 
-use crate::bitmap::Bitmap;
-use crate::body::Stamp;
-use crate::confirms::Confirms;
-use crate::plan::Plan;
+use crate::verify::bitmap::Bitmap;
+use crate::verify::confirms::Confirms;
+use crate::verify::plan::Plan;
+use crate::verify::stamp::Stamp;
 
 /// Records the deliveries of one consumer or, after merging, of all consumers.
 #[derive(Debug)]
@@ -194,7 +194,7 @@ impl DeliveryChecker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::tests::plan;
+    use crate::verify::plan::tests::plan;
 
     fn stamp(stream: u16, seq: u64) -> Stamp {
         Stamp {

@@ -1,11 +1,16 @@
 //! The named workloads of `warren-bench compare`. Each is a command line of this program, so every
 //! measurement can be reproduced by hand.
 
+pub mod compare;
+pub mod declare;
+pub mod load;
+pub mod queue_features;
+pub mod rpc;
+
 use anyhow::Result;
 use clap::{Parser as _, ValueEnum};
 
 use crate::cli::{Cli, Command};
-use crate::{calls, declare, load, rules};
 
 /// A named workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -159,7 +164,7 @@ impl Workload {
     /// Fails if the workload cannot start.
     pub fn run(
         self,
-        brokers: &[crate::target::Target],
+        brokers: &[crate::client::target::Target],
         settings: &WorkloadSettings,
     ) -> Result<WorkloadResult> {
         match self.parse()? {
@@ -183,11 +188,11 @@ impl Workload {
             }
             Command::Rules(mut options) => {
                 (options.urls.url, options.seconds) = (brokers.to_vec(), settings.seconds);
-                rules::run(&options).map(WorkloadResult::unchecked)
+                queue_features::run(&options).map(WorkloadResult::unchecked)
             }
             Command::Calls(mut options) => {
                 (options.urls.url, options.seconds) = (brokers.to_vec(), settings.seconds);
-                calls::run(&options).map(WorkloadResult::unchecked)
+                rpc::run(&options).map(WorkloadResult::unchecked)
             }
             Command::Compare(_) => anyhow::bail!("a workload cannot be a comparison"),
         }

@@ -6,8 +6,8 @@ use clap::ValueEnum as _;
 use serde_json::json;
 
 use crate::cli::CompareOptions;
+use crate::client::target::Target;
 use crate::report::print_line;
-use crate::target::Target;
 use crate::workloads::{Workload, WorkloadSettings};
 use crate::{EXIT_FAILED, EXIT_LOST};
 

@@ -11,9 +11,10 @@ use warren_protocol::{
 };
 
 use crate::cli::{ExchangeType, LoadOptions};
-use crate::connection::{self, short_str};
-use crate::plan::{Binding, Plan};
-use crate::target::Target;
+use crate::client::connection;
+use crate::client::connection::short_str;
+use crate::client::target::Target;
+use crate::verify::plan::{Binding, Plan};
 
 /// Maximum number of in-flight commands.
 const WINDOW: u32 = 500;

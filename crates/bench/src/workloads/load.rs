@@ -11,18 +11,18 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, anyhow};
 
-use crate::body::Stamp;
-use crate::checker::{DeliveryChecker, SentStream};
 use crate::cli::LoadOptions;
-use crate::connection;
-use crate::consumer::{AckSettings, Consumer, ConsumerResult};
-use crate::histogram::Histogram;
-use crate::meter::{Meter, MeterSample, sum};
-use crate::plan::Plan;
-use crate::producer::{Producer, ProducerResult, ProducerSettings};
+use crate::client::connection;
+use crate::client::consumer::{AckSettings, Consumer, ConsumerResult};
+use crate::client::producer::{Producer, ProducerResult, ProducerSettings};
+use crate::client::publish_ring::{MessageShape, PublishRing};
+use crate::client::topology;
+use crate::report::histogram::Histogram;
+use crate::report::meter::{Meter, MeterSample, sum};
 use crate::report::{LoadReport, RunTotals};
-use crate::ring::{MessageShape, PublishRing};
-use crate::topology;
+use crate::verify::checker::{DeliveryChecker, SentStream};
+use crate::verify::plan::Plan;
+use crate::verify::stamp::Stamp;
 
 /// Interval at which the main thread checks whether the producers have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail};
 use warren_client::{Closed, Connection, Login};
 use warren_protocol::{Method, ShortStr};
 
-use crate::target::Target;
+use crate::client::target::Target;
 
 /// Timeout for a reply from the broker.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);

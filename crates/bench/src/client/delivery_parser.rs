@@ -8,8 +8,8 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use warren_protocol::{FrameKind, Method, parse_content_header, parse_frame};
 
-use crate::body::STAMP_LEN;
-use crate::connection::ensure_not_closed;
+use crate::client::connection::ensure_not_closed;
+use crate::verify::stamp::STAMP_LEN;
 
 /// A parsed delivery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -11,11 +11,14 @@ use serde_json::{Value, json};
 use warren_client::Connection;
 
 use crate::cli::{DeclareOptions, Phase};
-use crate::connection;
-use crate::load::unique_run_id;
-use crate::plan::binding;
+use crate::client::connection;
+use crate::client::topology;
+use crate::client::topology::{
+    declare_exchange, pipeline, queue_arguments, write_bind, write_queue,
+};
 use crate::report::print_line;
-use crate::topology::{self, declare_exchange, pipeline, queue_arguments, write_bind, write_queue};
+use crate::verify::plan::binding;
+use crate::workloads::load::unique_run_id;
 
 /// The results of all phases.
 #[derive(Debug)]

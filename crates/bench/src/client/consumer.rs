@@ -8,12 +8,12 @@ use anyhow::{Context as _, Result};
 use warren_client::{CHANNEL, Connection, request};
 use warren_protocol::{BasicAck, Method};
 
-use crate::body::Stamp;
-use crate::checker::DeliveryChecker;
-use crate::deliveries::DeliveryParser;
-use crate::histogram::Histogram;
-use crate::meter::Meter;
-use crate::plan::Plan;
+use crate::client::delivery_parser::DeliveryParser;
+use crate::report::histogram::Histogram;
+use crate::report::meter::Meter;
+use crate::verify::checker::DeliveryChecker;
+use crate::verify::plan::Plan;
+use crate::verify::stamp::Stamp;
 
 /// Acknowledgement settings of a consumer.
 #[derive(Clone, Copy, Debug)]

@@ -11,9 +11,9 @@ use warren_protocol::{
     header_frame_len, write_content,
 };
 
-use crate::body::{FILLER, STAMP_LEN, Stamp};
-use crate::connection::short_str;
-use crate::plan::Plan;
+use crate::client::connection::short_str;
+use crate::verify::plan::Plan;
+use crate::verify::stamp::{FILLER, STAMP_LEN, Stamp};
 
 /// Target size of one socket write, in bytes.
 pub const BLOCK_LEN: usize = 64 * 1024;
@@ -163,7 +163,7 @@ fn properties(header: Option<i32>, persistent: bool) -> Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::tests::plan;
+    use crate::verify::plan::tests::plan;
     use warren_protocol::{FrameKind, parse_content_header, parse_frame};
 
     /// A decoded publish: routing key, header `n`, delivery mode and body.

@@ -12,7 +12,7 @@ use warren_protocol::{
 };
 
 use crate::cli::CallsOptions;
-use crate::connection;
+use crate::client::connection;
 
 const QUEUE: &str = "bench.calls";
 const REPLY_TO: &str = "amq.rabbitmq.reply-to";

@@ -15,8 +15,9 @@ use warren_protocol::{
 };
 
 use crate::cli::RulesOptions;
-use crate::connection::{self, short_str};
-use crate::topology;
+use crate::client::connection;
+use crate::client::connection::short_str;
+use crate::client::topology;
 
 const WINDOW: u64 = 1000;
 /// Number of messages published or acknowledged per write.

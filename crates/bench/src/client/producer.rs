@@ -16,11 +16,11 @@ use anyhow::{Context as _, Result, ensure};
 use warren_client::{Connection, TICK, is_timeout, request};
 use warren_protocol::{FrameKind, Method, parse_frame};
 
-use crate::body::Stamp;
-use crate::confirms::Confirms;
-use crate::connection::ensure_not_closed;
-use crate::meter::{Meter, sum};
-use crate::ring::PublishRing;
+use crate::client::connection::ensure_not_closed;
+use crate::client::publish_ring::PublishRing;
+use crate::report::meter::{Meter, sum};
+use crate::verify::confirms::Confirms;
+use crate::verify::stamp::Stamp;
 
 /// Sleep time while the backlog is full.
 const BACKLOG_SLEEP: Duration = Duration::from_micros(200);

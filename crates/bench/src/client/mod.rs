@@ -1,0 +1,9 @@
+//! The AMQP side of a benchmark: connections, producers, consumers and declarations.
+
+pub mod connection;
+pub mod consumer;
+pub mod delivery_parser;
+pub mod producer;
+pub mod publish_ring;
+pub mod target;
+pub mod topology;
