@@ -8,6 +8,11 @@
 //! (`{"error": …, "reason": …}`) so that RabbitMQ's tools work. [`LogWriter`] captures recent log
 //! lines for `GET /api/log`.
 //!
+//! # Layers
+//!
+//! A module imports only from modules earlier in this list: `error`, `exposition`, `json`,
+//! `server`, `auth`, `openapi`, `api`, `metrics`, `ui`, `router`, `serve`.
+//!
 //! # Invariants
 //!
 //! - Except for the UI's static files, a route is served only if the operations table has an access
@@ -46,11 +51,9 @@ pub use api::cluster::log::LogWriter;
 pub use router::router;
 pub use serve::{serve, serve_with};
 
-use axum::http::StatusCode;
 use error::Error;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::{Command, CommandOutcome};
 use warren_node::Node;
 
 /// Maximum number of queues or bindings read under one lock of the routing table. There may be a
@@ -65,39 +68,6 @@ const NAME_BYTES_MAX: usize = 255;
 
 /// Extractor for the node, which is the state shared by all handlers.
 type NodeState = axum::extract::State<Arc<Node>>;
-
-/// Proposes `command` on behalf of the current request's user. A refusal is returned as an error.
-async fn propose_change(node: &Node, command: Command) -> Result<CommandOutcome, Error> {
-    let proposed = node.propose_for(&access::current_actor, command, CHANGE_TIMEOUT);
-    match proposed.await {
-        Ok(proposed) => match proposed.outcome {
-            CommandOutcome::Refused(refusal) => Err(refusal.into()),
-            outcome @ (CommandOutcome::Done
-            | CommandOutcome::Queue { .. }
-            | CommandOutcome::Retry) => Ok(outcome),
-        },
-        Err(error) => Err(Error::unavailable(error.to_string())),
-    }
-}
-
-/// Proposes a change to exchanges, queues or bindings after checking the user's AMQP permissions.
-async fn propose_if_permitted(
-    node: &Arc<Node>,
-    access: &access::Access,
-    command: Command,
-) -> Result<CommandOutcome, Error> {
-    node.access().check_change(&access.name, &command)?;
-    propose_change(node, command).await
-}
-
-/// Returns the status of a PUT: 204 if the object already existed, otherwise 201.
-fn put_status(existed: bool) -> StatusCode {
-    if existed {
-        StatusCode::NO_CONTENT
-    } else {
-        StatusCode::CREATED
-    }
-}
 
 /// Rejects a name that does not fit in an AMQP short string. `label` names it in the error.
 fn check_name(label: &str, name: &str) -> Result<(), Error> {

@@ -9,6 +9,7 @@
 //! Empty path segments are ignored, as in RabbitMQ, because some of its tools rely on that.
 
 use crate::router;
+use crate::server::slot::ConnectionSlot;
 use axum::Router;
 use axum::extract::ConnectInfo;
 use axum::http::Uri;
@@ -18,7 +19,6 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use warren_node::Node;
 
@@ -42,29 +42,6 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(600);
 /// Grace period for a connection's final request.
 const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const HEAD_BYTES_MAX: usize = 64 * 1024;
-
-/// A connection's slot within the limit on concurrent connections.
-#[derive(Clone)]
-pub(crate) struct ConnectionSlot {
-    connection_slots: Arc<Semaphore>,
-    login_slots: Arc<Semaphore>,
-    permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
-}
-
-impl ConnectionSlot {
-    /// Releases the slot while `login` runs and reacquires it afterwards. Keeps the slot if too
-    /// many logins are already waiting.
-    pub(crate) async fn release_during<T>(&self, login: impl Future<Output = T>) -> T {
-        let Ok(_login_permit) = self.login_slots.try_acquire() else {
-            return login.await;
-        };
-        drop(self.permit.lock().take());
-        let result = login.await;
-        let permit = self.connection_slots.clone().acquire_owned().await;
-        *self.permit.lock() = permit.ok();
-        result
-    }
-}
 
 /// Serves a node's API on `listener`. Dropping the future closes all connections.
 pub async fn serve(node: Arc<Node>, listener: TcpListener) {
@@ -101,11 +78,8 @@ pub async fn serve_with<S, F>(
                     tracing::debug!(%peer, %error, "failed to set TCP_NODELAY");
                 }
                 let (api, handshaking) = (api.clone(), handshake(stream));
-                let slot = ConnectionSlot {
-                    connection_slots: connection_slots.clone(),
-                    login_slots: login_slots.clone(),
-                    permit: Arc::new(Mutex::new(Some(permit))),
-                };
+                let slot =
+                    ConnectionSlot::new(connection_slots.clone(), login_slots.clone(), permit);
                 connections.spawn(async move {
                     match handshaking.await {
                         Ok(stream) => serve_connection(api, stream, peer, slot).await,
@@ -204,11 +178,7 @@ mod tests {
     async fn connection_releases_slot_while_waiting_for_login() {
         let [connection_slots, login_slots] = [1, 1].map(|n| Arc::new(Semaphore::new(n)));
         let permit = connection_slots.clone().try_acquire_owned().unwrap();
-        let slot = ConnectionSlot {
-            connection_slots: connection_slots.clone(),
-            login_slots: login_slots.clone(),
-            permit: Arc::new(Mutex::new(Some(permit))),
-        };
+        let slot = ConnectionSlot::new(connection_slots.clone(), login_slots.clone(), permit);
         let free = || async { connection_slots.available_permits() };
         assert_eq!(slot.release_during(free()).await, 1);
         assert_eq!(

@@ -14,8 +14,7 @@
 use crate::PEER_TIMEOUT;
 use crate::auth::administrators;
 use crate::error::{Error, NotAuthorised};
-use crate::serve::ConnectionSlot;
-use crate::ui::session;
+use crate::server::slot::ConnectionSlot;
 use axum::extract::{ConnectInfo, Request};
 use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
@@ -26,7 +25,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use warren_node::audit::{self, Actor};
-use warren_node::{LoginProtocol, Node};
+use warren_node::{LoginProtocol, Node, Ticket, TicketError};
 use warren_routing::Table;
 
 /// Tags that allow a user to use the API.
@@ -210,7 +209,7 @@ async fn request_credentials(
     node: &Arc<Node>,
     headers: &HeaderMap,
 ) -> Result<(Vec<u8>, Vec<u8>), Error> {
-    match session::bearer_ticket(headers) {
+    match bearer_ticket(headers) {
         Some(ticket) => Ok(node.access().redeem_ticket(&ticket, PEER_TIMEOUT).await?),
         None => parse_basic_auth(headers).ok_or_else(|| Error::not_authorised("Login failed")),
     }
@@ -297,6 +296,22 @@ fn parse_basic_auth(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
         .ok()?;
     let colon = decoded.iter().position(|byte| *byte == b':')?;
     Some((decoded[..colon].to_vec(), decoded[colon + 1..].to_vec()))
+}
+
+/// Returns the ticket in the request's bearer token, if any.
+pub(crate) fn bearer_ticket(headers: &HeaderMap) -> Option<Ticket> {
+    let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, token) = value.split_once(' ')?;
+    Ticket::parse(token.trim()).filter(|_| scheme.eq_ignore_ascii_case("bearer"))
+}
+
+impl From<TicketError> for Error {
+    fn from(error: TicketError) -> Self {
+        match error {
+            TicketError::Expired => Self::not_authorised(error.to_string()),
+            TicketError::IssuerUnresponsive => Self::unavailable(error.to_string()),
+        }
+    }
 }
 
 #[cfg(test)]

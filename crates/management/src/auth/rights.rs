@@ -1,15 +1,11 @@
-//! Authorization, following RabbitMQ 4.3. The [`operations`] table assigns an `AccessRule` to every
-//! operation.
+//! Authorization, following RabbitMQ 4.3. The OpenAPI operations table assigns an `AccessRule` to
+//! every operation, and the router's middleware enforces it.
 //!
-//! The router applies two middleware functions. `authorize_user` looks up the operation's rule,
-//! authenticates the request and checks the user's tags. `authorize_vhost` runs once the routing
-//! table is up to date, and checks the user's permissions in the virtual host named in the path.
 //! Handlers check only the things that the path does not determine: which user owns a connection,
 //! and which virtual hosts a cluster-wide listing covers.
 //!
 //! # Invariants
 //!
-//! - An operation without a rule is refused, so a new route cannot be left open by mistake.
 //! - A virtual host that the user may not access gets the response of one that does not exist. The
 //!   audit log records the real reason.
 //!
@@ -20,17 +16,8 @@
 //! - The routes for consumers and queue leaders do not reveal to every user whether a virtual host
 //!   exists.
 
-use crate::auth::access;
 use crate::auth::access::Access;
 use crate::error::Error;
-use crate::openapi::operations;
-use axum::Extension;
-use axum::extract::rejection::RawPathParamsRejection;
-use axum::extract::{MatchedPath, RawPathParams, Request, State};
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
-use std::sync::Arc;
-use warren_node::Node;
 use warren_routing::Table;
 
 /// Specifies which users may call an operation.
@@ -85,7 +72,7 @@ impl AccessRule {
 
     /// Fails if the caller's tags do not satisfy the rule. `user` is the user named in the path. It
     /// is `None` for a connection, whose handler checks the ownership.
-    fn check_tags(self, access: &Access, user: Option<&str>) -> Result<(), Error> {
+    pub(crate) fn check_tags(self, access: &Access, user: Option<&str>) -> Result<(), Error> {
         match (self, user) {
             (Self::Public | Self::User | Self::Vhost | Self::VhostOrMonitor, _) => Ok(()),
             (Self::Monitor, _) => access.require_monitor(),
@@ -99,7 +86,12 @@ impl AccessRule {
 
     /// If the rule depends on the virtual host, fails if it does not exist or the user may not
     /// access it.
-    fn check_vhost(self, access: &Access, table: &Table, vhost: &str) -> Result<(), Error> {
+    pub(crate) fn check_vhost(
+        self,
+        access: &Access,
+        table: &Table,
+        vhost: &str,
+    ) -> Result<(), Error> {
         match self {
             Self::Vhost | Self::PolicymakerInVhost => access.require_vhost_access(table, vhost),
             Self::VhostOrMonitor if access.is_monitor() && table.vhost_exists(vhost) => Ok(()),
@@ -115,53 +107,4 @@ impl AccessRule {
             | Self::SelfOrAdministrator => Ok(()),
         }
     }
-}
-
-/// The path parameters, or an error if they are not valid UTF-8.
-type RawParamsResult = Result<RawPathParams, RawPathParamsRejection>;
-
-fn path_param<'a>(params: &'a RawPathParams, wanted: &str) -> Option<&'a str> {
-    let found = params.iter().find(|(name, _)| *name == wanted);
-    found.map(|(_, value)| value)
-}
-
-/// Middleware that authenticates the request, unless the operation is public, and checks the user's
-/// tags.
-pub(crate) async fn authorize_user(
-    State(node): State<Arc<Node>>,
-    path: MatchedPath,
-    params: RawParamsResult,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    let Some(rule) = operations::find_access_rule(request.method(), path.as_str()) else {
-        return Error::method_not_allowed().into_response();
-    };
-    request.extensions_mut().insert(rule);
-    if rule == AccessRule::Public {
-        return next.run(request).await;
-    }
-    // `authorize_vhost` rejects invalid path parameters later.
-    let user = params
-        .as_ref()
-        .ok()
-        .and_then(|params| path_param(params, "user"));
-    let authorize = |access: &Access| rule.check_tags(access, user);
-    access::authenticate_request(&node, authorize, request, next).await
-}
-
-/// Middleware that checks the user's access to the virtual host in the path, if there is one.
-pub(crate) async fn authorize_vhost(
-    State(node): State<Arc<Node>>,
-    Extension(rule): Extension<AccessRule>,
-    access: Option<Extension<Access>>,
-    params: RawParamsResult,
-    request: Request,
-    next: Next,
-) -> Result<Response, Error> {
-    let params = params.map_err(|rejection| Error::bad_request(rejection.body_text()))?;
-    if let (Some(Extension(access)), Some(vhost)) = (access, path_param(&params, "vhost")) {
-        rule.check_vhost(&access, &node.metadata().table().read(), vhost)?;
-    }
-    Ok(next.run(request).await)
 }

@@ -5,7 +5,8 @@
 //! Every API route also needs an entry in the OpenAPI operations table, which holds its access
 //! rule.
 
-pub(crate) mod columns;
+mod authorize;
+mod columns;
 
 use crate::api::cluster::{
     connections, diff, log, membership, nodes, overview, replicas, status, watermarks,
@@ -13,17 +14,14 @@ use crate::api::cluster::{
 use crate::api::definitions::{export, import};
 use crate::api::health::{checks, quorum};
 use crate::api::messages::browse;
-use crate::api::topology::queue_details;
 use crate::api::topology::{
-    bindings, exchanges, globals, limits, parameters, policies, queues, vhosts,
+    bindings, exchanges, globals, limits, parameters, policies, queue_details, queues, vhosts,
 };
 use crate::api::users::{logins, permissions, topic_permissions};
 use crate::api::{messages, users};
-use crate::auth::rights;
 use crate::error::Error;
 use crate::json::growth::GrowthTracker;
-use crate::server::bounds;
-use crate::server::bounds::ResourceLimits;
+use crate::server::bounds::{self, ResourceLimits};
 use crate::server::methods::{delete, get, post, put};
 use crate::server::spans;
 use crate::{PEER_TIMEOUT, metrics, openapi, ui};
@@ -104,7 +102,7 @@ fn with_middleware(
     consistency: ReadConsistency,
     timeout: Duration,
 ) -> Router<Arc<Node>> {
-    let routes = routes.route_layer(from_fn_with_state(node.clone(), rights::authorize_vhost));
+    let routes = routes.route_layer(from_fn_with_state(node.clone(), authorize::authorize_vhost));
     let routes = match consistency {
         ReadConsistency::Local => routes,
         ReadConsistency::Linearizable => {
@@ -113,7 +111,7 @@ fn with_middleware(
     };
     routes
         .route_layer(from_fn_with_state(timeout, enforce_timeout))
-        .route_layer(from_fn_with_state(node.clone(), rights::authorize_user))
+        .route_layer(from_fn_with_state(node.clone(), authorize::authorize_user))
 }
 
 /// Routes that report on the node and the cluster, and work without an up-to-date routing table.

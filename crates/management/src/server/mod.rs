@@ -4,4 +4,5 @@ pub(crate) mod bounds;
 pub(crate) mod extract;
 pub(crate) mod listing;
 pub(crate) mod methods;
+pub(crate) mod slot;
 pub(crate) mod spans;

@@ -5,8 +5,7 @@
 //! pattern may be slow, and must not hold the table lock.
 
 use crate::NodeState;
-use crate::api::topology::policies;
-use crate::api::topology::policies::{PolicyKind, PolicySource};
+use crate::api::topology::policies::{self, PolicyKind, PolicySource};
 use crate::api::topology::queues;
 use crate::error::Error;
 use crate::server::extract::{JsonBody, PathParams, QueryParams};

@@ -4,7 +4,7 @@
 //! The token is sent as `Authorization: Bearer` rather than as a cookie, because browsers send
 //! cookies to every port of a host and with cross-site requests.
 
-use crate::auth::access::{Access, HttpLogin};
+use crate::auth::access::{Access, HttpLogin, bearer_ticket};
 use crate::error::Error;
 use crate::server::extract::{PathParams, QueryParams};
 use crate::server::listing::run_blocking;
@@ -16,29 +16,12 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use std::time::Duration;
-use warren_node::{Ticket, TicketError};
 use warren_routing::Pattern;
 
 /// Maximum token lifetime: eight hours, as in RabbitMQ.
 const LIFETIME_SECONDS_MAX: u64 = 8 * 60 * 60;
 /// Maximum number of names in one permissions request.
 const NAMES_MAX: usize = 100;
-
-/// Returns the ticket in the request's bearer token, if any.
-pub(crate) fn bearer_ticket(headers: &HeaderMap) -> Option<Ticket> {
-    let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
-    let (scheme, token) = value.split_once(' ')?;
-    Ticket::parse(token.trim()).filter(|_| scheme.eq_ignore_ascii_case("bearer"))
-}
-
-impl From<TicketError> for Error {
-    fn from(error: TicketError) -> Self {
-        match error {
-            TicketError::Expired => Self::not_authorised(error.to_string()),
-            TicketError::IssuerUnresponsive => Self::unavailable(error.to_string()),
-        }
-    }
-}
 
 /// Middleware that keeps the browser from showing its own password dialog for requests made by
 /// scripts. The browser would cache the password indefinitely.

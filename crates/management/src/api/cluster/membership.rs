@@ -7,9 +7,10 @@
 //! A node can be forgotten only while it is down, because a running node would rejoin immediately.
 
 use crate::api::cluster::nodes::find_node;
+use crate::api::propose_change;
 use crate::error::Error;
 use crate::server::extract::{JsonBody, PathParams, QueryParams};
-use crate::{CHANGE_TIMEOUT, NodeState, PEER_TIMEOUT, propose_change};
+use crate::{CHANGE_TIMEOUT, NodeState, PEER_TIMEOUT};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;

@@ -2,12 +2,13 @@
 //! no equivalent in Warren are omitted.
 
 use crate::api::cluster::{connections, nodes};
+use crate::api::propose_change;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::growth::{GrowthTracker, RateScope};
 use crate::json::stats;
 use crate::server::extract::JsonBody;
-use crate::{CHUNK_SIZE, NodeState, PEER_TIMEOUT, check_name, propose_change};
+use crate::{CHUNK_SIZE, NodeState, PEER_TIMEOUT, check_name};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};

@@ -5,10 +5,11 @@
 //! leader reports each replica's log index; other nodes request the replication lag from it.
 
 use crate::api::cluster::membership;
+use crate::api::propose_change;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::server::extract::{JsonBody, PathParams};
-use crate::{NodeState, PEER_TIMEOUT, propose_change};
+use crate::{NodeState, PEER_TIMEOUT};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};

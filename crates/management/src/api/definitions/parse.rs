@@ -8,9 +8,9 @@
 use super::refusals::Refusals;
 use super::skip::skip_unsupported_fields;
 use super::{pairs, parse_arguments};
-use crate::api::topology::policies::{PolicyKind, PolicySource};
+use crate::api::topology::policies::{self, PolicyKind, PolicySource};
 use crate::api::topology::queues::NewQueue;
-use crate::api::topology::{globals, limits, parameters, policies, vhosts};
+use crate::api::topology::{globals, limits, parameters, vhosts};
 use crate::api::users;
 use crate::api::users::{permissions, topic_permissions};
 use crate::auth::administrators::{has_administrator_tag, is_administrator};

@@ -5,6 +5,7 @@
 //! `rabbitmq_properties_key`). The key is already escaped, and must be percent-encoded again in a
 //! path. A key that lacks the second encoding is accepted if it is unambiguous.
 
+use crate::api::propose_if_permitted;
 use crate::api::topology::{exchanges, queues};
 use crate::auth::access::Access;
 use crate::error::Error;
@@ -13,7 +14,7 @@ use crate::server::extract::{JsonBody, PathParams, QueryParams};
 use crate::server::listing::{
     FieldSink, JsonWriter, Listing, RowSource, Selection, raw_json_response, run_blocking,
 };
-use crate::{CHUNK_SIZE, NodeState, check_name, exchange_name, propose_if_permitted};
+use crate::{CHUNK_SIZE, NodeState, check_name, exchange_name};
 use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderName, StatusCode, header};

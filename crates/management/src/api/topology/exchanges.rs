@@ -3,15 +3,13 @@
 
 use crate::api::cluster::connections;
 use crate::api::topology::{effects, policies};
+use crate::api::{propose_if_permitted, put_status};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::arguments;
 use crate::server::extract::{JsonBody, PathParams, QueryParams};
 use crate::server::listing::Listing;
-use crate::{
-    CHUNK_SIZE, NodeState, PEER_TIMEOUT, check_name, exchange_name, propose_if_permitted,
-    put_status,
-};
+use crate::{CHUNK_SIZE, NodeState, PEER_TIMEOUT, check_name, exchange_name};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Extension, Json};

@@ -1,10 +1,11 @@
 //! Handlers for global parameters, which are named JSON values. Warren stores all of them, but only
 //! `cluster_name` has an effect.
 
+use crate::api::{propose_change, put_status};
 use crate::error::Error;
 use crate::server::extract::{JsonBody, PathParams, QueryParams};
 use crate::server::listing;
-use crate::{NodeState, check_name, propose_change, put_status};
+use crate::{NodeState, check_name};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;

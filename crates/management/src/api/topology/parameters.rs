@@ -7,13 +7,14 @@
 //! Administrators and policymakers may read and set parameters. Only administrators may change
 //! operator policies and limits.
 
-use crate::api::topology::policies::{PolicyKind, PolicySource};
-use crate::api::topology::{limits, policies, vhosts};
+use crate::api::topology::policies::{self, PolicyKind, PolicySource};
+use crate::api::topology::{limits, vhosts};
+use crate::api::{propose_change, put_status};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::server::extract::{JsonBody, PathParams, QueryParams};
 use crate::server::listing;
-use crate::{NodeState, check_name, propose_change, put_status};
+use crate::{NodeState, check_name};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};

@@ -5,12 +5,13 @@
 //! reported immediately. [`crate::api::topology::effects`] determines which keys have an effect.
 
 use crate::api::topology::effects;
+use crate::api::{propose_change, put_status};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::arguments;
 use crate::server::extract::{JsonBody, PathParams, QueryParams};
 use crate::server::listing;
-use crate::{NodeState, check_name, propose_change, put_status};
+use crate::{NodeState, check_name};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Extension, Json};

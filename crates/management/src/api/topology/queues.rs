@@ -10,19 +10,16 @@
 use crate::api::cluster::connections;
 use crate::api::messages::amqp::LocalClient;
 use crate::api::topology::{effects, policies, queue_details};
+use crate::api::{propose_if_permitted, put_status};
 use crate::auth::access::{Access, HttpLogin};
 use crate::error::Error;
 use crate::json::arguments;
-use crate::json::growth;
-use crate::json::growth::{GrowthTracker, RateScope};
+use crate::json::growth::{self, GrowthTracker, RateScope};
 use crate::server::extract::{JsonBody, PathParams, QueryParams};
 use crate::server::listing::{
     FieldSink, JsonWriter, Listing, RowSource, Selection, raw_json_response,
 };
-use crate::{
-    CHANGE_TIMEOUT, CHUNK_SIZE, NodeState, PEER_TIMEOUT, check_name, propose_if_permitted,
-    put_status,
-};
+use crate::{CHANGE_TIMEOUT, CHUNK_SIZE, NodeState, PEER_TIMEOUT, check_name};
 use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};

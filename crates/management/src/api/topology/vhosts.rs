@@ -1,14 +1,14 @@
 //! Handlers for virtual hosts, their metadata and their deletion protection.
 
 use crate::api::cluster::nodes::find_node;
-use crate::api::users;
+use crate::api::{propose_change, users};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::growth::{GrowthTracker, RateScope};
 use crate::json::stats;
 use crate::server::extract::{JsonBody, PathParams, QueryParams};
 use crate::server::listing;
-use crate::{NodeState, PEER_TIMEOUT, check_name, propose_change};
+use crate::{NodeState, PEER_TIMEOUT, check_name};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};

@@ -5,13 +5,14 @@ pub(crate) mod permissions;
 pub(crate) mod topic_permissions;
 
 use crate::api::topology::limits;
+use crate::api::{propose_change, put_status};
 use crate::auth::access::Access;
 use crate::auth::administrators;
 use crate::auth::administrators::is_administrator;
 use crate::error::Error;
 use crate::server::extract::{JsonBody, PathParams, QueryParams};
 use crate::server::listing;
-use crate::{NodeState, check_name, propose_change, put_status};
+use crate::{NodeState, check_name};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};

@@ -1,9 +1,10 @@
 //! Handlers for users' configure, write and read permissions in virtual hosts.
 
+use crate::NodeState;
+use crate::api::{propose_change, put_status};
 use crate::error::Error;
 use crate::server::extract::{JsonBody, PathParams, QueryParams};
 use crate::server::listing;
-use crate::{NodeState, propose_change, put_status};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;

@@ -2,10 +2,11 @@
 //! exchange.
 
 use crate::api::users::permissions::check_vhost_and_user_exist;
+use crate::api::{propose_change, put_status};
 use crate::error::Error;
 use crate::server::extract::{JsonBody, PathParams, QueryParams};
 use crate::server::listing;
-use crate::{NodeState, check_name, exchange_name, propose_change, put_status};
+use crate::{NodeState, check_name, exchange_name};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;

@@ -1,0 +1,68 @@
+//! Middleware that enforces the access rule of each operation.
+//!
+//! The router applies two middleware functions. `authorize_user` looks up the operation's rule,
+//! authenticates the request and checks the user's tags. `authorize_vhost` runs once the routing
+//! table is up to date, and checks the user's permissions in the virtual host named in the path.
+//!
+//! An operation without a rule is refused, so a new route cannot be left open by mistake.
+
+use crate::auth::access::{self, Access};
+use crate::auth::rights::AccessRule;
+use crate::error::Error;
+use crate::openapi::operations;
+use axum::Extension;
+use axum::extract::rejection::RawPathParamsRejection;
+use axum::extract::{MatchedPath, RawPathParams, Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use std::sync::Arc;
+use warren_node::Node;
+
+/// The path parameters, or an error if they are not valid UTF-8.
+type RawParamsResult = Result<RawPathParams, RawPathParamsRejection>;
+
+fn path_param<'a>(params: &'a RawPathParams, wanted: &str) -> Option<&'a str> {
+    let found = params.iter().find(|(name, _)| *name == wanted);
+    found.map(|(_, value)| value)
+}
+
+/// Middleware that authenticates the request, unless the operation is public, and checks the user's
+/// tags.
+pub(crate) async fn authorize_user(
+    State(node): State<Arc<Node>>,
+    path: MatchedPath,
+    params: RawParamsResult,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let Some(rule) = operations::find_access_rule(request.method(), path.as_str()) else {
+        return Error::method_not_allowed().into_response();
+    };
+    request.extensions_mut().insert(rule);
+    if rule == AccessRule::Public {
+        return next.run(request).await;
+    }
+    // `authorize_vhost` rejects invalid path parameters later.
+    let user = params
+        .as_ref()
+        .ok()
+        .and_then(|params| path_param(params, "user"));
+    let authorize = |access: &Access| rule.check_tags(access, user);
+    access::authenticate_request(&node, authorize, request, next).await
+}
+
+/// Middleware that checks the user's access to the virtual host in the path, if there is one.
+pub(crate) async fn authorize_vhost(
+    State(node): State<Arc<Node>>,
+    Extension(rule): Extension<AccessRule>,
+    access: Option<Extension<Access>>,
+    params: RawParamsResult,
+    request: Request,
+    next: Next,
+) -> Result<Response, Error> {
+    let params = params.map_err(|rejection| Error::bad_request(rejection.body_text()))?;
+    if let (Some(Extension(access)), Some(vhost)) = (access, path_param(&params, "vhost")) {
+        rule.check_vhost(&access, &node.metadata().table().read(), vhost)?;
+    }
+    Ok(next.run(request).await)
+}
