@@ -48,11 +48,11 @@ pub struct Arguments {
     pub deadline: Option<Duration>,
     /// Additional options of the rabbitmqctl-compatible commands.
     #[arg(skip)]
-    pub alike: rabbitmqctl::Options,
+    pub rabbitmqctl_options: rabbitmqctl::Options,
     /// Whether the command line has `--password` but no `--user`. The operator may then have meant
     /// the password for the user being created or changed.
     #[arg(skip)]
-    pub lone_password: bool,
+    pub password_without_user: bool,
     /// The command to run.
     #[command(subcommand)]
     pub noun: Noun,
@@ -98,10 +98,10 @@ impl Arguments {
     /// Extracts the arguments from parsed matches.
     pub fn from_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
         let mut arguments = Self::from_arg_matches(matches)?;
-        arguments.alike = rabbitmqctl::parse_common_options(matches)?;
+        arguments.rabbitmqctl_options = rabbitmqctl::parse_common_options(matches)?;
         let on_command_line =
             |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
-        arguments.lone_password = on_command_line("password") && !on_command_line("user");
+        arguments.password_without_user = on_command_line("password") && !on_command_line("user");
         Ok(arguments)
     }
 }
@@ -338,7 +338,7 @@ mod tests {
     fn password_without_user_is_detected() {
         let lone = |line: &[&str]| {
             let matches = command().try_get_matches_from(line)?;
-            Ok::<_, clap::Error>(Arguments::from_matches(&matches)?.lone_password)
+            Ok::<_, clap::Error>(Arguments::from_matches(&matches)?.password_without_user)
         };
         let declare = ["warrenctl", "user", "declare", "a"];
         let with = |more: &[&str]| lone(&[&declare, more].concat()).ok();

@@ -32,9 +32,11 @@ struct TopologyExchange {
     alternate: Option<String>,
     /// Messages per second that clients publish to the exchange.
     rate: f64,
-    /// Number of destinations that match the filter. `ends` holds the first of them.
-    end_count: usize,
-    ends: Vec<TopologyDestination>,
+    /// Number of destinations that match the filter. `destinations` holds the first of them.
+    #[serde(rename = "end_count")]
+    destination_count: usize,
+    #[serde(rename = "ends")]
+    destinations: Vec<TopologyDestination>,
 }
 
 /// A destination queue or exchange, summarizing all bindings to it from one exchange.
@@ -83,9 +85,10 @@ pub(crate) async fn get(
         exchanges.truncate(EXCHANGES_MAX);
         for exchange in &mut exchanges {
             let bindings = by_source.get(&*exchange.name).copied();
-            exchange.ends = group_destinations(&node, bindings.unwrap_or_default(), &counts);
-            exchange.end_count = exchange.ends.len();
-            exchange.ends.truncate(DESTINATIONS_MAX);
+            exchange.destinations =
+                group_destinations(&node, bindings.unwrap_or_default(), &counts);
+            exchange.destination_count = exchange.destinations.len();
+            exchange.destinations.truncate(DESTINATIONS_MAX);
         }
         json!({"binding_count": total, "exchange_count": exchange_count, "exchanges": exchanges})
     };
@@ -124,8 +127,8 @@ fn collect_exchanges(node: &Node, vhost: &str) -> Vec<TopologyExchange> {
             routes_by_headers: routes_by_headers(&exchange),
             alternate: alternate_exchange(&table, &exchange),
             rate: 0.0,
-            end_count: 0,
-            ends: Vec::new(),
+            destination_count: 0,
+            destinations: Vec::new(),
         }));
         if all.len() < before + CHUNK_SIZE {
             return all;

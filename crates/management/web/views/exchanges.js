@@ -11,7 +11,7 @@ import { destroyButton, openDialog } from "../parts/dialog.js";
 import { checkbox, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
 import { publishButton } from "../parts/publish.js";
-import { missingExchanges } from "../parts/rules.js";
+import { missingExchanges } from "../parts/queue-settings.js";
 import { vhostColumn } from "../parts/table.js";
 import {
   button,

@@ -10,7 +10,7 @@ import { destroyButton, openDialog } from "../parts/dialog.js";
 import { input, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
 import { vhostColumn } from "../parts/table.js";
-import { ensureNameUnused } from "../parts/unique.js";
+import { ensureNameUnused } from "../parts/name-check.js";
 import { badge, button, card, code, heading, pairs } from "../parts/widgets.js";
 
 const LIMIT_KEYS = [

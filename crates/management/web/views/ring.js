@@ -2,14 +2,14 @@
 // return of a node would cause.
 
 /** @import { Move, Placement, Ring, WhatIf } from "../api.js" */
-/** @import { Scene } from "../parts/ring-picture.js" */
+/** @import { Scene } from "../parts/ring-diagram.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { number, pluralize } from "../lib/format.js";
 import { effectivePlacements, leaderlessCount } from "../lib/shards.js";
 import { View } from "../lib/view.js";
 import { leaderlessNotice } from "../parts/problems.js";
-import { ringPicture } from "../parts/ring-picture.js";
+import { ringPicture } from "../parts/ring-diagram.js";
 import { table } from "../parts/table.js";
 import { badge, button, card, heading, notice } from "../parts/widgets.js";
 

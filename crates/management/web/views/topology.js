@@ -8,11 +8,11 @@ import { scope, vhosts } from "../lib/session.js";
 import { TYPING_MS, View } from "../lib/view.js";
 import { destination } from "../parts/bindings.js";
 import { field, input, readPairs, select } from "../parts/fields.js";
-import { missingExchanges } from "../parts/rules.js";
+import { missingExchanges } from "../parts/queue-settings.js";
 import { table } from "../parts/table.js";
 import { badge, card, code, empty, heading, notice, pairs } from "../parts/widgets.js";
 import { Graph, matchesHeaders } from "../topology/graph.js";
-import { picture } from "../topology/picture.js";
+import { picture } from "../topology/diagram.js";
 
 const BINDING_ROWS_MAX = 15;
 

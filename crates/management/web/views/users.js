@@ -8,7 +8,7 @@ import { address, View } from "../lib/view.js";
 import { destroyButton, openDialog } from "../parts/dialog.js";
 import { checkbox, input, nameField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
-import { ensureNameUnused } from "../parts/unique.js";
+import { ensureNameUnused } from "../parts/name-check.js";
 import { badge, button, heading } from "../parts/widgets.js";
 
 const TAGS = {

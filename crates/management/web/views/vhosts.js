@@ -9,7 +9,7 @@ import { View } from "../lib/view.js";
 import { destroyButton, openDialog } from "../parts/dialog.js";
 import { checkbox, input, nameField, select } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
-import { ensureNameUnused } from "../parts/unique.js";
+import { ensureNameUnused } from "../parts/name-check.js";
 import { badge, button, heading } from "../parts/widgets.js";
 
 /** @extends {View<Page<Vhost>>} */

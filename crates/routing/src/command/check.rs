@@ -11,7 +11,7 @@ use crate::exchange::{Exchange, Matcher};
 use crate::policy::queue_arguments;
 use crate::record::{self, BindingKey};
 use crate::table::Table;
-use crate::table::bindings::End;
+use crate::table::bindings::DestinationSlot;
 use crate::table::queue::Queue;
 use crate::table::view::QueueView;
 use crate::text;
@@ -42,7 +42,7 @@ impl CheckResult {
 /// The source and destination of a binding. Each is `None` if it does not exist.
 pub(crate) struct BindingEnds {
     pub source: Option<u32>,
-    pub destination: Option<End>,
+    pub destination: Option<DestinationSlot>,
 }
 
 /// Builds the error for an unknown exchange type. RabbitMQ 4.3 returns 406; releases before 4
@@ -294,14 +294,16 @@ impl Table {
     pub(crate) fn resolve_ends(&self, binding: &Binding) -> Result<BindingEnds, Refusal> {
         let vhost = self.vhost(&binding.vhost)?;
         let destination = match &binding.destination {
-            Destination::Queue(name) => self.find_queue(vhost, name.as_bytes()).map(End::queue),
+            Destination::Queue(name) => self
+                .find_queue(vhost, name.as_bytes())
+                .map(DestinationSlot::queue),
             Destination::Exchange(name) => {
                 check_not_default(name)?;
                 self.find_exchange(vhost, name.as_bytes())
-                    .map(End::exchange)
+                    .map(DestinationSlot::exchange)
             }
         };
-        if let Some(slot) = destination.and_then(End::as_queue) {
+        if let Some(slot) = destination.and_then(DestinationSlot::as_queue) {
             self.queues[slot].check_exclusive_owner(&binding.vhost, binding.session)?;
         }
         check_not_default(&binding.source)?;

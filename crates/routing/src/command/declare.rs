@@ -7,10 +7,10 @@
 use crate::arguments;
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::command::check::CheckResult;
-use crate::exchange::{Exchange, Matcher, NewBinding, PREDECLARED, Store};
+use crate::exchange::{Exchange, Matcher, MatcherStore, NewBinding, PREDECLARED};
 use crate::policy::Policies;
 use crate::record::{self, BindingKey, QueueValue};
-use crate::table::bindings::{BindingList, End, ListHead};
+use crate::table::bindings::{BindingList, DestinationSlot, ListHead};
 use crate::table::names::Symbol;
 use crate::table::queue::Queue;
 use crate::table::{Table, Vhost};
@@ -284,7 +284,7 @@ impl Table {
     pub(crate) fn index_binding(
         &mut self,
         source: u32,
-        destination: End,
+        destination: DestinationSlot,
         key: &[u8],
         arguments: &[u8],
     ) -> u32 {
@@ -313,7 +313,7 @@ impl Table {
             arguments: warren_protocol::Table::parse(arguments).unwrap_or_default(),
         };
         exchange.matcher.add(
-            &mut Store {
+            &mut MatcherStore {
                 bindings: &mut self.bindings,
                 names: &mut self.names,
             },

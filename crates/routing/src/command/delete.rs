@@ -8,10 +8,10 @@
 
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::command::check::check_exchange_deletion;
-use crate::exchange::Store;
+use crate::exchange::MatcherStore;
 use crate::record;
 use crate::table::Table;
-use crate::table::bindings::{BindingList, End};
+use crate::table::bindings::{BindingList, DestinationSlot};
 use crate::table::slab::NONE;
 use crate::text;
 use std::collections::BTreeMap;
@@ -204,7 +204,7 @@ impl Table {
         };
         let exchange = &mut self.exchanges[source];
         exchange.matcher.remove(
-            &mut Store {
+            &mut MatcherStore {
                 bindings: &mut self.bindings,
                 names: &mut self.names,
             },
@@ -228,7 +228,10 @@ impl Table {
     }
 
     /// Returns the list of bindings whose destination is `end`.
-    pub(crate) fn incoming_mut(&mut self, end: End) -> &mut crate::table::bindings::ListHead {
+    pub(crate) fn incoming_mut(
+        &mut self,
+        end: DestinationSlot,
+    ) -> &mut crate::table::bindings::ListHead {
         match (end.as_queue(), end.as_exchange()) {
             (Some(queue), _) => &mut self.queues[queue].incoming,
             (None, Some(exchange)) => &mut self.exchanges[exchange].incoming,

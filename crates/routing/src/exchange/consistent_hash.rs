@@ -15,9 +15,11 @@
 //! Memory is per destination, regardless of weight. The arithmetic uses only IEEE 754 addition,
 //! multiplication and division, which give identical results on all machines.
 
-use super::{BadProperties, ExchangeType, Lookup, NewBinding, ParsedProperties, Scratch, Store};
+use super::{
+    BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, ParsedProperties, Scratch,
+};
 use crate::arguments::as_text;
-use crate::table::bindings::End;
+use crate::table::bindings::DestinationSlot;
 use crate::table::hash::{StableHasher, mix};
 use crate::text;
 use std::collections::BTreeMap;
@@ -33,7 +35,7 @@ pub(crate) struct ConsistentHash {
     input: HashInput,
     /// Destinations grouped by total weight, in ascending order. No group is empty.
     groups: Vec<WeightGroup>,
-    positions: BTreeMap<End, MemberPosition>,
+    positions: BTreeMap<DestinationSlot, MemberPosition>,
 }
 
 /// The position of a destination: the weight of its group and its index in that group.
@@ -61,7 +63,7 @@ struct WeightGroup {
 
 #[derive(Clone, Debug)]
 struct Member {
-    destination: End,
+    destination: DestinationSlot,
     /// Stable hash of the destination's kind and name.
     seed: u64,
     /// Breaks ties between equal scores, which occur only if two names have the same hash.
@@ -69,7 +71,7 @@ struct Member {
 }
 
 impl Member {
-    fn new(destination: End, name: &Arc<str>) -> Self {
+    fn new(destination: DestinationSlot, name: &Arc<str>) -> Self {
         let mut hash = StableHasher::new();
         hash.write(if destination.as_queue().is_some() {
             b"q"
@@ -110,7 +112,7 @@ impl WeightGroup {
 
 impl ConsistentHash {
     /// Returns the destination for `key`: the one that minimizes `-ln(score) / weight`.
-    fn winner(&self, key: u64) -> Option<End> {
+    fn winner(&self, key: u64) -> Option<DestinationSlot> {
         if let [group] = &self.groups[..] {
             return group.best(key).map(|(_, member)| member.destination);
         }
@@ -129,7 +131,7 @@ impl ConsistentHash {
     }
 
     /// Removes a destination and returns it with its total weight.
-    fn remove_member(&mut self, destination: End) -> Option<(Member, u64)> {
+    fn remove_member(&mut self, destination: DestinationSlot) -> Option<(Member, u64)> {
         let MemberPosition { weight, index } = self.positions.remove(&destination)?;
         let Ok(at) = self.find_group(weight) else {
             unreachable!("a destination's weight has a group");
@@ -159,13 +161,13 @@ impl ConsistentHash {
         members.push(member);
     }
 
-    fn weight_of(&self, destination: End) -> u64 {
+    fn weight_of(&self, destination: DestinationSlot) -> u64 {
         self.positions
             .get(&destination)
             .map_or(0, |position| position.weight)
     }
 
-    fn key(&self, lookup: &Lookup<'_, '_>) -> Result<u64, BadProperties> {
+    fn key(&self, lookup: &MatchContext<'_, '_>) -> Result<u64, BadProperties> {
         let mut hash = StableHasher::new();
         let parsed = || lookup.message.parsed();
         match &self.input {
@@ -308,7 +310,7 @@ impl ExchangeType for ConsistentHash {
         parse_weight(key).map(drop)
     }
 
-    fn add(&mut self, store: &mut Store<'_>, binding: &NewBinding<'_>) {
+    fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
         // Bindings are checked before they are recorded.
         let added = parse_weight(binding.key).unwrap_or(1);
         store.bindings.set_matcher_data(binding.number, added);
@@ -321,7 +323,7 @@ impl ExchangeType for ConsistentHash {
         self.insert_member(member, before + u64::from(added));
     }
 
-    fn remove(&mut self, store: &mut Store<'_>, number: u32) {
+    fn remove(&mut self, store: &mut MatcherStore<'_>, number: u32) {
         let removed = u64::from(store.bindings.matcher_data(number));
         let Some((member, before)) = self.remove_member(store.bindings.get(number).destination)
         else {
@@ -334,9 +336,9 @@ impl ExchangeType for ConsistentHash {
 
     fn route(
         &self,
-        lookup: &Lookup<'_, '_>,
+        lookup: &MatchContext<'_, '_>,
         _: &mut Scratch,
-        hits: &mut Vec<End>,
+        hits: &mut Vec<DestinationSlot>,
     ) -> Result<(), BadProperties> {
         if !self.groups.is_empty() {
             hits.extend(self.winner(self.key(lookup)?));
@@ -346,7 +348,7 @@ impl ExchangeType for ConsistentHash {
 
     fn explain(
         &self,
-        lookup: &Lookup<'_, '_>,
+        lookup: &MatchContext<'_, '_>,
         number: u32,
     ) -> Result<(bool, String), BadProperties> {
         let key = self.key(lookup)?;

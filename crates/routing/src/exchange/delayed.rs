@@ -4,9 +4,11 @@
 //! destination queue. It is therefore replicated like any other message, and `mandatory` is
 //! evaluated once, at publish time.
 
-use super::{BadProperties, ExchangeType, Lookup, Matcher, NewBinding, Scratch, Store};
+use super::{
+    BadProperties, ExchangeType, MatchContext, Matcher, MatcherStore, NewBinding, Scratch,
+};
 use crate::arguments::as_text;
-use crate::table::bindings::End;
+use crate::table::bindings::DestinationSlot;
 use warren_model::Refusal;
 use warren_protocol::Table;
 
@@ -37,26 +39,26 @@ impl ExchangeType for Delayed {
         self.0.check_binding(key, arguments)
     }
 
-    fn add(&mut self, store: &mut Store<'_>, binding: &NewBinding<'_>) {
+    fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
         self.0.add(store, binding);
     }
 
-    fn remove(&mut self, store: &mut Store<'_>, number: u32) {
+    fn remove(&mut self, store: &mut MatcherStore<'_>, number: u32) {
         self.0.remove(store, number);
     }
 
     fn route(
         &self,
-        lookup: &Lookup<'_, '_>,
+        lookup: &MatchContext<'_, '_>,
         scratch: &mut Scratch,
-        hits: &mut Vec<End>,
+        hits: &mut Vec<DestinationSlot>,
     ) -> Result<(), BadProperties> {
         self.0.route(lookup, scratch, hits)
     }
 
     fn explain(
         &self,
-        lookup: &Lookup<'_, '_>,
+        lookup: &MatchContext<'_, '_>,
         number: u32,
     ) -> Result<(bool, String), BadProperties> {
         self.0.explain(lookup, number)

@@ -3,8 +3,8 @@
 //! Bindings with the same key form a list, whose head is indexed by the key's symbol. Routing costs
 //! one lookup plus the matching bindings.
 
-use super::{BadProperties, ExchangeType, Lookup, NewBinding, Scratch, Store};
-use crate::table::bindings::{BindingList, End};
+use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
+use crate::table::bindings::{BindingList, DestinationSlot};
 use crate::table::hash;
 use crate::table::slab::NONE;
 use hashbrown::HashTable;
@@ -35,7 +35,7 @@ impl ExchangeType for Direct {
         Ok(())
     }
 
-    fn add(&mut self, store: &mut Store<'_>, binding: &NewBinding<'_>) {
+    fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
         let key = store.bindings.get(binding.number).key.0;
         let chain = self
             .chains
@@ -48,7 +48,7 @@ impl ExchangeType for Direct {
         );
     }
 
-    fn remove(&mut self, store: &mut Store<'_>, number: u32) {
+    fn remove(&mut self, store: &mut MatcherStore<'_>, number: u32) {
         let key = store.bindings.get(number).key.0;
         let Ok(mut chain) = self
             .chains
@@ -67,9 +67,9 @@ impl ExchangeType for Direct {
     #[inline]
     fn route(
         &self,
-        lookup: &Lookup<'_, '_>,
+        lookup: &MatchContext<'_, '_>,
         _: &mut Scratch,
-        hits: &mut Vec<End>,
+        hits: &mut Vec<DestinationSlot>,
     ) -> Result<(), BadProperties> {
         for key in lookup.message.keys {
             let Some(symbol) = lookup.names.find(key) else {
@@ -91,7 +91,7 @@ impl ExchangeType for Direct {
 
     fn explain(
         &self,
-        lookup: &Lookup<'_, '_>,
+        lookup: &MatchContext<'_, '_>,
         number: u32,
     ) -> Result<(bool, String), BadProperties> {
         let key = lookup.names.get(lookup.bindings.get(number).key);

@@ -1,8 +1,8 @@
 //! The fanout exchange type: every binding matches every message. It needs no index beyond the
 //! exchange's binding list.
 
-use super::{BadProperties, ExchangeType, Lookup, NewBinding, Scratch, Store};
-use crate::table::bindings::{BindingList, End};
+use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
+use crate::table::bindings::{BindingList, DestinationSlot};
 use warren_model::Refusal;
 use warren_protocol::Table;
 
@@ -18,15 +18,15 @@ impl ExchangeType for Fanout {
         Ok(())
     }
 
-    fn add(&mut self, _: &mut Store<'_>, _: &NewBinding<'_>) {}
+    fn add(&mut self, _: &mut MatcherStore<'_>, _: &NewBinding<'_>) {}
 
-    fn remove(&mut self, _: &mut Store<'_>, _: u32) {}
+    fn remove(&mut self, _: &mut MatcherStore<'_>, _: u32) {}
 
     fn route(
         &self,
-        lookup: &Lookup<'_, '_>,
+        lookup: &MatchContext<'_, '_>,
         _: &mut Scratch,
-        hits: &mut Vec<End>,
+        hits: &mut Vec<DestinationSlot>,
     ) -> Result<(), BadProperties> {
         hits.extend(
             lookup
@@ -37,7 +37,7 @@ impl ExchangeType for Fanout {
         Ok(())
     }
 
-    fn explain(&self, _: &Lookup<'_, '_>, _: u32) -> Result<(bool, String), BadProperties> {
+    fn explain(&self, _: &MatchContext<'_, '_>, _: u32) -> Result<(bool, String), BadProperties> {
         Ok((true, "a fanout exchange matches every message".to_owned()))
     }
 }

@@ -10,9 +10,11 @@
 //!
 //! Cost: proportional to the total number of conditions in the exchange's bindings.
 
-use super::{BadProperties, ExchangeType, Lookup, NewBinding, ParsedProperties, Scratch, Store};
+use super::{
+    BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, ParsedProperties, Scratch,
+};
 use crate::arguments::{as_float, as_text};
-use crate::table::bindings::End;
+use crate::table::bindings::DestinationSlot;
 use crate::text;
 use warren_model::Refusal;
 use warren_protocol::{Table, Value};
@@ -26,7 +28,7 @@ pub(crate) struct Headers {
 #[derive(Clone, Debug)]
 struct HeadersRule {
     number: u32,
-    destination: End,
+    destination: DestinationSlot,
     any: bool,
     conditions: Box<[(Box<[u8]>, ExpectedValue)]>,
 }
@@ -173,7 +175,7 @@ impl ExchangeType for Headers {
         match_mode(arguments).map(drop)
     }
 
-    fn add(&mut self, store: &mut Store<'_>, binding: &NewBinding<'_>) {
+    fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
         // Bindings are checked before they are recorded.
         let (any, with_x) = match_mode(binding.arguments).unwrap_or((false, false));
         let is_condition = |key: &[u8]| key != b"x-match" && (with_x || !key.starts_with(b"x-"));
@@ -195,7 +197,7 @@ impl ExchangeType for Headers {
         });
     }
 
-    fn remove(&mut self, store: &mut Store<'_>, number: u32) {
+    fn remove(&mut self, store: &mut MatcherStore<'_>, number: u32) {
         let index = store.bindings.matcher_data(number);
         self.rules.swap_remove(index as usize);
         if let Some(moved) = self.rules.get(index as usize) {
@@ -205,9 +207,9 @@ impl ExchangeType for Headers {
 
     fn route(
         &self,
-        lookup: &Lookup<'_, '_>,
+        lookup: &MatchContext<'_, '_>,
         _: &mut Scratch,
-        hits: &mut Vec<End>,
+        hits: &mut Vec<DestinationSlot>,
     ) -> Result<(), BadProperties> {
         if self.rules.is_empty() {
             return Ok(());
@@ -224,7 +226,7 @@ impl ExchangeType for Headers {
 
     fn explain(
         &self,
-        lookup: &Lookup<'_, '_>,
+        lookup: &MatchContext<'_, '_>,
         number: u32,
     ) -> Result<(bool, String), BadProperties> {
         let message = lookup.message.parsed()?;

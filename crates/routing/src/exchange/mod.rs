@@ -14,7 +14,7 @@ mod fanout;
 mod headers;
 mod topic;
 
-use crate::table::bindings::{Bindings, End, ListHead};
+use crate::table::bindings::{Bindings, DestinationSlot, ListHead};
 use crate::table::hash::NumberSet;
 use crate::table::names::Interner;
 use smallvec::SmallVec;
@@ -48,7 +48,7 @@ pub(crate) struct Exchange {
 }
 
 /// The parts of the table that a matcher may modify when a binding is added or removed.
-pub(crate) struct Store<'a> {
+pub(crate) struct MatcherStore<'a> {
     pub bindings: &'a mut Bindings,
     pub names: &'a mut Interner,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Store<'a> {
 /// A binding that is being added to a matcher. It is already in the slab.
 pub(crate) struct NewBinding<'a> {
     pub number: u32,
-    pub destination: End,
+    pub destination: DestinationSlot,
     pub destination_name: &'a Arc<str>,
     pub key: &'a [u8],
     pub arguments: Table<'a>,
@@ -64,7 +64,7 @@ pub(crate) struct NewBinding<'a> {
 
 /// The message and the parts of the table that a matcher may read while routing.
 #[derive(Clone, Copy)]
-pub(crate) struct Lookup<'a, 'm> {
+pub(crate) struct MatchContext<'a, 'm> {
     pub bindings: &'a Bindings,
     pub names: &'a Interner,
     /// The exchange's bindings.
@@ -85,23 +85,23 @@ pub(crate) trait ExchangeType: Sized {
     /// Checks a binding before it is recorded.
     fn check_binding(&self, key: &[u8], arguments: Table<'_>) -> Result<(), Refusal>;
 
-    fn add(&mut self, store: &mut Store<'_>, binding: &NewBinding<'_>);
+    fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>);
 
     /// Removes a binding from the matcher. The binding is still in the slab.
-    fn remove(&mut self, store: &mut Store<'_>, number: u32);
+    fn remove(&mut self, store: &mut MatcherStore<'_>, number: u32);
 
     /// Appends every matching destination to `hits`, in any order. Duplicates are allowed.
     fn route(
         &self,
-        lookup: &Lookup<'_, '_>,
+        lookup: &MatchContext<'_, '_>,
         scratch: &mut Scratch,
-        hits: &mut Vec<End>,
+        hits: &mut Vec<DestinationSlot>,
     ) -> Result<(), BadProperties>;
 
     /// Returns whether one binding matches the message, with a human-readable reason. May be slow.
     fn explain(
         &self,
-        lookup: &Lookup<'_, '_>,
+        lookup: &MatchContext<'_, '_>,
         number: u32,
     ) -> Result<(bool, String), BadProperties>;
 
@@ -148,20 +148,20 @@ macro_rules! exchange_types {
                 match self { $(Self::$variant(matcher) => matcher.check_binding(key, arguments),)+ }
             }
 
-            pub fn add(&mut self, store: &mut Store<'_>, binding: &NewBinding<'_>) {
+            pub fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
                 match self { $(Self::$variant(matcher) => matcher.add(store, binding),)+ }
             }
 
-            pub fn remove(&mut self, store: &mut Store<'_>, number: u32) {
+            pub fn remove(&mut self, store: &mut MatcherStore<'_>, number: u32) {
                 match self { $(Self::$variant(matcher) => matcher.remove(store, number),)+ }
             }
 
             #[inline]
-            pub fn route(&self, lookup: &Lookup<'_, '_>, scratch: &mut Scratch, hits: &mut Vec<End>) -> Result<(), BadProperties> {
+            pub fn route(&self, lookup: &MatchContext<'_, '_>, scratch: &mut Scratch, hits: &mut Vec<DestinationSlot>) -> Result<(), BadProperties> {
                 match self { $(Self::$variant(matcher) => matcher.route(lookup, scratch, hits),)+ }
             }
 
-            pub fn explain(&self, lookup: &Lookup<'_, '_>, number: u32) -> Result<(bool, String), BadProperties> {
+            pub fn explain(&self, lookup: &MatchContext<'_, '_>, number: u32) -> Result<(bool, String), BadProperties> {
                 match self { $(Self::$variant(matcher) => matcher.explain(lookup, number),)+ }
             }
 

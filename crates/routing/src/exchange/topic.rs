@@ -11,8 +11,8 @@
 //! Cost: the number of words in the routing key times the number of trie nodes reached. Bindings
 //! that do not match are never visited.
 
-use super::{BadProperties, ExchangeType, Lookup, NewBinding, Scratch, Store};
-use crate::table::bindings::{BindingList, End};
+use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
+use crate::table::bindings::{BindingList, DestinationSlot};
 use crate::table::hash;
 use crate::table::hash::NumberSet;
 use crate::table::names::{Interner, Symbol};
@@ -186,7 +186,7 @@ impl ExchangeType for Topic {
         Ok(())
     }
 
-    fn add(&mut self, store: &mut Store<'_>, binding: &NewBinding<'_>) {
+    fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
         let node =
             words(binding.key).fold(ROOT, |node, word| self.descend(store.names, node, word));
         store.bindings.link(
@@ -196,7 +196,7 @@ impl ExchangeType for Topic {
         );
     }
 
-    fn remove(&mut self, store: &mut Store<'_>, number: u32) {
+    fn remove(&mut self, store: &mut MatcherStore<'_>, number: u32) {
         let key: SmallVec<[u8; 64]> =
             SmallVec::from_slice(store.names.get(store.bindings.get(number).key));
         let node = words(&key).try_fold(ROOT, |node, word| {
@@ -218,9 +218,9 @@ impl ExchangeType for Topic {
 
     fn route(
         &self,
-        lookup: &Lookup<'_, '_>,
+        lookup: &MatchContext<'_, '_>,
         scratch: &mut Scratch,
-        hits: &mut Vec<End>,
+        hits: &mut Vec<DestinationSlot>,
     ) -> Result<(), BadProperties> {
         for key in lookup.message.keys {
             let (mut current, mut next) = (&mut scratch.current, &mut scratch.next);
@@ -245,7 +245,7 @@ impl ExchangeType for Topic {
 
     fn explain(
         &self,
-        lookup: &Lookup<'_, '_>,
+        lookup: &MatchContext<'_, '_>,
         number: u32,
     ) -> Result<(bool, String), BadProperties> {
         let pattern: Vec<&[u8]> =

@@ -1,4 +1,4 @@
-//! Policies, operator policies and global parameters.
+//! Policies and operator policies.
 //!
 //! A policy supplies settings to the queues and exchanges of a virtual host whose names match its
 //! pattern. Only one policy applies to an object: the one with the highest priority, with ties
@@ -442,41 +442,6 @@ impl Table {
             })
     }
 
-    pub(crate) fn put_global(
-        &mut self,
-        name: &str,
-        value: &str,
-        applied: &mut ApplyOutput,
-    ) -> Result<(), Refusal> {
-        let (key, new) = (record::global_key(name), record::global_value(value));
-        match self.globals.insert(name.to_owned(), value.to_owned()) {
-            Some(before) if before == value => {}
-            Some(before) => self.replace(applied, key, &record::global_value(&before), new),
-            None => self.put(applied, key, new),
-        }
-        Ok(())
-    }
-
-    pub(crate) fn delete_global(
-        &mut self,
-        name: &str,
-        applied: &mut ApplyOutput,
-    ) -> Result<(), Refusal> {
-        if let Some(value) = self.globals.remove(name) {
-            self.erase(
-                applied,
-                record::global_key(name),
-                &record::global_value(&value),
-            );
-        }
-        Ok(())
-    }
-
-    pub(crate) fn global_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
-        let all = self.globals.iter();
-        all.map(|(name, value)| (record::global_key(name), record::global_value(value)))
-    }
-
     /// Returns a virtual host's policies or operator policies, sorted by name. Empty if the virtual
     /// host does not exist.
     pub fn policies(&self, vhost: &str, operator: bool) -> impl Iterator<Item = &Policy> {
@@ -517,16 +482,5 @@ impl Table {
             let policies = &self.vhosts[number].policies;
             policies.effective(PolicyTarget::Queue(name, kind, self.level()))
         })
-    }
-
-    /// Returns the JSON value of a global parameter.
-    pub fn global_parameter(&self, name: &str) -> Option<&str> {
-        self.globals.get(name).map(String::as_str)
-    }
-
-    /// Returns all global parameters and their JSON values, sorted by name.
-    pub fn global_parameters(&self) -> impl Iterator<Item = (&str, &str)> {
-        let all = self.globals.iter();
-        all.map(|(name, value)| (name.as_str(), value.as_str()))
     }
 }

@@ -16,7 +16,7 @@ impl<'a> Record<'a> {
     pub fn decode(key: &'a [u8], value: &'a [u8]) -> Result<Self, RoutingRecordError> {
         let corrupt = |reason| RoutingRecordError::Corrupt {
             key: key.escape_ascii().to_string(),
-            what: reason,
+            reason,
         };
         match value.first() {
             None => return Err(corrupt("it has no value")),

@@ -66,21 +66,21 @@ pub enum RoutingRecordError {
         version: u8,
     },
     /// The record cannot be decoded.
-    #[error("routing record {key} is corrupt: {what}")]
+    #[error("routing record {key} is corrupt: {reason}")]
     Corrupt {
         /// The record's key, escaped.
         key: String,
         /// A description of the defect.
-        what: &'static str,
+        reason: &'static str,
     },
     /// The record is a duplicate, refers to a missing definition, or is otherwise invalid in this
     /// table.
-    #[error("routing record {key} is inconsistent with the table: {what}")]
+    #[error("routing record {key} is inconsistent with the table: {reason}")]
     Inconsistent {
         /// The record's key, escaped.
         key: String,
         /// A description of the inconsistency.
-        what: &'static str,
+        reason: &'static str,
     },
 }
 

@@ -10,7 +10,7 @@ use crate::arguments;
 use crate::exchange::Exchange;
 use crate::record::{self, BindingKey, Record, RoutingRecordError};
 use crate::table::Table;
-use crate::table::bindings::{End, ListHead};
+use crate::table::bindings::{DestinationSlot, ListHead};
 use crate::table::queue::Queue;
 
 impl Table {
@@ -126,7 +126,7 @@ impl Table {
     fn load(&mut self, key: &[u8], value: &[u8]) -> Result<(), RoutingRecordError> {
         let inconsistent = |reason| RoutingRecordError::Inconsistent {
             key: key.escape_ascii().to_string(),
-            what: reason,
+            reason,
         };
         let reject_duplicate = |existed: bool| {
             if existed {
@@ -254,8 +254,10 @@ impl Table {
             .ok_or("its source is missing")?;
         let name = binding.destination.as_bytes();
         let destination = match binding.to_exchange {
-            false => self.find_queue(vhost, name).map(End::queue),
-            true => self.find_exchange(vhost, name).map(End::exchange),
+            false => self.find_queue(vhost, name).map(DestinationSlot::queue),
+            true => self
+                .find_exchange(vhost, name)
+                .map(DestinationSlot::exchange),
         };
         let destination = destination.ok_or("its destination is missing")?;
         let arguments =

@@ -4,10 +4,10 @@
 //! Bindings are evaluated one at a time. This is slow, but independent of the indexes that routing
 //! uses, so tests cross-check the two.
 
-use crate::exchange::{BadProperties, Lookup, Message};
+use crate::exchange::{BadProperties, MatchContext, Message};
 use crate::route::{Publish, RouteError, RouteTarget};
 use crate::table::Table;
-use crate::table::bindings::{BindingList, End};
+use crate::table::bindings::{BindingList, DestinationSlot};
 use warren_model::command::Destination;
 
 /// A trace of how a message would be routed.
@@ -166,9 +166,9 @@ impl Table {
         slot: u32,
         via: ReachedVia,
         message: &Message<'_>,
-    ) -> Result<(RouteStep, Vec<End>), BadProperties> {
+    ) -> Result<(RouteStep, Vec<DestinationSlot>), BadProperties> {
         let exchange = &self.exchanges[slot];
-        let lookup = Lookup {
+        let lookup = MatchContext {
             bindings: &self.bindings,
             names: &self.names,
             outgoing: exchange.outgoing,

@@ -14,9 +14,9 @@
 
 pub(crate) mod explain;
 
-use crate::exchange::{BadProperties, Lookup, Matcher, Message, Scratch};
+use crate::exchange::{BadProperties, MatchContext, Matcher, Message, Scratch};
 use crate::table::Table;
-use crate::table::bindings::End;
+use crate::table::bindings::DestinationSlot;
 use crate::table::hash::NumberSet;
 use crate::text;
 use warren_model::command::QueueLocation;
@@ -47,7 +47,7 @@ pub struct Route {
     /// The destination queues that are reached only through an `x-delayed-message` exchange.
     delayed: Vec<QueueId>,
     delayed_exchanges: Vec<u32>,
-    hits: Vec<End>,
+    hits: Vec<DestinationSlot>,
     pending: Vec<u32>,
     visited: NumberSet,
     scratch: Scratch,
@@ -233,7 +233,7 @@ impl Table {
             self.route_by_queue_name(exchange.vhost, message.keys, &mut out.hits);
             return Ok(());
         }
-        let lookup = Lookup {
+        let lookup = MatchContext {
             bindings: &self.bindings,
             names: &self.names,
             outgoing: exchange.outgoing,
@@ -273,11 +273,16 @@ impl Table {
         self.find_exchange(exchange.vhost, exchange.alternate()?.as_bytes())
     }
 
-    pub(crate) fn route_by_queue_name(&self, vhost: u32, keys: &[&[u8]], hits: &mut Vec<End>) {
+    pub(crate) fn route_by_queue_name(
+        &self,
+        vhost: u32,
+        keys: &[&[u8]],
+        hits: &mut Vec<DestinationSlot>,
+    ) {
         hits.extend(
             keys.iter()
                 .filter_map(|key| self.find_queue(vhost, key))
-                .map(End::queue),
+                .map(DestinationSlot::queue),
         );
     }
 

@@ -13,7 +13,7 @@
 //! binding list no longer than that is copied in one call. Names are shared rather than copied.
 
 use crate::table::Table;
-use crate::table::bindings::{BindingList, End, ListHead};
+use crate::table::bindings::{BindingList, DestinationSlot, ListHead};
 use std::sync::Arc;
 use warren_model::command::{Binding, Destination};
 
@@ -62,7 +62,7 @@ pub struct BindingScan<'a> {
 enum ResolvedFilter {
     Vhost(u32),
     Source(u32),
-    Destination(End),
+    Destination(DestinationSlot),
 }
 
 impl<'a> BindingScan<'a> {
@@ -131,11 +131,11 @@ impl Table {
             BindingFilter::All => ResolvedFilter::Vhost(vhost),
             BindingFilter::From(source) => ResolvedFilter::Source(exchange(source)?),
             BindingFilter::To(Destination::Exchange(name)) => {
-                ResolvedFilter::Destination(End::exchange(exchange(name)?))
+                ResolvedFilter::Destination(DestinationSlot::exchange(exchange(name)?))
             }
-            BindingFilter::To(Destination::Queue(name)) => {
-                ResolvedFilter::Destination(End::queue(self.find_queue(vhost, name.as_bytes())?))
-            }
+            BindingFilter::To(Destination::Queue(name)) => ResolvedFilter::Destination(
+                DestinationSlot::queue(self.find_queue(vhost, name.as_bytes())?),
+            ),
         })
     }
 

@@ -18,11 +18,11 @@ use std::sync::Arc;
 
 /// A binding's destination: the slot of a queue or, if the highest bit is set, of an exchange.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(crate) struct End(u32);
+pub(crate) struct DestinationSlot(u32);
 
 const EXCHANGE_BIT: u32 = 1 << 31;
 
-impl End {
+impl DestinationSlot {
     pub fn queue(slot: u32) -> Self {
         debug_assert!(slot < EXCHANGE_BIT);
         Self(slot)
@@ -48,7 +48,7 @@ impl End {
 pub(crate) struct Binding {
     /// The source exchange's slot.
     pub source: u32,
-    pub destination: End,
+    pub destination: DestinationSlot,
     pub key: Symbol,
     /// The canonical argument table.
     pub arguments: Symbol,
@@ -118,7 +118,13 @@ impl Bindings {
 
     /// Inserts a binding without linking it into any list. It must not exist yet (see
     /// [`Self::find`]).
-    pub fn insert(&mut self, source: u32, destination: End, key: Symbol, arguments: Symbol) -> u32 {
+    pub fn insert(
+        &mut self,
+        source: u32,
+        destination: DestinationSlot,
+        key: Symbol,
+        arguments: Symbol,
+    ) -> u32 {
         let unlinked = Links {
             prev: NONE,
             next: NONE,
@@ -156,7 +162,7 @@ impl Bindings {
     pub fn find(
         &self,
         source: u32,
-        destination: End,
+        destination: DestinationSlot,
         key: Symbol,
         arguments: Symbol,
     ) -> Option<u32> {
@@ -228,7 +234,7 @@ fn identity(binding: &Binding) -> u64 {
     )
 }
 
-fn identity_of(source: u32, destination: End, key: Symbol, arguments: Symbol) -> u64 {
+fn identity_of(source: u32, destination: DestinationSlot, key: Symbol, arguments: Symbol) -> u64 {
     hash::mix(hash::pair(source, destination.0) ^ hash::pair(key.0, arguments.0).rotate_left(32))
 }
 
@@ -242,17 +248,17 @@ mod tests {
         let mut head = NONE;
         let numbers: Vec<u32> = (0..4)
             .map(|key| {
-                let number = bindings.insert(0, End::queue(1), Symbol(key), Symbol(9));
+                let number = bindings.insert(0, DestinationSlot::queue(1), Symbol(key), Symbol(9));
                 bindings.link(BindingList::Source, &mut head, number);
                 number
             })
             .collect();
         assert_eq!(
-            bindings.find(0, End::queue(1), Symbol(2), Symbol(9)),
+            bindings.find(0, DestinationSlot::queue(1), Symbol(2), Symbol(9)),
             Some(numbers[2])
         );
         assert_eq!(
-            bindings.find(0, End::exchange(1), Symbol(2), Symbol(9)),
+            bindings.find(0, DestinationSlot::exchange(1), Symbol(2), Symbol(9)),
             None
         );
         for removed in [1, 3, 0, 2] {

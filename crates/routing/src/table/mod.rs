@@ -17,7 +17,7 @@ use crate::command::apply::{ApplyOutput, RecordChange};
 use crate::command::members::{NodeRecord, PlacementRecord};
 use crate::exchange::Exchange;
 use crate::policy::Policies;
-use crate::table::bindings::{Bindings, End};
+use crate::table::bindings::{Bindings, DestinationSlot};
 use crate::table::digest::Digest;
 use crate::table::names::Interner;
 use crate::table::queue::Queue;
@@ -219,7 +219,7 @@ impl Table {
         &self.vhosts[vhost].name
     }
 
-    pub(crate) fn destination_name(&self, end: End) -> &Arc<str> {
+    pub(crate) fn destination_name(&self, end: DestinationSlot) -> &Arc<str> {
         match (end.as_queue(), end.as_exchange()) {
             (Some(queue), _) => &self.queues[queue].name,
             (None, Some(exchange)) => &self.exchanges[exchange].name,

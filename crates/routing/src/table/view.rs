@@ -6,7 +6,7 @@
 use crate::command::members::{NodeRecord, PlacementRecord};
 use crate::policy::queue_arguments;
 use crate::table::Table;
-use crate::table::bindings::{BindingList, End};
+use crate::table::bindings::{BindingList, DestinationSlot};
 use std::cmp::Ordering;
 use std::ops::Bound;
 use warren_model::command::{Destination, Permission, QueueLocation, User};
@@ -328,7 +328,7 @@ impl Table {
     fn compare_bindings(&self, a: u32, b: u32) -> Ordering {
         let (a, b) = (self.bindings.get(a), self.bindings.get(b));
         let source = |slot: u32| &self.exchanges[slot].name;
-        let end = |end: End| (end.as_exchange().is_some(), self.destination_name(end));
+        let end = |end: DestinationSlot| (end.as_exchange().is_some(), self.destination_name(end));
         let by_source = if a.source == b.source {
             Ordering::Equal
         } else {
@@ -392,7 +392,7 @@ impl Table {
         }
     }
 
-    pub(crate) fn destination(&self, end: End) -> Destination {
+    pub(crate) fn destination(&self, end: DestinationSlot) -> Destination {
         let name = self.destination_name(end).to_string();
         if end.as_queue().is_some() {
             Destination::Queue(name)

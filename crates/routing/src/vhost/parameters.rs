@@ -1,7 +1,7 @@
 //! Runtime parameters of virtual hosts: JSON values keyed by component and name.
 //!
 //! The table stores them for the management API and does not interpret them. They are deleted with
-//! their virtual host.
+//! their virtual host. Global parameters are keyed by name alone and belong to no virtual host.
 
 use crate::command::apply::ApplyOutput;
 use crate::record;
@@ -78,5 +78,54 @@ impl Table {
     /// Returns a parameter's JSON value.
     pub fn parameter(&self, parameter: &ParameterKey) -> Option<&str> {
         self.parameters.get(parameter).map(String::as_str)
+    }
+}
+
+/// Global parameters.
+impl Table {
+    pub(crate) fn put_global(
+        &mut self,
+        name: &str,
+        value: &str,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
+        let (key, new) = (record::global_key(name), record::global_value(value));
+        match self.globals.insert(name.to_owned(), value.to_owned()) {
+            Some(before) if before == value => {}
+            Some(before) => self.replace(applied, key, &record::global_value(&before), new),
+            None => self.put(applied, key, new),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn delete_global(
+        &mut self,
+        name: &str,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
+        if let Some(value) = self.globals.remove(name) {
+            self.erase(
+                applied,
+                record::global_key(name),
+                &record::global_value(&value),
+            );
+        }
+        Ok(())
+    }
+
+    pub(crate) fn global_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
+        let all = self.globals.iter();
+        all.map(|(name, value)| (record::global_key(name), record::global_value(value)))
+    }
+
+    /// Returns the JSON value of a global parameter.
+    pub fn global_parameter(&self, name: &str) -> Option<&str> {
+        self.globals.get(name).map(String::as_str)
+    }
+
+    /// Returns all global parameters and their JSON values, sorted by name.
+    pub fn global_parameters(&self) -> impl Iterator<Item = (&str, &str)> {
+        let all = self.globals.iter();
+        all.map(|(name, value)| (name.as_str(), value.as_str()))
     }
 }

@@ -281,7 +281,7 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
         Noun::Message(verb) => message::run(&context, verb),
         Noun::Definitions(verb) => definitions::run(&context, verb),
         Noun::Check(options) => check::run(&context, options),
-        Noun::Alias(command) => rabbitmqctl::run(&context, command, &arguments.alike),
+        Noun::Alias(command) => rabbitmqctl::run(&context, command, &arguments.rabbitmqctl_options),
         Noun::Log(verb) => log::run(&context, verb),
         Noun::Password(verb) => password::run(verb),
         Noun::Cert(verb) => cert::run(verb, arguments.quiet),
@@ -291,7 +291,7 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
     };
     result.map_err(
         |failure| match (failure, new_password_hint(&arguments.noun)) {
-            (Failure::Login { refused, .. }, Some(hint)) if arguments.lone_password => {
+            (Failure::Login { refused, .. }, Some(hint)) if arguments.password_without_user => {
                 Failure::Login { refused, hint }
             }
             (failure, _) => failure,

@@ -35,7 +35,7 @@ pub struct Options {
     pub timeout: Option<Duration>,
     /// Whether `--output` was given on the command line.
     #[arg(skip)]
-    is_output_said: bool,
+    has_output_flag: bool,
 }
 
 /// Output formats under their rabbitmqctl names.
@@ -78,7 +78,7 @@ pub fn parse_common_options(matches: &clap::ArgMatches) -> Result<Options, clap:
         Some((name, sub_matches)) if command_names().iter().any(|candidate| candidate == name) => {
             let has_output_flag = matches.value_source("output") == Some(ValueSource::CommandLine);
             Ok(Options {
-                is_output_said: has_output_flag,
+                has_output_flag,
                 ..Options::from_arg_matches(sub_matches)?.or(before)
             })
         }
@@ -101,7 +101,7 @@ impl Options {
             no_table_headers: self.no_table_headers || before.no_table_headers,
             node: self.node.or(before.node),
             timeout: self.timeout.or(before.timeout),
-            is_output_said: self.is_output_said || before.is_output_said,
+            has_output_flag: self.has_output_flag || before.has_output_flag,
         }
     }
 
@@ -124,7 +124,7 @@ impl Options {
         }
         let format = match self.formatter {
             // Scripts written for rabbitmqctl split its output at tabs.
-            None if !self.is_output_said && !std::io::stdout().is_terminal() => Format::Tabs,
+            None if !self.has_output_flag && !std::io::stdout().is_terminal() => Format::Tabs,
             None => context.format,
             Some(Formatter::Json) => Format::Json,
             Some(Formatter::Csv) => Format::Csv,

@@ -34,7 +34,7 @@ pub enum Verb {
 
 /// The kind of a binding's destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum To {
+pub enum DestinationType {
     /// A queue.
     Queue,
     /// An exchange.
@@ -49,8 +49,8 @@ pub struct BindingArgs {
     /// Destination queue or exchange.
     destination: String,
     /// Destination type.
-    #[arg(long, value_enum, default_value_t = To::Queue)]
-    to: To,
+    #[arg(long, value_enum, default_value_t = DestinationType::Queue)]
+    to: DestinationType,
     /// Binding key.
     #[arg(long, default_value = "")]
     key: String,
@@ -65,8 +65,8 @@ pub struct BindingArgs {
 impl BindingArgs {
     fn path(&self) -> String {
         let destination = match self.to {
-            To::Queue => format!("q/{}", segment(&self.destination)),
-            To::Exchange => format!("e/{}", exchange_segment(&self.destination)),
+            DestinationType::Queue => format!("q/{}", segment(&self.destination)),
+            DestinationType::Exchange => format!("e/{}", exchange_segment(&self.destination)),
         };
         format!(
             "/api/bindings/{}/e/{}/{destination}",
