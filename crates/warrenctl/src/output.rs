@@ -311,24 +311,32 @@ fn raw_text(value: Option<&Value>) -> String {
 
 /// Formats rows as RFC 4180 CSV. Arrays and objects are written as JSON.
 fn csv(columns: &[&str], rows: &[Value], quiet: bool) -> String {
-    let quoted = |text: String| {
-        if text.contains([',', '"', '\n', '\r']) {
-            format!("\"{}\"", text.replace('"', "\"\""))
-        } else {
-            text
-        }
+    let heading: Vec<String> = columns.iter().map(ToString::to_string).collect();
+    let mut out = if quiet {
+        String::new()
+    } else {
+        csv_line(&heading)
     };
-    let line = |cells: Vec<String>| {
-        let cells: Vec<String> = cells.into_iter().map(quoted).collect();
-        format!("{}\r\n", cells.join(","))
-    };
-    let heading = columns.iter().map(ToString::to_string).collect();
-    let mut out = if quiet { String::new() } else { line(heading) };
     for row in rows {
         let cells = columns.iter().map(|column| raw_text(field(row, column)));
-        out.push_str(&line(cells.collect()));
+        out.push_str(&csv_line(&cells.collect::<Vec<_>>()));
     }
     out
+}
+
+/// Formats one CSV record, including its line ending.
+fn csv_line(cells: &[String]) -> String {
+    // The library writes an empty record as `""`, but scripts that read one column expect a blank
+    // line.
+    if cells.len() <= 1 && cells.iter().all(String::is_empty) {
+        return "\r\n".to_owned();
+    }
+    let mut writer = csv::WriterBuilder::new()
+        .terminator(csv::Terminator::CRLF)
+        .from_writer(Vec::new());
+    // Writing a single record to memory cannot fail.
+    let _ = writer.write_record(cells);
+    String::from_utf8_lossy(&writer.into_inner().unwrap_or_default()).into_owned()
 }
 
 /// Formats rows as tab-separated lines. Control characters are escaped, and missing values are
@@ -450,6 +458,13 @@ mod tests {
             [names("name"), names("n"), names("-n"), names("-q.m")],
             ["abc", "cab", "bac", "abc"]
         );
+    }
+
+    #[test]
+    fn csv_leaves_empty_cells_unquoted() {
+        assert_eq!(csv_line(&[]), "\r\n");
+        assert_eq!(csv_line(&[String::new()]), "\r\n");
+        assert_eq!(csv_line(&[String::new(), String::new()]), ",\r\n");
     }
 
     #[test]

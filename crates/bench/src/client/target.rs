@@ -7,6 +7,7 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::str::FromStr;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use percent_encoding::percent_decode_str;
 
 /// A broker's address and the credentials to log in with.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,22 +90,15 @@ fn resolve_loopback(host: &str) -> Result<SocketAddr> {
 
 /// Decodes percent-encoding, which URLs require for `/`, `:` and `@` in names.
 fn percent_decode(text: &str) -> Result<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&byte, tail)) = rest.split_first() {
-        rest = tail;
-        if byte != b'%' {
-            bytes.push(byte);
-            continue;
-        }
-        let (digits, tail) = rest
-            .split_at_checked(2)
-            .with_context(|| format!("{text}: % must be followed by two hex digits"))?;
-        let digits = std::str::from_utf8(digits)?;
-        bytes.push(u8::from_str_radix(digits, 16).with_context(|| format!("{text}: %{digits}"))?);
-        rest = tail;
+    // The library passes a malformed escape through, which would hide a typo in a password.
+    for escape in text.split('%').skip(1) {
+        let digits = escape.bytes().take(2).filter(u8::is_ascii_hexdigit);
+        ensure!(
+            digits.count() == 2,
+            "{text}: % must be followed by two hex digits"
+        );
     }
-    Ok(String::from_utf8(bytes)?)
+    Ok(percent_decode_str(text).decode_utf8()?.into_owned())
 }
 
 #[cfg(test)]
@@ -136,6 +130,13 @@ mod tests {
             "[::1]:7".parse::<Target>().unwrap().address,
             "[::1]:7".parse().unwrap()
         );
+    }
+
+    #[test]
+    fn malformed_escape_is_rejected() {
+        for bad in ["%", "a%4", "%zz", "%%41", "%ff"] {
+            assert!(percent_decode(bad).is_err(), "{bad}");
+        }
     }
 
     #[test]

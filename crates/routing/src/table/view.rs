@@ -7,6 +7,7 @@ use crate::command::members::{NodeRecord, PlacementRecord};
 use crate::policy::queue_arguments;
 use crate::table::Table;
 use crate::table::bindings::{BindingList, DestinationSlot};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use std::cmp::Ordering;
 use std::ops::Bound;
 use warren_model::command::{Destination, Permission, QueueLocation, User};
@@ -408,16 +409,9 @@ impl Table {
 /// there are any. With neither key nor arguments it is `~`. RabbitMQ's HTTP API uses this format
 /// with a different hash.
 pub fn properties_key(key: &[u8], arguments: &[u8]) -> String {
-    let mut out = String::new();
-    for byte in key {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' => {
-                out.push(char::from(*byte))
-            }
-            b' ' => out.push('+'),
-            other => out.push_str(&format!("%{other:02X}")),
-        }
-    }
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+    // Form encoding writes a space as `+`.
+    let mut out = percent_encode(key, ESCAPED).to_string().replace("%20", "+");
     if arguments.is_empty() && key.is_empty() {
         return "~".to_owned();
     }

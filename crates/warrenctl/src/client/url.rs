@@ -1,6 +1,15 @@
 //! Builds the base URL, path segments and query string of API requests.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
 use crate::failure::Failure;
+
+/// Everything except the unreserved characters of RFC 3986.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 /// Normalizes `address` to scheme, host and port. A bare `host:port` means HTTP.
 pub(super) fn base_url(address: &str) -> Result<String, Failure> {
@@ -36,17 +45,7 @@ pub fn exchange_segment(name: &str) -> String {
 /// Encodes `name` as one path segment. Everything except unreserved characters is percent-encoded,
 /// so `/` becomes `%2F`.
 pub fn segment(name: &str) -> String {
-    use std::fmt::Write as _;
-    let mut encoded = String::with_capacity(name.len());
-    for byte in name.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            // Writing to a string cannot fail.
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
-    encoded
+    utf8_percent_encode(name, ESCAPED).to_string()
 }
 
 #[cfg(test)]

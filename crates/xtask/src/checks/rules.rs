@@ -83,6 +83,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "fancy-regex",
     "hashbrown",
     "memchr",
+    "percent-encoding",
     "regex",
     "rkyv",
     "serde",
