@@ -91,14 +91,64 @@ pub fn rank_suggestions(mut error: clap::Error) -> clap::Error {
 
 /// Builds the complete clap command, including the rabbitmqctl options.
 pub fn command() -> clap::Command {
-    rabbitmqctl::add_common_options(Arguments::command())
+    rabbitmqctl::add_common_options(Arguments::command()).mut_subcommands(add_timeout_alias)
+}
+
+/// Argument id of the `--timeout` that is an alias of `--deadline`.
+const TIMEOUT_ALIAS: &str = "timeout_alias";
+
+/// Adds `--timeout` to each innermost subcommand that has none. A clap alias of the global
+/// `--deadline` would collide with the commands that use `--timeout` for their total wait.
+fn add_timeout_alias(command: clap::Command) -> clap::Command {
+    if command.has_subcommands() {
+        return command.mut_subcommands(add_timeout_alias);
+    }
+    if command
+        .get_arguments()
+        .any(|arg| arg.get_long() == Some("timeout"))
+    {
+        return command;
+    }
+    let alias = clap::Arg::new(TIMEOUT_ALIAS)
+        .long("timeout")
+        .value_name("SECONDS")
+        .value_parser(seconds);
+    command.arg(alias.help("Alias of --deadline"))
+}
+
+/// Returns whether `--timeout` is an alias of `--deadline` for the selected subcommand.
+fn has_timeout_alias(command: &clap::Command, matches: &clap::ArgMatches) -> bool {
+    match matches.subcommand() {
+        Some((name, matches)) => command
+            .find_subcommand(name)
+            .is_some_and(|command| has_timeout_alias(command, matches)),
+        None => command
+            .get_arguments()
+            .any(|arg| arg.get_id() == TIMEOUT_ALIAS),
+    }
+}
+
+/// Returns the value of the `--timeout` alias after the subcommand, if it was given.
+fn timeout_alias(matches: &clap::ArgMatches) -> Option<Duration> {
+    match matches.subcommand() {
+        Some((_, matches)) => timeout_alias(matches),
+        None => matches.try_get_one(TIMEOUT_ALIAS).ok().flatten().copied(),
+    }
 }
 
 impl Arguments {
     /// Extracts the arguments from parsed matches.
     pub fn from_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
         let mut arguments = Self::from_arg_matches(matches)?;
-        arguments.rabbitmqctl_options = rabbitmqctl::parse_common_options(matches)?;
+        // The top-level `--timeout` is one of the rabbitmqctl options unless it is an alias here.
+        let mut leading = rabbitmqctl::Options::from_arg_matches(matches)?;
+        let leading_alias = leading
+            .timeout
+            .take_if(|_| has_timeout_alias(&command(), matches));
+        arguments.deadline = timeout_alias(matches)
+            .or(arguments.deadline)
+            .or(leading_alias);
+        arguments.rabbitmqctl_options = rabbitmqctl::parse_common_options(matches, leading)?;
         let on_command_line =
             |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
         arguments.password_without_user = on_command_line("password") && !on_command_line("user");
@@ -332,6 +382,46 @@ mod tests {
             let other = seen.insert(about, sub.get_name());
             assert_eq!(other, None, "duplicate description: {}", sub.get_name());
         }
+    }
+
+    #[test]
+    fn timeout_is_alias_of_deadline_unless_command_has_its_own() {
+        let deadline = |line: &str| {
+            let matches = command().try_get_matches_from(shell_words(line)).ok()?;
+            Some(Arguments::from_matches(&matches).ok()?.deadline)
+        };
+        let seven = Some(Some(Duration::from_secs(7)));
+        assert_eq!(deadline("warrenctl queue list --deadline 7"), seven);
+        assert_eq!(deadline("warrenctl queue list --timeout 7"), seven);
+        assert_eq!(deadline("warrenctl --timeout 7 queue list"), seven);
+        assert_eq!(deadline("warrenctl queue list --timeout 0"), None);
+        assert_eq!(deadline("warrenctl list_queues --timeout 7"), Some(None));
+        assert_eq!(deadline("warrenctl --timeout 7 list_queues"), Some(None));
+        assert_eq!(
+            deadline("warrenctl ring rebalance --wait --timeout 9"),
+            Some(None)
+        );
+        assert_eq!(
+            deadline("warrenctl ring rebalance --wait --timeout 9 --deadline 7"),
+            seven
+        );
+        assert_eq!(
+            deadline("warrenctl --timeout 7 ring rebalance --wait"),
+            None
+        );
+    }
+
+    #[test]
+    fn dir_is_alias_of_folder() -> Result<(), clap::Error> {
+        for verb in ["cert generate n", "cluster new --nodes a"] {
+            let parse = |flag: &str| {
+                let line = format!("warrenctl {verb} {flag} elsewhere");
+                let matches = command().try_get_matches_from(shell_words(&line))?;
+                Arguments::from_matches(&matches).map(|parsed| format!("{:?}", parsed.noun))
+            };
+            assert_eq!(parse("--dir")?, parse("--folder")?);
+        }
+        Ok(())
     }
 
     #[test]

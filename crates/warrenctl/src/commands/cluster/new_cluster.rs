@@ -29,7 +29,7 @@ pub struct Options {
     #[arg(long, default_value = "warren")]
     name: String,
     /// Output directory, which must be new or empty.
-    #[arg(long, default_value = "warren-cluster")]
+    #[arg(long, visible_alias = "dir", default_value = "warren-cluster")]
     folder: PathBuf,
 }
 

@@ -40,7 +40,7 @@ pub struct Generate {
     #[arg(long)]
     client: bool,
     /// Output directory.
-    #[arg(long, default_value = "certificates")]
+    #[arg(long, visible_alias = "dir", default_value = "certificates")]
     folder: PathBuf,
     /// Host name or address that clients use to reach the nodes; may be repeated.
     #[arg(long = "host", value_name = "NAME", conflicts_with = "client")]

@@ -71,9 +71,12 @@ fn command_names() -> Vec<String> {
     names.collect()
 }
 
-/// Extracts these options from the matches. Fails if they are used with a native command.
-pub fn parse_common_options(matches: &clap::ArgMatches) -> Result<Options, clap::Error> {
-    let before = Options::from_arg_matches(matches)?;
+/// Combines the options after the command name with those `before` it. Fails if they are used with
+/// a native command.
+pub fn parse_common_options(
+    matches: &clap::ArgMatches,
+    before: Options,
+) -> Result<Options, clap::Error> {
     match matches.subcommand() {
         Some((name, sub_matches)) if command_names().iter().any(|candidate| candidate == name) => {
             let has_output_flag = matches.value_source("output") == Some(ValueSource::CommandLine);
@@ -85,7 +88,7 @@ pub fn parse_common_options(matches: &clap::ArgMatches) -> Result<Options, clap:
         Some((name, _)) if before.is_given() => Err(clap::Error::raw(
             clap::error::ErrorKind::UnknownArgument,
             format!(
-                "--formatter, --silent, --no-table-headers, --node and --timeout apply only to rabbitmqctl's commands, not to `{name}`; \
+                "--formatter, --silent, --no-table-headers, --node and a leading --timeout apply only to rabbitmqctl's commands, not to `{name}`; \
                  use --output, --quiet, --url and --deadline\n"
             ),
         )),
