@@ -8,8 +8,8 @@
 //! The program keeps no state between runs. Destructive commands prompt for confirmation, except
 //! under their rabbitmqctl names.
 //!
-//! The only workspace crate it depends on is `warren-certificates`; it reaches the broker through
-//! the public HTTP API alone.
+//! It reaches the broker through the public HTTP API alone, and uses other workspace crates only to
+//! generate certificates and hash passwords.
 
 mod cli;
 mod client;

@@ -5,7 +5,6 @@
 //! through [`AccessControl`].
 
 pub mod audit;
-pub(crate) mod credentials;
 pub(crate) mod denials;
 pub(crate) mod limits;
 pub(crate) mod login;

@@ -2,11 +2,11 @@
 //! first user.
 
 use super::NodeError;
-use crate::auth::credentials::{generate_salt, hash_password};
 use rand::RngCore;
 use rand::rngs::StdRng;
 use warren_model::command::{PasswordHashing, Permission, User};
 use warren_model::{Command, Incarnation, NodeId};
+use warren_passwords::{generate_salt, hash_password};
 use warren_storage::{Space, Storage, StorageError, Write};
 
 /// Loads the node's id, generating it on the first start, and persists a new incarnation for this

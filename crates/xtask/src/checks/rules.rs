@@ -22,6 +22,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-routing", &["warren-model"]),
     ("warren-queue", &["warren-model"]),
     ("warren-placement", &["warren-model"]),
+    ("warren-passwords", &["warren-model"]),
     ("warren-storage", &["warren-model"]),
     ("warren-storage-log", &["warren-storage"]),
     ("warren-storage-rocksdb", &["warren-storage-log"]),
@@ -36,7 +37,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "warren-transport",
         ],
     ),
-    ("warren-node", &["warren-session", "warren-consensus"]),
+    (
+        "warren-node",
+        &["warren-session", "warren-consensus", "warren-passwords"],
+    ),
     ("warren-management", &["warren-node", "warren-client"]),
     (
         "warren",

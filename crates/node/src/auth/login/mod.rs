@@ -28,7 +28,6 @@ mod guesses;
 pub(crate) mod priority_semaphore;
 
 use crate::auth::AccessControl;
-use crate::auth::credentials::{dummy_hash, generate_salt, hash_password, verify_password};
 use crate::auth::login::cache::LoginCache;
 use crate::auth::login::failed_logins::{FailedLogins, LoginSource};
 use crate::auth::login::guesses::{GuessTracker, LoginAttempt};
@@ -40,6 +39,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::command::{PasswordHashing, User};
+use warren_passwords::{dummy_hash, generate_salt, hash_password, verify_password};
 
 /// Delay before rejecting a login once the failure limit is exceeded. It is shorter than the login
 /// timeout of clients.

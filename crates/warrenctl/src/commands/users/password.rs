@@ -3,22 +3,14 @@
 
 use std::io::{IsTerminal as _, Read as _};
 
-use argon2::password_hash::{PasswordHasher as _, SaltString};
-use argon2::{Argon2, Params, Version};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Subcommand, ValueEnum};
-use sha2::{Digest as _, Sha256, Sha512};
+use warren_model::command::PasswordHashing;
+use warren_passwords::SALT_LEN;
 
 use crate::failure::Failure;
 use crate::{output, text};
-
-const SALT_BYTES: usize = 16;
-/// Salt length of RabbitMQ's hashes.
-const RABBITMQ_SALT_BYTES: usize = 4;
-/// Argon2id memory cost: the minimum that OWASP recommends, which the server also uses.
-const MEMORY_KIB: u32 = 19 * 1024;
-const PASSES: u32 = 2;
 
 /// Subcommands of `warrenctl password`.
 #[derive(Debug, Subcommand)]
@@ -66,11 +58,11 @@ pub fn run(verb: &Verb) -> Result<(), Failure> {
         Some(password) => password.clone(),
         None => read()?,
     };
-    let mut salt = [0; SALT_BYTES];
+    let mut salt = [0; SALT_LEN];
     std::fs::File::open("/dev/urandom")
         .and_then(|mut random| random.read_exact(&mut salt))
         .map_err(|error| Failure::Input(format!("failed to generate a salt: {error}")))?;
-    let hash = hash_password(salt, &password, options.algorithm)?;
+    let hash = hash_password(salt, &password, options.algorithm);
     output::write(&format!("{hash}\n"))
 }
 
@@ -104,36 +96,17 @@ fn read_from_stdin() -> Result<String, Failure> {
     line.ok_or_else(|| Failure::Input("no password on standard input".to_owned()))
 }
 
-fn hash_password(
-    full_salt: [u8; SALT_BYTES],
-    password: &str,
-    algorithm: Algorithm,
-) -> Result<String, Failure> {
-    let mut bytes = full_salt[..RABBITMQ_SALT_BYTES].to_vec();
-    let salt = bytes.clone();
+/// Returns the hash as it appears in a definitions file: a PHC string for Argon2id, otherwise
+/// base64.
+fn hash_password(salt: [u8; SALT_LEN], password: &str, algorithm: Algorithm) -> String {
+    let hash = |hashing| warren_passwords::hash_password(hashing, salt, password.as_bytes());
     match algorithm {
-        Algorithm::Argon2id => return argon2id(full_salt, password),
-        Algorithm::Sha256 => {
-            let hash = Sha256::new().chain_update(&salt).chain_update(password);
-            bytes.extend_from_slice(&hash.finalize());
+        Algorithm::Argon2id => {
+            String::from_utf8_lossy(&hash(PasswordHashing::Argon2id)).into_owned()
         }
-        Algorithm::Sha512 => {
-            let hash = Sha512::new().chain_update(&salt).chain_update(password);
-            bytes.extend_from_slice(&hash.finalize());
-        }
+        Algorithm::Sha256 => STANDARD.encode(hash(PasswordHashing::SaltedSha256)),
+        Algorithm::Sha512 => STANDARD.encode(hash(PasswordHashing::SaltedSha512)),
     }
-    Ok(STANDARD.encode(bytes))
-}
-
-fn argon2id(salt: [u8; SALT_BYTES], password: &str) -> Result<String, Failure> {
-    let to_failure =
-        |cause: String| Failure::Input(format!("failed to hash the password: {cause}"));
-    let params = Params::new(MEMORY_KIB, PASSES, 1, None).map_err(|e| to_failure(e.to_string()))?;
-    let salt = SaltString::encode_b64(&salt).map_err(|e| to_failure(e.to_string()))?;
-    let hash = Argon2::new(argon2::Algorithm::Argon2id, Version::V0x13, params)
-        .hash_password(password.as_bytes(), &salt)
-        .map_err(|e| to_failure(e.to_string()))?;
-    Ok(hash.to_string())
 }
 
 #[cfg(test)]
@@ -143,10 +116,9 @@ mod tests {
     #[test]
     fn hashes_match_expected_formats() {
         // The example from RabbitMQ's documentation.
-        let mut salt = [0; SALT_BYTES];
+        let mut salt = [0; SALT_LEN];
         salt[..4].copy_from_slice(&[0x90, 0x8d, 0xc6, 0x0a]);
-        let hashed =
-            |password, algorithm| hash_password(salt, password, algorithm).unwrap_or_default();
+        let hashed = |password, algorithm| hash_password(salt, password, algorithm);
         assert_eq!(
             hashed("test12", Algorithm::Sha256),
             "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR"

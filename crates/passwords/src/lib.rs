@@ -2,7 +2,12 @@
 //! so that exported definitions can be imported unchanged.
 //!
 //! An Argon2id hash takes tens of milliseconds and 19 MiB, so it must not be computed on an async
-//! worker thread; see [`crate::auth::login`].
+//! worker thread.
+//!
+//! The node and `warrenctl password hash` share this crate. Within the workspace it may depend only
+//! on `warren-model`.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
 use argon2::{Algorithm, Argon2, Params, Version};
@@ -10,8 +15,8 @@ use rand::RngCore;
 use sha2::{Digest, Sha256, Sha512};
 use warren_model::command::PasswordHashing;
 
-/// Salt length in bytes. RabbitMQ's formats use only the first [`SHORT_SALT`] bytes.
-pub(crate) const SALT_LEN: usize = 16;
+/// Salt length in bytes. RabbitMQ's formats use only the first four bytes.
+pub const SALT_LEN: usize = 16;
 const SHORT_SALT: usize = 4;
 
 /// The minimum that OWASP recommends.
@@ -24,7 +29,7 @@ const PASSES_MAX: u32 = 16;
 const PARALLELISM_MAX: u32 = 16;
 
 /// Generates a salt, filling only as many bytes as the algorithm uses.
-pub(crate) fn generate_salt(hashing: PasswordHashing, random: &mut impl RngCore) -> [u8; SALT_LEN] {
+pub fn generate_salt(hashing: PasswordHashing, random: &mut impl RngCore) -> [u8; SALT_LEN] {
     let mut salt = [0; SALT_LEN];
     match hashing {
         PasswordHashing::SaltedSha256 | PasswordHashing::SaltedSha512 => {
@@ -36,11 +41,7 @@ pub(crate) fn generate_salt(hashing: PasswordHashing, random: &mut impl RngCore)
 }
 
 /// Hashes a password with this salt.
-pub(crate) fn hash_password(
-    hashing: PasswordHashing,
-    salt: [u8; SALT_LEN],
-    password: &[u8],
-) -> Vec<u8> {
+pub fn hash_password(hashing: PasswordHashing, salt: [u8; SALT_LEN], password: &[u8]) -> Vec<u8> {
     let short = |of: fn(&[u8], &[u8]) -> Vec<u8>| {
         let salt = &salt[..SHORT_SALT];
         [salt, &of(salt, password)].concat()
@@ -77,7 +78,7 @@ fn argon2id(salt: &[u8], password: &[u8]) -> Vec<u8> {
 }
 
 /// Checks a password against a stored hash. The comparison takes constant time.
-pub(crate) fn verify_password(hashing: PasswordHashing, stored: &[u8], password: &[u8]) -> bool {
+pub fn verify_password(hashing: PasswordHashing, stored: &[u8], password: &[u8]) -> bool {
     let short = |of: fn(&[u8], &[u8]) -> Vec<u8>| {
         let Some((salt, stored)) = stored.split_at_checked(SHORT_SALT) else {
             return false;
@@ -102,7 +103,7 @@ pub(crate) fn verify_password(hashing: PasswordHashing, stored: &[u8], password:
 }
 
 /// Computes and discards a hash, taking as long as verifying one of Warren's own hashes.
-pub(crate) fn dummy_hash(password: &[u8]) {
+pub fn dummy_hash(password: &[u8]) {
     std::hint::black_box(argon2id(&[0; SALT_LEN], password));
 }
 
