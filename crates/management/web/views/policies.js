@@ -9,8 +9,8 @@ import { View } from "../lib/view.js";
 import { destroyButton, openDialog } from "../parts/dialog.js";
 import { input, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
-import { vhostColumn } from "../parts/table.js";
 import { ensureNameUnused } from "../parts/name-check.js";
+import { vhostColumn } from "../parts/table.js";
 import { badge, button, card, code, heading, pairs } from "../parts/widgets.js";
 
 const LIMIT_KEYS = [

@@ -10,7 +10,12 @@ import { Bindings, namesIn } from "../parts/bindings.js";
 import { consumersCard } from "../parts/consumers.js";
 import { Messages } from "../parts/messages.js";
 import { messageActions, parkedActions, queueActions } from "../parts/queue-actions.js";
-import { deadLetterSetting, deadLetters, missingExchanges, settingsCard } from "../parts/queue-settings.js";
+import {
+  deadLetterSetting,
+  deadLetters,
+  missingExchanges,
+  settingsCard,
+} from "../parts/queue-settings.js";
 import { table } from "../parts/table.js";
 import { traffic } from "../parts/traffic.js";
 import {

@@ -11,8 +11,8 @@ import { field, input, readPairs, select } from "../parts/fields.js";
 import { missingExchanges } from "../parts/queue-settings.js";
 import { table } from "../parts/table.js";
 import { badge, card, code, empty, heading, notice, pairs } from "../parts/widgets.js";
-import { Graph, matchesHeaders } from "../topology/graph.js";
 import { picture } from "../topology/diagram.js";
+import { Graph, matchesHeaders } from "../topology/graph.js";
 
 const BINDING_ROWS_MAX = 15;
 
