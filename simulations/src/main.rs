@@ -4,11 +4,11 @@
 //! The simulation itself is in the library. This binary runs each seed of a batch in a child
 //! process, seeds the system randomness, and detects runs that are stuck.
 
+mod determinism;
 mod fresh;
 #[cfg(feature = "planted-bugs")]
 mod mutants;
 mod processes;
-mod repeats;
 mod seeded;
 
 use anyhow::{Context as _, bail};
@@ -233,7 +233,7 @@ fn run_action(action: Action) -> anyhow::Result<bool> {
             seeds,
             minutes,
             jobs,
-        } => repeats::check_seeds((seed..seed + seeds).collect(), minutes, jobs),
+        } => determinism::check_seeds((seed..seed + seeds).collect(), minutes, jobs),
         Action::Bench {
             seed,
             minutes,

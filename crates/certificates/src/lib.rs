@@ -29,9 +29,9 @@ use rcgen::{
 };
 use time::{Duration, OffsetDateTime};
 
-use crate::known::{ExistingCertificate, is_same_host};
+use crate::existing::{ExistingCertificate, is_same_host};
 
-mod known;
+mod existing;
 
 /// Subject alternative name that every node certificate contains in addition to the node's own
 /// name.

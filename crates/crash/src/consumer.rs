@@ -15,12 +15,12 @@ use warren_client::{Event, ReplyMethod, request};
 use warren_protocol::BasicNack;
 
 use crate::body::{BodyError, Stamp};
+use crate::connection::{AmqpConnection, ConnectionError};
 use crate::history::{
     CloseReason, ConnectionEnd, ConnectionLog, ConsumerLog, Delivery, Micros, Settlement,
     UnexpectedDelivery, UnexpectedReason,
 };
 use crate::shared::{Phase, RoundState, add, subtract};
-use crate::wire::{AmqpConnection, ConnectionError};
 
 /// Prefetch count per queue.
 const PREFETCH: u16 = 64;

@@ -4,7 +4,7 @@
 //! [`sandbox`] re-executes the program in its own namespaces, [`network`] creates links that can be
 //! cut, and [`nodes`] starts the server processes. [`run`] then executes rounds. In each round,
 //! [`publisher`]s and [`consumer`]s connect to every node, with one thread and one connection each,
-//! while the [`conductor`] module injects the [`faults`] derived from the seed. After the cluster
+//! while the [`scheduler`] module injects the [`faults`] derived from the seed. After the cluster
 //! has recovered and the queues are drained, the [`checker`] analyses the recorded [`history`], and
 //! [`report`] prints the result.
 //!
@@ -29,7 +29,7 @@
 mod body;
 mod checker;
 mod cli;
-mod conductor;
+mod connection;
 mod consumer;
 mod faults;
 mod history;
@@ -40,8 +40,8 @@ mod publisher;
 mod report;
 mod run;
 mod sandbox;
+mod scheduler;
 mod shared;
-mod wire;
 
 use std::process::ExitCode;
 

@@ -12,11 +12,11 @@ use rand::{Rng as _, SeedableRng as _};
 use warren_client::{Event, ReplyMethod, request};
 
 use crate::body::{MIN_BODY_LEN, Stamp};
+use crate::connection::{AmqpConnection, ConnectionError};
 use crate::history::{
     CloseReason, ConnectionEnd, ConnectionLog, PublishOutcome, Published, PublisherLog,
 };
 use crate::shared::{Phase, RoundState, add, subtract};
-use crate::wire::{AmqpConnection, ConnectionError};
 
 /// Maximum number of unconfirmed publishes.
 const WINDOW: usize = 256;

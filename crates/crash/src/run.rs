@@ -14,7 +14,6 @@ use rand::{Rng as _, SeedableRng as _};
 
 use crate::checker::{CheckLimits, SECOND, check};
 use crate::cli::Cli;
-use crate::conductor::FaultScheduler;
 use crate::consumer::Consumer;
 use crate::faults::FaultPlan;
 use crate::history::{ConsumerLog, FaultKind, History, PublisherLog};
@@ -23,6 +22,7 @@ use crate::network::{NODES, Network};
 use crate::nodes::Nodes;
 use crate::publisher::Publisher;
 use crate::report::Report;
+use crate::scheduler::FaultScheduler;
 use crate::shared::{Phase, RoundState, micros};
 
 /// Maximum duration of a round.

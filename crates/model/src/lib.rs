@@ -18,18 +18,19 @@
 pub mod command;
 pub mod consumer;
 pub mod definition;
-pub mod head;
+pub mod feature_level;
 pub mod ids;
-pub mod level;
 pub mod message;
+pub mod metadata;
 pub mod outcome;
 pub mod planted;
-pub mod rules;
+pub mod queue_settings;
 
 pub use command::Command;
 pub use consumer::{ConsumerId, ConsumerOptions, Credit, QueueRef, Settlement, Subscription};
 pub use definition::Definition;
+pub use feature_level::FeatureLevel;
 pub use ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
-pub use level::FeatureLevel;
 pub use outcome::{CommandOutcome, Refusal};
-pub use rules::QueueSettings;
+pub use queue_settings::QueueSettings;
+pub use {feature_level as level, metadata as head, queue_settings as rules};

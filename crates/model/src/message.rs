@@ -7,7 +7,7 @@
 //! content header's payload from the property flags on) and the body.
 //!
 //! In version 2 the header is followed by an extension: a length byte and that many bytes with the
-//! message's priority, TTL and delay; see [`crate::head`]. A message with none of these stays at
+//! message's priority, TTL and delay; see [`crate::metadata`]. A message with none of these stays at
 //! version 1.
 //!
 //! Cost: reading a record takes five bounds checks and copies nothing.
@@ -18,7 +18,7 @@ const VERSION_AT: usize = 11;
 const VERSION_BASIC: u8 = 1;
 /// The version with a header extension. Requires feature level 4.
 const VERSION_EXTENDED: u8 = 2;
-/// Offset of the flags byte. All bits except `PERSISTENT` are [`crate::head::RecordFlags`].
+/// Offset of the flags byte. All bits except `PERSISTENT` are [`crate::metadata::RecordFlags`].
 pub(crate) const FLAGS_AT: usize = 10;
 /// The flag for delivery mode 2.
 const PERSISTENT: u8 = 1;

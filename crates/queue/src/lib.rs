@@ -9,7 +9,7 @@
 //! - `queue` holds the leader's state of one queue. It assigns messages to consumers and enforces
 //!   the queue's settings. It works on positions and reads a record only when it needs one.
 //! - [`leader`] contains `QueueLeader`, which serves all queues of a shard, or all unreplicated
-//!   queues of one queue worker. It turns messages from sessions ([`wire_messages`]) into log
+//!   queues of one queue worker. It turns messages from sessions ([`protocol`]) into log
 //!   entries, deliveries and responses.
 //!
 //! Invariant: the leader makes every decision and writes the result to the log. Followers never
@@ -19,25 +19,19 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-pub mod calls;
-pub mod cause;
-mod codec;
-pub mod death;
-pub mod entry;
-#[cfg(test)]
-mod golden;
-pub mod headers;
-pub mod index;
+mod format;
 pub mod leader;
-pub mod mark;
-pub mod marks;
-pub mod numbers;
+mod message;
+pub mod protocol;
 mod queue;
-pub mod refusals;
-pub mod shard;
-pub mod stored;
+mod replica;
+pub mod stats;
 #[cfg(test)]
 mod testing;
 
-pub use numbers::MessageCounts;
+pub use format::{entry, stored};
+pub use message::{cause, death, headers};
 pub use queue::{DeadLetter, DeadLetterOutcome, PARKED_MAX};
+pub use replica::{delivery_state, index, refusals, shard};
+pub use stats::MessageCounts;
+pub use {delivery_state as mark, protocol as calls, stats as numbers};

@@ -1,7 +1,7 @@
 //! Test helpers: a seeded random number generator and a builder for message records.
 
-use warren_model::head::{RecordFlags, RecordMetadata};
 use warren_model::message::Message;
+use warren_model::metadata::{RecordFlags, RecordMetadata};
 use warren_protocol::{OwnedTable, OwnedValue, Properties, ShortStr, Table};
 
 pub(crate) struct Random(u64);

@@ -17,8 +17,8 @@
 
 use crate::channel::{Channel, ChannelState};
 use crate::channels::Channels;
+use crate::config::{Limits, ServerIdentity};
 use crate::consumers::ConsumerEntry;
-use crate::offer::{Limits, ServerIdentity};
 use crate::publish::parse_complete_publish;
 use crate::{FrameOutcome, Host, HostReply, HostRequest, MessageCounts, ProtocolError};
 use bytes::Buf;

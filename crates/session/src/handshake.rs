@@ -4,8 +4,8 @@
 //! next phase or refuses the connection. This module also closes sessions whose user or virtual
 //! host is deleted.
 
+use crate::config::ServerIdentity;
 use crate::connection::{Phase, Session, Step};
-use crate::offer::ServerIdentity;
 use crate::{Host, ProtocolError};
 use warren_model::Refusal;
 use warren_protocol as wire;

@@ -32,12 +32,12 @@
 mod basic;
 mod channel;
 mod channels;
+mod config;
 mod confirms;
 mod connection;
 mod consumers;
 mod handshake;
 mod host;
-mod offer;
 mod publish;
 mod reply_to;
 mod requests;
@@ -47,10 +47,10 @@ mod topology;
 mod transaction;
 mod unacked;
 
+pub use config::{Limits, ServerIdentity};
 pub use connection::{Phase, Session};
 pub use consumers::ConsumerDelivery;
 pub use host::{DeclareCheck, GetDelivery, Host, HostReply, HostRequest, Publish, PublishStatus};
-pub use offer::{Limits, ServerIdentity};
 pub use publish::{check_properties, check_size};
 pub use reply_to::{REPLY_TO, with_reply_address};
 pub use stats::{ChannelStatus, ConsumerStatus, MessageCounts};

@@ -10,10 +10,10 @@ use warren_storage::{FirstCorruption, LogStore, StorageError, StorageLocation, S
 
 use crate::LogSettings;
 use crate::disk::LogDirectory;
-use crate::mark::SyncWatermark;
 use crate::recover::recover;
 use crate::segments::SegmentFiles;
-use crate::visible::LogState;
+use crate::store::LogState;
+use crate::watermark::SyncWatermark;
 use crate::writer::LogWriter;
 
 /// The Raft logs of a node, stored in one directory. Dropping this value closes the logs, so keep

@@ -40,15 +40,15 @@ mod disk;
 mod engine;
 mod frame;
 mod index;
-mod mark;
-mod outline;
 mod recover;
+mod segment_index;
 mod segments;
 mod settings;
+mod store;
 mod tail;
 #[cfg(test)]
 mod tests;
-mod visible;
+mod watermark;
 mod writer;
 
 pub use engine::LogFiles;

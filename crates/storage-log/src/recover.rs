@@ -28,7 +28,7 @@ use crate::frame::{
     SEGMENT_HEADER_BYTES, SegmentHeader, TableItem,
 };
 use crate::index::LogIndex;
-use crate::outline::SegmentIndex;
+use crate::segment_index::SegmentIndex;
 
 /// The size of the first read of a frame, which usually covers its header and table.
 const FRAME_READ_AHEAD_BYTES: usize = 4096;

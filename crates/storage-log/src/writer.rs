@@ -26,9 +26,9 @@ use crate::frame::{
     FRAME_HEADER_BYTES, FrameBuilder, FrameHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
 };
 use crate::index::RecordLocation;
-use crate::mark::SyncWatermark;
-use crate::outline::SegmentIndex;
 use crate::recover::{ActiveSegment, RecoveredLog};
+use crate::segment_index::SegmentIndex;
+use crate::watermark::SyncWatermark;
 
 /// A segment is compacted if its live data is at most the segment size divided by this number. That
 /// amount also limits the data moved into a new segment, so at most an eighth is written twice.

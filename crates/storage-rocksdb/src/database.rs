@@ -8,7 +8,7 @@ use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, WriteBatch};
 use warren_storage::{FirstCorruption, Space, StorageError, StorageLocation, key};
 
 use crate::RocksSettings;
-use crate::failure::to_storage_error;
+use crate::error::to_storage_error;
 
 /// The column family that RocksDB requires. It holds the layout version.
 const LAYOUT_FAMILY: &str = "default";

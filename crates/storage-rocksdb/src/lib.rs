@@ -27,7 +27,7 @@
 
 mod database;
 mod engine;
-mod failure;
+mod error;
 mod scan;
 mod settings;
 mod state;

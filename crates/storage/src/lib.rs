@@ -33,7 +33,7 @@
 
 #[cfg(feature = "conformance")]
 pub mod conformance;
-mod damage;
+mod corruption;
 mod engine;
 mod error;
 pub mod key;
@@ -42,7 +42,7 @@ pub mod memory;
 pub mod record;
 mod state;
 
-pub use damage::FirstCorruption;
+pub use corruption::FirstCorruption;
 pub use engine::{Storage, StorageStats};
 pub use error::{StorageError, StorageLocation};
 pub use log::{LogBounds, LogEntry, LogStore, WriteCallback};

@@ -48,14 +48,14 @@ mod config;
 mod error;
 mod frame;
 mod handler;
+mod handshake;
+mod handshake_slots;
 mod hello;
-mod holder;
+mod identity;
 mod link;
 mod loopback;
 mod network;
-mod opening;
 mod peers;
-mod places;
 mod queue;
 mod restart;
 #[cfg(feature = "turmoil")]

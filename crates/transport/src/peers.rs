@@ -10,7 +10,7 @@
 use crate::{
     Hello, PeerAddress,
     close::Disconnect,
-    opening::{self, Purpose},
+    handshake::{self, Purpose},
     transport::TransportState,
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -185,7 +185,7 @@ async fn maintain_link(
         let Some(address) = rotation.peek() else {
             return;
         };
-        match opening::dial(&inner, &name, address, purpose).await {
+        match handshake::dial(&inner, &name, address, purpose).await {
             Ok(()) => failures = 0,
             Err(problem) => {
                 failures += 1;

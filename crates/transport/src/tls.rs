@@ -9,7 +9,7 @@
 //! Earlier releases did not check the node name. [`Tls::with_any_name`] disables the check while
 //! certificates that lack the name are being replaced.
 
-use crate::holder::CertificateIdentity;
+use crate::identity::CertificateIdentity;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{
     RootCertStore,

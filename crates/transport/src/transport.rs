@@ -8,9 +8,9 @@ use crate::{
     Config, Frame, Handler, Hello, LinkId, LinkInfo, Network, PeerAddress, RequestError,
     SendFrameError, StartError, TrafficClass, TransportLimits,
     close::{CloseCode, Disconnect},
+    handshake,
     link::{Link, Streams},
     loopback::Loopback,
-    opening,
     peers::{self, Peers},
     restart,
 };
@@ -129,7 +129,7 @@ impl Transport {
             local: endpoint.local_addr().map_err(bind)?,
             limits: config.limits,
             names_checked: config.tls.checks_peer_names(&config.hello.name),
-            handshake_timeout: opening::handshake_timeout(config.idle_timeout),
+            handshake_timeout: handshake::handshake_timeout(config.idle_timeout),
             loopback: Loopback::start(config.hello.node, config.limits, &handler, &runtime),
             handler,
             network,
@@ -143,7 +143,7 @@ impl Transport {
             last_link: AtomicU64::new(0),
             reported_errors: Mutex::default(),
         });
-        inner.runtime.spawn(opening::accept_loop(inner.clone()));
+        inner.runtime.spawn(handshake::accept_loop(inner.clone()));
         peers::set(&inner, config.peers);
         Ok(Transport { inner })
     }
@@ -333,7 +333,7 @@ impl TransportState {
             return Err(Disconnect::Lost(SHUTTING_DOWN.into()));
         }
         self.check_conflicts(&hello)
-            .map_err(|problem| opening::refuse(&connection, problem))?;
+            .map_err(|problem| handshake::refuse(&connection, problem))?;
         let older = self.links.read().get(&hello.node).cloned();
         if let Some(older) = older {
             older.close(CloseCode::Replaced, "replaced by a newer link");

@@ -15,11 +15,11 @@
 
 mod checks;
 mod cluster;
-mod dist;
-mod packages;
+mod package;
 mod repository;
 mod run;
 mod simulate;
+mod system_packages;
 mod toolchain;
 
 use std::process::ExitCode;
@@ -41,7 +41,7 @@ enum Task {
     /// Run all checks, or only the named steps.
     Test(checks::Arguments),
     /// Build a Debian package, and an archive of the same files for other systems.
-    Package(dist::Arguments),
+    Package(package::Arguments),
     /// Run the deterministic simulator with these arguments.
     Simulate(simulate::Arguments),
     /// Regenerate the README's screenshot of the management UI.
@@ -59,7 +59,7 @@ fn main() -> ExitCode {
     let result = match arguments.task {
         Task::Cluster(arguments) => cluster::run(&arguments),
         Task::Test(arguments) => checks::run(&arguments),
-        Task::Package(arguments) => dist::run(&arguments),
+        Task::Package(arguments) => package::run(&arguments),
         Task::Simulate(arguments) => simulate::run(&arguments),
         Task::Screenshot => checks::screenshot(),
     };

@@ -10,15 +10,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Result;
 
-use crate::packages::{self, Requirement};
 use crate::run;
+use crate::system_packages::{self, Requirement};
 
 /// Installs any missing build tools.
 pub fn ensure() -> Result<()> {
     // Querying apt takes about a second, and every build calls this function.
     static ENSURED: AtomicBool = AtomicBool::new(false);
     if !ENSURED.load(Ordering::Relaxed) {
-        packages::ensure(&requirements())?;
+        system_packages::ensure(&requirements())?;
         ENSURED.store(true, Ordering::Relaxed);
     }
     Ok(())

@@ -11,9 +11,9 @@
 //! - `no-internal-error`: the server never reports a protocol or internal error.
 //! - `calm`: the connection is not lost while the cluster is in steady state.
 
-mod asking;
+mod consume;
 mod incoming;
-mod taking;
+mod queues;
 
 use crate::cluster::AMQP_PORT;
 use crate::message::MessageId;

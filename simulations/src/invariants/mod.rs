@@ -6,13 +6,11 @@
 //! again soon after the last fault. The run itself checks that nothing panics and that every node
 //! starts.
 
-mod calm;
 mod deadlines;
 mod declares;
 mod digests;
 mod exclusives;
 mod hash_ring;
-mod holds;
 mod homes;
 mod inspections;
 mod leaders;
@@ -24,14 +22,14 @@ mod no_ack_losses;
 mod patterns;
 mod rules;
 mod space;
+mod steady_state;
+mod unacked;
 
-pub(crate) use calm::{Breach, SteadyState, Verdict};
 pub(crate) use deadlines::Deadline;
 pub use declares::{Declares, Fact};
 pub use digests::Digests;
 pub use exclusives::Exclusives;
 pub use hash_ring::HashRing;
-pub use holds::UnackedTracker;
 pub use homes::Homes;
 pub use inspections::{Inspection, InspectionResponse, Inspections, QueueBounds, QueueModel};
 pub use leaders::Leaders;
@@ -45,6 +43,8 @@ pub use patterns::matches;
 pub use rules::SettingsChecker;
 pub(crate) use rules::{Arrival, ArrivalOrder, Guarantees, LengthLimit};
 pub use space::Space;
+pub(crate) use steady_state::{Breach, SteadyState, Verdict};
+pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
 pub const ALL: [(&str, &str); 21] = [

@@ -12,8 +12,8 @@
 //!
 //! The cost is one sort of the deliveries, with one reference per delivery in memory.
 
+mod connections;
 mod finding;
-mod links;
 mod messages;
 mod order;
 mod stalls;
@@ -84,7 +84,7 @@ pub fn check(history: &History, limits: &CheckLimits) -> Verdict {
     let mut findings = Findings::default();
     messages::check(history, limits, &faults, &mut findings);
     order::check(history, &faults, &mut findings);
-    links::check(history, limits, &faults, &mut findings);
+    connections::check(history, limits, &faults, &mut findings);
     let stalls = stalls::measure(history, limits, &faults, &mut findings);
     for incident in &history.incidents {
         let class = match incident.kind {

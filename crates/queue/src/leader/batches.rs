@@ -6,9 +6,9 @@
 //! same batches, or a queue would wait for admitted messages that never arrive.
 
 use super::{QueueLeader, StepContext};
-use crate::calls::{PublishBatch, PublishItem, SettlementItem, ShardBatch, ToSession};
+use crate::protocol::{PublishBatch, PublishItem, SettlementItem, ShardBatch, ToSession};
 use crate::queue::{Admission, QueueChange};
-use crate::refusals::RefusedItems;
+use crate::replica::refusals::RefusedItems;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::message::preload;
 use warren_model::{

@@ -18,38 +18,38 @@
 //! - A queue delivers only after an applied entry has recorded that it is in use. A later leader
 //!   therefore knows which messages may have been delivered, and flags them as redelivered.
 
-mod applying;
+mod apply;
 mod batches;
-mod deleting;
-mod gathering;
+mod consumer_recovery;
+mod context;
+mod deletion;
+mod idle;
 mod outbox;
 mod proposals;
-mod questions;
 mod reads;
+mod requests;
 mod served;
-mod serving;
 mod sessions;
-mod surroundings;
+mod step;
+mod term;
 #[cfg(test)]
 mod tests;
-mod turn;
-mod unused;
 
-pub use deleting::{DeletionReason, QueueDeletion};
-pub use gathering::ConsumerRecovery;
+pub use consumer_recovery::ConsumerRecovery;
+pub use deletion::{DeletionReason, QueueDeletion};
 pub use outbox::Outbox;
-pub use questions::REQUEST_TIMEOUT;
 pub use reads::{DiskRead, DiskReadResult, RecordSource};
-pub use turn::{DeadLetterBatch, LeaderEnv, LeaderOutput, QueueDefinition, StepContext, StepTime};
+pub use requests::REQUEST_TIMEOUT;
+pub use step::{DeadLetterBatch, LeaderEnv, LeaderOutput, QueueDefinition, StepContext, StepTime};
 
-use crate::numbers::{FlowStats, MessageCounts};
 use crate::queue::DeadLetterOutcome;
+use crate::stats::{FlowStats, MessageCounts};
+use context::QueueContext;
 use reads::ReadScheduler;
 use served::ServedQueue;
-use serving::ShardTerm;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use surroundings::QueueContext;
+use term::ShardTerm;
 use warren_model::{QueueId, SessionId};
 
 /// Maximum queue timers that fire in one iteration.

@@ -1,7 +1,7 @@
 //! Buffers the events that leaders produce in one iteration, so that the queue worker can send each
 //! session a single message.
 
-use crate::calls::{Deliveries, DeliveryItem, QueueResponse, ToSession};
+use crate::protocol::{Deliveries, DeliveryItem, QueueResponse, ToSession};
 use crate::queue::Delivery;
 use std::collections::BTreeMap;
 use warren_model::{ConsumerId, SessionId};

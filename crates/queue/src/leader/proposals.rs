@@ -4,10 +4,10 @@
 //! change, and otherwise after a short delay. Actions can be deferred until all earlier changes
 //! have been applied.
 
-use crate::calls::{QueueRequest, QueueResponse};
-use crate::entry::{EntryBuilder, MessageSpan};
-use crate::mark::DeliveryPhase;
+use crate::format::entry::{EntryBuilder, MessageSpan};
+use crate::protocol::{QueueRequest, QueueResponse};
 use crate::queue::QueueChange;
+use crate::replica::delivery_state::DeliveryPhase;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -8,10 +8,10 @@
 //! Messages may be removed or moved to the state store during a read, so each is looked up again
 //! when the result arrives.
 
-use super::surroundings::{QueueContext, live_positions};
+use super::context::{QueueContext, live_positions};
 use super::{QueueLeader, ServedQueue, StepContext};
-use crate::index::{ExtentLocation, QueueIndex};
 use crate::queue::WantedRecords;
+use crate::replica::index::{ExtentLocation, QueueIndex};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use warren_model::QueueId;
@@ -32,7 +32,7 @@ const WASTE_MIN: usize = 32 << 10;
 pub enum RecordSource {
     /// The payload of an applied entry of the shard's log.
     Entry(u64),
-    /// The value for a queue's position in the state store; see [`crate::stored`].
+    /// The value for a queue's position in the state store; see [`crate::format::stored`].
     Stored(QueueId, u64),
 }
 

@@ -1,14 +1,14 @@
 //! An open queue together with its leader's bookkeeping: waiting requests, timers and statistics.
 
-use super::questions::CATCH_UP_TIMEOUT;
-use super::serving::ShardTerm;
-use super::surroundings::QueueContext;
-use super::unused::IdleTimer;
+use super::context::QueueContext;
+use super::idle::IdleTimer;
+use super::requests::CATCH_UP_TIMEOUT;
+use super::term::ShardTerm;
 use super::{QueueDefinition, StepContext};
-use crate::calls::{QueueRequest, QueueResponse};
-use crate::index::{ExtentLocation, QueueIndex};
-use crate::numbers::{FlowMeter, FlowStats, MessageCounts, QueueGauges};
+use crate::protocol::{QueueRequest, QueueResponse};
 use crate::queue::{Queue, QueueEnv};
+use crate::replica::index::{ExtentLocation, QueueIndex};
+use crate::stats::{FlowMeter, FlowStats, MessageCounts, QueueGauges};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

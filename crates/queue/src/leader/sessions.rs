@@ -1,11 +1,11 @@
 //! Handles consumer flow control and the life cycle of sessions: a session ends, loses its peer
 //! link, or reattaches over a new link.
 
+use super::context::QueueContext;
 use super::served::ServedQueue;
-use super::surroundings::QueueContext;
 use super::{QueueLeader, StepContext};
-use crate::calls::{ConsumerControl, ControlAction};
-use crate::cause::ChangeCause;
+use crate::message::cause::ChangeCause;
+use crate::protocol::{ConsumerControl, ControlAction};
 use crate::queue::consumers_of;
 use warren_model::{Credit, Incarnation, NodeId, QueueId, SessionId};
 

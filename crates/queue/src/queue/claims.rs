@@ -8,9 +8,9 @@
 //! Invariant: claims are kept only while the queue is suspended. A node that reports later has been
 //! timed out by this leader as well.
 
-use super::holdings::UnackedMessage;
+use super::unacked::UnackedMessage;
 use super::{Queue, QueueEnv, ServiceMode};
-use crate::calls::UnackedAge;
+use crate::protocol::UnackedAge;
 use std::collections::BTreeMap;
 use warren_model::{ConsumerId, ConsumerOptions};
 

@@ -8,7 +8,7 @@
 //!
 //! Invariant: `Consumer::in_rotation` is true exactly if the consumer is in `rotation`.
 
-use super::holdings::UnackedSet;
+use super::unacked::UnackedSet;
 use super::{ConsumeError, EventSink};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};

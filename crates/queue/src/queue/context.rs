@@ -2,12 +2,12 @@
 //! implements them, which keeps the queue free of I/O.
 
 use super::{DeadLetter, RecordBuffer, WantedRecords};
-use crate::cause::ChangeCause;
-use crate::mark::DeliveryState;
+use crate::message::cause::ChangeCause;
+use crate::replica::delivery_state::DeliveryState;
 use bytes::Bytes;
 use std::ops::Range;
 use warren_model::ConsumerId;
-use warren_model::head::RecordMetadata;
+use warren_model::metadata::RecordMetadata;
 
 /// Receives a queue's events, in order.
 pub(crate) trait EventSink {

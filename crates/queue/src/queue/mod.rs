@@ -15,49 +15,49 @@
 //! Cost: O(1) per message for arrival, delivery and settlement. A replicated queue needs no
 //! per-message memory for messages that simply wait in order.
 
-mod arriving;
+mod admission;
+mod browse;
 mod claims;
 mod consumers;
 mod context;
-mod counting;
-mod delivering;
-mod dying;
-mod expiring;
-mod holdings;
-mod operating;
+mod dead_letter;
+mod delivery;
+mod expiry;
+mod lookup;
 mod read_ahead;
-mod reading;
 mod ready;
 mod records;
+mod recount;
 mod replicated;
 mod runs;
-mod settling;
+mod settlement;
 #[cfg(test)]
 mod tests;
+mod unacked;
 
-pub(crate) use arriving::Admission;
+pub(crate) use admission::Admission;
 pub(crate) use consumers::consumers_of;
 pub(crate) use context::{Delivery, EventSink, QueueChange, QueueEnv};
-pub use dying::{DeadLetter, DeadLetterOutcome, PARKED_MAX};
-pub(crate) use reading::WantedRecords;
+pub use dead_letter::{DeadLetter, DeadLetterOutcome, PARKED_MAX};
+pub(crate) use lookup::WantedRecords;
 pub(crate) use records::{Record, RecordBuffer};
 
-use crate::cause::ChangeCause;
-use crate::index::FIRST_POSITION;
-use crate::mark::DeliveryState;
-use crate::marks::DeliveryStateMap;
-use crate::numbers::{Flow, MessageCounts};
+use crate::message::cause::ChangeCause;
+use crate::replica::delivery_state::DeliveryState;
+use crate::replica::delivery_state::DeliveryStateMap;
+use crate::replica::index::FIRST_POSITION;
+use crate::stats::{Flow, MessageCounts};
 use claims::Claims;
 use consumers::Consumers;
-use counting::ByteRecount;
-use dying::DeadLetterState;
-use expiring::Expiry;
+use dead_letter::DeadLetterState;
+use expiry::Expiry;
 use ready::{REQUEUED_RANK, Rank, ReadyMessages};
+use recount::ByteRecount;
 use replicated::ReplicatedState;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use warren_model::QueueSettings;
-use warren_model::head::RecordMetadata;
+use warren_model::metadata::RecordMetadata;
 
 /// Maximum messages that timers and limits process between two calls of [`Queue::tick`], so that a
 /// mass expiry blocks the worker for only a few milliseconds. The budget grows by the number of new

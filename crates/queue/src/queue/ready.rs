@@ -4,7 +4,7 @@
 //! due time. All others follow in position order.
 
 use super::runs::PositionSet;
-use crate::calls::BrowseCursor;
+use crate::protocol::BrowseCursor;
 use std::collections::BTreeSet;
 use std::ops::Range;
 

@@ -1,11 +1,11 @@
 //! The parts of a queue that are specific to replication: restoring it from its index when a leader
 //! opens it, and collecting the changes to write to the shard's log.
 
-use super::reading::{CACHE_BYTES, ReadState};
+use super::lookup::{CACHE_BYTES, ReadState};
 use super::{Queue, QueueChange, QueueEnv, ServiceMode};
-use crate::cause::ChangeCause;
-use crate::index::{Extent, QueueIndex};
-use crate::mark::{DeliveryPhase, DeliveryState};
+use crate::message::cause::ChangeCause;
+use crate::replica::delivery_state::{DeliveryPhase, DeliveryState};
+use crate::replica::index::{Extent, QueueIndex};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use warren_model::{QueueSettings, planted};

@@ -5,9 +5,9 @@
 
 mod channels;
 mod closing;
-mod cuts;
 mod declares;
 mod delivery;
+mod fragmentation;
 mod handshake;
 mod host;
 mod hostile;

@@ -8,12 +8,12 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use super::beside::{BackgroundJob, in_network_namespace};
+use super::background::{BackgroundJob, in_network_namespace};
 use super::debian_root::{DEBIAN_ROOT_VARIABLE, debian_root, may_mount};
 use super::python;
-use crate::packages::{self, Requirement};
 use crate::repository::Repository;
 use crate::run;
+use crate::system_packages::{self, Requirement};
 
 /// Debian packages that are extracted but not installed. The tests run RabbitMQ's admin tool and
 /// Prometheus from them.
@@ -36,7 +36,7 @@ pub enum Suite {
 
 /// Runs `suite`, passing `arguments` to pytest.
 pub fn run(repository: &Repository, suite: Suite, arguments: &[String]) -> Result<()> {
-    packages::ensure(&requirements(suite))?;
+    system_packages::ensure(&requirements(suite))?;
     repository.build()?;
     let python = python::environment(repository)?;
     let programs = prepare_programs(repository, suite)?;
@@ -63,10 +63,10 @@ fn prepare_programs(repository: &Repository, suite: Suite) -> Result<Vec<(&'stat
             ("WARREN_CLIENT_LAPIN", build_lapin_client(repository)?),
             ("WARREN_RUST_EXAMPLES", repository.build_examples()?),
         ]),
-        Suite::Tools => packages::unpack(&UNPACKED, &directory)?,
+        Suite::Tools => system_packages::unpack(&UNPACKED, &directory)?,
         Suite::Rabbitmq => {
             for version in RABBITMQ_VERSIONS {
-                packages::install_from_conda_forge("rabbitmq-server", version, &directory)?;
+                system_packages::install_from_conda_forge("rabbitmq-server", version, &directory)?;
             }
         }
         Suite::Packages => {
@@ -85,7 +85,7 @@ pub fn build_lapin_client(repository: &Repository) -> Result<PathBuf> {
 /// Regenerates the README's screenshot of the management UI.
 pub fn screenshot() -> Result<()> {
     let repository = Repository::find()?;
-    packages::ensure(&browser_requirements())?;
+    system_packages::ensure(&browser_requirements())?;
     repository.build()?;
     let mut python = repository.command(python::environment(&repository)?);
     python.env("WARREN_BIN", repository.binaries.join("warren"));
@@ -178,7 +178,7 @@ fn requirements(suite: Suite) -> Vec<Requirement> {
             "dpkg, to unpack packages",
         )),
         Suite::Packages => {
-            required.push(crate::dist::requirement());
+            required.push(crate::package::requirement());
             required.extend(systemd_requirement());
             let purpose = "debootstrap, to create a clean Debian system";
             required.extend(may_mount().then(|| Requirement::package("debootstrap", purpose)));

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::pure_packages;
 use crate::repository::Repository;
-use crate::{packages, run};
+use crate::{run, system_packages};
 
 const CARGO_DENY_VERSION: &str = "0.19.0";
 
@@ -58,8 +58,8 @@ fn install_cargo_deny(repository: &Repository) -> Result<PathBuf> {
     let tools = repository.target().join("packages");
     let prefix = tools.join(format!("cargo-deny-{CARGO_DENY_VERSION}"));
     let program = prefix.join("bin/cargo-deny");
-    if packages::on_path("micromamba") {
-        packages::install_from_conda_forge("cargo-deny", CARGO_DENY_VERSION, &tools)?;
+    if system_packages::on_path("micromamba") {
+        system_packages::install_from_conda_forge("cargo-deny", CARGO_DENY_VERSION, &tools)?;
     } else if !program.is_file() {
         let mut install = repository.compiler(&["install", "--locked", "--debug", "cargo-deny"])?;
         install.args(["--version", CARGO_DENY_VERSION, "--root"]);

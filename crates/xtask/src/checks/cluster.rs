@@ -18,7 +18,7 @@ use nix::unistd::Pid;
 use crate::cluster::interrupt::Interrupt;
 use crate::cluster::nodes::{Cluster, Node};
 use crate::cluster::process::NodeProcess;
-use crate::cluster::{health, ports, proof};
+use crate::cluster::{health, ports, smoke_test};
 use crate::repository::Repository;
 use crate::run;
 
@@ -179,8 +179,8 @@ pub(super) fn check_default_config(repository: &Repository) -> Result<()> {
         node,
         start_without_config(repository, node)?,
     )];
-    let smoke_test =
-        health::wait(&[node], &mut server, &Interrupt::none()).and_then(|()| proof::run(&[node]));
+    let smoke_test = health::wait(&[node], &mut server, &Interrupt::none())
+        .and_then(|()| smoke_test::run(&[node]));
     let [server] = server;
     let status = signal_and_wait(&mut server.into_child(), Signal::SIGTERM)?;
     smoke_test?;

@@ -6,9 +6,9 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::packages::{self, Requirement};
 use crate::repository::Repository;
 use crate::run;
+use crate::system_packages::{self, Requirement};
 
 /// Options of the crash step.
 #[derive(Debug, clap::Args)]
@@ -106,7 +106,7 @@ pub fn check_detects_mutant(repository: &Repository) -> Result<()> {
 
 /// Returns the `warren-crash` command for the server binary `warren` and the data directory `data`.
 fn crash_command(repository: &Repository, warren: &Path, data: &Path) -> Result<Command> {
-    packages::ensure(&[
+    system_packages::ensure(&[
         Requirement::program("ip", "iproute2", "ip, for the nodes' networks"),
         Requirement::program("unshare", "util-linux", "unshare, for the nodes' networks"),
     ])?;

@@ -5,7 +5,7 @@ use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::beside::BackgroundJob;
+use super::background::BackgroundJob;
 use crate::repository::Repository;
 use crate::run;
 

@@ -5,7 +5,7 @@
 //! module schedules them. Each test runner prints its own results, so this module adds only a
 //! heading and the duration of each step.
 
-mod beside;
+mod background;
 mod blackbox;
 mod cargo;
 mod cluster;
@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 
 use crate::repository::Repository;
-use beside::BackgroundJob;
+use background::BackgroundJob;
 pub use blackbox::screenshot;
 pub use rules::pure_packages;
 use steps::{CONCURRENT_STAGES, FULL_ONLY, QUICK, Step};
@@ -141,7 +141,7 @@ impl StepRunner<'_> {
 
     /// Starts `steps` in a background xtask process at idle priority.
     fn start_in_background(&self, name: &str, steps: &[Step]) -> Result<BackgroundJob> {
-        let mut command = beside::idle_priority(self.repository, &self.xtask);
+        let mut command = background::idle_priority(self.repository, &self.xtask);
         command.arg("test");
         command.args(steps.iter().map(|step| step.name()));
         if self.arguments.limit.is_some() {

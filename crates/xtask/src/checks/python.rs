@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
-use crate::packages::{self, Requirement};
 use crate::repository::Repository;
 use crate::run;
+use crate::system_packages::{self, Requirement};
 
 /// Runs ruff on `tests` and the manual's examples with the rules in `tests/ruff.toml`.
 pub fn lint(repository: &Repository) -> Result<()> {
@@ -58,7 +58,7 @@ fn interpreter() -> Result<&'static str> {
         return Ok(python);
     }
     let purpose = "Python with venv, for the tests";
-    packages::ensure(&[Requirement::package("python3-venv", purpose)])?;
+    system_packages::ensure(&[Requirement::package("python3-venv", purpose)])?;
     found().context("Python 3.11 or newer with venv was not found")
 }
 

@@ -3,13 +3,13 @@
 
 use anyhow::Result;
 
-use crate::packages::{self, Requirement};
 use crate::repository::Repository;
 use crate::run;
+use crate::system_packages::{self, Requirement};
 
 /// Installs the locked versions of the tools, and runs them.
 pub fn lint(repository: &Repository) -> Result<()> {
-    packages::ensure(&[Requirement::program(
+    system_packages::ensure(&[Requirement::program(
         "npm",
         "npm",
         "npm, to check the management UI",

@@ -1,7 +1,7 @@
 //! `cargo xtask cluster`: runs the cluster from `cluster-config/` on this machine.
 //!
 //! The command builds the binaries, creates missing certificates, starts the nodes ([`process`]),
-//! waits until they are ready ([`health`]) and runs a smoke test ([`proof`]). It then waits for
+//! waits until they are ready ([`health`]) and runs a smoke test ([`smoke_test`]). It then waits for
 //! Ctrl-C or, with `--detach`, exits and leaves the nodes running.
 //!
 //! Running nodes are identified only by the process id and start time recorded in the data
@@ -12,7 +12,7 @@ pub mod interrupt;
 pub mod nodes;
 pub mod ports;
 pub mod process;
-pub mod proof;
+pub mod smoke_test;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -247,7 +247,7 @@ fn bring_up(
     }
     let all: Vec<&Node> = cluster.nodes.iter().collect();
     health::wait(&all, children, interrupt)?;
-    proof::run(&all)
+    smoke_test::run(&all)
 }
 
 fn print_endpoints(repository: &Repository, cluster: &Cluster) {

@@ -6,10 +6,10 @@
 
 mod cases;
 mod consumers;
-mod journeys;
 mod lost_node;
+mod queue_expiry;
 mod replies;
-mod unused;
+mod trace;
 
 use super::WorkloadContext;
 use crate::client::{Client, ClientError};
@@ -69,12 +69,12 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         );
         scenario.oracle.record(&ctx.host, begins);
         let outcome = match scenario.kind {
-            Trace(case) => journeys::run(&scenario, case, ctx).await,
+            Trace(case) => trace::run(&scenario, case, ctx).await,
             SingleActive => consumers::single_active(&scenario, ctx).await,
             ConsumerPriority => consumers::priority(&scenario, ctx).await,
             ConsumerTimeout => consumers::timeout(&scenario, ctx).await,
             DelayedRetry => consumers::delayed_retry(&scenario, ctx).await,
-            Unused => unused::run(&scenario, ctx).await,
+            Unused => queue_expiry::run(&scenario, ctx).await,
             DirectReply => replies::run(&scenario, ctx).await,
             DisconnectedTimeout => lost_node::run(&scenario, ctx).await,
         };

@@ -1,9 +1,9 @@
 //! Tests of the causes logged for removals and requeues, and of their effects.
 
-use super::rig::{GETTER, NODE, QUEUE, Rig, SESSION};
-use crate::calls::QueueRequestKind;
-use crate::cause::ChangeCause;
-use crate::shard::{ApplyEffect, ShardState};
+use super::harness::{GETTER, NODE, QUEUE, Rig, SESSION};
+use crate::message::cause::ChangeCause;
+use crate::protocol::QueueRequestKind;
+use crate::replica::shard::{ApplyEffect, ShardState};
 use crate::testing::plain;
 use warren_model::{FeatureLevel, QueueSettings, Settlement};
 

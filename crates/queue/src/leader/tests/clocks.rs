@@ -1,7 +1,7 @@
 //! Tests of timers that continue across leader changes.
 
-use super::rig::{GETTER, QUEUE, Rig, SESSION};
-use crate::calls::{QueueRequest, QueueRequestKind, ToSession, UnackedAge};
+use super::harness::{GETTER, QUEUE, Rig, SESSION};
+use crate::protocol::{QueueRequest, QueueRequestKind, ToSession, UnackedAge};
 use crate::testing::plain;
 use warren_model::{FeatureLevel, QueueSettings};
 
@@ -132,6 +132,6 @@ fn request_during_expiry_deletion_gets_not_found() {
     rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
     assert!(matches!(
         rig.responses[..],
-        [crate::calls::QueueResponse::Refused { code: 404, .. }]
+        [crate::protocol::QueueResponse::Refused { code: 404, .. }]
     ));
 }

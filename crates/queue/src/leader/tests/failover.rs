@@ -1,9 +1,9 @@
 //! Tests of a shard leader's guarantees for batches, consumers and deletions across leader changes.
 
-use super::rig::{NODE, QUEUE, Rig, SESSION};
-use crate::calls::{QueueRequestKind, QueueResponse, UnackedAge};
-use crate::entry::{EntryOp, EntryReader};
+use super::harness::{NODE, QUEUE, Rig, SESSION};
+use crate::format::entry::{EntryOp, EntryReader};
 use crate::leader::{DeletionReason, QueueLeader};
+use crate::protocol::{QueueRequestKind, QueueResponse, UnackedAge};
 use crate::testing::plain;
 use warren_model::{FeatureLevel, QueueId, QueueSettings, Settlement};
 

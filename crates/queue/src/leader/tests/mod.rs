@@ -3,11 +3,11 @@
 mod causes;
 mod clocks;
 mod failover;
-mod naive;
+mod harness;
 #[cfg(feature = "planted-bugs")]
-mod planted;
+mod mutants;
+mod naive;
 mod reading;
-mod rig;
-mod rules;
-mod rules_together;
+mod settings;
+mod settings_combined;
 mod slow_disk;

@@ -1,13 +1,13 @@
 //! Model test: compares a leader with a plain list under random settings, requests, delays, leader
 //! changes and resends.
 
-use super::rig::{GETTER, QUEUE, Received, Rig};
+use super::harness::{GETTER, QUEUE, Received, Rig};
 use crate::DeadLetterOutcome;
-use crate::calls::QueueRequestKind;
-use crate::mark::DeathReason;
+use crate::protocol::QueueRequestKind;
+use crate::replica::delivery_state::DeathReason;
 use crate::testing::{Random, TestMessage, plain};
 use std::cmp::Reverse;
-use warren_model::rules::{DeadLetterTarget, Overflow};
+use warren_model::queue_settings::{DeadLetterTarget, Overflow};
 use warren_model::{QueueSettings, Settlement};
 
 #[derive(Clone, Copy)]

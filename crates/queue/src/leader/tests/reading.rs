@@ -1,6 +1,6 @@
 //! Tests of the cost of reading a replicated queue's records, in order and out of order.
 
-use super::rig::Rig;
+use super::harness::Rig;
 use crate::testing::{TestMessage, plain};
 use warren_model::{QueueSettings, Settlement};
 

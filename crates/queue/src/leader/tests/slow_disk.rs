@@ -1,11 +1,11 @@
 //! Tests of which work continues or waits while a read is in flight, and of failed reads.
 
-use super::rig::{GETTER, NODE, QUEUE, Rig, SESSION, prefetch};
+use super::harness::{GETTER, NODE, QUEUE, Rig, SESSION, prefetch};
 use crate::DeadLetterOutcome;
-use crate::calls::{ConsumerControl, ControlAction, QueueRequestKind, QueueResponse};
 use crate::leader::RecordSource;
+use crate::protocol::{ConsumerControl, ControlAction, QueueRequestKind, QueueResponse};
 use crate::testing::plain;
-use warren_model::rules::{DeadLetterTarget, Overflow};
+use warren_model::queue_settings::{DeadLetterTarget, Overflow};
 use warren_model::{ConsumerId, QueueSettings, Settlement, Subscription};
 
 fn slow(settings: QueueSettings, numbers: impl IntoIterator<Item = u64>) -> Rig {

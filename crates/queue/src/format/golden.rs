@@ -1,0 +1,421 @@
+//! Golden tests for the stored and inter-node formats, which must never change once released.
+//! `golden.txt` has one line for each format; add a line for each new one.
+
+use crate::format::entry::{EntryBuilder, MessageSpan};
+use crate::message::cause::ChangeCause;
+use crate::protocol::*;
+use crate::replica::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
+use crate::replica::index::QueueIndex;
+use crate::replica::refusals::RefusedItems;
+use crate::replica::shard::ShardState;
+use crate::testing::{TestMessage, plain};
+use bytes::Bytes;
+use rkyv::rancor::Error;
+use warren_model::{
+    ConsumerId, ConsumerOptions, FeatureLevel, Incarnation, NodeId, QueueId, SessionId, Settlement,
+    ShardId, Subscription,
+};
+
+const QUEUE: QueueId = QueueId(7);
+const SESSION: SessionId = SessionId {
+    node: NodeId(1),
+    incarnation: Incarnation(2),
+    number: 3,
+};
+
+fn stored_formats() -> Vec<(&'static str, Vec<u8>)> {
+    let draft = TestMessage {
+        priority: Some(4),
+        ..plain(1).with_ttl(9).with_header("x-delay", 5)
+    };
+    let record = draft.record();
+    let items = [(QUEUE, 0, record.len() as u32); 3].into_iter();
+    let span = |position| MessageSpan {
+        queue: QUEUE,
+        position,
+        count: 1,
+    };
+    let (mut entry, mut shard) = (EntryBuilder::default(), ShardState::default());
+    let mut apply = |entry: Bytes| {
+        shard.apply(1, &entry, &mut |_| ()).unwrap();
+        (
+            entry.to_vec(),
+            shard.queue(QUEUE).unwrap().encode(FeatureLevel(4)),
+            shard.refusals().encode(),
+        )
+    };
+    entry.batch(SESSION, 1, items.clone(), &[span(2)], &record);
+    entry.removed(&span(1));
+    entry.returned(QUEUE, 3);
+    entry.delivered_to(QUEUE, 4);
+    let (first_entry, first_index, _) = apply(entry.take());
+    entry.time(1000);
+    entry.refused(SESSION, &RefusedItems::new(2, &[3, 4]));
+    entry.batch(SESSION, 2, items, &[], &record);
+    entry.set_state(
+        &span(3),
+        &DeliveryState {
+            phase: DeliveryPhase::Parked(DeathReason::Maxlen),
+            at: 5,
+            returns: 2,
+            failures: 1,
+        },
+    );
+    entry.paused(QUEUE, true);
+    entry.active(
+        QUEUE,
+        ConsumerId {
+            session: SESSION,
+            number: 4,
+        },
+    );
+    let (third_entry, third_index, refusals) = apply(entry.take());
+    for cause in ChangeCause::ALL {
+        entry.cause(cause);
+    }
+    entry.removed(&MessageSpan {
+        count: 4,
+        ..span(3)
+    });
+    entry.unused(QUEUE, 9);
+    let (fourth_entry, fourth_index, _) = apply(entry.take());
+    let fifth_index = QueueIndex::decode(&third_index)
+        .unwrap()
+        .encode(FeatureLevel(5));
+    vec![
+        ("entry-1", first_entry),
+        ("index-1", first_index),
+        ("entry-3", third_entry),
+        ("index-3", third_index),
+        ("refusals-3", refusals),
+        (
+            "stored-3",
+            crate::format::stored::value(record.into(), 1000).into(),
+        ),
+        ("record-4", draft.extended_record()),
+        ("entry-4", fourth_entry),
+        ("index-4", fourth_index),
+        ("index-5", fifth_index),
+    ]
+}
+
+fn to_leader(message: ToQueueLeader) -> Vec<u8> {
+    rkyv::to_bytes::<Error>(&message).unwrap().to_vec()
+}
+
+fn to_session(event: ToSession) -> Vec<u8> {
+    rkyv::to_bytes::<Error>(&event).unwrap().to_vec()
+}
+
+fn request(ask: QueueRequestKind) -> Vec<u8> {
+    to_leader(ToQueueLeader::Request(QueueRequest {
+        session: SESSION,
+        id: 5,
+        queue: QUEUE,
+        kind: ask,
+    }))
+}
+
+fn wire_messages() -> Vec<(&'static str, Vec<u8>)> {
+    let (session, queue, consumer) = (SESSION, QUEUE, 4);
+    let batch = ShardBatch {
+        shard: ShardId(6),
+        session,
+        number: 5,
+        items: vec![PublishItem {
+            queue,
+            offset: 8,
+            len: 9,
+        }],
+        settled: vec![SettlementItem {
+            queue,
+            consumer,
+            position: 10,
+            settlement: Settlement::Requeue,
+        }],
+        block: Bytes::new(),
+    };
+    let subscription = Some(Subscription {
+        no_ack: true,
+        exclusive: false,
+        prefetch: 8,
+        needs_permits: true,
+    });
+    let items = vec![DeliveryItem {
+        position: 10,
+        consumer,
+        block: 0,
+        offset: 8,
+        len: 9,
+        redelivered: true,
+    }];
+    let response = QueueResponse::GetOk {
+        remaining: 6,
+        deliveries: Deliveries {
+            term: 2,
+            items,
+            blocks: Vec::new(),
+        },
+    };
+    let options = ConsumerOptions {
+        priority: -1,
+        timeout_ms: Some(9),
+        no_ack: true,
+    };
+    let remove = QueueOperation::Remove {
+        set: MessageSet::Parked,
+        positions: vec![10],
+    };
+    vec![
+        ("batch-1", to_leader(ToQueueLeader::Shard(batch))),
+        (
+            "reattach-1",
+            request(QueueRequestKind::Reattach {
+                consumer,
+                subscription,
+                unacked: vec![10],
+            }),
+        ),
+        ("fence-1", request(QueueRequestKind::Fence)),
+        ("got-1", to_session(ToSession::Response { id: 5, response })),
+        ("cancelled-1", to_session(ToSession::Cancelled { consumer })),
+        (
+            "terms-3",
+            request(QueueRequestKind::ConsumerOptions { consumer, options }),
+        ),
+        ("remove-3", request(QueueRequestKind::Admin(remove.into()))),
+        (
+            "timed-out-3",
+            to_session(ToSession::TimedOut {
+                consumer,
+                positions: vec![10],
+                timeout_ms: 9,
+            }),
+        ),
+        (
+            "ages-4",
+            request(QueueRequestKind::UnackedAges {
+                consumer,
+                ages: vec![UnackedAge {
+                    position: 10,
+                    unacked_ms: 9,
+                }],
+            }),
+        ),
+    ]
+}
+
+/// Minimal examples of the remaining message and event variants.
+fn remaining_wire_messages() -> Vec<(&'static str, Vec<u8>)> {
+    let (session, queue, consumer) = (SESSION, QUEUE, 4);
+    let to_consumer = |call| {
+        let consumer = ConsumerId { session, number: 4 };
+        to_leader(ToQueueLeader::Consumer(ConsumerControl {
+            consumer,
+            queue,
+            action: call,
+        }))
+    };
+    let operate = |operation: QueueOperation| request(QueueRequestKind::Admin(operation.into()));
+    let response = |response| to_session(ToSession::Response { id: 5, response });
+    let publish = PublishBatch {
+        session,
+        number: 5,
+        items: vec![PublishItem {
+            queue,
+            offset: 8,
+            len: 9,
+        }],
+        block: Bytes::new(),
+    };
+    let settled = |settlement| SettlementItem {
+        queue,
+        consumer,
+        position: 10,
+        settlement,
+    };
+    let settle = SettlementBatch {
+        session,
+        items: vec![settled(Settlement::Accept), settled(Settlement::Requeue)],
+    };
+    let subscription = Subscription {
+        no_ack: false,
+        exclusive: true,
+        prefetch: 8,
+        needs_permits: false,
+    };
+    let delivery = DeliveryItem {
+        position: 10,
+        consumer,
+        block: 0,
+        offset: 8,
+        len: 9,
+        redelivered: false,
+    };
+    let deliveries = Deliveries {
+        term: 2,
+        items: vec![delivery],
+        blocks: Vec::new(),
+    };
+    let cursor = BrowseCursor {
+        rank: -1,
+        due_ms: 9,
+        position: 10,
+    };
+    let browsed = BrowsedMessage {
+        cursor,
+        redelivered: true,
+        age_ms: 8,
+        reason: Some(DeathReason::Expired),
+        record: vec![6],
+    };
+    vec![
+        ("publish-1", to_leader(ToQueueLeader::Publish(publish))),
+        ("settle-1", to_leader(ToQueueLeader::Settle(settle))),
+        (
+            "session-gone-1",
+            to_leader(ToQueueLeader::SessionGone(session)),
+        ),
+        ("credit-1", to_consumer(ControlAction::Credit(8))),
+        ("grant-1", to_consumer(ControlAction::GrantPermits(8))),
+        (
+            "by-leave-1",
+            to_consumer(ControlAction::SetNeedsPermits(true)),
+        ),
+        ("release-1", to_consumer(ControlAction::Release)),
+        ("count-1", request(QueueRequestKind::Count)),
+        (
+            "consume-1",
+            request(QueueRequestKind::Consume {
+                consumer,
+                subscription,
+                tag: vec![6],
+            }),
+        ),
+        ("cancel-1", request(QueueRequestKind::Cancel { consumer })),
+        (
+            "get-1",
+            request(QueueRequestKind::Get {
+                consumer,
+                no_ack: true,
+            }),
+        ),
+        ("purge-1", request(QueueRequestKind::Purge)),
+        (
+            "delete-1",
+            request(QueueRequestKind::Delete {
+                if_unused: true,
+                if_empty: false,
+                user: "u".into(),
+                peer: "p".into(),
+            }),
+        ),
+        (
+            "deliveries-1",
+            to_session(ToSession::Deliveries(deliveries)),
+        ),
+        (
+            "published-1",
+            to_session(ToSession::Published {
+                shard: Some(ShardId(6)),
+                number: 5,
+                refused: vec![8],
+            }),
+        ),
+        (
+            "ask-leave-1",
+            to_session(ToSession::RequestPermits { consumer }),
+        ),
+        (
+            "give-back-1",
+            to_session(ToSession::ReturnPermits {
+                consumer,
+                unused: 8,
+            }),
+        ),
+        ("done-1", response(QueueResponse::Done)),
+        (
+            "counts-1",
+            response(QueueResponse::Counts {
+                messages: 8,
+                consumers: 9,
+            }),
+        ),
+        ("counted-1", response(QueueResponse::MessageCount(8))),
+        ("empty-1", response(QueueResponse::Empty)),
+        (
+            "refused-1",
+            response(QueueResponse::Refused {
+                code: 404,
+                text: "t".into(),
+            }),
+        ),
+        ("not-here-1", response(QueueResponse::NotLeader)),
+        (
+            "attached-1",
+            response(QueueResponse::Attached { lost: vec![10] }),
+        ),
+        (
+            "activity-3",
+            to_session(ToSession::Activity {
+                consumer,
+                active: true,
+            }),
+        ),
+        ("pause-3", operate(QueueOperation::Pause(true))),
+        (
+            "look-3",
+            operate(QueueOperation::Browse {
+                set: MessageSet::Ready,
+                after: Some(cursor),
+                before: 8,
+                count: 6,
+            }),
+        ),
+        (
+            "unpark-3",
+            operate(QueueOperation::Unpark {
+                positions: vec![10],
+            }),
+        ),
+        (
+            "found-3",
+            response(QueueResponse::Browsed {
+                messages: vec![browsed],
+                next: 11,
+            }),
+        ),
+    ]
+}
+
+#[test]
+fn formats_match_golden_bytes() {
+    let hex = |bytes: Vec<u8>| {
+        bytes
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect::<String>()
+    };
+    let formats = stored_formats()
+        .into_iter()
+        .chain(wire_messages())
+        .chain(remaining_wire_messages());
+    let actual: String = formats
+        .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
+        .collect();
+    assert!(
+        actual == include_str!("golden.txt"),
+        "encoded bytes differ from golden.txt; actual:\n{actual}"
+    );
+}
+
+#[test]
+fn archived_message_sizes_match_first_release() {
+    assert_eq!(
+        (
+            size_of::<ArchivedToQueueLeader>(),
+            size_of::<ArchivedToSession>()
+        ),
+        (62, 34)
+    );
+}

@@ -1,0 +1,128 @@
+//! Handles applied log entries on the leader: passes new messages to their queues, confirms
+//! publishes, and runs the actions that were waiting for the entry.
+
+use super::proposals::DeferredAction;
+use super::{QueueLeader, StepContext};
+use crate::format::entry::{MessageRun, MessageSpan, record_at};
+use crate::queue::Record;
+use crate::replica::shard::ApplyEffect;
+use bytes::Bytes;
+use std::ops::Range;
+use std::time::Duration;
+use warren_model::QueueId;
+
+impl QueueLeader {
+    /// Processes the effects of an entry that the shard state has just applied. Returns how long
+    /// the entry was in flight, if this leader proposed it.
+    pub fn handle_applied(
+        &mut self,
+        (term, payload): (u64, &Bytes),
+        effects: &[ApplyEffect],
+        step: &mut StepContext<'_>,
+    ) -> Option<Duration> {
+        let mut receivers: Vec<QueueId> = Vec::new();
+        for effect in effects {
+            match *effect {
+                ApplyEffect::Arrived {
+                    run,
+                    position,
+                    at_ms,
+                } => {
+                    self.enqueue_run(payload, &run, (position, at_ms), step);
+                    receivers.push(run.queue);
+                }
+                ApplyEffect::Removed(span) => {
+                    self.with_queue(span.queue, step, |served, _| {
+                        served.queue.removal_applied(positions(span))
+                    });
+                }
+                ApplyEffect::StateSet(span, state) => {
+                    self.with_queue(span.queue, step, |served, _| {
+                        served.queue.state_applied(positions(span), state)
+                    });
+                }
+                ApplyEffect::Applied(session, number) => self.confirm(session, number, step),
+                ApplyEffect::Caused(..) => {}
+                ApplyEffect::SessionEnded(session) => self.session_end_applied(session),
+                ApplyEffect::DeliveredTo(queue, _) => self.update_service_mode(queue, step),
+            }
+        }
+        self.finish_block(receivers, payload);
+        let own = self
+            .term
+            .as_mut()
+            .filter(|own| own.number == term && !payload.is_empty());
+        let (proposed_at, actions) = own?.proposals.pop_applied()?;
+        for action in actions {
+            self.run_deferred(action, step);
+        }
+        Some(step.now.monotonic.saturating_sub(proposed_at))
+    }
+
+    fn enqueue_run(
+        &mut self,
+        block: &Bytes,
+        run: &MessageRun,
+        (first, arrived_ms): (u64, u64),
+        step: &mut StepContext<'_>,
+    ) {
+        self.with_queue(run.queue, step, |served, context| {
+            let records =
+                (0..run.count).map_while(|n| record_at(block, run.items_at, run.block_at, n));
+            for (position, (offset, len)) in (first..).zip(records) {
+                served.queue.enqueue(
+                    position,
+                    &Record {
+                        block,
+                        offset,
+                        len,
+                        arrived_ms,
+                    },
+                    context,
+                );
+            }
+        });
+    }
+
+    /// Notifies the queues that they have received all their records from `block`.
+    pub(super) fn finish_block(&mut self, mut queues: Vec<QueueId>, block: &Bytes) {
+        queues.sort_unstable();
+        queues.dedup();
+        for id in queues {
+            if let Some(served) = self.queues.get_mut(&id) {
+                served.queue.finish_block(block);
+            }
+        }
+    }
+
+    /// Runs `action` once all changes so far have been applied, or immediately for unreplicated
+    /// queues.
+    pub(super) fn defer_until_applied(
+        &mut self,
+        action: DeferredAction,
+        step: &mut StepContext<'_>,
+    ) {
+        let immediate = match &mut self.term {
+            Some(term) => term.proposals.defer_until_applied(action),
+            None => Some(action),
+        };
+        if let Some(action) = immediate {
+            self.run_deferred(action, step);
+        }
+    }
+
+    fn run_deferred(&mut self, action: DeferredAction, step: &mut StepContext<'_>) {
+        match action {
+            DeferredAction::Respond(session, id, response) => {
+                step.out.outbox.respond(session, id, response)
+            }
+            DeferredAction::IdleTimerReset(queue) => self.idle_reset_applied(queue, step),
+            DeferredAction::HandOver => step.out.may_hand_over = true,
+            DeferredAction::Delete(request) => self.delete_requested(request, step),
+        }
+    }
+}
+
+fn positions(span: MessageSpan) -> Range<u64> {
+    span.position..span.position.saturating_add(span.count.into())
+}

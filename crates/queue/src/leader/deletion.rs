@@ -1,0 +1,234 @@
+//! Queue deletions driven by the queue's leader: `queue.delete`, auto-delete after the last
+//! consumer has gone, and `x-expires`.
+//!
+//! The leader closes the queue to publishes, checks the conditions and emits a [`QueueDeletion`],
+//! which the queue worker proposes to the metadata log. If it is applied, the leader learns of it
+//! from the routing table, as every node does ([`QueueLeader::queue_deleted`]). If it fails, the
+//! queue is reopened ([`QueueLeader::deletion_failed`]).
+//!
+//! Invariant: a closed queue always has a deletion in flight that will reopen or remove it, even if
+//! the requesting session has ended.
+
+use super::context::QueueContext;
+use super::{QueueDefinition, QueueLeader, ServedQueue, StepContext};
+use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
+use warren_model::{QueueId, SessionId};
+
+/// A queue deletion to propose to the metadata log.
+#[derive(Debug)]
+pub struct QueueDeletion {
+    /// The queue to delete.
+    pub queue: QueueId,
+    /// The queue's definition, which supplies its vhost and name.
+    pub definition: QueueDefinition,
+    /// Why the queue is deleted.
+    pub reason: DeletionReason,
+    /// The session and id of the request that awaits the result, if any.
+    pub awaited: Option<(SessionId, u64)>,
+}
+
+/// Why a queue is deleted.
+#[derive(Debug)]
+pub enum DeletionReason {
+    /// The queue expired or lost its last consumer. If a session is given, its next fence waits for
+    /// the deletion.
+    Unused(Option<SessionId>),
+    /// A client requested the deletion.
+    Requested {
+        /// The client's user name.
+        user: String,
+        /// The client's address.
+        peer: String,
+        /// The number of ready messages deleted with the queue.
+        messages: u64,
+    },
+}
+
+impl QueueLeader {
+    /// Handles the removal of a queue from the routing table.
+    pub fn queue_deleted(&mut self, id: QueueId, step: &mut StepContext<'_>) {
+        if self.deleted_queues.contains_key(&id) {
+            return;
+        }
+        self.with_queue(id, step, |served, context| served.queue.delete(context));
+        if let Some(term) = &mut self.term {
+            term.intake.may_resume = true;
+        }
+        let Some(mut served) = self.queues.remove(&id) else {
+            return self.drop_index(id, None, step);
+        };
+        self.memory_bytes -= served.memory_bytes;
+        if let Some(wake_ms) = served.wake_ms {
+            self.timers.remove(&(wake_ms, id));
+        }
+        for (_, request) in served.waiting.drain(..) {
+            let response = request.kind.response_for_deleted_queue();
+            (step.out.outbox).respond(request.session, request.id, response);
+        }
+        self.deleted_queues.insert(id, served);
+        self.flush_dead_letters(id, step);
+    }
+
+    /// Sends a deleted queue's remaining dead letters, then drops its index. The messages must stay
+    /// on disk until then.
+    pub(super) fn flush_dead_letters(&mut self, id: QueueId, step: &mut StepContext<'_>) {
+        let Some(mut served) = self.deleted_queues.remove(&id) else {
+            return;
+        };
+        let mut context = QueueContext::new(id, self.term(), step);
+        let is_done = served.queue.flush_dead_letters(&mut context);
+        context.finish(&served);
+        if is_done {
+            self.drop_index(id, Some(&served), step);
+        } else {
+            self.deleted_queues.insert(id, served);
+            self.reads.enqueue(id);
+        }
+    }
+
+    fn drop_index(&mut self, id: QueueId, served: Option<&ServedQueue>, step: &StepContext<'_>) {
+        let has_pending_index = |served: &ServedQueue| {
+            served.was_consumed_from || served.idle.is_in_log() || served.queue.expects_messages()
+        };
+        if let Some(term) = &mut self.term
+            && (step.state.queue(id).is_some() || served.is_some_and(has_pending_index))
+        {
+            term.proposals.urgently().dropped(id);
+        }
+    }
+
+    /// Reopens a queue whose deletion failed. Set `try_again` if the deletion of an unused queue
+    /// failed only for lack of a quorum, because no client will retry it.
+    pub fn deletion_failed(&mut self, id: QueueId, try_again: bool, step: &mut StepContext<'_>) {
+        self.reopen(id, step);
+        if try_again {
+            self.delete_if_unused(id, step);
+        }
+    }
+
+    fn reopen(&mut self, id: QueueId, step: &mut StepContext<'_>) {
+        self.with_queue(id, step, |served, _| {
+            served.deletions = served.deletions.saturating_sub(1)
+        });
+        if let Some(term) = &mut self.term {
+            term.intake.may_resume = true;
+        }
+    }
+
+    /// Proposes to delete a queue that was closed for `request`, if the conditions hold.
+    pub(super) fn delete_requested(&mut self, request: QueueRequest, step: &mut StepContext<'_>) {
+        let QueueRequest {
+            session,
+            id,
+            queue,
+            kind,
+        } = request;
+        let (
+            QueueRequestKind::Delete {
+                if_unused,
+                if_empty,
+                user,
+                peer,
+            },
+            Some(served),
+        ) = (kind, self.queues.get(&queue))
+        else {
+            // The queue is already deleted, but other nodes may still route to it, so the session
+            // must go through the metadata log.
+            return step
+                .out
+                .outbox
+                .respond(session, id, QueueResponse::NotLeader);
+        };
+        // Unacked messages do not count, as in RabbitMQ.
+        let messages = served.queue.counts().ready;
+        if if_unused && served.has_consumers() {
+            step.out
+                .outbox
+                .respond(session, id, served.refusal(406, "in use"));
+        } else if if_empty && !served.queue.is_empty() {
+            step.out
+                .outbox
+                .respond(session, id, served.refusal(406, "not empty"));
+        } else {
+            // Send the counts now: if this node fails before the final response, no other node
+            // knows them.
+            step.out
+                .outbox
+                .respond(session, id, served.counts_response());
+            self.propose_deletion(
+                queue,
+                DeletionReason::Requested {
+                    user,
+                    peer,
+                    messages,
+                },
+                Some((session, id)),
+                step,
+            );
+        }
+        self.reopen(queue, step);
+    }
+
+    /// Deletes an auto-delete queue that has had consumers, if it has none now.
+    pub(super) fn delete_if_unused(&mut self, id: QueueId, step: &mut StepContext<'_>) {
+        if step.env.definition(id).is_some_and(|d| d.auto_delete)
+            && self.open(id, step)
+            && !self.queues[&id].has_consumers()
+        {
+            self.delete_unused(id, None, None, step);
+        }
+    }
+
+    /// Handles the loss of a queue's last consumer, caused by the session `closing_session` or by
+    /// the cancel request `awaited`.
+    pub(super) fn delete_unused(
+        &mut self,
+        id: QueueId,
+        closing_session: Option<SessionId>,
+        awaited: Option<(SessionId, u64)>,
+        step: &mut StepContext<'_>,
+    ) {
+        if self
+            .queues
+            .get(&id)
+            .is_some_and(|served| served.definition.auto_delete)
+        {
+            if self.can_deliver() {
+                return self.propose_deletion(
+                    id,
+                    DeletionReason::Unused(closing_session),
+                    awaited,
+                    step,
+                );
+            }
+            // The consumers may still be reattaching to this leader, or may have moved to a newer
+            // one.
+            if let Some(term) = &mut self.term {
+                term.auto_delete_candidates.insert(id);
+            }
+        }
+        if let Some((session, id)) = awaited {
+            step.out.outbox.respond(session, id, QueueResponse::Done);
+        }
+    }
+
+    pub(super) fn propose_deletion(
+        &mut self,
+        queue: QueueId,
+        reason: DeletionReason,
+        awaited: Option<(SessionId, u64)>,
+        step: &mut StepContext<'_>,
+    ) {
+        if let Some(served) = self.queues.get_mut(&queue) {
+            served.deletions += 1;
+            let definition = served.definition.clone();
+            step.out.deletions.push(QueueDeletion {
+                queue,
+                definition,
+                reason,
+                awaited,
+            });
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The interface between a leader and the queue worker that drives it: the context passed to each
+//! call, and the output that the worker must process afterwards.
+
+use super::{Outbox, QueueDeletion, RecordSource};
+use crate::queue::DeadLetter;
+use crate::replica::shard::ShardState;
+use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Duration;
+use warren_model::{FeatureLevel, NodeId, QueueId, QueueSettings};
+
+/// The inputs and output buffer for one call into a leader.
+pub struct StepContext<'a> {
+    /// The current time and cluster state.
+    pub now: StepTime,
+    /// The shard's replicated state; empty for unreplicated queues.
+    pub state: &'a ShardState,
+    /// Access to the routing table and to recent log entries.
+    pub env: &'a dyn LeaderEnv,
+    /// Receives the output of the call.
+    pub out: &'a mut LeaderOutput,
+}
+
+/// The current time, and the cluster state at that time.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StepTime {
+    /// Monotonic time since an arbitrary start, used for the leader's own timeouts.
+    pub monotonic: Duration,
+    /// Milliseconds since the Unix epoch, used for times that are logged and read by other leaders.
+    pub wall_ms: u64,
+    /// The cluster's feature level, which determines the operations that entries may contain.
+    pub level: FeatureLevel,
+    /// Whether this node's routing table is known to be up to date.
+    pub table_is_current: bool,
+}
+
+impl StepTime {
+    /// Whether the feature level enables queue settings, and with them arrival times and delivery
+    /// states in the log.
+    pub(super) fn settings_enabled(&self) -> bool {
+        self.level >= FeatureLevel::QUEUE_SETTINGS
+    }
+}
+
+/// In-memory lookups that the queue worker provides to a leader. They must not block.
+pub trait LeaderEnv {
+    /// Returns the definition of one of this leader's queues from the routing table.
+    fn definition(&self, queue: QueueId) -> Option<QueueDefinition>;
+    /// Returns the payload of an applied log entry, if it is recent enough to be cached.
+    fn recent_entry(&self, index: u64) -> Option<&Bytes>;
+    /// Returns a counter that grows while a linked node is alive, or `None` if `node` is neither
+    /// linked nor this node.
+    fn peer_activity(&self, node: NodeId) -> Option<u64>;
+}
+
+/// A queue's definition in the routing table.
+#[derive(Clone, Debug)]
+pub struct QueueDefinition {
+    /// The virtual host.
+    pub vhost: Arc<str>,
+    /// The queue's name.
+    pub name: Arc<str>,
+    /// Whether the queue is deleted when its last consumer is removed.
+    pub auto_delete: bool,
+    /// The effective settings, merged from arguments and policies.
+    pub settings: Arc<QueueSettings>,
+}
+
+/// Work that leaders produce for the queue worker.
+#[derive(Debug, Default)]
+pub struct LeaderOutput {
+    /// Events to send to sessions.
+    pub outbox: Outbox,
+    /// Messages to publish to dead-letter exchanges; see
+    /// [`super::QueueLeader::complete_dead_letters`].
+    pub dead_letters: Vec<DeadLetterBatch>,
+    /// Deletions to propose; see [`super::QueueLeader::deletion_failed`].
+    pub deletions: Vec<QueueDeletion>,
+    /// Set once all entries needed before a handover have been applied.
+    pub may_hand_over: bool,
+    /// Bytes of log entries that were read for only a small part of their messages. If this grows,
+    /// the messages should be moved to the state store.
+    pub wasted_bytes: u64,
+    /// Sources of live messages that could not be read from disk.
+    pub unreadable: Vec<RecordSource>,
+}
+
+/// Dead letters of one queue, in order.
+#[derive(Debug)]
+pub struct DeadLetterBatch {
+    /// The source queue.
+    pub queue: QueueId,
+    /// The queue's name and settings, which determine the dead-letter target.
+    pub definition: QueueDefinition,
+    /// The messages.
+    pub letters: Vec<DeadLetter>,
+}

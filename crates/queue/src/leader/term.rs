@@ -1,0 +1,194 @@
+//! A shard leader's state for one Raft term, and the conditions under which its queues may deliver.
+//!
+//! A new leader first runs consumer recovery: it waits for every node's sessions to reattach their
+//! consumers with their unacked messages. It then delivers only while its lease is valid, meaning
+//! that a quorum acknowledged it so recently that no other leader can have been elected. Before a
+//! handover it logs which messages it has delivered.
+
+use super::batches::BatchIntake;
+use super::proposals::{DeferredAction, EntryPipeline};
+use super::{ConsumerRecovery, QueueLeader, StepContext};
+use crate::queue::ServiceMode;
+use crate::replica::index::{QueueIndex, USED_BY_CONSUMERS, USED_BY_GETS};
+use crate::replica::shard::ShardState;
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use warren_model::{NodeId, QueueId, ShardId, planted};
+
+/// How often a leader without a valid lease checks it again.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The state that a shard leader keeps for the duration of one Raft term.
+#[derive(Debug)]
+pub(super) struct ShardTerm {
+    pub(super) shard: ShardId,
+    pub(super) number: u64,
+    pub(super) proposals: EntryPipeline,
+    pub(super) intake: BatchIntake,
+    pub(super) recovery: ConsumerRecovery,
+    /// For each queue, the position before which an earlier leader may have delivered messages.
+    inherited: BTreeMap<QueueId, u64>,
+    /// Queues that have had consumers and may have none now. They are checked for auto-delete once
+    /// the leader can deliver.
+    pub(super) auto_delete_candidates: BTreeSet<QueueId>,
+    has_lease: bool,
+    is_handing_over: bool,
+}
+
+impl ShardTerm {
+    pub(super) fn inherited(&self, queue: QueueId) -> u64 {
+        self.inherited.get(&queue).copied().unwrap_or(0)
+    }
+
+    pub(super) fn next_deadline(&mut self, now: Duration) -> Option<Duration> {
+        let deadlines = [
+            self.recovery.next_deadline(now),
+            (!self.has_lease).then_some(now + LEASE_POLL_INTERVAL),
+            self.intake.may_resume.then_some(now),
+            self.proposals.next_deadline(now),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+}
+
+impl QueueLeader {
+    /// Creates the leader of a shard for a new term. Call [`QueueLeader::refresh_queue`] for each
+    /// of the shard's queues next.
+    pub fn for_shard(
+        (shard, number): (ShardId, u64),
+        state: &ShardState,
+        recovery: ConsumerRecovery,
+    ) -> Self {
+        let inherited = state
+            .queues()
+            .map(|(id, index)| (id, index.delivered_to().min(index.next())))
+            .filter(|(_, position)| *position > 0 && !planted!(DeliveredToIgnored));
+        let used = state
+            .queues()
+            .filter(|(_, index)| index.delivered_to() == USED_BY_CONSUMERS);
+        let term = ShardTerm {
+            shard,
+            number,
+            proposals: EntryPipeline::default(),
+            intake: BatchIntake::default(),
+            recovery,
+            inherited: inherited.collect(),
+            auto_delete_candidates: used.map(|(id, _)| id).collect(),
+            has_lease: false,
+            is_handing_over: false,
+        };
+        Self {
+            term: Some(term),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the next entry to propose. After each [`QueueLeader::end_iteration`], call this
+    /// until it returns `None`.
+    pub fn next_entry(&mut self, now: Duration) -> Option<Bytes> {
+        self.term.as_mut()?.proposals.next_entry(now)
+    }
+
+    /// Whether the leader may deliver: consumer recovery is complete, its lease is valid and no
+    /// handover is in progress.
+    pub fn can_deliver(&self) -> bool {
+        self.term.as_ref().is_none_or(|term| {
+            term.recovery.is_complete()
+                && (term.has_lease || planted!(StaleLeaderDelivers))
+                && !term.is_handing_over
+        })
+    }
+
+    /// Sets whether a quorum has acknowledged this leader recently. Call this before each
+    /// iteration: a leader that was starved of CPU or partitioned must neither deliver nor report a
+    /// queue as empty.
+    pub fn set_lease_valid(&mut self, has_lease: bool, step: &mut StepContext<'_>) {
+        self.update_term(step, |term| term.has_lease = has_lease);
+    }
+
+    /// Records that all sessions of `node` have reattached their consumers.
+    pub fn node_reattached(&mut self, node: NodeId, step: &mut StepContext<'_>) {
+        self.finish_reattach(node, step);
+        self.update_term(step, |term| term.recovery.node_reported(node));
+    }
+
+    pub(super) fn expire_recovery(&mut self, step: &mut StepContext<'_>) {
+        let (now, env) = (step.now.monotonic, step.env);
+        self.update_term(step, |term| term.recovery.expire(now, env));
+    }
+
+    /// Prepares a leadership handover. Logs how far each queue has delivered, so that the next
+    /// leader flags only those messages as redelivered. See [`super::LeaderOutput::may_hand_over`].
+    pub fn hand_over(&mut self, step: &mut StepContext<'_>) {
+        self.update_term(step, |term| term.is_handing_over = true);
+        self.log_delivered_to(|served| served.queue.delivered_to());
+        self.defer_until_applied(DeferredAction::HandOver, step);
+    }
+
+    /// Resumes service after a failed handover, and logs that the queues are in use again.
+    pub fn resume(&mut self, step: &mut StepContext<'_>) {
+        self.log_delivered_to(|served| {
+            if served.has_consumers() {
+                USED_BY_CONSUMERS
+            } else {
+                USED_BY_GETS
+            }
+        });
+        self.update_term(step, |term| term.is_handing_over = false);
+    }
+
+    fn log_delivered_to(&mut self, delivered_to: impl Fn(&super::ServedQueue) -> u64) {
+        let Some(term) = &mut self.term else { return };
+        for (id, served) in self
+            .queues
+            .iter()
+            .filter(|(_, served)| served.was_consumed_from)
+        {
+            term.proposals
+                .urgently()
+                .delivered_to(*id, delivered_to(served));
+        }
+    }
+
+    #[inline]
+    fn update_term(&mut self, step: &mut StepContext<'_>, change: impl FnOnce(&mut ShardTerm)) {
+        let before = self.can_deliver();
+        if let Some(term) = &mut self.term {
+            change(term);
+        }
+        if self.can_deliver() == before {
+            return;
+        }
+        for id in self.queues() {
+            self.update_service_mode(id, step);
+        }
+        if let Some(term) = self.term.as_mut().filter(|_| !before) {
+            term.intake.may_resume = true;
+            for id in std::mem::take(&mut term.auto_delete_candidates) {
+                self.delete_if_unused(id, step);
+            }
+        }
+    }
+
+    /// Sets a queue's service mode from the leader's current state.
+    pub(super) fn update_service_mode(&mut self, id: QueueId, step: &mut StepContext<'_>) {
+        let is_in_use =
+            self.term.is_none() || step.state.queue(id).is_some_and(QueueIndex::is_in_use);
+        let mode = match (self.can_deliver(), is_in_use) {
+            (false, _) => ServiceMode::Suspended,
+            (true, false) => ServiceMode::NotInUse,
+            (true, true) => ServiceMode::Full,
+        };
+        let now_ms = step.now.wall_ms;
+        self.with_queue(id, step, |served, context| {
+            if mode != ServiceMode::Suspended {
+                served.close_claims(context);
+            }
+            served.queue.set_mode(mode);
+            served
+                .idle
+                .set_running(mode != ServiceMode::Suspended, now_ms);
+        });
+    }
+}

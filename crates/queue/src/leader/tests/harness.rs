@@ -1,0 +1,569 @@
+//! Test fixture: one queue under a replaceable leader, with an in-memory log and store. All
+//! consumers belong to one session and are identified by number.
+
+use crate::format::entry::record_at;
+use crate::leader::{
+    ConsumerRecovery, DiskRead, LeaderEnv, LeaderOutput, QueueDefinition, QueueLeader,
+    RecordSource, StepContext, StepTime,
+};
+use crate::protocol::*;
+use crate::replica::delivery_state::DeathReason;
+use crate::replica::index::{ExtentLocation, QueueIndex};
+use crate::replica::refusals::Refusals;
+use crate::replica::shard::ShardState;
+use crate::stats::{MessageCounts, QueueGauges};
+use crate::testing::{TestMessage, number_of};
+use crate::{DeadLetter, DeadLetterOutcome, stored};
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+use warren_model::{
+    ConsumerId, ConsumerOptions, FeatureLevel, Incarnation, NodeId, QueueId, QueueSettings,
+    SessionId, Settlement, ShardId, Subscription,
+};
+
+pub(super) const QUEUE: QueueId = QueueId(7);
+pub(super) const NODE: NodeId = NodeId(1);
+pub(super) const SESSION: SessionId = SessionId {
+    node: NODE,
+    incarnation: Incarnation(1),
+    number: 1,
+};
+/// The consumer number used for gets.
+pub(super) const GETTER: u32 = 99;
+
+#[derive(Default)]
+pub(super) struct TestEnv {
+    pub(super) settings: QueueSettings,
+    pub(super) auto_delete: bool,
+    pub(super) log: Vec<Bytes>,
+    pub(super) was_leader: bool,
+    pub(super) activity: u64,
+    pub(super) is_unlinked: bool,
+    /// Whether all entries are cached in memory. Otherwise none is, and every read goes to the
+    /// disk.
+    pub(super) is_warm: bool,
+    pub(super) is_corrupt: bool,
+    store: BTreeMap<u64, Bytes>,
+    /// Bytes read from log entries and stored messages.
+    pub(super) read_bytes: std::cell::Cell<usize>,
+}
+
+impl TestEnv {
+    fn read(&self, source: RecordSource) -> Option<Bytes> {
+        let read = match source {
+            RecordSource::Entry(index) => self.log.get(index as usize),
+            RecordSource::Stored(_, position) => self.store.get(&position),
+        };
+        let read = read.filter(|_| !self.is_corrupt);
+        self.read_bytes
+            .update(|sum| sum + read.map_or(0, Bytes::len));
+        read.cloned()
+    }
+}
+
+impl LeaderEnv for TestEnv {
+    fn definition(&self, queue: QueueId) -> Option<QueueDefinition> {
+        (queue == QUEUE).then(|| QueueDefinition {
+            vhost: "/".into(),
+            name: "q".into(),
+            auto_delete: self.auto_delete,
+            settings: self.settings.clone().into(),
+        })
+    }
+
+    fn recent_entry(&self, index: u64) -> Option<&Bytes> {
+        self.log.get(index as usize).filter(|_| self.is_warm)
+    }
+
+    fn peer_activity(&self, _: NodeId) -> Option<u64> {
+        (!self.is_unlinked).then_some(self.activity)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Received {
+    pub(super) consumer: u32,
+    pub(super) position: u64,
+    pub(super) redelivered: bool,
+    pub(super) number: u64,
+    pub(super) record: Bytes,
+}
+
+#[derive(Default)]
+pub(super) struct Rig {
+    pub(super) env: TestEnv,
+    pub(super) now: StepTime,
+    pub(super) out: LeaderOutput,
+    pub(super) state: ShardState,
+    pub(super) leader: QueueLeader,
+    /// If set, proposed entries wait for [`Rig::commit`].
+    pub(super) is_stalled: bool,
+    proposed: VecDeque<Bytes>,
+    /// If set, reads wait for [`Rig::read`].
+    pub(super) has_slow_disk: bool,
+    pending_read: Option<DiskRead>,
+    pub(super) reads: usize,
+    wake: Option<Duration>,
+    pub(super) batches: Vec<ShardBatch>,
+    /// Refused items, by batch.
+    pub(super) outcomes: BTreeMap<u64, Vec<u32>>,
+    pub(super) responses: Vec<QueueResponse>,
+    pub(super) last_request_id: u64,
+    pub(super) received: Vec<Received>,
+    pub(super) other_events: Vec<ToSession>,
+}
+
+pub(super) fn prefetch(prefetch: u32) -> Subscription {
+    Subscription {
+        no_ack: false,
+        exclusive: false,
+        prefetch,
+        needs_permits: false,
+    }
+}
+
+impl Rig {
+    pub(super) fn in_memory(settings: QueueSettings) -> Self {
+        #[cfg(feature = "planted-bugs")]
+        super::mutants::enable_mutant_from_env();
+        let mut rig = Self::default();
+        rig.env.settings = settings;
+        rig.now = StepTime {
+            wall_ms: 1_000_000,
+            level: FeatureLevel::NEWEST,
+            table_is_current: true,
+            ..rig.now
+        };
+        rig.act(|leader, step| leader.refresh_queue(QUEUE, step));
+        rig
+    }
+
+    pub(super) fn replicated(settings: QueueSettings) -> Self {
+        let mut rig = Self::in_memory(settings);
+        rig.elect();
+        rig.finish_recovery();
+        rig
+    }
+
+    pub(super) fn both(settings: &QueueSettings) -> [Self; 2] {
+        [
+            Self::in_memory(settings.clone()),
+            Self::replicated(settings.clone()),
+        ]
+    }
+
+    /// Runs one iteration that consists of `call`.
+    pub(super) fn step<R>(
+        &mut self,
+        call: impl FnOnce(&mut QueueLeader, &mut StepContext<'_>) -> R,
+    ) -> R {
+        let mut step = StepContext {
+            now: self.now,
+            state: &self.state,
+            env: &self.env,
+            out: &mut self.out,
+        };
+        let result = call(&mut self.leader, &mut step);
+        self.wake = self
+            .leader
+            .end_iteration(&mut step)
+            .map(|after| self.now.monotonic + after);
+        self.pending_read = self.pending_read.take().or(self.leader.next_read(&step));
+        self.proposed.extend(std::iter::from_fn(|| {
+            self.leader.next_entry(self.now.monotonic)
+        }));
+        for event in self.out.outbox.take().into_values().flatten() {
+            self.record_event(event);
+        }
+        result
+    }
+
+    /// Runs `call`, then all commits, reads and iterations that follow without time passing.
+    pub(super) fn act<R>(
+        &mut self,
+        call: impl FnOnce(&mut QueueLeader, &mut StepContext<'_>) -> R,
+    ) -> R {
+        let result = self.step(call);
+        for _ in 0..10_000 {
+            if !self.is_stalled && !self.proposed.is_empty() {
+                self.commit();
+            } else if !self.has_slow_disk && self.pending_read.is_some() {
+                self.read();
+            } else if self.wake.is_some_and(|wake| wake <= self.now.monotonic) {
+                self.step(|_, _| ());
+            } else {
+                return result;
+            }
+        }
+        panic!("the leader did not become idle");
+    }
+
+    fn record_event(&mut self, event: ToSession) {
+        match event {
+            ToSession::Deliveries(deliveries)
+            | ToSession::Response {
+                response: QueueResponse::GetOk { deliveries, .. },
+                ..
+            } => {
+                for DeliveryItem {
+                    position,
+                    consumer,
+                    block,
+                    offset,
+                    len,
+                    redelivered,
+                } in deliveries.items
+                {
+                    let record = deliveries.blocks[block as usize]
+                        .slice(offset as usize..(offset + len) as usize);
+                    self.received.push(Received {
+                        consumer,
+                        position,
+                        redelivered,
+                        number: number_of(&record),
+                        record,
+                    });
+                }
+            }
+            ToSession::Response { response, .. } => self.responses.push(response),
+            ToSession::Published {
+                number, refused, ..
+            } => drop(self.outcomes.insert(number, refused)),
+            ToSession::RequestPermits { .. }
+            | ToSession::ReturnPermits { .. }
+            | ToSession::Cancelled { .. }
+            | ToSession::Activity { .. }
+            | ToSession::TimedOut { .. } => self.other_events.push(event),
+        }
+    }
+
+    /// Applies the oldest in-flight entry.
+    pub(super) fn commit(&mut self) {
+        let (entry, mut effects) = (self.proposed.pop_front().unwrap(), Vec::new());
+        let index = self.env.log.len() as u64;
+        self.env.log.push(entry.clone());
+        self.state
+            .apply(index, &entry, &mut |effect| effects.push(effect))
+            .unwrap();
+        self.step(|leader, step| leader.handle_applied((leader.term(), &entry), &effects, step));
+    }
+
+    /// Performs the pending read.
+    pub(super) fn read(&mut self) {
+        self.read_while(|_| ());
+    }
+
+    /// Performs the pending read, and runs `meanwhile` before the leader receives the result.
+    pub(super) fn read_while(&mut self, meanwhile: impl FnOnce(&mut Self)) {
+        let wanted = self.pending_read.take().unwrap();
+        let result = wanted.perform(|source| self.env.read(source));
+        self.reads += 1;
+        meanwhile(self);
+        self.step(|leader, step| leader.complete_read(&result, step));
+    }
+
+    /// Advances the clock, running only the iterations that the leader has scheduled.
+    pub(super) fn advance(&mut self, ms: u64) {
+        let end = self.now.monotonic + Duration::from_millis(ms);
+        loop {
+            let wake = self.wake.filter(|wake| *wake <= end);
+            self.now.wall_ms += (wake.unwrap_or(end) - self.now.monotonic).as_millis() as u64;
+            self.now.monotonic = wake.unwrap_or(end);
+            if wake.is_none() {
+                return;
+            }
+            self.act(|_, _| ());
+        }
+    }
+
+    /// Replaces the leader, discarding uncommitted entries. The new leader starts from the state
+    /// after an encode and decode round trip.
+    pub(super) fn elect(&mut self) {
+        let queues = self.state.queues().map(|(id, index)| {
+            (
+                id,
+                QueueIndex::decode(&index.encode(FeatureLevel::NEWEST)).unwrap(),
+            )
+        });
+        let refusals = Refusals::decode(&self.state.refusals().encode()).unwrap();
+        self.state = ShardState::restore(
+            queues,
+            self.state.sessions(),
+            refusals,
+            self.state.applied(),
+        );
+        (self.proposed, self.pending_read, self.out, self.is_stalled) = Default::default();
+        let term = (ShardId(0), self.leader.term() + 1);
+        let previous_leader = self.env.was_leader.then_some((NODE, self.env.activity));
+        let recovery = ConsumerRecovery::new([NODE].into(), previous_leader, self.now.monotonic);
+        self.leader = QueueLeader::for_shard(term, &self.state, recovery);
+        self.act(|leader, step| {
+            leader.set_lease_valid(true, step);
+            leader.refresh_queue(QUEUE, step);
+        });
+    }
+
+    pub(super) fn finish_recovery(&mut self) {
+        self.act(|leader, step| leader.node_reattached(NODE, step));
+    }
+
+    /// Lets the leader propose all pending changes, then replaces it if the queue is replicated.
+    pub(super) fn fail_over(&mut self) {
+        self.advance(5);
+        if self.leader.term() > 0 {
+            self.elect();
+            self.finish_recovery();
+        }
+    }
+
+    pub(super) fn move_to_store(&mut self) {
+        let mut moved = Vec::new();
+        for (_, index) in self.state.queues_mut() {
+            moved.extend(index.in_log(u64::MAX).map(|(_, extent)| extent.clone()));
+            index.moved_to_store(u64::MAX);
+        }
+        for extent in moved {
+            let ExtentLocation::Entry {
+                index,
+                items_at,
+                block_at,
+            } = extent.location
+            else {
+                continue;
+            };
+            let entry = &self.env.log[index as usize];
+            for n in (0..extent.count).filter(|n| extent.is_live(*n)) {
+                let (start, len) = record_at(entry, items_at, block_at, n).unwrap();
+                let value = stored::value(
+                    entry.slice(start as usize..(start + len) as usize),
+                    extent.summary.arrived_ms,
+                );
+                self.env.store.insert(extent.first + u64::from(n), value);
+            }
+        }
+    }
+
+    pub(super) fn set_settings(&mut self, settings: QueueSettings) {
+        self.env.settings = settings;
+        self.act(|leader, step| leader.refresh_queue(QUEUE, step));
+    }
+
+    /// Publishes one batch. Returns its refused items, or `None` if it has no outcome yet.
+    pub(super) fn publish(
+        &mut self,
+        messages: impl IntoIterator<Item = TestMessage>,
+    ) -> Option<Vec<u32>> {
+        let (mut block, mut items) = (Vec::new(), Vec::new());
+        for message in messages {
+            // Mix both record formats, as in a queue that has been through an upgrade.
+            let is_extended =
+                self.now.level >= FeatureLevel::HEADER_EXTENSIONS && message.number % 2 == 0;
+            let record = if is_extended {
+                message.extended_record()
+            } else {
+                message.record()
+            };
+            items.push(PublishItem {
+                queue: QUEUE,
+                offset: block.len() as u32,
+                len: record.len() as u32,
+            });
+            block.extend(record);
+        }
+        self.batch(items, block.into(), Vec::new())
+    }
+
+    pub(super) fn settle(&mut self, got: &Received, settlement: Settlement) {
+        let settled = SettlementItem {
+            queue: QUEUE,
+            consumer: got.consumer,
+            position: got.position,
+            settlement,
+        };
+        self.batch(Vec::new(), Bytes::new(), vec![settled]);
+    }
+
+    fn batch(
+        &mut self,
+        items: Vec<PublishItem>,
+        block: Bytes,
+        settled: Vec<SettlementItem>,
+    ) -> Option<Vec<u32>> {
+        let number = self.batches.len() as u64 + 1;
+        self.batches.push(ShardBatch {
+            shard: ShardId(0),
+            session: SESSION,
+            number,
+            items,
+            settled,
+            block,
+        });
+        self.send(number)
+    }
+
+    /// Sends or resends the batch with this number.
+    pub(super) fn send(&mut self, number: u64) -> Option<Vec<u32>> {
+        let batch = self.batches[number as usize - 1].clone();
+        self.outcomes.remove(&number);
+        self.act(|leader, step| {
+            if leader.term() > 0 {
+                return leader.handle_shard_batch(batch, step);
+            }
+            let ShardBatch {
+                session,
+                items,
+                settled,
+                block,
+                ..
+            } = batch;
+            leader.settle(session, &settled, step);
+            leader.publish(
+                &PublishBatch {
+                    session,
+                    number,
+                    items,
+                    block,
+                },
+                step,
+            );
+        });
+        self.outcomes.get(&number).cloned()
+    }
+
+    pub(super) fn request(&mut self, kind: QueueRequestKind) -> Option<QueueResponse> {
+        self.last_request_id += 1;
+        let request = QueueRequest {
+            session: SESSION,
+            id: self.last_request_id,
+            queue: QUEUE,
+            kind,
+        };
+        self.responses.clear();
+        self.act(|leader, step| leader.handle_request(request, step));
+        self.responses.pop()
+    }
+
+    pub(super) fn operate(&mut self, operation: QueueOperation) -> Option<QueueResponse> {
+        self.request(QueueRequestKind::Admin(operation.into()))
+    }
+
+    pub(super) fn browse(&mut self, set: MessageSet) -> Vec<BrowsedMessage> {
+        let mut all: Vec<BrowsedMessage> = Vec::new();
+        loop {
+            let after = all.last().map(|found| found.cursor);
+            let browse = QueueOperation::Browse {
+                set,
+                after,
+                before: u64::MAX,
+                count: 7,
+            };
+            let Some(QueueResponse::Browsed { messages, .. }) = self.operate(browse) else {
+                panic!("expected a browse response")
+            };
+            if messages.is_empty() {
+                return all;
+            }
+            all.extend(messages);
+        }
+    }
+
+    /// Returns the numbers of the ready messages, in delivery order.
+    pub(super) fn ready(&mut self) -> Vec<u64> {
+        self.browse(MessageSet::Ready)
+            .iter()
+            .map(|found| number_of(&found.record))
+            .collect()
+    }
+
+    pub(super) fn get(&mut self) -> Option<Received> {
+        self.request(QueueRequestKind::Get {
+            consumer: GETTER,
+            no_ack: false,
+        });
+        self.received.pop_if(|got| got.consumer == GETTER)
+    }
+
+    pub(super) fn consume(&mut self, consumer: u32, limit: u32, priority: i32) {
+        self.request(QueueRequestKind::ConsumerOptions {
+            consumer,
+            options: ConsumerOptions {
+                priority,
+                ..ConsumerOptions::default()
+            },
+        });
+        self.request(QueueRequestKind::Consume {
+            consumer,
+            subscription: prefetch(limit),
+            tag: Vec::new(),
+        });
+    }
+
+    pub(super) fn reattach(
+        &mut self,
+        consumer: u32,
+        limit: Option<u32>,
+        unacked: &[u64],
+    ) -> Vec<u64> {
+        let kind = QueueRequestKind::Reattach {
+            consumer,
+            subscription: limit.map(prefetch),
+            unacked: unacked.to_vec(),
+        };
+        let Some(QueueResponse::Attached { lost }) = self.request(kind) else {
+            panic!("not attached")
+        };
+        lost
+    }
+
+    pub(super) fn release(&mut self, number: u32) {
+        let consumer = ConsumerId {
+            session: SESSION,
+            number,
+        };
+        self.act(|leader, step| {
+            leader.handle_control(
+                &ConsumerControl {
+                    consumer,
+                    queue: QUEUE,
+                    action: ControlAction::Release,
+                },
+                step,
+            )
+        });
+    }
+
+    /// Returns the consumer and message number of each delivery since the last call.
+    pub(super) fn delivered(&mut self) -> Vec<(u32, u64)> {
+        self.received
+            .drain(..)
+            .map(|got| (got.consumer, got.number))
+            .collect()
+    }
+
+    /// Takes the emitted dead letters and reports `outcome` to the leader for each.
+    pub(super) fn forward(&mut self, outcome: DeadLetterOutcome) -> Vec<(u64, DeathReason)> {
+        let letters: Vec<DeadLetter> = self
+            .out
+            .dead_letters
+            .drain(..)
+            .flat_map(|sent| sent.letters)
+            .collect();
+        let outcomes: Vec<_> = letters
+            .iter()
+            .map(|letter| (letter.position, outcome))
+            .collect();
+        self.act(|leader, step| leader.complete_dead_letters(QUEUE, &outcomes, step));
+        letters
+            .iter()
+            .map(|letter| (number_of(&letter.record), letter.reason))
+            .collect()
+    }
+
+    pub(super) fn stats(&mut self) -> (MessageCounts, QueueGauges) {
+        let (counts, stats) = self
+            .act(|leader, step| leader.queue_stats(QUEUE, step))
+            .unwrap_or_default();
+        (counts, stats.details)
+    }
+}

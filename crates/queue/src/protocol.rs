@@ -1,0 +1,465 @@
+//! Messages between sessions (client connections) and queue leaders, within a node and between
+//! nodes. Sessions send `ToQueueLeader` and receive `ToSession`.
+//!
+//! Between nodes these types travel as rkyv archives, which earlier releases read by layout. A
+//! struct must therefore never gain a field. A new variant must come last, must be no larger than
+//! the largest existing one (box it otherwise), and may be sent only once the cluster has reached
+//! its feature level. The golden tests check the layouts.
+
+// rkyv's derive generates public archived types that cannot be documented.
+#![allow(missing_docs)]
+
+use crate::replica::delivery_state::DeathReason;
+use bytes::Bytes;
+use rkyv::with::Skip;
+use rkyv::{Archive, Deserialize, Serialize};
+use warren_model::{
+    ConsumerId, ConsumerOptions, QueueId, SessionId, Settlement, ShardId, Subscription, planted,
+};
+
+/// A message from a session to the queue worker that leads a queue. Messages from one session to
+/// one worker arrive in order.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub enum ToQueueLeader {
+    Publish(PublishBatch),
+    Shard(ShardBatch),
+    Settle(SettlementBatch),
+    Consumer(ConsumerControl),
+    Request(QueueRequest),
+    /// The session has ended.
+    SessionGone(SessionId),
+}
+
+impl ToQueueLeader {
+    /// Returns the sending session.
+    pub fn session(&self) -> SessionId {
+        match self {
+            Self::Publish(PublishBatch { session, .. })
+            | Self::Shard(ShardBatch { session, .. })
+            | Self::Settle(SettlementBatch { session, .. })
+            | Self::Request(QueueRequest { session, .. })
+            | Self::SessionGone(session) => *session,
+            Self::Consumer(control) => control.consumer.session,
+        }
+    }
+
+    /// Returns the most recently created queue that the message refers to. The receiver's routing
+    /// table must have caught up with it before the message is handled.
+    pub fn newest_queue(&self) -> Option<QueueId> {
+        let of_items = |items: &[PublishItem]| items.iter().map(|item| item.queue).max();
+        match self {
+            Self::Publish(batch) => of_items(&batch.items),
+            Self::Shard(batch) => {
+                of_items(&batch.items).max(batch.settled.iter().map(|s| s.queue).max())
+            }
+            Self::Request(request) => Some(request.queue),
+            Self::Consumer(control) => Some(control.queue),
+            Self::Settle(_) | Self::SessionGone(_) => None,
+        }
+    }
+}
+
+/// A session's publishes to the unreplicated queues of one queue worker.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct PublishBatch {
+    pub session: SessionId,
+    /// The batch's number within the session, echoed in [`ToSession::Published`].
+    pub number: u64,
+    pub items: Vec<PublishItem>,
+    /// The message records that the items point into.
+    #[rkyv(with = Skip)]
+    pub block: Bytes,
+}
+
+/// A session's publishes and settlements for queues of one shard.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct ShardBatch {
+    pub shard: ShardId,
+    pub session: SessionId,
+    /// Sequence number among the session's batches for this shard. It starts at 1 and has no gaps,
+    /// so a leader can detect duplicate and missing batches.
+    pub number: u64,
+    pub items: Vec<PublishItem>,
+    pub settled: Vec<SettlementItem>,
+    /// The message records that the items point into.
+    #[rkyv(with = Skip)]
+    pub block: Bytes,
+}
+
+/// One publish to one queue: the location of its record in the batch's block.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct PublishItem {
+    pub queue: QueueId,
+    pub offset: u32,
+    pub len: u32,
+}
+
+/// A session's settlements for the unreplicated queues of one queue worker.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct SettlementBatch {
+    pub session: SessionId,
+    pub items: Vec<SettlementItem>,
+}
+
+/// The settlement of one delivered message.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct SettlementItem {
+    pub queue: QueueId,
+    pub consumer: u32,
+    pub position: u64,
+    pub settlement: Settlement,
+}
+
+/// A flow-control or release message for one consumer. It has no response.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct ConsumerControl {
+    pub consumer: ConsumerId,
+    pub queue: QueueId,
+    pub action: ControlAction,
+}
+
+/// The action of a [`ConsumerControl`].
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ControlAction {
+    /// Returns this many bytes to the consumer's credit window.
+    Credit(u32),
+    /// Grants this many permits under a channel-wide prefetch limit.
+    GrantPermits(u32),
+    /// Sets whether each delivery needs a prefetch permit.
+    SetNeedsPermits(bool),
+    /// Removes the consumer and requeues its unacked messages, because its channel has closed.
+    Release,
+}
+
+/// A request to a queue's leader, which replies with [`ToSession::Response`] and the same `id`.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct QueueRequest {
+    pub session: SessionId,
+    pub id: u64,
+    pub queue: QueueId,
+    pub kind: QueueRequestKind,
+}
+
+/// The operation of a [`QueueRequest`].
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub enum QueueRequestKind {
+    Count,
+    Consume {
+        consumer: u32,
+        subscription: Subscription,
+        tag: Vec<u8>,
+    },
+    /// Reattaches a consumer after a leader change or a link failure, and lists its unacked
+    /// messages. Without a subscription it reattaches a getter, the pseudo-consumer for a channel's
+    /// gets.
+    Reattach {
+        consumer: u32,
+        subscription: Option<Subscription>,
+        unacked: Vec<u64>,
+    },
+    Cancel {
+        consumer: u32,
+    },
+    Get {
+        consumer: u32,
+        no_ack: bool,
+    },
+    Purge,
+    /// Deletes the queue. The leader checks the conditions and completes the deletion even if the
+    /// session ends meanwhile. No publish is accepted between the check and the deletion.
+    Delete {
+        if_unused: bool,
+        if_empty: bool,
+        /// The requesting user, recorded in the audit log together with the `peer` address.
+        user: String,
+        peer: String,
+    },
+    /// Completes once all earlier messages of the session have been processed and the deletions
+    /// they triggered have finished. It addresses no particular queue.
+    Fence,
+    /// Sets the options of the consumer that the session attaches next. It has no response.
+    /// Requires feature level 3.
+    ConsumerOptions {
+        consumer: u32,
+        options: ConsumerOptions,
+    },
+    /// An administrative operation. Requires feature level 3.
+    Admin(Box<QueueOperation>),
+    /// Follows [`QueueRequestKind::Reattach`] and reports how long each message has been unacked.
+    /// It has no response. Requires feature level 4.
+    UnackedAges {
+        consumer: u32,
+        ages: Vec<UnackedAge>,
+    },
+}
+
+/// How long a delivered message has been unacked.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub struct UnackedAge {
+    pub position: u64,
+    pub unacked_ms: u64,
+}
+
+impl QueueRequestKind {
+    /// Whether the request resets the queue's `x-expires` timer.
+    pub fn resets_idle_timer(&self) -> bool {
+        if planted!(UsesForgotten) {
+            return false;
+        }
+        // Unparking counts as use. Otherwise a queue that survived only because of its parked
+        // messages would expire at once and delete them.
+        if let QueueRequestKind::Admin(operation) = self {
+            return matches!(**operation, QueueOperation::Unpark { .. });
+        }
+        matches!(
+            self,
+            QueueRequestKind::Count
+                | QueueRequestKind::Get { .. }
+                | QueueRequestKind::Consume { .. }
+                | QueueRequestKind::Reattach {
+                    subscription: Some(_),
+                    ..
+                }
+        )
+    }
+
+    /// Returns the consumer or getter that the request attaches to the queue.
+    pub fn consumer(&self) -> Option<u32> {
+        match self {
+            QueueRequestKind::Consume { consumer, .. }
+            | QueueRequestKind::Reattach { consumer, .. }
+            | QueueRequestKind::Get { consumer, .. }
+            | QueueRequestKind::ConsumerOptions { consumer, .. } => Some(*consumer),
+            QueueRequestKind::Count
+            | QueueRequestKind::Cancel { .. }
+            | QueueRequestKind::Purge
+            | QueueRequestKind::Delete { .. }
+            | QueueRequestKind::Fence
+            | QueueRequestKind::UnackedAges { .. }
+            | QueueRequestKind::Admin(_) => None,
+        }
+    }
+
+    /// Returns the response for a queue that is no longer in the routing table.
+    pub fn response_for_deleted_queue(&self) -> QueueResponse {
+        match self {
+            QueueRequestKind::Cancel { .. }
+            | QueueRequestKind::Fence
+            | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::UnackedAges { .. } => QueueResponse::Done,
+            // Other nodes may still route to the queue, so the session must go through the metadata
+            // log.
+            QueueRequestKind::Delete { .. } => QueueResponse::NotLeader,
+            QueueRequestKind::Count
+            | QueueRequestKind::Consume { .. }
+            | QueueRequestKind::Reattach { .. }
+            | QueueRequestKind::Get { .. }
+            | QueueRequestKind::Purge
+            | QueueRequestKind::Admin(_) => {
+                let warren_model::Refusal { code, text } = warren_model::Refusal::queue_deleted();
+                QueueResponse::Refused { code, text }
+            }
+        }
+    }
+
+    /// Whether the response depends on the queue's consumers and their unacked messages.
+    pub fn depends_on_consumers(&self, auto_delete: bool) -> bool {
+        match self {
+            QueueRequestKind::Count
+            | QueueRequestKind::Consume { .. }
+            | QueueRequestKind::Get { .. }
+            | QueueRequestKind::Purge
+            | QueueRequestKind::Admin(_) => true,
+            QueueRequestKind::Delete {
+                if_unused,
+                if_empty,
+                ..
+            } => *if_unused || *if_empty,
+            QueueRequestKind::Cancel { .. } => auto_delete,
+            QueueRequestKind::Reattach { .. }
+            | QueueRequestKind::Fence
+            | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::UnackedAges { .. } => false,
+        }
+    }
+
+    /// Whether the request must not take effect after the requester has received a response and
+    /// moved on. An unconditional deletion is harmless, because the queue is already gone by then.
+    pub fn is_harmful_if_late(&self) -> bool {
+        matches!(
+            self,
+            QueueRequestKind::Get { .. }
+                | QueueRequestKind::Purge
+                | QueueRequestKind::Delete {
+                    if_unused: true,
+                    ..
+                }
+                | QueueRequestKind::Delete { if_empty: true, .. }
+        )
+    }
+
+    /// Whether the request fails when no response arrives in time. Other requests, such as
+    /// reattaching or cancelling, wait for as long as the queue exists.
+    pub fn can_time_out(&self) -> bool {
+        match self {
+            QueueRequestKind::Count
+            | QueueRequestKind::Get { .. }
+            | QueueRequestKind::Purge
+            | QueueRequestKind::Consume { .. }
+            | QueueRequestKind::Delete { .. }
+            | QueueRequestKind::Admin(_) => true,
+            QueueRequestKind::Reattach { .. }
+            | QueueRequestKind::Cancel { .. }
+            | QueueRequestKind::Fence
+            | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::UnackedAges { .. } => false,
+        }
+    }
+}
+
+/// An event from a queue worker to a session.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub enum ToSession {
+    Deliveries(Deliveries),
+    /// A batch has been processed. `refused` lists the indexes of the items that were refused.
+    Published {
+        /// The shard whose batch sequence `number` belongs to, or `None` for unreplicated queues.
+        shard: Option<ShardId>,
+        number: u64,
+        refused: Vec<u32>,
+    },
+    Response {
+        id: u64,
+        response: QueueResponse,
+    },
+    /// Messages are ready for a consumer that needs prefetch permits.
+    RequestPermits {
+        consumer: u32,
+    },
+    /// Returns unused prefetch permits to the channel.
+    ReturnPermits {
+        consumer: u32,
+        unused: u32,
+    },
+    Cancelled {
+        consumer: u32,
+    },
+    /// The consumer has become the queue's single active consumer, or is on standby. Requires
+    /// feature level 3.
+    Activity {
+        consumer: u32,
+        active: bool,
+    },
+    /// The consumer timed out: it is cancelled and the messages at these positions are requeued.
+    /// Requires feature level 3.
+    TimedOut {
+        consumer: u32,
+        positions: Vec<u64>,
+        timeout_ms: u64,
+    },
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Default, Debug)]
+pub struct Deliveries {
+    /// The Raft term of the sending shard leader, or 0 for unreplicated queues.
+    pub term: u64,
+    pub items: Vec<DeliveryItem>,
+    /// The record blocks, indexed by each item's `block`.
+    #[rkyv(with = Skip)]
+    pub blocks: Vec<Bytes>,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct DeliveryItem {
+    pub position: u64,
+    pub consumer: u32,
+    pub block: u32,
+    pub offset: u32,
+    pub len: u32,
+    pub redelivered: bool,
+}
+
+/// The response to a [`QueueRequest`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub enum QueueResponse {
+    Done,
+    Counts {
+        messages: u64,
+        consumers: u32,
+    },
+    /// The number of messages that the request affected.
+    MessageCount(u64),
+    Empty,
+    GetOk {
+        remaining: u64,
+        deliveries: Deliveries,
+    },
+    Refused {
+        code: u16,
+        text: String,
+    },
+    /// This node does not serve the queue. The session must look up the queue leader again.
+    NotLeader,
+    /// The consumer is reattached, but its claims to the `lost` positions were rejected. The
+    /// response is sent a second time if more claims are rejected later; earlier releases ignore
+    /// the second one.
+    Attached {
+        lost: Vec<u64>,
+    },
+    /// Browsed messages, and the position that the queue's next message will get. Requires feature
+    /// level 3.
+    Browsed {
+        messages: Vec<BrowsedMessage>,
+        next: u64,
+    },
+}
+
+/// An administrative operation on a queue. Requires feature level 3.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub enum QueueOperation {
+    /// Pauses or resumes deliveries. Response: [`QueueResponse::Done`].
+    Pause(bool),
+    /// Copies up to `count` messages that follow the cursor `after` and precede the position
+    /// `before`; fewer if they are large. Response: [`QueueResponse::Browsed`].
+    Browse {
+        set: MessageSet,
+        after: Option<BrowseCursor>,
+        before: u64,
+        count: u32,
+    },
+    /// Removes those of the messages that are still in the set. Response:
+    /// [`QueueResponse::MessageCount`].
+    Remove {
+        set: MessageSet,
+        positions: Vec<u64>,
+    },
+    /// Makes parked messages ready again. Response: [`QueueResponse::MessageCount`].
+    Unpark { positions: Vec<u64> },
+}
+
+/// Selects the ready or the parked messages of a queue.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MessageSet {
+    Ready,
+    Parked,
+}
+
+/// A message's sort key within its [`MessageSet`], used to resume browsing.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct BrowseCursor {
+    pub rank: i16,
+    pub due_ms: u64,
+    pub position: u64,
+}
+
+/// A copy of a message, returned by [`QueueOperation::Browse`].
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct BrowsedMessage {
+    pub cursor: BrowseCursor,
+    pub redelivered: bool,
+    /// How long the message has been ready or parked.
+    pub age_ms: u64,
+    /// Why the message was parked, or `None` if it is ready.
+    pub reason: Option<DeathReason>,
+    pub record: Vec<u8>,
+}

@@ -1,0 +1,243 @@
+//! Admits published messages to a queue and enforces its length limits.
+//!
+//! A replicated queue admits a message before it is written to the log, and receives it once the
+//! entry has been applied. In between the message is *in flight* and counts towards the limits.
+
+use super::lookup::LookupMiss;
+use super::{MessageInfo, Queue, QueueEnv, Record, ServiceMode};
+use crate::replica::delivery_state::{DeathReason, DeliveryState};
+use bytes::Bytes;
+use warren_model::metadata::{RecordFlags, RecordMetadata};
+use warren_model::planted;
+use warren_model::queue_settings::{DeadLetterStrategy, Overflow};
+
+/// How many messages a queue may grow by while expiry and limits are waiting for the disk.
+const GROWTH_MAX: u64 = 8192;
+
+/// A queue's decision on a publish.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Admission {
+    Accepted,
+    Refused,
+    /// Refused to the publisher, but stored so that it can be dead-lettered.
+    RefusedAndDeadLettered,
+    /// A dead letter that is confirmed and immediately dead-lettered again. If it were refused, its
+    /// sender would retry forever and each attempt would leave a copy.
+    Forwarded,
+}
+
+impl Admission {
+    /// Whether the publisher receives an ack.
+    #[inline]
+    pub(crate) fn is_confirmed(self) -> bool {
+        matches!(self, Self::Accepted | Self::Forwarded)
+    }
+}
+
+impl Queue {
+    /// Decides whether to accept a publish. Unless they are `Refused`, messages must be passed to
+    /// [`Queue::enqueue`] in the order of their admission.
+    #[inline]
+    pub(crate) fn admit(&mut self, record: &[u8]) -> Admission {
+        if !self.settings.rejects_publishes() {
+            self.reserve(0, false);
+            return Admission::Accepted;
+        }
+        let metadata = RecordMetadata::of(record);
+        let (bytes, is_delayed) = (u64::from(metadata.body_bytes), metadata.delay_ms > 0);
+        let counted = if planted!(BytesUncounted) { 0 } else { bytes };
+        if self.has_room(record.len() as u32, counted, is_delayed) {
+            self.reserve(bytes, is_delayed);
+            return Admission::Accepted;
+        }
+        if self.settings.overflow != Overflow::RejectPublishDlx
+            || self.settings.dead_letters.is_none()
+        {
+            return Admission::Refused;
+        }
+        if let Some(replicated) = &mut self.replicated {
+            let position = self.next + replicated.in_flight;
+            replicated.in_flight += 1;
+            replicated.rejected.insert(position);
+            self.dead_letter(position, DeathReason::Maxlen, true);
+        }
+        if RecordFlags::of(record).has(RecordFlags::DEAD_LETTER) && !planted!(PassedOnRefused) {
+            Admission::Forwarded
+        } else {
+            Admission::RefusedAndDeadLettered
+        }
+    }
+
+    #[inline]
+    fn reserve(&mut self, bytes: u64, is_delayed: bool) {
+        if let Some(replicated) = &mut self.replicated {
+            replicated.in_flight += 1;
+            replicated.in_flight_bytes += bytes;
+            replicated.in_flight_delayed += u64::from(is_delayed);
+        }
+    }
+
+    /// Whether publishes must wait for the disk, because the queue's size is not yet known, or
+    /// because they arrive faster than the messages to drop can be read.
+    #[inline]
+    pub(crate) fn blocks_publishes(&self) -> bool {
+        (self.is_recounting() && self.settings.rejects_publishes())
+            || (self.min_len_while_behind).is_some_and(|len| self.ready.len() > len + GROWTH_MAX)
+    }
+
+    /// Whether admitted messages are still in flight in the log.
+    pub(crate) fn expects_messages(&self) -> bool {
+        self.replicated.as_ref().is_some_and(|r| r.in_flight > 0)
+    }
+
+    fn has_room(&self, record_bytes: u32, body_bytes: u64, is_delayed: bool) -> bool {
+        let in_flight = self.replicated.as_ref();
+        let incoming = 1 + in_flight.map_or(0, |r| r.in_flight - r.rejected.len() as u64);
+        let incoming_bytes = body_bytes + in_flight.map_or(0, |r| r.in_flight_bytes);
+        let counts_dead_letters = self.settings.strategy() == Some(DeadLetterStrategy::AtLeastOnce);
+        let queued = self.ready.len()
+            + self.delayed.len() as u64
+            + u64::from(counts_dead_letters) * self.dead_lettering();
+        let fits = |staying: u64| {
+            let bytes = self.ready.bytes + self.delayed_bytes + incoming_bytes * staying / incoming;
+            !self.settings.exceeds_limits(queued + staying, bytes)
+        };
+        // Messages that consumers take on arrival never become ready, but delayed ones always stay.
+        let delayed = u64::from(is_delayed) + in_flight.map_or(0, |r| r.in_flight_delayed);
+        let staying = || incoming.saturating_sub(self.consumers.capacity(record_bytes));
+        fits(incoming) || (self.can_deliver() && fits(staying().max(delayed)))
+    }
+
+    /// Publishes to an unreplicated queue. Returns false if the message is refused.
+    #[inline]
+    pub(crate) fn publish(
+        &mut self,
+        block: &Bytes,
+        offset: u32,
+        len: u32,
+        context: &mut impl QueueEnv,
+    ) -> bool {
+        let arrived_ms = context.now_ms();
+        let record = Record {
+            block,
+            offset,
+            len,
+            arrived_ms,
+        };
+        let (position, admission) = (self.next, self.admit(record.bytes()));
+        match admission {
+            Admission::Accepted => self.enqueue(position, &record, context),
+            Admission::Refused => {}
+            Admission::RefusedAndDeadLettered | Admission::Forwarded => {
+                self.next += 1;
+                self.records.push(position, &record);
+                self.dead_letter(position, DeathReason::Maxlen, true);
+            }
+        }
+        admission.is_confirmed()
+    }
+
+    /// Adds an admitted message. Call [`Queue::finish_block`] after the last message of each block.
+    #[inline]
+    pub(crate) fn enqueue(
+        &mut self,
+        position: u64,
+        record: &Record<'_>,
+        context: &mut impl QueueEnv,
+    ) {
+        if position < self.next {
+            // The queue was restored from an index that already contained the message.
+            return;
+        }
+        let info = MessageInfo::from_record(position, record);
+        let stays_in_memory = self.arrival_stays_in_memory();
+        self.next = position + 1;
+        if !self.release_reservation(&info) {
+            return;
+        }
+        self.flow.publish += 1;
+        // Before feature level 3, replicas do not track TTLs or delays, so the leader ignores them
+        // too.
+        let is_timed = record.arrived_ms > 0;
+        if info.metadata.ttl_ms.is_some() && is_timed {
+            self.expiry.message_ttl_end = self.next;
+        }
+        let priority = self.priority(info.metadata.priority);
+        if info.metadata.delay_ms > 0 && is_timed {
+            self.records.push(position, record);
+            return self.delay(
+                position,
+                DeliveryState::default().delayed(record.arrived_ms, info.metadata.delay_ms),
+                info.metadata.body_bytes,
+            );
+        }
+        if self.ready.len() == 0 && self.deliver_on_arrival(&info, record, stays_in_memory, context)
+        {
+            return;
+        }
+        if stays_in_memory {
+            self.records.push(position, record);
+        }
+        self.ready.insert(
+            priority,
+            position..self.next,
+            info.metadata.body_bytes.into(),
+        );
+        self.track_deadline(&info);
+        if self.consumers.any_needs_permits() && self.can_deliver() {
+            self.consumers.request_permits(context);
+        }
+        if self.has_priorities {
+            // Drop the current head now, rather than the highest-priority message of the whole
+            // batch.
+            self.drop_heads(context);
+        }
+    }
+
+    /// Releases the reservation of an in-flight message that has arrived. Returns false if the
+    /// message is already being dead-lettered.
+    #[inline]
+    fn release_reservation(&mut self, info: &MessageInfo) -> bool {
+        let Some(replicated) = &mut self.replicated else {
+            return true;
+        };
+        replicated.in_flight = replicated.in_flight.saturating_sub(1);
+        if !replicated.rejected.is_empty() && replicated.rejected.remove(&info.position) {
+            return false;
+        }
+        let left = replicated
+            .in_flight_bytes
+            .saturating_sub(info.metadata.body_bytes.into());
+        replicated.in_flight_bytes = left;
+        replicated.in_flight_delayed -= replicated
+            .in_flight_delayed
+            .min((info.metadata.delay_ms > 0).into());
+        true
+    }
+
+    /// Signals that all of this queue's records from `block` have been added.
+    pub(crate) fn finish_block(&mut self, block: &Bytes) {
+        self.records.finish_block(block);
+    }
+
+    /// Drops or dead-letters messages from the head until the queue is within its limits.
+    pub(super) fn drop_heads(&mut self, context: &mut impl QueueEnv) {
+        while self
+            .settings
+            .exceeds_limits(self.ready.len(), self.ready.bytes)
+            && self.settings.overflow == Overflow::DropHead
+            && self.mode != ServiceMode::Suspended
+            && context.settings_are_current()
+            && !self.is_recounting()
+            && let Some(head) = self.ready.first()
+            && self.spend_budget()
+        {
+            let info = match self.lookup_in_order(head, context) {
+                Ok(info) => info,
+                Err(miss) => return self.is_behind |= miss == LookupMiss::Awaited,
+            };
+            self.take_ready(&info);
+            self.dead_letter(info.position, DeathReason::Maxlen, true);
+        }
+    }
+}

@@ -1,0 +1,313 @@
+//! Handles messages that are rejected, expire or exceed a limit: they are dropped, dead-lettered or
+//! parked. A *parked* message stays in the queue, hidden from consumers, until an operator handles
+//! it.
+//!
+//! [`Queue::dead_letter`] marks a message as dead-lettering. Once that is in the log, no leader
+//! will deliver it again, and it is emitted for publishing. It leaves the queue when its targets
+//! have confirmed it ([`Queue::complete_dead_letter`]). A new leader resends all messages that are
+//! still dead-lettering, so each arrives at least once.
+
+use super::lookup::LookupMiss;
+use super::{Queue, QueueEnv};
+use crate::message::cause::ChangeCause;
+use crate::replica::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use warren_model::planted;
+use warren_model::queue_settings::DeadLetterStrategy;
+
+/// Maximum parked messages per queue. Beyond this, the oldest is dropped.
+pub const PARKED_MAX: usize = 100_000;
+/// Maximum record bytes of parked messages in an unreplicated queue, which keeps them in memory.
+const PARKED_BYTES_MAX: u64 = 16 << 20;
+/// Maximum record bytes of in-flight dead letters per queue.
+const WINDOW_BYTES: u64 = 2 << 20;
+/// The larger window for a deleted queue, which cannot send the remainder later.
+const FINAL_WINDOW_BYTES: u64 = 64 << 20;
+/// Bytes charged to the window for each dead letter, in addition to its record.
+const DEAD_LETTER_OVERHEAD: u32 = 256;
+
+/// A message to publish to the dead-letter exchange, as it was stored in its queue.
+#[derive(Clone, Debug)]
+pub struct DeadLetter {
+    /// The message's position in its queue.
+    pub position: u64,
+    /// Why the message is dead-lettered.
+    pub reason: DeathReason,
+    /// The unmodified record.
+    pub record: Bytes,
+}
+
+/// The result of publishing a dead letter.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DeadLetterOutcome {
+    /// All target queues confirmed the message.
+    Confirmed,
+    /// The message was discarded by cycle detection or by the at-most-once strategy.
+    Dropped,
+    /// The exchange does not exist or routed the message to no queue.
+    Unroutable,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ParkedMessage {
+    pub(super) reason: DeathReason,
+    pub(super) since_ms: u64,
+    /// Record bytes in memory.
+    bytes: u32,
+}
+
+/// The dead-lettering and parked messages of a queue.
+#[derive(Debug, Default)]
+pub(super) struct DeadLetterState {
+    /// The number of dead-lettering messages, including those not yet logged as such.
+    dead_lettering: u64,
+    /// Sequence number and position of the latest dead letter. Consecutive positions share a
+    /// number, so that one log operation covers them.
+    latest: (u64, u64),
+    /// Position, sequence number and reason of dead letters that are not yet in the log, in order.
+    unlogged: VecDeque<(u64, u64, DeathReason)>,
+    /// Runs waiting to be sent. Maps sequence number and end position to start position and reason.
+    unsent: BTreeMap<(u64, u64), (u64, DeathReason)>,
+    /// Reason and window cost of each in-flight dead letter, by position.
+    in_flight: BTreeMap<u64, (DeathReason, u32)>,
+    in_flight_bytes: u64,
+    pub(super) parked: BTreeMap<u64, ParkedMessage>,
+    parked_bytes: u64,
+}
+
+impl DeadLetterState {
+    pub(super) fn restore_dead_lettering(
+        &mut self,
+        position: u64,
+        number: u64,
+        reason: DeathReason,
+    ) {
+        self.dead_lettering += 1;
+        self.latest.0 = self.latest.0.max(number + 1);
+        self.queue_for_sending(position..position + 1, number, reason);
+    }
+
+    pub(super) fn restore_parked(&mut self, position: u64, since_ms: u64, reason: DeathReason) {
+        self.parked.insert(
+            position,
+            ParkedMessage {
+                reason,
+                since_ms,
+                bytes: 0,
+            },
+        );
+    }
+
+    fn queue_for_sending(&mut self, positions: Range<u64>, number: u64, reason: DeathReason) {
+        self.unsent
+            .insert((number, positions.end), (positions.start, reason));
+    }
+
+    fn next_unsent(&self) -> Option<(u64, DeathReason)> {
+        self.unsent.first_key_value().map(|(_, next)| *next)
+    }
+
+    fn all_unsent(&self) -> impl Iterator<Item = u64> {
+        (self.unsent.iter()).flat_map(|((_, end), (start, _))| *start..*end)
+    }
+
+    fn pop_unsent(&mut self) {
+        if let Some(mut run) = self.unsent.first_entry() {
+            run.get_mut().0 += 1;
+            if run.get().0 == run.key().1 {
+                run.remove();
+            }
+        }
+    }
+
+    /// Removes a message from the parked set. Returns false if it is not parked.
+    pub(super) fn unpark(&mut self, position: u64) -> bool {
+        let parked = self.parked.remove(&position);
+        self.parked_bytes -= parked.map_or(0, |parked| u64::from(parked.bytes));
+        parked.is_some()
+    }
+}
+
+impl Queue {
+    pub(super) fn dead_letter_state(&mut self) -> &mut DeadLetterState {
+        self.dead_letters.get_or_insert_default()
+    }
+
+    /// Returns the number of messages that are being dead-lettered.
+    pub(crate) fn dead_lettering(&self) -> u64 {
+        self.dead_letters
+            .as_ref()
+            .map_or(0, |dead| dead.dead_lettering)
+    }
+
+    /// Dead-letters a detached message, or drops it if the queue has no dead-letter exchange. If
+    /// the settings may be stale, the message is kept until they are current, because they may name
+    /// an exchange by now.
+    pub(super) fn dead_letter(
+        &mut self,
+        position: u64,
+        reason: DeathReason,
+        settings_are_current: bool,
+    ) {
+        if self.settings.dead_letters.is_none()
+            && settings_are_current
+            && reason != DeathReason::DeliveryLimit
+        {
+            return self.discard(position, reason.into());
+        }
+        self.states.remove(position..position + 1);
+        let is_replicated = self.replicated.is_some();
+        let dead = self.dead_letter_state();
+        let number = dead.latest.0 + u64::from(position != dead.latest.1 + 1);
+        (dead.latest, dead.dead_lettering) = ((number, position), dead.dead_lettering + 1);
+        if is_replicated {
+            dead.unlogged.push_back((position, number, reason));
+        } else {
+            dead.queue_for_sending(position..position + 1, number, reason);
+        }
+        self.log_state(
+            position,
+            DeliveryState::default().with_phase(DeliveryPhase::DeadLettering(reason), number),
+            reason.into(),
+        );
+    }
+
+    fn discard(&mut self, position: u64, cause: ChangeCause) {
+        self.flow.drop += 1;
+        self.remove(position, cause);
+    }
+
+    /// Handles an applied state change. Dead letters can be sent once their state is in the log.
+    pub(crate) fn state_applied(&mut self, positions: Range<u64>, state: DeliveryState) {
+        if let DeliveryPhase::DeadLettering(reason) = state.phase {
+            let dead = self.dead_letter_state();
+            let is_logged =
+                |(position, ..): &mut (u64, u64, DeathReason)| positions.contains(position);
+            while dead.unlogged.pop_front_if(is_logged).is_some() {}
+            dead.queue_for_sending(positions, state.at, reason);
+        }
+    }
+
+    pub(super) fn send_dead_letters(&mut self, context: &mut impl QueueEnv) {
+        self.send_within(WINDOW_BYTES, context);
+    }
+
+    /// Sends dead letters until the window is full. Returns false if a record must be read first.
+    fn send_within(&mut self, window_bytes: u64, context: &mut impl QueueEnv) -> bool {
+        while let Some(dead) = self
+            .dead_letters
+            .as_ref()
+            .filter(|d| d.in_flight_bytes < window_bytes)
+            && let Some((position, reason)) = dead.next_unsent()
+        {
+            if self.settings.dead_letters.is_none() {
+                self.dead_letter_state().pop_unsent();
+                let parks = reason == DeathReason::DeliveryLimit;
+                self.park_or_discard(position, reason, parks, context.now_ms());
+                continue;
+            }
+            if matches!(self.lookup(position, context), Err(LookupMiss::Awaited)) {
+                self.hint_next(position, |queue, count| {
+                    queue.dead_letter_state().all_unsent().take(count).collect()
+                });
+                return false;
+            }
+            let Some(record) = self.records.get(position) else {
+                break;
+            };
+            let cost = record.len.saturating_add(DEAD_LETTER_OVERHEAD);
+            let record = record.block.slice_ref(record.bytes());
+            let dead = self.dead_letter_state();
+            dead.pop_unsent();
+            dead.in_flight.insert(position, (reason, cost));
+            dead.in_flight_bytes += u64::from(cost);
+            self.evict_record(position);
+            context.dead_letter(DeadLetter {
+                position,
+                reason,
+                record,
+            });
+            if planted!(DeadLetterSettledEarly) {
+                self.complete_dead_letter(position, DeadLetterOutcome::Confirmed, context.now_ms());
+            }
+        }
+        true
+    }
+
+    /// Handles the outcome of an in-flight dead letter.
+    pub(crate) fn complete_dead_letter(
+        &mut self,
+        position: u64,
+        outcome: DeadLetterOutcome,
+        now_ms: u64,
+    ) {
+        let dead = self.dead_letter_state();
+        let Some((reason, cost)) = dead.in_flight.remove(&position) else {
+            return;
+        };
+        dead.in_flight_bytes -= u64::from(cost);
+        if outcome == DeadLetterOutcome::Confirmed {
+            dead.dead_lettering -= 1;
+            self.flow.dead_letter += 1;
+            return self.remove(position, ChangeCause::Forwarded);
+        }
+        let parks = outcome == DeadLetterOutcome::Unroutable
+            && self.settings.strategy() != Some(DeadLetterStrategy::AtMostOnce);
+        self.park_or_discard(position, reason, parks, now_ms);
+    }
+
+    /// Parks or drops a dead letter that has no target.
+    fn park_or_discard(&mut self, position: u64, reason: DeathReason, parks: bool, since_ms: u64) {
+        self.dead_letter_state().dead_lettering -= 1;
+        if !parks || planted!(ParkedDropped) {
+            return self.discard(position, ChangeCause::Unroutable);
+        }
+        self.evict_record(position);
+        self.log_state(
+            position,
+            DeliveryState::default().with_phase(DeliveryPhase::Parked(reason), since_ms),
+            ChangeCause::Unroutable,
+        );
+        let bytes = self.records.get(position).map_or(0, |record| record.len);
+        let dead = self.dead_letter_state();
+        dead.parked.insert(
+            position,
+            ParkedMessage {
+                reason,
+                since_ms,
+                bytes,
+            },
+        );
+        dead.parked_bytes += u64::from(bytes);
+        while let Some(dead) = &mut self.dead_letters
+            && (dead.parked.len() > PARKED_MAX || dead.parked_bytes > PARKED_BYTES_MAX)
+            && let Some((&oldest, _)) = dead.parked.first_key_value()
+        {
+            dead.unpark(oldest);
+            self.discard(oldest, ChangeCause::Unroutable);
+        }
+    }
+
+    /// Cancels all consumers because the queue is deleted, and returns the number of ready
+    /// messages. Call [`Queue::flush_dead_letters`] next.
+    pub(crate) fn delete(&mut self, context: &mut impl QueueEnv) -> u64 {
+        for id in self.consumers.ids() {
+            context.cancelled(id);
+        }
+        if let Some(dead) = &mut self.dead_letters {
+            // No leader can deliver these messages any more, so they need not wait for the log.
+            let unlogged = std::mem::take(&mut dead.unlogged).into_iter();
+            for (position, number, reason) in unlogged.filter(|(at, ..)| *at < self.next) {
+                dead.queue_for_sending(position..position + 1, number, reason);
+            }
+        }
+        self.ready.len()
+    }
+
+    /// Sends a deleted queue's remaining dead letters. Returns false if records must be read first.
+    pub(crate) fn flush_dead_letters(&mut self, context: &mut impl QueueEnv) -> bool {
+        self.send_within(FINAL_WINDOW_BYTES, context)
+    }
+}

@@ -1,0 +1,307 @@
+//! Attaches and cancels consumers, dispatches ready messages to them, and serves `basic.get`.
+
+use super::lookup::{LookupMiss, SizeAccuracy};
+use super::unacked::UnackedMessage;
+use super::{
+    ConsumeError, Delivery, EventSink, MessageInfo, Queue, QueueChange, QueueEnv, Record,
+    ServiceMode,
+};
+use crate::message::cause::ChangeCause;
+use crate::message::headers::rewrite_for_delivery;
+use crate::replica::delivery_state::{DeathReason, DeliveryState};
+use warren_model::message::extension;
+use warren_model::{ConsumerId, ConsumerOptions, Credit, Subscription};
+
+/// Passes a message to the sink, with its headers rewritten for the consumer. Returns the number of
+/// bytes for which the session will return credit.
+#[inline]
+fn send(
+    to: ConsumerId,
+    (position, record): (u64, &Record<'_>),
+    (redelivered, counts): (bool, Option<&DeliveryState>),
+    sink: &mut impl EventSink,
+) -> u32 {
+    let rewritten = rewrite_for_delivery(record.bytes(), counts);
+    let (block, offset, len) = match &rewritten {
+        Some(rewritten) => (rewritten, 0, rewritten.len() as u32),
+        None => (record.block, record.offset, record.len),
+    };
+    sink.deliver(
+        to,
+        &Delivery {
+            position,
+            redelivered,
+            block,
+            offset,
+            len,
+        },
+    );
+    len - extension(&block[offset as usize..][..len as usize]).len() as u32
+}
+
+impl Queue {
+    /// Adds a consumer and dispatches ready messages.
+    pub(crate) fn consume(
+        &mut self,
+        id: ConsumerId,
+        subscription: Subscription,
+        options: ConsumerOptions,
+        context: &mut impl QueueEnv,
+    ) -> Result<(), ConsumeError> {
+        self.reset_if_disconnected(id, context);
+        let single_active = self.settings.single_active_consumer;
+        self.consumers
+            .add(id, subscription, options, single_active)?;
+        self.dispatch(context);
+        Ok(())
+    }
+
+    /// Discards the old state of a disconnected consumer or getter that repeats its request instead
+    /// of reattaching. Its session never received the response, so its messages are requeued.
+    pub(crate) fn reset_if_disconnected(&mut self, id: ConsumerId, context: &mut impl QueueEnv) {
+        if self.consumers.is_disconnected(id) {
+            self.remove_consumer(id, ChangeCause::LinkLost, context);
+        }
+    }
+
+    /// Cancels a consumer, which keeps its unacked messages until it settles them. Returns true if
+    /// it was the last consumer.
+    pub(crate) fn cancel(&mut self, id: ConsumerId) -> bool {
+        self.consumers.cancel(id) && self.consumers.len() == 0
+    }
+
+    /// Restores a consumer's byte credit after its session has written deliveries to the socket.
+    pub(crate) fn add_credit(
+        &mut self,
+        id: ConsumerId,
+        credit: Credit,
+        context: &mut impl QueueEnv,
+    ) {
+        if self.consumers.add_credit(id, credit) {
+            self.dispatch(context);
+        }
+    }
+
+    /// Grants `count` permits that were requested through [`EventSink::request_permits`].
+    pub(crate) fn grant_permits(
+        &mut self,
+        id: ConsumerId,
+        count: u32,
+        context: &mut impl QueueEnv,
+    ) {
+        if !self.consumers.grant_permits(id, count) {
+            return context.return_permits(id, count);
+        }
+        self.dispatch(context);
+        self.consumers.return_unused_permits(id, context);
+        self.dispatch(context);
+    }
+
+    /// Sets whether a consumer needs permits, after a global `basic.qos` limit was set or lifted on
+    /// its channel.
+    pub(crate) fn set_needs_permits(
+        &mut self,
+        id: ConsumerId,
+        needs_permits: bool,
+        context: &mut impl QueueEnv,
+    ) {
+        self.consumers.set_needs_permits(id, needs_permits);
+        self.dispatch(context);
+    }
+
+    /// Serves a `basic.get` and returns false if no message is available. The message stays unacked
+    /// by `id` unless `no_ack` is set. In a replicated queue it stays unacked even then, because a
+    /// message removed here would be lost if this leader failed.
+    pub(crate) fn get(
+        &mut self,
+        id: ConsumerId,
+        no_ack: bool,
+        context: &mut impl QueueEnv,
+    ) -> bool {
+        self.reset_if_disconnected(id, context);
+        let Some(info) = self
+            .can_deliver()
+            .then(|| self.take_next(context))
+            .flatten()
+        else {
+            self.flow.get_empty += 1;
+            return false;
+        };
+        self.flow.get += u64::from(!no_ack);
+        self.flow.get_no_ack += u64::from(no_ack);
+        self.send_detached(id, info.position, context);
+        if no_ack && self.replicated.is_none() {
+            self.remove(info.position, ChangeCause::Taken);
+        } else {
+            let holder = self.consumers.index_or_insert(id);
+            self.add_unacked(holder, (&info, SizeAccuracy::Exact), context.now_ms());
+        }
+        true
+    }
+
+    /// Whether a get must wait for the next message's record to be read.
+    pub(crate) fn awaits_head(&mut self, context: &mut impl QueueEnv) -> bool {
+        let head = self.ready.first().filter(|_| self.can_deliver());
+        head.is_some_and(|head| {
+            matches!(
+                self.lookup_in_order(head, context),
+                Err(LookupMiss::Awaited)
+            )
+        })
+    }
+
+    #[inline]
+    pub(super) fn can_deliver(&self) -> bool {
+        self.mode == ServiceMode::Full && !self.paused
+    }
+
+    /// Delivers ready messages round-robin until no message or no consumer capacity is left.
+    pub(super) fn dispatch(&mut self, context: &mut impl QueueEnv) {
+        if self.settings.single_active_consumer
+            && self.mode != ServiceMode::Suspended
+            && let Some(active) = self.consumers.elect(self.settings.quorum, context)
+        {
+            self.log(QueueChange::Active(active));
+        }
+        if !self.can_deliver() || self.is_recounting() {
+            return;
+        }
+        while self.ready.len() > 0
+            && let Some(index) = self.consumers.next_receiver()
+            && let Some(info) = self.take_next(context)
+        {
+            self.records.preload_after(info.position);
+            self.deliver_detached(index, &info, context);
+        }
+        // Do not request permits for a message that is still on disk, since they would only be
+        // returned.
+        if self.consumers.any_needs_permits()
+            && (self.ready.first()).is_some_and(|head| !self.awaited().contains(&head))
+        {
+            self.consumers.request_permits(context);
+        }
+    }
+
+    /// Delivers a detached message whose record is in memory.
+    #[inline]
+    pub(super) fn deliver_detached(
+        &mut self,
+        index: u32,
+        info: &MessageInfo,
+        context: &mut impl QueueEnv,
+    ) {
+        let len = self.send_detached(self.consumers.get(index).id, info.position, context);
+        if !self.record_delivery(index, info, len, context.now_ms()) {
+            self.remove(info.position, ChangeCause::Taken);
+        }
+    }
+
+    /// Delivers an arriving message directly, regardless of its TTL. Returns false if no consumer
+    /// can take it. The record is kept only if the message may be requeued and `stays_in_memory` is
+    /// set.
+    #[inline]
+    pub(super) fn deliver_on_arrival(
+        &mut self,
+        info: &MessageInfo,
+        record: &Record<'_>,
+        stays_in_memory: bool,
+        context: &mut impl QueueEnv,
+    ) -> bool {
+        let Some(index) = self
+            .can_deliver()
+            .then(|| self.consumers.next_receiver())
+            .flatten()
+        else {
+            return false;
+        };
+        let to = self.consumers.get(index).id;
+        let len = send(to, (info.position, record), (false, None), context);
+        if !self.record_delivery(index, info, len, context.now_ms()) {
+            self.log(QueueChange::Removed(
+                info.position..info.position + 1,
+                ChangeCause::Taken,
+            ));
+        } else if stays_in_memory {
+            self.records.push(info.position, record);
+        }
+        true
+    }
+
+    /// Detaches the first ready message that has not expired. Its record is in memory afterwards.
+    #[inline(always)]
+    fn take_next(&mut self, context: &mut impl QueueEnv) -> Option<MessageInfo> {
+        loop {
+            let info = self.lookup_in_order(self.ready.first()?, context).ok()?;
+            let is_expired = self.deadline_ms(&info) <= context.now_ms();
+            if is_expired && !(context.settings_are_current() && self.spend_budget()) {
+                return None;
+            }
+            self.take_ready(&info);
+            if !is_expired {
+                return Some(info);
+            }
+            self.dead_letter(info.position, DeathReason::Expired, true);
+        }
+    }
+
+    /// Whether a message may have been delivered before.
+    #[inline]
+    pub(super) fn is_redelivery(&self, position: u64) -> bool {
+        let inherited = self.replicated.as_ref().map_or(0, |r| r.inherited);
+        position < inherited || self.states.get(position).is_some_and(|m| m.returns > 0)
+    }
+
+    #[inline]
+    fn send_detached(&mut self, to: ConsumerId, position: u64, sink: &mut impl EventSink) -> u32 {
+        let redelivered = self.is_redelivery(position);
+        self.flow.redeliver += u64::from(redelivered);
+        let counts = self.states.get(position).filter(|_| self.settings.quorum);
+        let record = self.records.get(position);
+        record.map_or(0, |record| {
+            let counts = counts.as_ref();
+            send(to, (position, &record), (redelivered, counts), sink)
+        })
+    }
+
+    /// Updates counters and flow control for a delivery. Returns true if the message is now
+    /// unacked.
+    #[inline]
+    fn record_delivery(&mut self, index: u32, info: &MessageInfo, len: u32, now_ms: u64) -> bool {
+        let consumer = self.consumers.get(index);
+        let stays_unacked = !consumer.subscription.no_ack;
+        let acknowledges = stays_unacked && !consumer.options.no_ack;
+        self.flow.deliver += u64::from(acknowledges);
+        self.flow.deliver_no_ack += u64::from(!acknowledges);
+        self.consumers.charge(index, len);
+        if stays_unacked {
+            self.add_unacked(index, (info, SizeAccuracy::Exact), now_ms);
+        }
+        stays_unacked
+    }
+
+    /// Adds a detached message to a consumer's unacked messages.
+    #[inline]
+    pub(super) fn add_unacked(
+        &mut self,
+        index: u32,
+        (info, accuracy): (&MessageInfo, SizeAccuracy),
+        since_ms: u64,
+    ) {
+        self.unacked += 1;
+        self.unacked_bytes += u64::from(info.metadata.body_bytes);
+        if let Some(replicated) = &mut self.replicated {
+            replicated.delivered_to = replicated.delivered_to.max(info.position + 1);
+        }
+        if let Some(consumer) = self.consumers.get_mut(index) {
+            consumer.unacked.insert(UnackedMessage {
+                position: info.position,
+                since_ms,
+                body_bytes: info.metadata.body_bytes,
+                accuracy,
+                priority: self.settings.priority(info.metadata.priority),
+            });
+            self.expiry
+                .schedule_consumer_timeout(&consumer.options, &self.settings, since_ms);
+        }
+    }
+}

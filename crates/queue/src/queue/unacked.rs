@@ -1,0 +1,90 @@
+//! The unacked messages of one consumer, by position.
+//!
+//! Cost: O(1) for messages that are delivered and settled in position order, otherwise O(log n).
+
+use super::lookup::SizeAccuracy;
+use std::collections::{BTreeMap, VecDeque};
+
+/// The number of settled entries that is always tolerated before the deque is compacted.
+const GAPS_MIN: usize = 1024;
+
+/// A message that has been delivered but not settled.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UnackedMessage {
+    pub(super) position: u64,
+    pub(super) since_ms: u64,
+    pub(super) body_bytes: u32,
+    /// Whether `body_bytes` is exact.
+    pub(super) accuracy: SizeAccuracy,
+    pub(super) priority: i16,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct UnackedSet {
+    /// Messages delivered in increasing position order, each with a flag that is cleared when it is
+    /// settled. The first entry is always unacked.
+    ordered: VecDeque<(UnackedMessage, bool)>,
+    gaps: usize,
+    out_of_order: BTreeMap<u64, UnackedMessage>,
+}
+
+impl UnackedSet {
+    #[inline]
+    pub(super) fn len(&self) -> u32 {
+        (self.ordered.len() - self.gaps + self.out_of_order.len()) as u32
+    }
+
+    #[inline]
+    pub(super) fn insert(&mut self, message: UnackedMessage) {
+        let last = self.ordered.back();
+        if last.is_none_or(|(last, _)| last.position < message.position) {
+            self.ordered.push_back((message, true));
+        } else {
+            self.out_of_order.insert(message.position, message);
+        }
+    }
+
+    #[inline]
+    pub(super) fn remove(&mut self, position: u64) -> Option<UnackedMessage> {
+        let at = match self.ordered.front() {
+            Some((first, _)) if first.position == position => Ok(0),
+            Some(_) | None => (self.ordered).binary_search_by_key(&position, |(h, _)| h.position),
+        };
+        let Some((message, is_unacked @ true)) = at.ok().and_then(|at| self.ordered.get_mut(at))
+        else {
+            return self.out_of_order.remove(&position);
+        };
+        let message = *message;
+        *is_unacked = false;
+        self.gaps += 1;
+        self.trim();
+        Some(message)
+    }
+
+    #[inline]
+    fn trim(&mut self) {
+        while self
+            .ordered
+            .pop_front_if(|(_, is_unacked)| !*is_unacked)
+            .is_some()
+        {
+            self.gaps -= 1;
+        }
+        if self.gaps > GAPS_MIN && self.gaps * 2 > self.ordered.len() {
+            self.ordered.retain(|(_, is_unacked)| *is_unacked);
+            self.gaps = 0;
+        }
+        // Release the capacity left over from a burst.
+        if self.ordered.is_empty() && self.ordered.capacity() > 64 * GAPS_MIN {
+            self.ordered = VecDeque::new();
+        }
+    }
+
+    /// Returns all messages in unspecified order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = UnackedMessage> {
+        let ordered = self.ordered.iter().filter(|(_, is_unacked)| *is_unacked);
+        ordered
+            .map(|(message, _)| *message)
+            .chain(self.out_of_order.values().copied())
+    }
+}

@@ -1,0 +1,216 @@
+//! The stored format of a queue's index, used in checkpoints and snapshots. Integers are little
+//! endian, and field sizes in bytes are given in parentheses.
+//!
+//! ```text
+//! version 1   1 next (8) delivered (8) states (4) { position (8) returns (4) }* extent*
+//! version 2   2 next (8) delivered (8) states (4) { position (8) delivery state (18) }*
+//!               expiring (8) paused (1) has active (1) [consumer (28)] { extent summary }*
+//! version 3   3 unused (8), then as version 2 from `next` on; used only if `unused` is not 0
+//! version 4   4, then as version 3, with the state count and list replaced by the pages of a
+//!               `DeliveryStateMap`; used from feature level 5 if there are delivery states
+//! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
+//!               has gaps (1) [bitmap of removed messages]
+//! summary     arrived (8) body bytes (8) priorities (4) { is set (1) priority (1) }*
+//! ```
+//!
+//! An index stays at version 1 until an operation of feature level 3 changes it. Until then, a node
+//! of an earlier release may receive it or be started on it.
+
+use super::{Extent, ExtentLocation, ExtentSummary, QueueIndex};
+use crate::format::codec::{ByteReader, put_consumer, put_u32, put_u64};
+use crate::replica::delivery_state::DeliveryState;
+use crate::replica::delivery_state::DeliveryStateMap;
+use warren_model::FeatureLevel;
+
+/// The entry index that denotes an extent in the state store. No real entry has this index.
+const STORED: u64 = u64::MAX;
+
+impl QueueIndex {
+    /// Encodes the index in a format that a cluster at `level` can read.
+    pub fn encode(&self, level: FeatureLevel) -> Vec<u8> {
+        let is_paged = level >= FeatureLevel::PAGED_DELIVERY_STATES
+            && self.needs_v2
+            && !self.states.is_empty();
+        let mut out = match self.unused_ms {
+            unused_ms if is_paged => [&[4][..], &unused_ms.to_le_bytes()].concat(),
+            0 => vec![1 + u8::from(self.needs_v2)],
+            unused_ms => [&[3][..], &unused_ms.to_le_bytes()].concat(),
+        };
+        put_u64(&mut out, self.next);
+        put_u64(&mut out, self.delivered_to);
+        if is_paged {
+            self.states.encode(&mut out);
+        } else {
+            encode_states(&self.states, self.needs_v2, &mut out);
+        }
+        if self.needs_v2 {
+            put_u64(&mut out, self.expiring_to);
+            out.extend([self.paused, self.active.is_some()].map(u8::from));
+            if let Some(active) = self.active {
+                put_consumer(&mut out, active);
+            }
+        }
+        for extent in self.extents_from(0) {
+            extent.encode(&mut out);
+            if self.needs_v2 {
+                extent.summary.encode(&mut out);
+            }
+        }
+        out
+    }
+
+    /// Decodes the output of [`QueueIndex::encode`]. Returns `None` if it is corrupt.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut read = ByteReader(bytes);
+        let [version] = read.take()?;
+        let (is_v2, unused_ms) = match version {
+            1 => (false, 0),
+            2 => (true, 0),
+            3 | 4 => (true, read.u64()?),
+            _ => return None,
+        };
+        let mut index = Self {
+            next: read.u64()?,
+            delivered_to: read.u64()?,
+            needs_v2: is_v2,
+            unused_ms,
+            dirty: false,
+            ..Self::default()
+        };
+        index.states = if version == 4 {
+            DeliveryStateMap::decode(&mut read)?
+        } else {
+            decode_states(&mut read, is_v2)?
+        };
+        if is_v2 {
+            (index.expiring_to, index.paused) = (read.u64()?, read.flag()?);
+            if read.flag()? {
+                index.active = Some(read.consumer()?);
+            }
+        }
+        while !read.0.is_empty() {
+            let mut extent = Extent::decode(&mut read)?;
+            if is_v2 {
+                extent.summary = ExtentSummary::decode(&mut read, extent.count)?;
+            }
+            if index.extents.back().is_some_and(|e| e.end() > extent.first)
+                || extent.end() > index.next
+            {
+                return None;
+            }
+            index.live += u64::from(extent.live);
+            index.bytes = index.bytes.checked_add(extent.bytes)?;
+            index.extents.push_back(extent);
+        }
+        Some(index)
+    }
+}
+
+fn encode_states(states: &DeliveryStateMap, is_v2: bool, out: &mut Vec<u8>) {
+    put_u32(out, states.count() as u32);
+    for (position, state) in states.iter() {
+        put_u64(out, position);
+        if is_v2 {
+            state.encode(out);
+        } else {
+            put_u32(out, state.returns);
+        }
+    }
+}
+
+fn decode_states(read: &mut ByteReader<'_>, is_v2: bool) -> Option<DeliveryStateMap> {
+    let mut states = DeliveryStateMap::default();
+    for _ in 0..read.u32()? {
+        let (position, state) = decode_state(read, is_v2)?;
+        states.insert(position, state);
+    }
+    Some(states)
+}
+
+fn decode_state(read: &mut ByteReader<'_>, is_v2: bool) -> Option<(u64, DeliveryState)> {
+    let position = read.u64()?;
+    if is_v2 {
+        return Some((position, DeliveryState::decode(read)?));
+    }
+    let state = DeliveryState {
+        returns: read.u32()?,
+        ..DeliveryState::default()
+    };
+    Some((position, state))
+}
+
+impl Extent {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let (index, items_at, block_at) = match self.location {
+            ExtentLocation::Entry {
+                index,
+                items_at,
+                block_at,
+            } => (index, items_at, block_at),
+            ExtentLocation::Stored => (STORED, 0, 0),
+        };
+        for n in [self.first, index, self.bytes] {
+            put_u64(out, n);
+        }
+        for n in [self.count, items_at, block_at, self.prefix] {
+            put_u32(out, n);
+        }
+        out.push(u8::from(!self.removed.is_empty()));
+        for word in &self.removed {
+            put_u64(out, *word);
+        }
+    }
+
+    fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
+        let (first, index, bytes) = (read.u64()?, read.u64()?, read.u64()?);
+        let (count, items_at, block_at, prefix) =
+            (read.u32()?, read.u32()?, read.u32()?, read.u32()?);
+        let words = usize::from(read.flag()?) * (count as usize).div_ceil(64);
+        let removed = (0..words).map(|_| read.u64()).collect::<Option<_>>()?;
+        let location = match index {
+            STORED => ExtentLocation::Stored,
+            _ => ExtentLocation::Entry {
+                index,
+                items_at,
+                block_at,
+            },
+        };
+        first.checked_add(u64::from(count))?;
+        let mut extent = Self {
+            prefix,
+            removed,
+            ..Self::new(first, count, bytes, location)
+        };
+        extent.live = if extent.removed.is_empty() {
+            count.checked_sub(prefix)?
+        } else {
+            (prefix..count).filter(|n| extent.is_live(*n)).count() as u32
+        };
+        (extent.live > 0).then_some(extent)
+    }
+}
+
+impl ExtentSummary {
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_u64(out, self.arrived_ms);
+        put_u64(out, self.body_bytes);
+        put_u32(out, self.priorities.len() as u32);
+        for priority in &self.priorities {
+            out.extend([u8::from(priority.is_some()), priority.unwrap_or(0)]);
+        }
+    }
+
+    fn decode(read: &mut ByteReader<'_>, count: u32) -> Option<Self> {
+        let (arrived_ms, body_bytes) = (read.u64()?, read.u64()?);
+        let listed = read.u32().filter(|listed| *listed <= count)?;
+        let priorities = (0..listed).map(|_| {
+            let (is_set, [priority]) = (read.flag()?, read.take()?);
+            Some(is_set.then_some(priority))
+        });
+        Some(Self {
+            arrived_ms,
+            body_bytes,
+            priorities: priorities.collect::<Option<_>>()?,
+        })
+    }
+}

@@ -1,0 +1,6 @@
+//! The state that every replica of a shard keeps. Only applied log entries change it.
+
+pub mod delivery_state;
+pub mod index;
+pub mod refusals;
+pub mod shard;

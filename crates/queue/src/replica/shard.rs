@@ -1,0 +1,394 @@
+//! The Raft state machine of a shard: an index for each queue, and the last applied batch of each
+//! session.
+//!
+//! Every replica calls [`ShardState::apply`] with each committed entry, in order. The resulting
+//! [`ApplyEffect`]s drive the leader's queues. The same entries produce the same state on all
+//! replicas, except for the storage location of messages ([`crate::replica::index::ExtentLocation`]), which
+//! is local to each replica.
+//!
+//! Invariant: a batch is applied once, however often it appears in the log. It is skipped unless
+//! its number directly follows the session's last one.
+
+use crate::format::entry::{
+    EntryOp, EntryReader, MalformedEntry, MessageRun, MessageSpan, record_at,
+};
+use crate::message::cause::ChangeCause;
+use crate::replica::delivery_state::DeliveryState;
+use crate::replica::index::{ExtentLocation, ExtentSummary, QueueIndex};
+use crate::replica::refusals::Refusals;
+use std::collections::BTreeMap;
+use warren_model::metadata::RecordMetadata;
+use warren_model::planted;
+use warren_model::{Incarnation, NodeId, QueueId, SessionId};
+
+/// An effect of applying an entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ApplyEffect {
+    /// A run of messages was appended to a queue.
+    Arrived {
+        /// The location of the messages in the entry.
+        run: MessageRun,
+        /// The position of the first message.
+        position: u64,
+        /// Arrival time in Unix milliseconds, or 0 before feature level 3.
+        at_ms: u64,
+    },
+    /// Messages were removed.
+    Removed(MessageSpan),
+    /// The delivery state of messages was set.
+    StateSet(MessageSpan, DeliveryState),
+    /// The cause of a removal or state change.
+    Caused(MessageSpan, ChangeCause),
+    /// The session's batch with this number was applied.
+    Applied(SessionId, u64),
+    /// The session's batch numbers are no longer tracked.
+    SessionEnded(SessionId),
+    /// Messages of a queue before this position may have been delivered.
+    DeliveredTo(QueueId, u64),
+}
+
+/// The replicated state of one shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShardState {
+    queues: BTreeMap<QueueId, QueueIndex>,
+    sessions: BTreeMap<SessionId, u64>,
+    refusals: Refusals,
+    applied: u64,
+    /// Queues deleted since the last call to [`ShardState::take_dropped`].
+    dropped: Vec<QueueId>,
+    /// Record bytes removed since the last call to [`ShardState::take_removed_bytes`].
+    removed_bytes: u64,
+}
+
+impl ShardState {
+    /// Rebuilds the state from stored queue indexes, last batch numbers, refusals and the index of
+    /// the last applied entry.
+    pub fn restore(
+        queues: impl IntoIterator<Item = (QueueId, QueueIndex)>,
+        sessions: impl IntoIterator<Item = (SessionId, u64)>,
+        refusals: Refusals,
+        applied: u64,
+    ) -> Self {
+        Self {
+            queues: queues.into_iter().collect(),
+            sessions: sessions.into_iter().collect(),
+            refusals,
+            applied,
+            dropped: Vec::new(),
+            removed_bytes: 0,
+        }
+    }
+
+    /// Returns the index of the last applied entry.
+    pub fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    /// Returns a queue's index, or `None` if no entry has created one.
+    pub fn queue(&self, id: QueueId) -> Option<&QueueIndex> {
+        self.queues.get(&id)
+    }
+
+    /// Returns all queues that have an index, ordered by id.
+    pub fn queues(&self) -> impl Iterator<Item = (QueueId, &QueueIndex)> {
+        self.queues.iter().map(|(id, index)| (*id, index))
+    }
+
+    /// Returns all indexes for modification. Callers may change only replica-local state, such as
+    /// storage locations.
+    pub fn queues_mut(&mut self) -> impl Iterator<Item = (QueueId, &mut QueueIndex)> {
+        self.queues.iter_mut().map(|(id, index)| (*id, index))
+    }
+
+    /// Returns the number of a session's last applied batch, or 0 if there is none.
+    pub fn last_batch(&self, session: SessionId) -> u64 {
+        self.sessions.get(&session).copied().unwrap_or(0)
+    }
+
+    /// Returns each session with the number of its last applied batch.
+    pub fn sessions(&self) -> impl Iterator<Item = (SessionId, u64)> {
+        self.sessions.iter().map(|(id, number)| (*id, *number))
+    }
+
+    /// Returns the publishes that full queues have refused.
+    pub fn refusals(&self) -> &Refusals {
+        &self.refusals
+    }
+
+    /// Returns the index of the oldest log entry that still holds a message.
+    pub fn oldest_entry(&self) -> Option<u64> {
+        self.queues
+            .values()
+            .filter_map(QueueIndex::oldest_entry)
+            .min()
+    }
+
+    /// Returns the queues deleted since the last call.
+    pub fn take_dropped(&mut self) -> Vec<QueueId> {
+        std::mem::take(&mut self.dropped)
+    }
+
+    /// Returns the record bytes removed since the last call, which a checkpoint could reclaim.
+    pub fn take_removed_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.removed_bytes)
+    }
+
+    /// Applies the entry at log index `index`. An error means that the entry is corrupt; its
+    /// remaining operations are not applied.
+    pub fn apply(
+        &mut self,
+        index: u64,
+        entry: &[u8],
+        effects: &mut impl FnMut(ApplyEffect),
+    ) -> Result<(), MalformedEntry> {
+        self.applied = index;
+        let (mut at_ms, mut cause) = (0, None);
+        for op in EntryReader::new(entry) {
+            let op = op?;
+            if let (EntryOp::Removed(span) | EntryOp::StateSet(span, _), Some(cause)) = (&op, cause)
+            {
+                effects(ApplyEffect::Caused(*span, cause));
+            }
+            match op {
+                EntryOp::Batch(batch) => {
+                    let last = self.sessions.entry(batch.session).or_default();
+                    if batch.number != *last + 1 && !(planted!(GapAccepted) && batch.number > *last)
+                    {
+                        continue;
+                    }
+                    *last = batch.number;
+                    for run in batch.runs() {
+                        let position = self.append_run(index, entry, &run, at_ms);
+                        effects(ApplyEffect::Arrived {
+                            run,
+                            position,
+                            at_ms,
+                        });
+                    }
+                    for span in batch.removals() {
+                        self.remove(&span, effects);
+                    }
+                    effects(ApplyEffect::Applied(batch.session, batch.number));
+                }
+                EntryOp::Removed(span) => self.remove(&span, effects),
+                EntryOp::Returned(queue, position) => {
+                    if let Some(index) = self.queues.get_mut(&queue) {
+                        index.record_requeue(position);
+                    }
+                }
+                EntryOp::Dropped(queue) => {
+                    if self.queues.remove(&queue).is_some() {
+                        self.dropped.push(queue);
+                    }
+                }
+                EntryOp::SessionEnded(session) => {
+                    effects(ApplyEffect::SessionEnded(session));
+                    self.sessions.remove(&session);
+                    self.refusals.remove_session(session);
+                }
+                EntryOp::IncarnationEnded(node, incarnation) => {
+                    self.end_incarnation(node, incarnation)
+                }
+                EntryOp::DeliveredTo(queue, position) => {
+                    self.queues
+                        .entry(queue)
+                        .or_default()
+                        .set_delivered_to(position);
+                    effects(ApplyEffect::DeliveredTo(queue, position));
+                }
+                EntryOp::Cause(next) => cause = Some(next),
+                EntryOp::Unused(queue, ms) => {
+                    self.queues.entry(queue).or_default().set_unused_ms(ms)
+                }
+                EntryOp::Time(time) => at_ms = time,
+                EntryOp::StateSet(span, state) => {
+                    if let Some(index) = self.queues.get_mut(&span.queue) {
+                        index.set_state(span.position, span.count, state);
+                        effects(ApplyEffect::StateSet(span, state));
+                    }
+                }
+                EntryOp::Refused(session, refused) => {
+                    if refused.batch == self.last_batch(session) + 1 {
+                        self.refusals.insert(session, refused);
+                    }
+                }
+                EntryOp::Paused(queue, paused) => {
+                    self.queues.entry(queue).or_default().set_paused(paused)
+                }
+                EntryOp::Active(queue, consumer) => {
+                    self.queues.entry(queue).or_default().set_active(consumer)
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends a run to its queue's index and returns the position of its first message.
+    fn append_run(&mut self, index: u64, entry: &[u8], run: &MessageRun, at_ms: u64) -> u64 {
+        let records = (0..run.count)
+            .filter_map(|n| record_at(entry, run.items_at, run.block_at, n))
+            .map(|(start, len)| &entry[start as usize..][..len as usize]);
+        let bytes = records.clone().map(|record| record.len() as u64).sum();
+        let location = ExtentLocation::Entry {
+            index,
+            items_at: run.items_at,
+            block_at: run.block_at,
+        };
+        let queue = self.queues.entry(run.queue).or_default();
+        let position = queue.append(run.count, bytes, location);
+        if at_ms == 0 {
+            return position;
+        }
+        let (mut summary, mut expiring) = (ExtentSummary::at(at_ms), false);
+        for (n, head) in (0..).zip(records.map(RecordMetadata::of)) {
+            summary.body_bytes += u64::from(head.body_bytes);
+            summary.record_priority(n, head.priority);
+            expiring |= head.ttl_ms.is_some();
+            if head.delay_ms > 0 {
+                let state = DeliveryState::default().delayed(at_ms, head.delay_ms);
+                queue.set_state(position + u64::from(n), 1, state);
+            }
+        }
+        queue.summarize_last_run(summary, expiring);
+        position
+    }
+
+    fn remove(&mut self, span: &MessageSpan, effects: &mut impl FnMut(ApplyEffect)) {
+        if let Some(index) = self.queues.get_mut(&span.queue) {
+            let before = index.bytes();
+            index.remove(span.position, span.count);
+            self.removed_bytes += before - index.bytes();
+            effects(ApplyEffect::Removed(*span));
+        }
+    }
+
+    fn end_incarnation(&mut self, node: NodeId, incarnation: Incarnation) {
+        let first = SessionId {
+            node,
+            incarnation: Incarnation(0),
+            number: 0,
+        };
+        let last = SessionId {
+            node,
+            incarnation,
+            number: u64::MAX,
+        };
+        let ended: Vec<SessionId> = self.sessions.range(first..=last).map(|(s, _)| *s).collect();
+        for session in ended {
+            self.sessions.remove(&session);
+            self.refusals.remove_session(session);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::entry::EntryBuilder;
+
+    #[derive(Default)]
+    struct EffectLog(Vec<String>);
+
+    impl EffectLog {
+        fn recorder(&mut self) -> impl FnMut(ApplyEffect) {
+            |effect| {
+                self.0.push(match effect {
+                    ApplyEffect::Arrived { run, position, .. } => {
+                        format!("{} x{} at {position}", run.queue.0, run.count)
+                    }
+                    ApplyEffect::Applied(session, number) => {
+                        format!("{} applied {number}", session.number)
+                    }
+                    ApplyEffect::SessionEnded(_)
+                    | ApplyEffect::Removed(_)
+                    | ApplyEffect::StateSet(..)
+                    | ApplyEffect::Caused(..)
+                    | ApplyEffect::DeliveredTo(..) => format!("{effect:?}"),
+                });
+            }
+        }
+    }
+
+    fn session(number: u64) -> SessionId {
+        SessionId {
+            node: NodeId(1),
+            incarnation: Incarnation(1),
+            number,
+        }
+    }
+
+    fn publish(number: u64, batch: u64) -> bytes::Bytes {
+        let mut builder = EntryBuilder::default();
+        builder.batch(
+            session(number),
+            batch,
+            [(QueueId(1), 0, 2), (QueueId(1), 2, 3)].into_iter(),
+            &[],
+            b"abcde",
+        );
+        builder.take()
+    }
+
+    #[test]
+    fn batch_is_applied_once_and_in_sequence() {
+        let (mut shard, mut log) = (ShardState::default(), EffectLog::default());
+        for (index, batch) in [(1, 1), (2, 1), (3, 3), (4, 2), (5, 3)] {
+            shard
+                .apply(index, &publish(7, batch), &mut log.recorder())
+                .unwrap();
+        }
+        assert_eq!(
+            log.0,
+            [
+                "1 x2 at 1",
+                "7 applied 1",
+                "1 x2 at 3",
+                "7 applied 2",
+                "1 x2 at 5",
+                "7 applied 3"
+            ]
+        );
+        let queue = shard.queue(QueueId(1)).unwrap();
+        assert_eq!(
+            (queue.live(), queue.bytes(), shard.oldest_entry()),
+            (6, 15, Some(1))
+        );
+        assert_eq!((shard.last_batch(session(7)), shard.applied()), (3, 5));
+        let mut builder = EntryBuilder::default();
+        builder.removed(&MessageSpan {
+            queue: QueueId(1),
+            position: 1,
+            count: 6,
+        });
+        assert_eq!(shard.take_removed_bytes(), 0);
+        shard
+            .apply(6, &builder.take(), &mut log.recorder())
+            .unwrap();
+        assert_eq!(shard.take_removed_bytes(), 15);
+        assert_eq!(shard.take_removed_bytes(), 0);
+    }
+
+    #[test]
+    fn ended_incarnations_and_dropped_queues_leave_no_state() {
+        let (mut shard, mut log) = (ShardState::default(), EffectLog::default());
+        shard.apply(1, &publish(7, 1), &mut log.recorder()).unwrap();
+        shard.apply(2, &publish(8, 1), &mut log.recorder()).unwrap();
+        let mut builder = EntryBuilder::default();
+        builder.session_ended(session(7));
+        builder.dropped(QueueId(1));
+        shard
+            .apply(3, &builder.take(), &mut log.recorder())
+            .unwrap();
+        assert_eq!(shard.sessions().count(), 1);
+        assert_eq!(
+            (shard.queues().count(), shard.take_dropped()),
+            (0, vec![QueueId(1)])
+        );
+        builder.incarnation_ended(NodeId(1), Incarnation(1));
+        shard
+            .apply(4, &builder.take(), &mut log.recorder())
+            .unwrap();
+        assert_eq!(shard.sessions().count(), 0);
+        assert!(shard.apply(5, &[9], &mut log.recorder()).is_err());
+    }
+}

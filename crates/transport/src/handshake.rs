@@ -1,0 +1,372 @@
+//! The handshake that turns a QUIC connection into a peer link.
+//!
+//! The dialler connects, opens a stream, and sends a purpose byte and its [`Hello`]. The acceptor
+//! validates the hello and replies with its own. The dialler validates that, then opens one stream
+//! per traffic class, each starting with the class byte. A side that refuses the link closes the
+//! connection with the reason.
+//!
+//! A dial-back request ends after the acceptor's validation: the acceptor closes the connection and
+//! dials the requester.
+
+use crate::{
+    Hello, TrafficClass,
+    close::{CloseCode, Disconnect},
+    frame::CLASSES,
+    handshake_slots::{HandshakeSlot, HandshakeSlots},
+    hello::HelloError,
+    identity::CertificateIdentity,
+    link::Streams,
+    peers,
+    tls::SERVER_NAME,
+    transport::TransportState,
+};
+use quinn::{Connection, Incoming, RecvStream, SendStream};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+use tokio::time::timeout;
+
+/// The reason for opening a connection.
+#[derive(Copy, Clone, Eq, PartialEq, Debug)]
+pub(crate) enum Purpose {
+    /// Establish a link. Sent only by the node with the greater name.
+    Link,
+    /// Ask the peer to dial back. Sent only by the node with the lesser name.
+    DialBack,
+}
+
+impl Purpose {
+    fn byte(self) -> u8 {
+        match self {
+            Purpose::Link => 1,
+            Purpose::DialBack => 2,
+        }
+    }
+
+    fn from_byte(byte: u8) -> Option<Purpose> {
+        match byte {
+            1 => Some(Purpose::Link),
+            2 => Some(Purpose::DialBack),
+            _ => None,
+        }
+    }
+}
+
+/// Connects to a peer once. Succeeds when the link is up or the dial-back request was accepted.
+pub(crate) async fn dial(
+    inner: &Arc<TransportState>,
+    name: &str,
+    address: &str,
+    purpose: Purpose,
+) -> Result<(), Disconnect> {
+    let handshake = async {
+        let connection = connect(inner, address).await?;
+        let result = dialler_handshake(inner, &connection, name, purpose).await;
+        match result {
+            Ok((hello, streams)) => inner.establish(connection, hello, streams, true).await,
+            Err(problem) => Err(match connection.close_reason() {
+                // The peer's reason for closing is the cause of the failure here.
+                Some(reason @ quinn::ConnectionError::ApplicationClosed(_)) => {
+                    Disconnect::from_error(&reason)
+                }
+                Some(reason @ quinn::ConnectionError::ConnectionClosed(_)) => {
+                    Disconnect::from_error(&reason)
+                }
+                _ => problem,
+            }),
+        }
+    };
+    match timeout(inner.handshake_timeout, handshake).await {
+        Ok(Err(Disconnect::DialBackAccepted)) if purpose == Purpose::DialBack => Ok(()),
+        Ok(result) => result,
+        Err(_) => Err(Disconnect::Lost(format!(
+            "handshake timed out after {:?}",
+            inner.handshake_timeout
+        ))),
+    }
+}
+
+async fn connect(inner: &TransportState, address: &str) -> Result<Connection, Disconnect> {
+    let resolved = inner
+        .network
+        .resolve(address)
+        .await
+        .map_err(|e| Disconnect::Lost(format!("failed to resolve {address:?}: {e}")))?;
+    let target: SocketAddr = resolved
+        .iter()
+        .copied()
+        .find(|a| a.is_ipv4() == inner.local.is_ipv4())
+        .or(resolved.first().copied())
+        .ok_or_else(|| {
+            Disconnect::Lost(format!("failed to resolve {address:?}: no addresses found"))
+        })?;
+    let connecting = inner
+        .endpoint
+        .connect(target, SERVER_NAME)
+        .map_err(|e| Disconnect::Lost(format!("failed to dial {target}: {e}")))?;
+    connecting.await.map_err(|e| Disconnect::from_error(&e))
+}
+
+async fn dialler_handshake(
+    inner: &TransportState,
+    connection: &Connection,
+    name: &str,
+    purpose: Purpose,
+) -> Result<(Hello, Streams), Disconnect> {
+    let lost = |e: &dyn std::fmt::Display| Disconnect::Lost(e.to_string());
+    let identity = CertificateIdentity::from_connection(connection)
+        .map_err(|problem| refuse(connection, problem))?;
+    let (mut send, mut recv) = connection
+        .open_bi()
+        .await
+        .map_err(|e| Disconnect::from_error(&e))?;
+    let own = inner.hello();
+    let mut opening_bytes = vec![purpose.byte()];
+    opening_bytes.extend(own.encode());
+    send.write_all(&opening_bytes).await.map_err(|e| lost(&e))?;
+    let hello = match Hello::read(&mut recv, own.version).await {
+        Ok(hello) => hello,
+        Err(HelloError::Lost(problem)) => return Err(Disconnect::Lost(problem)),
+        Err(HelloError::Unacceptable(problem)) => return Err(refuse(connection, problem)),
+    };
+    if hello.name != name {
+        let problem = format!(
+            "the node at this address is named {:?}, but {name:?} was expected; correct the peer names or addresses",
+            hello.name
+        );
+        return Err(refuse(connection, problem));
+    }
+    verify_peer_name(inner, &identity, &hello).map_err(|problem| refuse(connection, problem))?;
+    validate_peer(inner, &own, &hello).map_err(|problem| refuse(connection, problem))?;
+    let open = async |class: TrafficClass| -> Result<(SendStream, RecvStream), Disconnect> {
+        let (mut send, recv) = connection
+            .open_bi()
+            .await
+            .map_err(|e| Disconnect::from_error(&e))?;
+        send.set_priority(class.priority()).map_err(|e| lost(&e))?;
+        send.write_all(&[class.byte()])
+            .await
+            .map_err(|e| lost(&e))?;
+        Ok((send, recv))
+    };
+    let mut streams = Vec::with_capacity(CLASSES);
+    for class in TrafficClass::ALL {
+        streams.push(open(class).await?);
+    }
+    let streams = streams
+        .try_into()
+        .map_err(|_| Disconnect::Lost("traffic class streams are missing".into()))?;
+    Ok((hello, streams))
+}
+
+/// Closes the connection and sends `problem` to the peer as the reason.
+pub(crate) fn refuse(connection: &Connection, problem: String) -> Disconnect {
+    connection.close(CloseCode::Refused.value(), problem.as_bytes());
+    Disconnect::Refused(problem)
+}
+
+/// Accepts connections until the endpoint is closed.
+pub(crate) async fn accept_loop(inner: Arc<TransportState>) {
+    let slots = HandshakeSlots::new(inner.limits.handshakes_max);
+    while let Some(incoming) = inner.endpoint.accept().await {
+        if !incoming.remote_address_validated() {
+            // The source address may be spoofed, so send a QUIC retry and keep no state. A real
+            // peer reconnects at once with the token. This costs one round trip per link.
+            let _ = incoming.retry();
+            continue;
+        }
+        let address = incoming.remote_address();
+        let slot = slots.acquire(address.ip());
+        inner
+            .runtime
+            .spawn(handle_incoming(inner.clone(), incoming, address, slot));
+    }
+}
+
+/// Runs the handshake of an incoming connection until it completes, times out or loses its slot,
+/// and reports any failure.
+async fn handle_incoming(
+    inner: Arc<TransportState>,
+    incoming: Incoming,
+    address: SocketAddr,
+    mut slot: HandshakeSlot,
+) {
+    let handshake_timeout = inner.handshake_timeout;
+    let mut peer_label = None;
+    let result = tokio::select! {
+        biased;
+        ended = timeout(handshake_timeout, accept(&inner, incoming, &mut peer_label)) => ended,
+        () = slot.evicted() => {
+            let reason = "evicted by a newer connection: too many pending handshakes";
+            Ok(Err(Disconnect::Lost(reason.into())))
+        }
+    };
+    drop(slot);
+    let problem = match result {
+        Ok(Ok(()) | Err(Disconnect::DialBackAccepted)) => return,
+        Ok(Err(Disconnect::Lost(problem))) => {
+            tracing::debug!(%address, "incoming peer connection failed during the handshake: {problem}");
+            return;
+        }
+        Ok(Err(Disconnect::Refused(problem))) => problem,
+        Err(_) => format!("handshake timed out after {handshake_timeout:?}"),
+    };
+    let peer_label = peer_label.unwrap_or_else(|| "a node".to_owned());
+    if inner.record_error(&format!("from {peer_label} {}", address.ip()), &problem) {
+        tracing::warn!("refused link from {peer_label} at {address}: {problem}");
+        let address = address.to_string();
+        inner
+            .handler
+            .incoming_refused(&peer_label, &address, &problem);
+    } else {
+        tracing::debug!("refused link from {peer_label} at {address}: {problem}");
+    }
+}
+
+/// Accepts one connection. Sets `peer_label` as soon as the peer's name is verified.
+async fn accept(
+    inner: &Arc<TransportState>,
+    incoming: Incoming,
+    peer_label: &mut Option<String>,
+) -> Result<(), Disconnect> {
+    let connection = incoming.await.map_err(|e| Disconnect::from_error(&e))?;
+    let result = acceptor_handshake(inner, &connection, peer_label).await;
+    match result {
+        Ok(Some((hello, streams))) => inner.establish(connection, hello, streams, false).await,
+        Ok(None) => Ok(()),
+        Err(problem @ Disconnect::Refused(_)) => Err(problem),
+        Err(problem) => Err(connection
+            .close_reason()
+            .map_or(problem, |reason| Disconnect::from_error(&reason))),
+    }
+}
+
+async fn acceptor_handshake(
+    inner: &Arc<TransportState>,
+    connection: &Connection,
+    peer_label: &mut Option<String>,
+) -> Result<Option<(Hello, Streams)>, Disconnect> {
+    let lost = |e: &dyn std::fmt::Display| Disconnect::Lost(e.to_string());
+    // Check this before reading any data. TLS only verified that the cluster CA signed the
+    // certificate.
+    let identity = CertificateIdentity::from_connection(connection)
+        .map_err(|problem| refuse(connection, problem))?;
+    let (mut send, mut recv) = connection
+        .accept_bi()
+        .await
+        .map_err(|e| Disconnect::from_error(&e))?;
+    let mut purpose = [0];
+    recv.read_exact(&mut purpose).await.map_err(|e| lost(&e))?;
+    let own = inner.hello();
+    let hello = match Hello::read(&mut recv, own.version).await {
+        Ok(hello) => hello,
+        Err(HelloError::Lost(problem)) => return Err(Disconnect::Lost(problem)),
+        Err(HelloError::Unacceptable(problem)) => return Err(refuse(connection, problem)),
+    };
+    verify_peer_name(inner, &identity, &hello).map_err(|problem| refuse(connection, problem))?;
+    *peer_label = Some(format!("node {:?}", hello.name));
+    validate_peer(inner, &own, &hello).map_err(|problem| refuse(connection, problem))?;
+    match (Purpose::from_byte(purpose[0]), hello.name > own.name) {
+        (Some(Purpose::Link), true) => {}
+        (Some(Purpose::DialBack), false) => {
+            connection.close(CloseCode::DialBackAccepted.value(), b"");
+            peers::handle_dial_back(inner, &hello);
+            return Ok(None);
+        }
+        (Some(Purpose::Link), false) => {
+            return Err(refuse(
+                connection,
+                "only the node with the greater name may dial".into(),
+            ));
+        }
+        (Some(Purpose::DialBack), true) => {
+            return Err(refuse(
+                connection,
+                "only the node with the lesser name may request a dial-back".into(),
+            ));
+        }
+        (None, _) => {
+            return Err(refuse(
+                connection,
+                format!("unknown connection purpose {}", purpose[0]),
+            ));
+        }
+    }
+    send.write_all(&own.encode()).await.map_err(|e| lost(&e))?;
+    // The peer may already have refused the link and closed the connection.
+    let _ = send.finish();
+    Ok(Some((hello, accept_streams(connection).await?)))
+}
+
+async fn accept_streams(connection: &Connection) -> Result<Streams, Disconnect> {
+    let mut streams = [const { None }; CLASSES];
+    while streams.iter().any(Option::is_none) {
+        let (send, mut recv) = connection
+            .accept_bi()
+            .await
+            .map_err(|e| Disconnect::from_error(&e))?;
+        let mut byte = [0];
+        recv.read_exact(&mut byte)
+            .await
+            .map_err(|e| Disconnect::Lost(e.to_string()))?;
+        let class = TrafficClass::from_byte(byte[0])
+            .ok_or_else(|| refuse(connection, format!("unknown traffic class {}", byte[0])))?;
+        send.set_priority(class.priority())
+            .map_err(|e| Disconnect::Lost(e.to_string()))?;
+        streams[class.index()] = Some((send, recv));
+    }
+    let streams: Vec<_> = streams.into_iter().flatten().collect();
+    streams
+        .try_into()
+        .map_err(|_| Disconnect::Lost("traffic class streams are missing".into()))
+}
+
+/// Checks that the peer's certificate contains the name in its hello.
+fn verify_peer_name(
+    inner: &TransportState,
+    identity: &CertificateIdentity,
+    peer: &Hello,
+) -> Result<(), String> {
+    if !inner.names_checked || identity.has_name(&peer.name) {
+        return Ok(());
+    }
+    Err(format!(
+        "node {:?} presented a certificate that does not carry this name, but {}; issue each node a certificate with its own name, and set tls.check_names = false until all have one",
+        peer.name,
+        identity.display_names()
+    ))
+}
+
+/// Checks that this node may link with `peer`: names and ids must differ, clusters must match, and
+/// the handler must admit the peer.
+pub(crate) fn validate_peer(
+    inner: &TransportState,
+    own: &Hello,
+    peer: &Hello,
+) -> Result<(), String> {
+    if peer.name == own.name {
+        return Err(format!(
+            "two nodes are named {:?} (at {:?} and {:?}); names must be unique in a cluster, so rename one",
+            own.name, own.address, peer.address
+        ));
+    }
+    if peer.node == own.node {
+        return Err(format!(
+            "nodes {:?} and {:?} have the same identity {}: one is running on a copy of the other's data directory",
+            own.name, peer.name, own.node
+        ));
+    }
+    if let (Some(ours), Some(theirs)) = (own.cluster, peer.cluster)
+        && ours != theirs
+    {
+        return Err(format!(
+            "node {:?} belongs to cluster {ours:032x}, node {:?} to cluster {theirs:032x}",
+            own.name, peer.name
+        ));
+    }
+    inner.check_conflicts(peer)?;
+    inner.handler.admit(peer)
+}
+
+/// Returns the time allowed for a handshake, from the first packet to the last stream.
+pub(crate) fn handshake_timeout(idle_timeout: Duration) -> Duration {
+    idle_timeout * 2
+}
