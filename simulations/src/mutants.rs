@@ -14,7 +14,7 @@ use anyhow::bail;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
-use warren_model::planted::{self, Bug};
+use warren_model::planted::{self, Mutant};
 use warren_simulations::options::{
     INSPECTION_SEEDS, LEADER_SEEDS, METADATA_SEEDS, QUEUE_SEEDS, SETTINGS_SEEDS, SHORT_SEEDS,
     UPGRADE_SEEDS, VOTER_SEEDS,
@@ -109,7 +109,7 @@ pub(crate) fn find(search: &MutantSearch) -> anyhow::Result<bool> {
     Ok(missed.is_empty() && baseline.failed.is_empty())
 }
 
-fn summary_line(mutant: Bug, found: &Detections) -> String {
+fn summary_line(mutant: Mutant, found: &Detections) -> String {
     let by: Vec<String> = found
         .by_invariant
         .iter()
@@ -133,9 +133,9 @@ fn summary_line(mutant: Bug, found: &Detections) -> String {
 fn select_mutants(
     search: &MutantSearch,
     known: &BTreeMap<&str, Vec<u64>>,
-) -> anyhow::Result<Vec<Bug>> {
+) -> anyhow::Result<Vec<Mutant>> {
     let only = search.only.as_deref();
-    let mut mutants: Vec<Bug> = Bug::ALL
+    let mut mutants: Vec<Mutant> = Mutant::ALL
         .iter()
         .copied()
         .filter(|mutant| only.is_none_or(|only| mutant.name() == only))
@@ -151,7 +151,7 @@ fn select_mutants(
                 .get(mutant.name())
                 .is_some_and(|seeds| !seeds.is_empty())
         });
-        let mut drawn: Vec<(u64, Bug)> = CommitRng::new(&id).zip(mutants).collect();
+        let mut drawn: Vec<(u64, Mutant)> = CommitRng::new(&id).zip(mutants).collect();
         drawn.sort_by_key(|(number, _)| *number);
         mutants = drawn
             .into_iter()
@@ -171,7 +171,10 @@ fn known_seeds() -> anyhow::Result<BTreeMap<&'static str, Vec<u64>>> {
             continue;
         };
         let seeds = words.map(str::parse).collect::<Result<Vec<u64>, _>>();
-        match (Bug::ALL.iter().find(|mutant| mutant.name() == name), seeds) {
+        match (
+            Mutant::ALL.iter().find(|mutant| mutant.name() == name),
+            seeds,
+        ) {
             (Some(mutant), Ok(seeds)) => known.insert(mutant.name(), seeds),
             (None, _) | (_, Err(_)) => {
                 bail!(
@@ -210,7 +213,7 @@ struct Baseline {
 }
 
 fn test_mutant(
-    mutant: Bug,
+    mutant: Mutant,
     seeds: &[u64],
     search: &MutantSearch,
     baseline: &mut Baseline,

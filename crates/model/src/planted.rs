@@ -5,36 +5,36 @@
 //! each mutation site checks with [`planted!`](crate::planted!).
 
 /// Declares each mutant with its name and description.
-macro_rules! bugs {
-    ($($bug:ident $name:literal $what:literal,)*) => {
+macro_rules! mutants {
+    ($($mutant:ident $name:literal $description:literal,)*) => {
         /// A deliberate bug that a test can enable.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub enum Bug {
-            $(#[doc = $what] $bug,)*
+        pub enum Mutant {
+            $(#[doc = $description] $mutant,)*
         }
 
-        impl Bug {
+        impl Mutant {
             /// All mutants.
-            pub const ALL: &[Self] = &[$(Self::$bug,)*];
+            pub const ALL: &[Self] = &[$(Self::$mutant,)*];
 
             /// Returns the name by which the mutant is selected.
             pub fn name(self) -> &'static str {
                 match self {
-                    $(Self::$bug => $name,)*
+                    $(Self::$mutant => $name,)*
                 }
             }
 
             /// Returns a description of the mutant's effect.
-            pub fn what(self) -> &'static str {
+            pub fn description(self) -> &'static str {
                 match self {
-                    $(Self::$bug => $what,)*
+                    $(Self::$mutant => $description,)*
                 }
             }
         }
     };
 }
 
-bugs! {
+mutants! {
     ConfirmBeforeCommit "confirm-before-commit" "a shard leader confirms a publish before a quorum has stored it",
     ConfirmBeforeSync "confirm-before-sync" "an entry counts as durable before it is synced",
     VoteNotPersisted "vote-not-persisted" "a vote is not persisted",
@@ -98,8 +98,8 @@ static ENABLED_MUTANT: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8
 
 /// Enables the mutant with this name. Returns `None` if there is no such mutant.
 #[cfg(feature = "planted-bugs")]
-pub fn plant(name: &str) -> Option<Bug> {
-    let mutant = Bug::ALL
+pub fn plant(name: &str) -> Option<Mutant> {
+    let mutant = Mutant::ALL
         .iter()
         .copied()
         .find(|mutant| mutant.name() == name)?;
@@ -109,21 +109,21 @@ pub fn plant(name: &str) -> Option<Bug> {
 
 /// Whether `mutant` is enabled.
 #[cfg(feature = "planted-bugs")]
-pub fn is(mutant: Bug) -> bool {
+pub fn is(mutant: Mutant) -> bool {
     ENABLED_MUTANT.load(std::sync::atomic::Ordering::Relaxed) == mutant as u8
 }
 
 /// Always false, because mutants are compiled out.
 #[cfg(not(feature = "planted-bugs"))]
 #[inline(always)]
-pub const fn is(_: Bug) -> bool {
+pub const fn is(_: Mutant) -> bool {
     false
 }
 
-/// Evaluates to true if the given [`planted::Bug`](crate::planted::Bug) is enabled.
+/// Evaluates to true if the given [`planted::Mutant`](crate::planted::Mutant) is enabled.
 #[macro_export]
 macro_rules! planted {
-    ($bug:ident) => {
-        $crate::planted::is($crate::planted::Bug::$bug)
+    ($mutant:ident) => {
+        $crate::planted::is($crate::planted::Mutant::$mutant)
     };
 }

@@ -146,7 +146,10 @@ pub fn decode(address: Address<'_>, mut stored: Bytes) -> Result<Bytes, StorageE
             stored.len()
         )));
     }
-    if (crc != expected || version != VERSION) && !planted!(ChecksumIgnored) {
+    if planted!(ChecksumIgnored) {
+        return Ok(stored);
+    }
+    if crc != expected || version != VERSION {
         return Err(corrupt(format!(
             "checksum mismatch: stored {crc:08x}, computed {expected:08x} (version {version})"
         )));

@@ -61,11 +61,11 @@ fn enable_mutant_from_env() -> Result<(), String> {
     };
     match planted::plant(&name) {
         Some(mutant) => {
-            eprintln!("warren: RUNNING WITH A MUTANT: {}", mutant.what());
+            eprintln!("warren: RUNNING WITH A MUTANT: {}", mutant.description());
             Ok(())
         }
         None => {
-            let names: Vec<&str> = planted::Bug::ALL
+            let names: Vec<&str> = planted::Mutant::ALL
                 .iter()
                 .map(|mutant| mutant.name())
                 .collect();

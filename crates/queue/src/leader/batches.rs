@@ -150,11 +150,14 @@ impl QueueLeader {
             .iter()
             .rfind(|other| other.session == session);
         let waiting = waiting.map(|before| before.number);
-        let last = waiting
+        let mut last = waiting
             .or(intake.accepted.get(&session).copied())
             .unwrap_or(0)
             .max(applied);
-        if batch.number != last + 1 && !planted!(GapAccepted) {
+        if planted!(GapAccepted) {
+            last = batch.number.saturating_sub(1);
+        }
+        if batch.number != last + 1 {
             // Either the batch is already in flight, or its predecessor was lost with a link and
             // the session will resend both.
             return;
@@ -187,7 +190,7 @@ impl QueueLeader {
 
     fn accept_batch(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) {
         self.settle(batch.session, &batch.settled, step);
-        let admitted = self.admit(batch);
+        let mut admitted = self.admit(batch);
         let Some(term) = &mut self.term else { return };
         let (session, number) = (batch.session, batch.number);
         let is_awaited = !batch.items.is_empty()
@@ -203,7 +206,10 @@ impl QueueLeader {
         if step.now.settings_enabled() && !batch.items.is_empty() {
             entry.time(step.now.wall_ms);
         }
-        if admitted.hit_length_limit && !planted!(RefusalsForgotten) {
+        if planted!(RefusalsForgotten) {
+            admitted.hit_length_limit = false;
+        }
+        if admitted.hit_length_limit {
             entry.refused(session, &RefusedItems::new(number, &admitted.refused));
         }
         let items = (0..)

@@ -83,6 +83,9 @@ impl QueueLeader {
         step: &mut StepContext<'_>,
     ) -> Option<u64> {
         let (delivers, now_ms) = (self.can_deliver(), step.now.wall_ms);
+        if planted!(UnusedKept) {
+            return None;
+        }
         let served = self.queues.get(&id)?;
         let expires_ms = served.queue.settings().expires_ms?;
         let end_ms = deadline_after(served.idle.since_ms, expires_ms);
@@ -93,7 +96,7 @@ impl QueueLeader {
             || queue.is_behind();
         let is_used =
             served.has_consumers() || served.idle.is_resetting || !served.waiting.is_empty();
-        if !delivers || has_work || is_used || served.deletions > 0 || planted!(UnusedKept) {
+        if !delivers || has_work || is_used || served.deletions > 0 {
             return None;
         }
         if now_ms < end_ms {

@@ -202,8 +202,11 @@ impl ServedQueue {
         if self.idle.is_resetting || (self.deletions > 0 && kind.resets_idle_timer()) {
             return false;
         }
+        if planted!(AnswersTooEarly) && self.queue.mode() == ServiceMode::Suspended {
+            return true;
+        }
         match self.queue.mode() {
-            ServiceMode::Suspended => return planted!(AnswersTooEarly),
+            ServiceMode::Suspended => return false,
             ServiceMode::NotInUse if is_get => return false,
             ServiceMode::NotInUse | ServiceMode::Full => {}
         }
@@ -253,11 +256,9 @@ impl ServedQueue {
                 subscription,
                 unacked,
             } => {
-                let unacked = if planted!(HoldsIgnored) {
-                    &[]
-                } else {
-                    &unacked[..]
-                };
+                if planted!(HoldsIgnored) {
+                    return self.attach(request, id(consumer), *subscription, Some(&[]), context);
+                }
                 self.attach(request, id(consumer), *subscription, Some(unacked), context)
             }
             QueueRequestKind::Cancel { consumer } if self.queue.cancel(id(consumer)) => {

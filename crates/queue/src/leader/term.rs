@@ -60,10 +60,14 @@ impl QueueLeader {
         state: &ShardState,
         recovery: ConsumerRecovery,
     ) -> Self {
-        let inherited = state
+        let mut inherited: BTreeMap<_, _> = state
             .queues()
             .map(|(id, index)| (id, index.delivered_to().min(index.next())))
-            .filter(|(_, position)| *position > 0 && !planted!(DeliveredToIgnored));
+            .filter(|(_, position)| *position > 0)
+            .collect();
+        if planted!(DeliveredToIgnored) {
+            inherited.clear();
+        }
         let used = state
             .queues()
             .filter(|(_, index)| index.delivered_to() == USED_BY_CONSUMERS);
@@ -73,7 +77,7 @@ impl QueueLeader {
             proposals: EntryPipeline::default(),
             intake: BatchIntake::default(),
             recovery,
-            inherited: inherited.collect(),
+            inherited,
             auto_delete_candidates: used.map(|(id, _)| id).collect(),
             has_lease: false,
             is_handing_over: false,
@@ -94,9 +98,10 @@ impl QueueLeader {
     /// handover is in progress.
     pub fn can_deliver(&self) -> bool {
         self.term.as_ref().is_none_or(|term| {
-            term.recovery.is_complete()
-                && (term.has_lease || planted!(StaleLeaderDelivers))
-                && !term.is_handing_over
+            if planted!(StaleLeaderDelivers) {
+                return term.recovery.is_complete() && !term.is_handing_over;
+            }
+            term.recovery.is_complete() && term.has_lease && !term.is_handing_over
         })
     }
 

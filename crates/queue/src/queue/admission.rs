@@ -45,8 +45,11 @@ impl Queue {
         }
         let metadata = RecordMetadata::of(record);
         let (bytes, is_delayed) = (u64::from(metadata.body_bytes), metadata.delay_ms > 0);
-        let counted = if planted!(BytesUncounted) { 0 } else { bytes };
-        if self.has_room(record.len() as u32, counted, is_delayed) {
+        if planted!(BytesUncounted) && self.has_room(record.len() as u32, 0, is_delayed) {
+            self.reserve(bytes, is_delayed);
+            return Admission::Accepted;
+        }
+        if self.has_room(record.len() as u32, bytes, is_delayed) {
             self.reserve(bytes, is_delayed);
             return Admission::Accepted;
         }
@@ -61,7 +64,10 @@ impl Queue {
             replicated.rejected.insert(position);
             self.dead_letter(position, DeathReason::Maxlen, true);
         }
-        if RecordFlags::of(record).has(RecordFlags::DEAD_LETTER) && !planted!(PassedOnRefused) {
+        if planted!(PassedOnRefused) {
+            return Admission::RefusedAndDeadLettered;
+        }
+        if RecordFlags::of(record).has(RecordFlags::DEAD_LETTER) {
             Admission::Forwarded
         } else {
             Admission::RefusedAndDeadLettered

@@ -207,7 +207,10 @@ impl Consumers {
                 continue;
             };
             let is_active = consumer.id == chosen;
-            consumer.standby = (drains || !is_active) && !planted!(AllConsumersActive);
+            consumer.standby = drains || !is_active;
+            if planted!(AllConsumersActive) {
+                consumer.standby = false;
+            }
             if consumer.reported_active.replace(is_active) != Some(is_active) {
                 sink.activity(consumer.id, is_active);
             }
@@ -381,11 +384,13 @@ impl Consumers {
     /// Inserts a consumer into the rotation after all others of its priority.
     #[inline]
     fn insert_by_priority(&mut self, priority: i32, index: u32) {
+        if planted!(ConsumersUnranked) {
+            return self.rotation.push_back((priority, index));
+        }
         if self
             .rotation
             .back()
             .is_none_or(|(last, _)| *last >= priority)
-            || planted!(ConsumersUnranked)
         {
             return self.rotation.push_back((priority, index));
         }

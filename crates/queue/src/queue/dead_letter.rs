@@ -261,7 +261,10 @@ impl Queue {
     /// Parks or drops a dead letter that has no target.
     fn park_or_discard(&mut self, position: u64, reason: DeathReason, parks: bool, since_ms: u64) {
         self.dead_letter_state().dead_lettering -= 1;
-        if !parks || planted!(ParkedDropped) {
+        if planted!(ParkedDropped) {
+            return self.discard(position, ChangeCause::Unroutable);
+        }
+        if !parks {
             return self.discard(position, ChangeCause::Unroutable);
         }
         self.evict_record(position);

@@ -38,10 +38,13 @@ pub(super) struct Expiry {
 }
 
 fn timeout_ms(options: &ConsumerOptions, settings: &QueueSettings) -> Option<u64> {
+    if planted!(TimeoutsIgnored) {
+        return None;
+    }
     options
         .timeout_ms
         .or(settings.consumer_timeout_ms)
-        .filter(|_| !options.no_ack && !planted!(TimeoutsIgnored))
+        .filter(|_| !options.no_ack)
 }
 
 impl Expiry {
@@ -92,17 +95,17 @@ impl Queue {
     #[inline]
     pub(super) fn deadline_ms(&self, info: &MessageInfo) -> u64 {
         let message_ttl = info.metadata.ttl_ms.filter(|_| info.arrived_ms > 0);
-        match message_ttl
+        let ttl_ms = message_ttl
             .unwrap_or(NEVER)
-            .min(self.settings.message_ttl_ms.unwrap_or(NEVER))
-        {
+            .min(self.settings.message_ttl_ms.unwrap_or(NEVER));
+        if planted!(ExpiresEarly) && ttl_ms != NEVER {
+            return deadline_after(self.waiting_since_ms(info), ttl_ms / 2);
+        }
+        if planted!(ExpiresLate) && ttl_ms != NEVER {
+            return deadline_after(self.waiting_since_ms(info), ttl_ms * 2);
+        }
+        match ttl_ms {
             NEVER => NEVER,
-            ttl_ms if planted!(ExpiresEarly) => {
-                deadline_after(self.waiting_since_ms(info), ttl_ms / 2)
-            }
-            ttl_ms if planted!(ExpiresLate) => {
-                deadline_after(self.waiting_since_ms(info), ttl_ms * 2)
-            }
             ttl_ms if ttl_ms < PERMIT_TTL_MIN_MS && self.consumers.any_needs_permits() => {
                 deadline_after(self.waiting_since_ms(info), PERMIT_TTL_MIN_MS)
             }

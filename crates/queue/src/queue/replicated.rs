@@ -47,18 +47,24 @@ impl Queue {
         };
         let mut queue = Self {
             mode: ServiceMode::Suspended,
-            paused: index.is_paused() && !planted!(PauseForgotten),
+            paused: index.is_paused(),
             next: index.next(),
             next_at_last_tick: index.next(),
             replicated: Some(replicated),
             ..Self::new(settings)
         };
+        if planted!(PauseForgotten) {
+            queue.paused = false;
+        }
         queue.consumers.active = index.active();
         queue.expiry.message_ttl_end = index.expiring_to();
         let mut state_positions = index.states().iter().map(|(at, _)| at).peekable();
         for extent in index.extents_from(0) {
-            extent.for_each_run(|mut run, property| {
-                let rank = queue.priority(property.filter(|_| !planted!(PrioritiesForgotten)));
+            extent.for_each_run(|mut run, mut property| {
+                if planted!(PrioritiesForgotten) {
+                    property = None;
+                }
+                let rank = queue.priority(property);
                 while !run.is_empty() {
                     let until = state_positions
                         .next_if(|position_with_state| *position_with_state < run.end)

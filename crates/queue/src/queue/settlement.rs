@@ -119,9 +119,7 @@ impl Queue {
                 context.settings_are_current(),
             );
         }
-        if let Some(delay_ms) = self.requeue_delay_ms(&state, cause)
-            && !planted!(RetriesAtOnce)
-        {
+        if let Some(delay_ms) = self.requeue_delay_ms(&state, cause) {
             let state = state.delayed(context.now_ms(), delay_ms);
             self.log_state(position, state, cause);
             return self.delay(position, state, unacked.body_bytes);
@@ -136,6 +134,9 @@ impl Queue {
 
     /// Returns how long a requeued message is delayed, if at all.
     fn requeue_delay_ms(&self, state: &DeliveryState, cause: ChangeCause) -> Option<u64> {
+        if planted!(RetriesAtOnce) {
+            return None;
+        }
         let retry = self.settings.retry.filter(|retry| {
             if cause.is_failure() {
                 retry.after_failure
@@ -144,11 +145,15 @@ impl Queue {
             }
         });
         let retry_delay = retry.map(|retry| retry.delay_ms(state.failures, state.returns));
+        if planted!(LostNodesNotAwaited) {
+            return retry_delay;
+        }
         // The consumer's node may only be partitioned, and the consumer may still be processing the
         // message.
-        let disconnect_delay = self.settings.disconnected_timeout_ms.filter(|ms| {
-            *ms > 0 && cause == ChangeCause::NodeLost && !planted!(LostNodesNotAwaited)
-        });
+        let disconnect_delay = self
+            .settings
+            .disconnected_timeout_ms
+            .filter(|ms| *ms > 0 && cause == ChangeCause::NodeLost);
         retry_delay.max(disconnect_delay)
     }
 
@@ -162,10 +167,11 @@ impl Queue {
     ) {
         let (rank, bytes) = (self.rank(priority, &state), body_bytes.into());
         self.states.insert(position, state);
+        if planted!(RequeueAtTail) && state.phase != DeliveryPhase::Delayed {
+            return self.ready.insert(-1, position..position + 1, bytes);
+        }
         if state.phase == DeliveryPhase::Delayed {
             self.ready.insert_due(rank, state.at, position, bytes);
-        } else if planted!(RequeueAtTail) {
-            self.ready.insert(-1, position..position + 1, bytes);
         } else {
             self.ready.insert(rank, position..position + 1, bytes);
         }

@@ -152,8 +152,10 @@ impl ShardState {
             match op {
                 EntryOp::Batch(batch) => {
                     let last = self.sessions.entry(batch.session).or_default();
-                    if batch.number != *last + 1 && !(planted!(GapAccepted) && batch.number > *last)
-                    {
+                    if planted!(GapAccepted) && batch.number > *last {
+                        *last = batch.number - 1;
+                    }
+                    if batch.number != *last + 1 {
                         continue;
                     }
                     *last = batch.number;

@@ -1,7 +1,7 @@
 //! Checks that the leader's fast tests detect every mutant in this crate.
 
 use std::process::Command;
-use warren_model::planted::{self, Bug};
+use warren_model::planted::{self, Mutant};
 
 /// Selects the mutant. A mutant affects the whole process, so each runs in a process of its own.
 const MUTANT_ENV_VAR: &str = "WARREN_PLANTED_BUG";
@@ -14,7 +14,7 @@ pub(super) fn enable_mutant_from_env() {
 
 #[test]
 fn each_mutant_fails_a_test() {
-    use Bug::*;
+    use Mutant::*;
     let mut survivors = vec![
         AllConsumersActive,
         AnswersTooEarly,
