@@ -33,7 +33,6 @@ mod connection;
 mod consumer;
 mod faults;
 mod history;
-mod interrupt;
 mod network;
 mod nodes;
 mod publisher;
@@ -49,7 +48,7 @@ use anyhow::{Context as _, Result};
 use clap::Parser as _;
 
 use cli::Cli;
-use interrupt::{EX_INTERRUPTED, Interrupted};
+use warren_test_support::{EX_INTERRUPTED, Interrupted};
 
 /// Violations were found, or the expected violations were not.
 const EXIT_VIOLATIONS: u8 = 1;

@@ -17,13 +17,13 @@ use crate::cli::Cli;
 use crate::consumer::Consumer;
 use crate::faults::FaultPlan;
 use crate::history::{ConsumerLog, FaultKind, History, PublisherLog};
-use crate::interrupt::Interrupt;
 use crate::network::{NODES, Network};
 use crate::nodes::Nodes;
 use crate::publisher::Publisher;
 use crate::report::Report;
 use crate::scheduler::FaultScheduler;
 use crate::shared::{Phase, RoundState, micros};
+use warren_test_support::Interrupt;
 
 /// Maximum duration of a round.
 const MAX_ROUND_DURATION: Duration = Duration::from_secs(120);

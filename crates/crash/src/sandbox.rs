@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-use crate::interrupt::{EX_INTERRUPTED, Interrupt};
+use warren_test_support::{EX_INTERRUPTED, Interrupt};
 
 const TICK: Duration = Duration::from_millis(50);
 /// How long the inner process may take to exit after Ctrl-C.

@@ -14,10 +14,10 @@ use nix::sys::signal::Signal;
 use crate::connection::AmqpConnection;
 use crate::faults::{FaultPlan, PlannedFault};
 use crate::history::{FaultKind, FaultLog, Incident, IncidentKind, Micros};
-use crate::interrupt::Interrupt;
 use crate::network::NODES;
 use crate::nodes::{Nodes, describe_exit, name};
 use crate::shared::{Phase, RoundState, micros};
+use warren_test_support::Interrupt;
 
 const TICK: Duration = Duration::from_millis(10);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,28 +1,8 @@
-//! Test helpers: a seeded random number generator and a builder for message records.
+//! A builder for the message records of tests.
 
 use warren_model::message::Message;
 use warren_model::metadata::{RecordFlags, RecordMetadata};
 use warren_protocol::{OwnedTable, OwnedValue, Properties, ShortStr, Table};
-
-pub(crate) struct Random(u64);
-
-impl Random {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) + 1)
-    }
-
-    pub(crate) fn below(&mut self, n: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 11) % n
-    }
-
-    /// Returns a number below `n` with probability 1/3.
-    pub(crate) fn sometimes(&mut self, n: u64) -> Option<u64> {
-        (self.below(3) == 0).then(|| self.below(n))
-    }
-}
 
 /// A test message whose body is its number in decimal.
 #[derive(Clone, Debug, Default)]

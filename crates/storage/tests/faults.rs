@@ -114,13 +114,8 @@ fn crashed(seed: u64) -> (u64, u64) {
             .write(Space::Node, vec![Write::Put(number, Bytes::new())])
             .unwrap();
     }
-    let mut state = seed;
-    disk.crash(&mut |limit| {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        (state >> 33) % limit
-    });
+    let mut rng = warren_test_support::Rng::new(seed);
+    disk.crash(&mut |limit| rng.below(limit));
     let storage = disk.open();
     let keys: Vec<u8> = storage
         .state()

@@ -388,16 +388,9 @@ async fn dial_back_links_node_unknown_to_dialler() {
 async fn random_datagrams_do_not_affect_link() {
     let (a, b) = pair().await;
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let mut state = 1u64;
+    let mut rng = warren_test_support::Rng::new(1);
     for n in 0..3_000usize {
-        let datagram: Vec<u8> = (0..n % 1_400)
-            .map(|_| {
-                state = state
-                    .wrapping_mul(6_364_136_223_846_793_005)
-                    .wrapping_add(1_442_695_040_888_963_407);
-                (state >> 56) as u8
-            })
-            .collect();
+        let datagram: Vec<u8> = (0..n % 1_400).map(|_| rng.byte()).collect();
         socket
             .send_to(&datagram, a.transport.local_address())
             .unwrap();

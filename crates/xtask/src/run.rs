@@ -4,6 +4,7 @@ use std::fmt;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail};
+use warren_test_support::{EX_INTERRUPTED, Interrupted};
 
 /// The command line is invalid.
 pub const EX_USAGE: u8 = 64;
@@ -41,6 +42,9 @@ impl std::error::Error for ExitError {}
 
 /// Returns the process exit code for `error`.
 pub fn exit_code(error: &anyhow::Error) -> u8 {
+    if error.is::<Interrupted>() {
+        return EX_INTERRUPTED;
+    }
     error
         .downcast_ref::<ExitError>()
         .map_or(EX_SOFTWARE, |exit| exit.code)

@@ -5,6 +5,7 @@
 //! targets run these checks indefinitely.
 
 use warren_protocol::*;
+use warren_test_support::Rng;
 
 use crate::exercise;
 use crate::samples::{Parts, every_method};
@@ -12,31 +13,12 @@ use crate::samples::{Parts, every_method};
 const SEED: u64 = 0x5eed_0fa0_b4bb_1701;
 const ROUNDS: usize = 60_000;
 
-struct Random(u64);
-
-impl Random {
-    /// SplitMix64.
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    #[expect(clippy::cast_possible_truncation, reason = "reduced before")]
-    fn below(&mut self, bound: usize) -> usize {
-        (self.next() % bound as u64) as usize
-    }
-
-    #[expect(clippy::cast_possible_truncation, reason = "one byte is wanted")]
-    fn byte(&mut self) -> u8 {
-        // Favour lengths, type octets and boundary values, which reach more code than other bytes.
-        const HOT: &[u8] = b"\0\x01\x7f\x80\xfe\xfftbBsuIilLfdDSATFVx\xce";
-        match self.below(3) {
-            0 => self.next() as u8,
-            _ => HOT[self.below(HOT.len())],
-        }
+fn biased_byte(random: &mut Rng) -> u8 {
+    // Favour lengths, type octets and boundary values, which reach more code than other bytes.
+    const HOT: &[u8] = b"\0\x01\x7f\x80\xfe\xfftbBsuIilLfdDSATFVx\xce";
+    match random.below_usize(3) {
+        0 => random.byte(),
+        _ => HOT[random.below_usize(HOT.len())],
     }
 }
 
@@ -81,23 +63,23 @@ fn corpus() -> Vec<Vec<u8>> {
     corpus
 }
 
-fn mutate(bytes: &mut Vec<u8>, random: &mut Random) {
-    let at = random.below(bytes.len());
-    match random.below(8) {
+fn mutate(bytes: &mut Vec<u8>, random: &mut Rng) {
+    let at = random.below_usize(bytes.len());
+    match random.below_usize(8) {
         0 => bytes.truncate(at),
-        1 => bytes.insert(at, random.byte()),
+        1 => bytes.insert(at, biased_byte(random)),
         2 => drop(bytes.remove(at)),
         3 => {
-            let end = at + random.below(bytes.len() - at) + 1;
+            let end = at + random.below_usize(bytes.len() - at) + 1;
             let copy = bytes[at..end].to_vec();
-            let to = random.below(bytes.len());
+            let to = random.below_usize(bytes.len());
             bytes.splice(to..to, copy);
         }
-        4 => bytes[at] ^= 1 << random.below(8),
-        _ => bytes[at] = random.byte(),
+        4 => bytes[at] ^= 1 << random.below_usize(8),
+        _ => bytes[at] = biased_byte(random),
     }
     if bytes.is_empty() {
-        bytes.push(random.byte());
+        bytes.push(biased_byte(random));
     }
 }
 
@@ -113,17 +95,17 @@ fn repair_framing(bytes: &mut [u8]) {
 #[test]
 fn mutated_frames_never_panic() {
     let corpus = corpus();
-    let mut random = Random(SEED);
+    let mut random = Rng::new(SEED);
     let mut accepted = 0;
     for _ in 0..ROUNDS {
-        let mut bytes = corpus[random.below(corpus.len())].clone();
-        for _ in 0..=random.below(4) {
+        let mut bytes = corpus[random.below_usize(corpus.len())].clone();
+        for _ in 0..=random.below_usize(4) {
             mutate(&mut bytes, &mut random);
         }
         accepted += exercise::stream(&bytes, 4096);
         repair_framing(&mut bytes);
         accepted += exercise::stream(&bytes, 4096);
-        let at = random.below(bytes.len());
+        let at = random.below_usize(bytes.len());
         exercise::method(&bytes[at..]);
         exercise::header(&bytes[at..]);
         exercise::properties(&bytes[at..]);

@@ -85,13 +85,13 @@ impl PositionSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Random;
     use std::collections::BTreeSet;
+    use warren_test_support::Rng;
 
     #[test]
     fn position_set_matches_btree_set() {
         for seed in 0..100 {
-            let mut random = Random::new(seed);
+            let mut random = Rng::new(seed);
             let (mut runs, mut set) = (PositionSet::default(), BTreeSet::new());
             for step in 0..300 {
                 let position = 1 + random.below(5 + step / 8);

@@ -589,13 +589,8 @@ fn random_operations_match_model_queue() {
     for seed in 0..400u64 {
         // The second half of the seeds enqueues at explicit positions, as replicated queues do.
         let replicated = seed >= 200;
-        let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) + 1;
-        let mut random = |n: u64| {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            state % n
-        };
+        let mut rng = warren_test_support::Rng::new(seed);
+        let mut random = |bound: u64| rng.below(bound);
         let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());
         // The model maps each position to its message number and redelivered flag.
         let mut ready: std::collections::BTreeMap<u64, (u8, bool)> = Default::default();

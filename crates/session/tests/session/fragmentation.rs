@@ -4,11 +4,11 @@
 use crate::peer::{
     Call, Peer, consume, frame, open_vhost, opening, publish, publish_in_pieces, short,
 };
-use crate::rng::Rng;
 use std::collections::BTreeSet;
 use warren_protocol as wire;
 use warren_protocol::{BasicPublish, Method};
 use warren_session::Limits;
+use warren_test_support::Rng;
 
 /// Returns a mix of methods on one channel, in three parts. The client waits for the server's
 /// replies between parts.
@@ -124,16 +124,16 @@ fn random_publishes(rng: &mut Rng) -> Vec<TestPublish> {
     let rare = |rng: &mut Rng| rng.one_in(12);
     (0..40)
         .map(|_| TestPublish {
-            channel: 1 + rng.below(3) as u16,
+            channel: 1 + rng.below_usize(3) as u16,
             exchange: if rare(rng) {
-                ["missing", "internal", "down"][rng.below(3)]
+                ["missing", "internal", "down"][rng.below_usize(3)]
             } else {
-                ["x", "fan", "void"][rng.below(3)]
+                ["x", "fan", "void"][rng.below_usize(3)]
             },
             key: if rng.one_in(150) {
                 b"\xff"
             } else {
-                [&b"a"[..], b"", "é".as_bytes()][rng.below(3)]
+                [&b"a"[..], b"", "é".as_bytes()][rng.below_usize(3)]
             },
             mandatory: rng.one_in(2),
             immediate: rng.one_in(150),
@@ -147,17 +147,17 @@ fn random_publishes(rng: &mut Rng) -> Vec<TestPublish> {
                     b"\0\x10\x05guest",
                     b"\x01\0\x01",
                     b"\0\x01\0\0",
-                ][rng.below(kinds)]
+                ][rng.below_usize(kinds)]
             } else {
                 [
                     &b"\0\0"[..],
                     b"\x10\0\x02",
                     b"\x01\0\x0260",
                     b"\x90\0\x01t\x02",
-                ][rng.below(4)]
+                ][rng.below_usize(4)]
             },
-            body: (0..[0, 1, 50, 300][rng.below(4)])
-                .map(|_| rng.next() as u8)
+            body: (0..[0, 1, 50, 300][rng.below_usize(4)])
+                .map(|_| rng.byte())
                 .collect(),
         })
         .collect()
@@ -199,7 +199,7 @@ fn publish_all(reads: &[&[u8]], hold_once: BTreeSet<usize>) -> (Vec<Call>, Vec<u
 fn fast_path_and_fragmented_publishes_give_identical_results() {
     let mut taken = 0;
     for seed in 0..400 {
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let sent = random_publishes(&mut rng);
         let whole: Vec<u8> = sent.iter().flat_map(|s| encode(s, || usize::MAX)).collect();
         let expected = publish_all(&[&whole], BTreeSet::new());
@@ -207,17 +207,17 @@ fn fast_path_and_fragmented_publishes_give_identical_results() {
 
         let pieces: Vec<u8> = sent
             .iter()
-            .flat_map(|s| encode(s, || 1 + rng.below(200)))
+            .flat_map(|s| encode(s, || 1 + rng.below_usize(200)))
             .collect();
         for bytes in [&whole, &pieces] {
             let mut reads = Vec::new();
             let mut rest = &bytes[..];
             while !rest.is_empty() {
-                let (read, others) = rest.split_at((1 + rng.below(900)).min(rest.len()));
+                let (read, others) = rest.split_at((1 + rng.below_usize(900)).min(rest.len()));
                 reads.push(read);
                 rest = others;
             }
-            let holds = (0..20).map(|_| rng.below(40)).collect();
+            let holds = (0..20).map(|_| rng.below_usize(40)).collect();
             assert_eq!(publish_all(&reads, holds), expected, "seed {seed}");
         }
     }

@@ -5,11 +5,11 @@ use crate::peer::{
     B, H, M, Peer, consume, frame, frames, message, opening, publish, publish_in_pieces, queue_ref,
     short,
 };
-use crate::rng::Rng;
 use warren_model::{CommandOutcome, Refusal};
 use warren_protocol as wire;
 use warren_protocol::Method;
 use warren_session::{ConsumerDelivery, GetDelivery, HostReply, HostRequest, Limits, Phase};
+use warren_test_support::Rng;
 
 fn stream(rng: &mut Rng) -> Vec<Vec<u8>> {
     let mut frames = vec![opening(
@@ -19,17 +19,17 @@ fn stream(rng: &mut Rng) -> Vec<Vec<u8>> {
     for channel in 1..=3 {
         frames.push(frame(channel, Method::ChannelOpen));
     }
-    for _ in 0..10 + rng.below(40) {
-        let channel = 1 + rng.below(3) as u16;
-        let queue = short(["q1", "q2", "", "none", "new"][rng.below(5)]);
+    for _ in 0..10 + rng.below_usize(40) {
+        let channel = 1 + rng.below_usize(3) as u16;
+        let queue = short(["q1", "q2", "", "none", "new"][rng.below_usize(5)]);
         let flag = rng.one_in(2);
-        let tag = short(["t", "u", ""][rng.below(3)]);
-        let exchange = short(["x1", "void", "missing", "down", ""][rng.below(5)]);
-        let number = rng.below(6) as u64;
-        frames.push(match rng.below(80) {
+        let tag = short(["t", "u", ""][rng.below_usize(3)]);
+        let exchange = short(["x1", "void", "missing", "down", ""][rng.below_usize(5)]);
+        let number = rng.below_usize(6) as u64;
+        frames.push(match rng.below_usize(80) {
             0..=4 | 22..=40 => publish(
                 channel,
-                ["x1", "void", "fan", "missing"][rng.below(4)],
+                ["x1", "void", "fan", "missing"][rng.below_usize(4)],
                 "k",
                 flag,
                 b"body",
@@ -43,7 +43,7 @@ fn stream(rng: &mut Rng) -> Vec<Vec<u8>> {
                 },
                 &[0x10, 0, 2],
                 &[9; 40],
-                || 1 + rng.below(30),
+                || 1 + rng.below_usize(30),
             ),
             6 => frame(channel, wire::ConfirmSelect { no_wait: flag }),
             7 => frame(
@@ -160,9 +160,9 @@ fn stream(rng: &mut Rng) -> Vec<Vec<u8>> {
 }
 
 fn corrupt(frames: &mut Vec<Vec<u8>>, rng: &mut Rng) {
-    for _ in 0..rng.below(4) {
-        let (at, other) = (rng.below(frames.len()), rng.below(frames.len()));
-        match rng.below(8) {
+    for _ in 0..rng.below_usize(4) {
+        let (at, other) = (rng.below_usize(frames.len()), rng.below_usize(frames.len()));
+        match rng.below_usize(8) {
             0 => frames.swap(at, other),
             1 => {
                 let copy = frames[at].clone();
@@ -171,14 +171,14 @@ fn corrupt(frames: &mut Vec<Vec<u8>>, rng: &mut Rng) {
             2 => drop(frames.remove(at)),
             3 => {
                 let len = frames[at].len();
-                frames[at].truncate(rng.below(len + 1));
+                frames[at].truncate(rng.below_usize(len + 1));
             }
-            4 => frames[at].insert(0, rng.next() as u8),
+            4 => frames[at].insert(0, rng.byte()),
             _ => {
                 if !frames[at].is_empty() {
                     let len = frames[at].len();
-                    let byte = rng.below(len);
-                    frames[at][byte] ^= 1 << rng.below(8);
+                    let byte = rng.below_usize(len);
+                    frames[at][byte] ^= 1 << rng.below_usize(8);
                 }
             }
         }
@@ -190,7 +190,7 @@ fn corrupt(frames: &mut Vec<Vec<u8>>, rng: &mut Rng) {
 
 fn random_reply(rng: &mut Rng, request: &HostRequest) -> HostReply {
     if rng.one_in(8) {
-        return HostReply::Refused(Refusal::new([403, 404, 406, 541][rng.below(4)], "no"));
+        return HostReply::Refused(Refusal::new([403, 404, 406, 541][rng.below_usize(4)], "no"));
     }
     if rng.one_in(60) {
         return [
@@ -198,7 +198,7 @@ fn random_reply(rng: &mut Rng, request: &HostRequest) -> HostReply {
             HostReply::Empty,
             HostReply::MessageCount(1),
             HostReply::Outcome(CommandOutcome::Retry),
-        ][rng.below(4)]
+        ][rng.below_usize(4)]
         .clone();
     }
     match request {
@@ -206,7 +206,7 @@ fn random_reply(rng: &mut Rng, request: &HostRequest) -> HostReply {
             HostReply::Outcome(CommandOutcome::Retry)
         }
         HostRequest::Propose(warren_model::Command::DeclareQueue(_)) => {
-            let queue = queue_ref(rng.below(5) as u64);
+            let queue = queue_ref(rng.below_usize(5) as u64);
             HostReply::Outcome(CommandOutcome::Queue {
                 id: queue.id,
                 location: queue.location,
@@ -231,13 +231,15 @@ fn random_reply(rng: &mut Rng, request: &HostRequest) -> HostReply {
 /// Performs one random host action, such as a reply, a delivery or a confirm.
 fn random_host_event(peer: &mut Peer, rng: &mut Rng) {
     let (session, host) = (&mut peer.session, &mut peer.host);
-    let consumer = 1 + rng.below(8) as u32;
-    let number = 1 + rng.below(4) as u16;
-    match rng.below(12) {
+    let consumer = 1 + rng.below_usize(8) as u32;
+    let number = 1 + rng.below_usize(4) as u16;
+    match rng.below_usize(12) {
         0..=3 => {
             if !host.pending.is_empty() {
-                let (channel, id, request) =
-                    host.pending.remove(rng.below(host.pending.len())).unwrap();
+                let (channel, id, request) = host
+                    .pending
+                    .remove(rng.below_usize(host.pending.len()))
+                    .unwrap();
                 if matches!(request, HostRequest::Get { .. }) && rng.one_in(2) {
                     session.deliver_get(
                         channel,
@@ -259,16 +261,16 @@ fn random_host_event(peer: &mut Peer, rng: &mut Rng) {
         4 | 5 => {
             let delivered = ConsumerDelivery {
                 consumer,
-                position: rng.next(),
+                position: rng.next_u64(),
                 redelivered: false,
                 message: message(&[1; 20]),
             };
             session.deliver(&delivered, host);
         }
         6 => session.request_permits(consumer, host),
-        7 => session.return_permits(consumer, rng.next() as u32, host),
+        7 => session.return_permits(consumer, rng.next_u64() as u32, host),
         8 => session.cancel_consumer(consumer, host),
-        9 => session.confirm(number, rng.below(10) as u64, rng.one_in(2)),
+        9 => session.confirm(number, rng.below_usize(10) as u64, rng.one_in(2)),
         10 => session.flush_confirms(),
         _ => {
             host.defer_all = rng.one_in(4);
@@ -310,7 +312,7 @@ fn check_content_frames(out: &[u8], seed: u64) {
 fn corrupt_streams_never_break_session() {
     let (mut ran_through, mut refused) = (0, 0);
     for seed in 0..6000 {
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let mut frames = stream(&mut rng);
         corrupt(&mut frames, &mut rng);
         let bytes = frames.concat();
@@ -319,10 +321,10 @@ fn corrupt_streams_never_break_session() {
         let mut out = Vec::new();
         let mut rest = &bytes[..];
         while !rest.is_empty() {
-            let (read, others) = rest.split_at((1 + rng.below(300)).min(rest.len()));
+            let (read, others) = rest.split_at((1 + rng.below_usize(300)).min(rest.len()));
             rest = others;
             peer.send(read);
-            for _ in 0..rng.below(6) {
+            for _ in 0..rng.below_usize(6) {
                 random_host_event(&mut peer, &mut rng);
             }
             peer.send(&[]);

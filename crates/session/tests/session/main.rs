@@ -16,6 +16,5 @@ mod pipeline;
 mod prefetch;
 mod publishing;
 mod reply_to;
-mod rng;
 mod stats;
 mod transactions;

@@ -2,11 +2,11 @@
 //! queue leaders which checks that prefetch permits never leak.
 
 use crate::peer::{Call, M, Peer, consume, message, short};
-use crate::rng::Rng;
 use std::collections::{BTreeMap, VecDeque};
 use warren_protocol as wire;
 use warren_protocol::{BasicAck, BasicQos, Method};
 use warren_session::{ConsumerDelivery, HostReply, HostRequest};
+use warren_test_support::Rng;
 
 fn qos(prefetch_count: u16, global: bool) -> BasicQos {
     BasicQos {
@@ -349,7 +349,7 @@ impl PrefetchModel {
         if busy.is_empty() {
             return false;
         }
-        let (number, up) = busy[rng.below(busy.len())];
+        let (number, up) = busy[rng.below_usize(busy.len())];
         let leader = self.leaders.get_mut(&number).unwrap();
         if !up {
             let down = leader.to_leader.pop_front().unwrap();
@@ -398,9 +398,9 @@ impl PrefetchModel {
     }
 
     fn act(&mut self, rng: &mut Rng) {
-        match rng.below(if self.strict { 8 } else { 10 }) {
+        match rng.below_usize(if self.strict { 8 } else { 10 }) {
             0..=3 if !self.open.is_empty() => {
-                let (tag, _) = self.open.remove(rng.below(self.open.len())).unwrap();
+                let (tag, _) = self.open.remove(rng.below_usize(self.open.len())).unwrap();
                 self.peer.method(
                     1,
                     BasicAck {
@@ -410,11 +410,11 @@ impl PrefetchModel {
                 );
             }
             4 if self.leaders.len() < 12 => {
-                self.consumer(rng.below(4) as u16, 1 + rng.below(40) as u64)
+                self.consumer(rng.below_usize(4) as u16, 1 + rng.below_usize(40) as u64)
             }
             5 => {
                 for (_, leader) in self.leaders.iter_mut() {
-                    leader.ready += rng.below(5) as u64;
+                    leader.ready += rng.below_usize(5) as u64;
                 }
                 let numbers: Vec<u32> = self.leaders.keys().copied().collect();
                 numbers.into_iter().for_each(|n| self.poke(n));
@@ -422,14 +422,18 @@ impl PrefetchModel {
             6 => {
                 // In strict mode the limit is only raised.
                 self.limit = if self.strict {
-                    self.limit + rng.below(3) as u32
+                    self.limit + rng.below_usize(3) as u32
                 } else {
-                    1 + rng.below(9) as u32
+                    1 + rng.below_usize(9) as u32
                 };
                 self.peer.method(1, qos(self.limit as u16, true));
             }
             7 if !self.tags.is_empty() => {
-                let (&number, _) = self.tags.iter().nth(rng.below(self.tags.len())).unwrap();
+                let (&number, _) = self
+                    .tags
+                    .iter()
+                    .nth(rng.below_usize(self.tags.len()))
+                    .unwrap();
                 let tag = self.tags.remove(&number).unwrap();
                 if rng.one_in(2) {
                     // The leader fails and its in-flight messages are lost. The client may still
@@ -455,7 +459,7 @@ impl PrefetchModel {
             }
             9 => {
                 // A new leader takes over, and the old leader's permits become void.
-                if let Some((&number, leader)) = self.leaders.iter_mut().nth(rng.below(12)) {
+                if let Some((&number, leader)) = self.leaders.iter_mut().nth(rng.below_usize(12)) {
                     leader
                         .to_leader
                         .retain(|d| !matches!(d, ToLeader::Grant(_)));
@@ -498,10 +502,14 @@ impl PrefetchModel {
 }
 
 fn run(seed: u64, strict: bool) -> u64 {
-    let mut rng = Rng(seed);
-    let mut world = PrefetchModel::new(rng.below(4) as u16, 1 + rng.below(6) as u32, strict);
+    let mut rng = Rng::new(seed);
+    let mut world = PrefetchModel::new(
+        rng.below_usize(4) as u16,
+        1 + rng.below_usize(6) as u32,
+        strict,
+    );
     for _ in 0..400 {
-        for _ in 0..rng.below(6) {
+        for _ in 0..rng.below_usize(6) {
             world.step(&mut rng);
         }
         if !world.cancelling {

@@ -1,11 +1,11 @@
 //! Tests for publishing: validation, returns, confirms, and back-pressure from the host.
 
 use crate::peer::{B, Call, H, M, Peer, frame, frames, publish, publish_in_pieces, short};
-use crate::rng::Rng;
 use std::collections::BTreeMap;
 use warren_protocol as wire;
 use warren_protocol::{BasicPublish, Method, Properties};
 use warren_session::Phase;
+use warren_test_support::Rng;
 
 fn with_properties(properties: &[u8]) -> Vec<u8> {
     publish_in_pieces(
@@ -78,14 +78,14 @@ fn return_is_complete_and_precedes_its_ack() {
 #[test]
 fn random_outcomes_confirm_each_publish_exactly_once() {
     for seed in 0..60 {
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let mut peer = Peer::open();
         peer.method(1, wire::ConfirmSelect { no_wait: true });
         let mut expected = BTreeMap::new();
         let mut outcomes = Vec::new();
         let mut bytes = Vec::new();
         for number in 1..=1000u64 {
-            let exchange = ["x", "x", "fan", "void", "down"][rng.below(5)];
+            let exchange = ["x", "x", "fan", "void", "down"][rng.below_usize(5)];
             bytes.extend(publish(1, exchange, "k", true, &number.to_be_bytes()));
             let copies = match exchange {
                 "x" => 1,
@@ -104,13 +104,13 @@ fn random_outcomes_confirm_each_publish_exactly_once() {
         let (mut written, mut offered) = (Vec::new(), 0);
         while !rest.is_empty() || !outcomes.is_empty() {
             if !rest.is_empty() && rng.one_in(2) {
-                let (read, others) = rest.split_at((1 + rng.below(4000)).min(rest.len()));
+                let (read, others) = rest.split_at((1 + rng.below_usize(4000)).min(rest.len()));
                 peer.send(read);
                 rest = others;
                 offered = peer.host.offered as u64;
             }
-            for _ in 0..rng.below(60) {
-                let index = rng.below(outcomes.len().max(1)).min(40);
+            for _ in 0..rng.below_usize(60) {
+                let index = rng.below_usize(outcomes.len().max(1)).min(40);
                 if outcomes
                     .get(index)
                     .is_some_and(|(number, _)| *number <= offered)

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use warren_test_support::Rng;
 
 use super::{Completions, Harness, contents, read_all, reopen};
 use crate::{LogEntry, Storage};
@@ -25,18 +26,6 @@ struct Group {
     record: Option<Bytes>,
 }
 
-/// A seeded random number generator (SplitMix64) that is deterministic across machines.
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, limit: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        (mixed ^ (mixed >> 31)) % limit
-    }
-}
-
 impl Group {
     fn last(&self) -> u64 {
         self.entries
@@ -51,7 +40,7 @@ pub fn random_calls_agree_with_a_model(harness: &dyn Harness) {
     let mut storage = harness.open();
     for seed in 0..SEEDS {
         let (mut rng, mut model, mut completions) =
-            (Rng(seed), Model::default(), Completions::new());
+            (Rng::new(seed), Model::default(), Completions::new());
         let groups = seed * GROUPS..(seed + 1) * GROUPS;
         for version in 0..CALLS {
             let group = groups.start + rng.below(GROUPS);

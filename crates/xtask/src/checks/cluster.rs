@@ -15,12 +15,12 @@ use anyhow::{Context as _, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::cluster::interrupt::Interrupt;
 use crate::cluster::nodes::{Cluster, Node};
 use crate::cluster::process::NodeProcess;
 use crate::cluster::{health, ports, smoke_test};
 use crate::repository::Repository;
 use crate::run;
+use warren_test_support::Interrupt;
 
 /// Timeout for a cluster to start and pass its smoke test. The command's own timeouts are shorter.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);

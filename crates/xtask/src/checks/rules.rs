@@ -16,6 +16,7 @@ use crate::repository::Repository;
 /// The workspace crates that each crate may depend on, lowest layer first. The relation is
 /// transitive.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("warren-test-support", &[]),
     ("warren-protocol", &[]),
     ("warren-model", &["warren-protocol"]),
     ("warren-session", &["warren-model"]),
@@ -23,7 +24,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-queue", &["warren-model"]),
     ("warren-placement", &["warren-model"]),
     ("warren-passwords", &["warren-model"]),
-    ("warren-storage", &["warren-model"]),
+    ("warren-storage", &["warren-model", "warren-test-support"]),
     ("warren-storage-log", &["warren-storage"]),
     ("warren-storage-rocksdb", &["warren-storage-log"]),
     ("warren-transport", &["warren-model"]),
@@ -58,8 +59,15 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["warren-node", "warren-management", "warren-client"],
     ),
     // Checks the server from outside, using only the wire protocol.
-    ("warren-crash", &["warren-client"]),
-    ("xtask", &["warren-client", "warren-certificates"]),
+    ("warren-crash", &["warren-client", "warren-test-support"]),
+    (
+        "xtask",
+        &[
+            "warren-client",
+            "warren-certificates",
+            "warren-test-support",
+        ],
+    ),
     (
         "warren-simulations",
         &["warren-node", "warren-management", "warren-client"],

@@ -8,9 +8,9 @@ use anyhow::{Result, bail};
 use base64::Engine as _;
 use serde_json::Value;
 
-use super::interrupt::Interrupt;
 use super::nodes::Node;
 use super::process::{NodeProcess, log_tail};
+use warren_test_support::Interrupt;
 
 /// Startup timeout. A first start bootstraps the cluster and elects leaders, and may share two
 /// cores with a build.

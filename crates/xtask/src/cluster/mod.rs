@@ -8,7 +8,6 @@
 //! directory. No other process is ever signalled.
 
 pub mod health;
-pub mod interrupt;
 pub mod nodes;
 pub mod ports;
 pub mod process;
@@ -23,9 +22,9 @@ use nix::sys::signal::Signal;
 
 use crate::repository::Repository;
 use crate::run::{EX_UNAVAILABLE, ExitError};
-use interrupt::Interrupt;
 use nodes::{Cluster, DEFAULT_DATA_DIR, Node};
 use process::ProcessIdentity;
+use warren_test_support::Interrupt;
 
 /// How long a node may take to exit after SIGTERM.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);

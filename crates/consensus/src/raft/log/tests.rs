@@ -137,7 +137,7 @@ async fn cleared_log_restarts_and_keeps_vote() {
 /// After a power loss at any point during clearing, the reopened log is either complete or empty.
 #[tokio::test]
 async fn interrupted_clearing_is_atomic() {
-    let mut seed = 1u64;
+    let mut rng = warren_test_support::Rng::new(1);
     let mut outcomes = [0; 2];
     for _ in 0..64 {
         let disk = Disk::new();
@@ -145,23 +145,16 @@ async fn interrupted_clearing_is_atomic() {
         append(&mut log, (0..10).map(|n| entry(1, n, "a")).collect()).await;
         log.purge(entry(1, 3, "").log_id).await.unwrap();
         disk.set_completion(warren_storage::memory::Completion::Queued);
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         // Complete a random number of syncs, then cut the power.
         let mut clearing = Box::pin(clear(&log));
-        for _ in 0..(seed >> 33) % 6 {
+        for _ in 0..rng.below(6) {
             assert!(futures::poll!(clearing.as_mut()).is_pending());
             disk.pump();
             if futures::poll!(clearing.as_mut()).is_ready() {
                 break;
             }
         }
-        let mut draws = seed;
-        disk.crash(&mut |below| {
-            draws = draws
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
-            (draws >> 33) % below
-        });
+        disk.crash(&mut |limit| rng.below(limit));
         disk.set_completion(warren_storage::memory::Completion::Inline);
         let mut again = open(&disk, 0).await;
         let state = again.get_log_state().await.unwrap();

@@ -5,10 +5,11 @@ use super::harness::{GETTER, QUEUE, Received, Rig};
 use crate::DeadLetterOutcome;
 use crate::protocol::QueueRequestKind;
 use crate::replica::delivery_state::DeathReason;
-use crate::testing::{Random, TestMessage, plain};
+use crate::testing::{TestMessage, plain};
 use std::cmp::Reverse;
 use warren_model::queue_settings::{DeadLetterTarget, Overflow};
 use warren_model::{QueueSettings, Settlement};
+use warren_test_support::Rng;
 
 #[derive(Clone, Copy)]
 struct Message {
@@ -95,7 +96,7 @@ impl ModelQueue {
     }
 }
 
-fn random_settings(random: &mut Random) -> QueueSettings {
+fn random_settings(random: &mut Rng) -> QueueSettings {
     let overflows = [
         Overflow::DropHead,
         Overflow::RejectPublish,
@@ -118,7 +119,7 @@ fn step(
     rig: &mut Rig,
     model: &mut ModelQueue,
     unacked: &mut Vec<(Received, Message)>,
-    random: &mut Random,
+    random: &mut Rng,
     number: u64,
 ) {
     match random.below(14) {
@@ -176,7 +177,7 @@ fn step(
 #[test]
 fn leader_matches_model_queue() {
     for seed in 0..150 {
-        let mut random = Random::new(seed);
+        let mut random = Rng::new(seed);
         let settings = random_settings(&mut random);
         let mut rig =
             [Rig::in_memory, Rig::replicated, Rig::replicated][seed as usize % 3](settings.clone());

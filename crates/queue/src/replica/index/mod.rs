@@ -365,13 +365,8 @@ mod tests {
 
     #[test]
     fn index_matches_set_model_under_random_removals() {
-        let mut random = 0x1234_5678_9abc_def1u64;
-        let mut next = |below: u64| {
-            random ^= random << 13;
-            random ^= random >> 7;
-            random ^= random << 17;
-            random % below
-        };
+        let mut rng = warren_test_support::Rng::new(1);
+        let mut next = |bound: u64| rng.below(bound);
         for _ in 0..200 {
             let (mut index, mut model, mut entry) = (QueueIndex::default(), BTreeSet::new(), 0);
             for _ in 0..200 {

@@ -193,9 +193,9 @@ mod tests {
     use super::*;
     use crate::format::codec::ByteReader;
     use crate::replica::delivery_state::DeathReason;
-    use crate::testing::Random;
+    use warren_test_support::Rng;
 
-    fn random_state(random: &mut Random) -> DeliveryState {
+    fn random_state(random: &mut Rng) -> DeliveryState {
         let delayed = DeliveryState::default().delayed(random.below(1000), 1);
         match random.below(300) {
             0 => delayed.with_phase(DeliveryPhase::Parked(DeathReason::Expired), u64::MAX),
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn state_map_matches_btree_map() {
         for seed in 0..50 {
-            let mut random = Random::new(seed);
+            let mut random = Rng::new(seed);
             let (mut states, mut map) = (DeliveryStateMap::default(), BTreeMap::new());
             for _ in 0..600 {
                 let position = random.below(3 * PAGE_LEN);

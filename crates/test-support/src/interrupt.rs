@@ -1,13 +1,20 @@
-//! Turns SIGINT, SIGTERM and SIGHUP into a flag, so that xtask can stop its nodes before it exits.
+//! Turns SIGINT, SIGTERM and SIGHUP into a flag, so that a test tool can stop its nodes before it
+//! exits.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Context as _, Result};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use thiserror::Error;
 
 /// The exit code that a shell reports for a process terminated by SIGINT.
-const EX_INTERRUPTED: u8 = 130;
+pub const EX_INTERRUPTED: u8 = 130;
+
+/// The error returned after a termination signal has arrived.
+#[derive(Debug, Error)]
+#[error("interrupted")]
+pub struct Interrupted;
 
 /// A flag that is set when a termination signal arrives.
 pub struct Interrupt(Arc<AtomicBool>);
@@ -19,11 +26,12 @@ impl Interrupt {
     }
 
     /// Installs the signal handlers.
-    pub fn watch() -> Result<Self> {
+    pub fn watch() -> io::Result<Self> {
         let flag = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM, SIGHUP] {
-            signal_hook::flag::register(signal, flag.clone())
-                .context("failed to install the signal handler")?;
+            signal_hook::flag::register(signal, flag.clone()).map_err(|error| {
+                io::Error::other(format!("failed to install the signal handler: {error}"))
+            })?;
         }
         Ok(Self(flag))
     }
@@ -34,10 +42,11 @@ impl Interrupt {
     }
 
     /// Returns an error if a signal has arrived.
-    pub fn check(&self) -> Result<()> {
+    pub fn check(&self) -> Result<(), Interrupted> {
         if self.is_set() {
-            return Err(crate::run::ExitError::error(EX_INTERRUPTED, "interrupted"));
+            Err(Interrupted)
+        } else {
+            Ok(())
         }
-        Ok(())
     }
 }
