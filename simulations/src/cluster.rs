@@ -19,12 +19,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use turmoil::net::TcpListener;
+use warren_consensus::OpenError;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Command, FeatureLevel, NodeId, ShardId};
-use warren_node::{Config, Node, RecoveryAction, RollbackStatus, Settings};
+use warren_node::{Config, Node, NodeError, RecoveryAction, RollbackStatus, Settings};
 use warren_protocol::OwnedTable;
-use warren_storage::Storage;
 use warren_storage::memory::{Completion, Disk, InjectedCorruption, Job};
+use warren_storage::{Storage, StorageError};
 use warren_transport::PeerAddress;
 
 /// UDP port for peer links.
@@ -495,8 +496,13 @@ fn new_disk(options: &Options) -> Disk {
 }
 
 /// Returns whether a startup error reports corrupt data. No injected fault may cause such an error.
-fn reports_corruption(error: &dyn std::error::Error) -> bool {
-    error.to_string().contains("corrupt")
+fn reports_corruption(error: &(dyn std::error::Error + 'static)) -> bool {
+    let Some(NodeError::Storage(error) | NodeError::Metadata(OpenError::Storage(error))) =
+        error.downcast_ref()
+    else {
+        return false;
+    };
+    matches!(error.root(), StorageError::Corrupt { .. })
 }
 
 /// Makes this host's clock run faster than simulated time by the fraction `rate`, by periodically

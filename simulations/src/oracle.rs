@@ -9,7 +9,7 @@
 
 use crate::invariants::{
     Breach, Declares, Digests, Exclusives, HashRing, Homes, Inspections, Levels, Messages, Moves,
-    Role, SeenShard, SettingsChecker, SteadyState, UnackedTracker,
+    ObservedShard, Role, SettingsChecker, SteadyState, UnackedTracker,
 };
 use crate::options::node_name;
 use crate::timeline::Timeline;
@@ -22,6 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use warren_model::{NodeId, ShardId};
 use warren_node::Node;
+
+/// After this long without a disturbance, the cluster must work normally: connections succeed,
+/// every queue has a leader, no publish is nacked, and a message that has not arrived is lost.
+pub(crate) const STEADY_AFTER: Duration = Duration::from_secs(22);
 
 /// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -575,14 +579,14 @@ impl Oracle {
 }
 
 /// Returns the shards that have a leader, according to `node`.
-fn shard_leaders_seen_by(node: &Node) -> BTreeMap<u16, SeenShard> {
+fn shard_leaders_seen_by(node: &Node) -> BTreeMap<u16, ObservedShard> {
     let table = node.metadata().table().read();
     let ownership = node.queue_leaders(&table);
     let pairs = (0..).zip(ownership.shard_leaders().zip(ownership.preferred()));
     let seen = pairs.filter_map(|(shard, (leader, preferred))| {
         let replicas = table.placement(ShardId(shard))?.replicas.clone();
         let leader = leader?;
-        let seen = SeenShard {
+        let seen = ObservedShard {
             leader,
             preferred,
             replicas,

@@ -7,16 +7,16 @@ use crate::constants::{COMMAND_INVALID, FRAME_ERROR, SYNTAX_ERROR, UNEXPECTED_FR
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The payload ends before the named field does.
-    #[error("failed to decode {what}: payload is truncated")]
+    #[error("failed to decode {field}: payload is truncated")]
     Truncated {
         /// The field that was being read.
-        what: &'static str,
+        field: &'static str,
     },
     /// Bytes are left after the last field.
-    #[error("failed to decode {what}: {count} unexpected bytes after the last field")]
+    #[error("failed to decode {field}: {count} unexpected bytes after the last field")]
     TrailingBytes {
         /// The item that was decoded.
-        what: &'static str,
+        field: &'static str,
         /// How many bytes are left over.
         count: usize,
     },

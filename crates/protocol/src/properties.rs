@@ -203,13 +203,13 @@ impl<'a> Properties<'a> {
         let mut reader = Reader::new(raw);
         let (flags, unknown) = skip_flag_words(&mut reader)?;
         let reader = &mut reader;
-        let short = |reader: &mut Reader<'a>, bit: u16, what| match flags.0 & bit {
+        let short = |reader: &mut Reader<'a>, bit: u16, field| match flags.0 & bit {
             0 => Ok(None),
-            _ => reader.short_str(what).map(Some),
+            _ => reader.short_str(field).map(Some),
         };
-        let octet = |reader: &mut Reader<'a>, bit: u16, what| match flags.0 & bit {
+        let octet = |reader: &mut Reader<'a>, bit: u16, field| match flags.0 & bit {
             0 => Ok(None),
-            _ => reader.u8(what).map(Some),
+            _ => reader.u8(field).map(Some),
         };
         // Struct fields are evaluated in source order, which must match the wire order.
         let properties = Self {

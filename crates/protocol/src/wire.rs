@@ -32,9 +32,9 @@ impl<'a> Reader<'a> {
     }
 
     #[inline(always)]
-    fn chunk<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], DecodeError> {
+    fn chunk<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], DecodeError> {
         let Some((head, rest)) = self.rest.split_first_chunk::<N>() else {
-            return Err(DecodeError::Truncated { what });
+            return Err(DecodeError::Truncated { field });
         };
         self.rest = rest;
         self.bit = 0;
@@ -42,55 +42,55 @@ impl<'a> Reader<'a> {
     }
 
     #[inline(always)]
-    pub(crate) fn u8(&mut self, what: &'static str) -> Result<u8, DecodeError> {
-        Ok(u8::from_be_bytes(self.chunk(what)?))
+    pub(crate) fn u8(&mut self, field: &'static str) -> Result<u8, DecodeError> {
+        Ok(u8::from_be_bytes(self.chunk(field)?))
     }
 
     #[inline(always)]
-    pub(crate) fn u16(&mut self, what: &'static str) -> Result<u16, DecodeError> {
-        Ok(u16::from_be_bytes(self.chunk(what)?))
+    pub(crate) fn u16(&mut self, field: &'static str) -> Result<u16, DecodeError> {
+        Ok(u16::from_be_bytes(self.chunk(field)?))
     }
 
     #[inline(always)]
-    pub(crate) fn u32(&mut self, what: &'static str) -> Result<u32, DecodeError> {
-        Ok(u32::from_be_bytes(self.chunk(what)?))
+    pub(crate) fn u32(&mut self, field: &'static str) -> Result<u32, DecodeError> {
+        Ok(u32::from_be_bytes(self.chunk(field)?))
     }
 
     #[inline(always)]
-    pub(crate) fn u64(&mut self, what: &'static str) -> Result<u64, DecodeError> {
-        Ok(u64::from_be_bytes(self.chunk(what)?))
+    pub(crate) fn u64(&mut self, field: &'static str) -> Result<u64, DecodeError> {
+        Ok(u64::from_be_bytes(self.chunk(field)?))
     }
 
     #[inline(always)]
     pub(crate) fn bytes(
         &mut self,
         len: usize,
-        what: &'static str,
+        field: &'static str,
     ) -> Result<&'a [u8], DecodeError> {
         let Some((head, rest)) = self.rest.split_at_checked(len) else {
-            return Err(DecodeError::Truncated { what });
+            return Err(DecodeError::Truncated { field });
         };
         self.rest = rest;
         Ok(head)
     }
 
     #[inline(always)]
-    pub(crate) fn short_str(&mut self, what: &'static str) -> Result<ShortStr<'a>, DecodeError> {
-        let len = usize::from(self.u8(what)?);
-        Ok(ShortStr::new_unchecked(self.bytes(len, what)?))
+    pub(crate) fn short_str(&mut self, field: &'static str) -> Result<ShortStr<'a>, DecodeError> {
+        let len = usize::from(self.u8(field)?);
+        Ok(ShortStr::new_unchecked(self.bytes(len, field)?))
     }
 
     #[inline(always)]
-    pub(crate) fn long_str(&mut self, what: &'static str) -> Result<&'a [u8], DecodeError> {
+    pub(crate) fn long_str(&mut self, field: &'static str) -> Result<&'a [u8], DecodeError> {
         // usize is at least 32 bits on every target with threads and sockets.
-        let len = self.u32(what)? as usize;
-        self.bytes(len, what)
+        let len = self.u32(field)? as usize;
+        self.bytes(len, field)
     }
 
     #[inline(always)]
-    pub(crate) fn bit(&mut self, what: &'static str) -> Result<bool, DecodeError> {
+    pub(crate) fn bit(&mut self, field: &'static str) -> Result<bool, DecodeError> {
         if self.bit == 0 {
-            self.bits = self.u8(what)?;
+            self.bits = self.u8(field)?;
         }
         let value = (self.bits >> self.bit) & 1 != 0;
         self.bit = (self.bit + 1) & 7;
@@ -98,12 +98,12 @@ impl<'a> Reader<'a> {
     }
 
     #[inline(always)]
-    pub(crate) fn finish(&self, what: &'static str) -> Result<(), DecodeError> {
+    pub(crate) fn finish(&self, field: &'static str) -> Result<(), DecodeError> {
         if self.rest.is_empty() {
             return Ok(());
         }
         Err(DecodeError::TrailingBytes {
-            what,
+            field,
             count: self.rest.len(),
         })
     }

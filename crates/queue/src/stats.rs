@@ -46,11 +46,11 @@ pub struct QueueGauges {
 }
 
 macro_rules! flow {
-    ($($name:ident $what:literal,)+) => {
+    ($($name:ident $doc:literal,)+) => {
         /// Cumulative message counters of a queue, named as in `message_stats`.
         #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
         pub struct Flow {
-            $(#[doc = $what] pub $name: u64,)+
+            $(#[doc = $doc] pub $name: u64,)+
         }
 
         impl Flow {

@@ -5,7 +5,7 @@
 //! be in flight, they can legitimately be lost. The client therefore reports to the oracle which
 //! messages were at risk and when the connection ended.
 
-use super::{Client, ClientResult, Incoming, OPERATION_TIMEOUT, short};
+use super::{Client, ClientResult, OPERATION_TIMEOUT, WireDelivery, short};
 use crate::invariants::{Delivery, Messages, NoAckRisk};
 use crate::message::MessageId;
 use crate::options::node_name;
@@ -72,7 +72,7 @@ impl Client {
     }
 
     /// Fetches one message with `basic.get`. Returns `None` if the queue is empty.
-    pub async fn get(&mut self, queue: &str, no_ack: bool) -> ClientResult<Option<Incoming>> {
+    pub async fn get(&mut self, queue: &str, no_ack: bool) -> ClientResult<Option<WireDelivery>> {
         if no_ack {
             self.mark_at_risk(queue, NoAckRisk::One);
         }
@@ -107,7 +107,7 @@ impl Client {
     }
 
     /// Waits for the response to `basic.get`.
-    async fn wait_for_get(&mut self, until: Instant) -> ClientResult<Option<Incoming>> {
+    async fn wait_for_get(&mut self, until: Instant) -> ClientResult<Option<WireDelivery>> {
         loop {
             if let Some(response) = self.next_method(until).await? {
                 if response == ReplyMethod::Other("basic.get-empty") {
@@ -144,7 +144,7 @@ impl Client {
     }
 
     /// Checks a no-ack delivery against the published message and records it as settled.
-    pub(crate) fn check_no_ack_delivery(&mut self, queue: &str, got: &Incoming) {
+    pub(crate) fn check_no_ack_delivery(&mut self, queue: &str, got: &WireDelivery) {
         self.check_delivery(queue, got);
         if let Some((queue, id)) = self.unacked.remove(&got.tag) {
             let mut state = self.oracle.state();
@@ -154,7 +154,7 @@ impl Client {
     }
 
     /// Checks a delivery against the published message and records it as unacked.
-    pub(crate) fn check_delivery(&mut self, queue: &str, got: &Incoming) {
+    pub(crate) fn check_delivery(&mut self, queue: &str, got: &WireDelivery) {
         let durable = queue != crate::workloads::traffic::MEMORY_QUEUE;
         let delivery = Delivery {
             consumer: self.publisher,

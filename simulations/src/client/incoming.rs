@@ -6,7 +6,7 @@ use crate::options::node_name;
 use std::fmt;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout_at};
-use warren_client::{CloseScope, Closed, Event as Said, ReplyMethod, Termination};
+use warren_client::{CloseScope, Closed, Event as WireEvent, ReplyMethod, Termination};
 use warren_protocol::{Method, parse_frame, write_heartbeat};
 
 impl Client {
@@ -17,17 +17,19 @@ impl Client {
         until: Instant,
     ) -> ClientResult<Option<ReplyMethod>> {
         match self.next_frame(until).await? {
-            Some(Said::Reply(response)) => return Ok(Some(response)),
-            Some(Said::Delivered(incoming)) => self.events.push_back(Event::Delivered(incoming)),
-            Some(Said::GetOk(incoming)) => self.get_response = Some(incoming),
-            Some(Said::Returned(body)) => self.handle_return(&body)?,
-            Some(Said::Confirm {
+            Some(WireEvent::Reply(response)) => return Ok(Some(response)),
+            Some(WireEvent::Delivered(incoming)) => {
+                self.events.push_back(Event::Delivered(incoming))
+            }
+            Some(WireEvent::GetOk(incoming)) => self.get_response = Some(incoming),
+            Some(WireEvent::Returned(body)) => self.handle_return(&body)?,
+            Some(WireEvent::Confirm {
                 tag,
                 multiple,
                 refused,
             }) => self.handle_confirm(tag, multiple, !refused),
-            Some(Said::Cancelled(_)) => self.events.push_back(Event::Cancelled),
-            Some(Said::Blocked(_)) | None => {}
+            Some(WireEvent::Cancelled(_)) => self.events.push_back(Event::Cancelled),
+            Some(WireEvent::Blocked(_)) | None => {}
         }
         Ok(None)
     }
@@ -76,7 +78,7 @@ impl Client {
 
     /// Reads one frame and returns the event that it completes, if any. Sends heartbeats while it
     /// waits.
-    async fn next_frame(&mut self, until: Instant) -> ClientResult<Option<Said>> {
+    async fn next_frame(&mut self, until: Instant) -> ClientResult<Option<WireEvent>> {
         loop {
             match parse_frame(&self.incoming, 0) {
                 Err(error) => return Err(self.report_protocol_error(error)),

@@ -19,6 +19,7 @@ use crate::cluster::AMQP_PORT;
 use crate::message::MessageId;
 use crate::options::node_name;
 use crate::oracle::Oracle;
+use crate::oracle::STEADY_AFTER;
 use bytes::BytesMut;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -34,15 +35,13 @@ use warren_protocol::{
     write_content,
 };
 
-pub use warren_client::Delivery as Incoming;
+pub use warren_client::Delivery as WireDelivery;
 
 /// Timeout for any operation. A deletion can wait 10 s for the queue leader and another 10 s for
 /// the metadata group.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for connecting, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
-/// After this long without a disturbance, connection failures are no longer tolerated.
-const STEADY_AFTER: Duration = Duration::from_secs(22);
 
 /// The reason why a client operation failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -87,7 +86,7 @@ impl ClientError {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// A message for a consumer.
-    Delivered(Incoming),
+    Delivered(WireDelivery),
     /// A message published by this client was returned as unroutable.
     Returned(MessageId),
     /// Messages published by this client were acked (`true`) or nacked (`false`).
@@ -107,7 +106,7 @@ pub struct Client {
     events: VecDeque<Event>,
     assembler: Assembler,
     /// The message from the latest `basic.get-ok`.
-    get_response: Option<Incoming>,
+    get_response: Option<WireDelivery>,
     heartbeat: Duration,
     last_write: Instant,
     /// Whether the client has ever been idle long enough for a heartbeat timeout; see

@@ -37,7 +37,7 @@ pub use levels::Levels;
 pub use memory::Memory;
 pub use messages::{Delivery, Messages};
 pub use moves::Moves;
-pub(crate) use moves::{ObservedShard as SeenShard, Role};
+pub(crate) use moves::{ObservedShard, Role};
 pub use no_ack_losses::NoAckRisk;
 pub use patterns::matches;
 pub use rules::SettingsChecker;

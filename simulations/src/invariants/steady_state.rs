@@ -5,7 +5,7 @@
 //! leader. Leaders are only sampled periodically, so a breach is reported only if steady state
 //! lasts for another [`DETECTION_DELAY`] after it.
 
-use super::SeenShard;
+use super::ObservedShard;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ impl Breach {
 pub(crate) struct SteadyState {
     /// The end of the last disturbance, which may be in the future.
     disturbed_until: Duration,
-    shards: BTreeMap<u16, SeenShard>,
+    shards: BTreeMap<u16, ObservedShard>,
     /// Breaches that are waiting for [`DETECTION_DELAY`] to pass, each with the time of its
     /// observation.
     suspicions: VecDeque<(Duration, Breach)>,
@@ -61,8 +61,8 @@ impl SteadyState {
 
     /// Records the shard leaders on which all nodes agree. A leader change, or a pending handover,
     /// counts as a disturbance.
-    pub(crate) fn observe_shards(&mut self, now: Duration, shards: &BTreeMap<u16, SeenShard>) {
-        let will_move = |shard: &SeenShard| Some(shard.leader) != shard.preferred;
+    pub(crate) fn observe_shards(&mut self, now: Duration, shards: &BTreeMap<u16, ObservedShard>) {
+        let will_move = |shard: &ObservedShard| Some(shard.leader) != shard.preferred;
         if *shards != self.shards || shards.values().any(will_move) {
             self.extend_disturbance(now);
         }
@@ -98,8 +98,8 @@ mod tests {
     use super::*;
     use warren_model::NodeId;
 
-    fn led_by(leader: u64, preferred: u64) -> BTreeMap<u16, SeenShard> {
-        let shard = SeenShard {
+    fn led_by(leader: u64, preferred: u64) -> BTreeMap<u16, ObservedShard> {
+        let shard = ObservedShard {
             leader: NodeId(leader),
             preferred: Some(NodeId(preferred)),
             replicas: Vec::new(),

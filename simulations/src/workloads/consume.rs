@@ -5,7 +5,7 @@
 //! closing its connection properly.
 
 use super::{ConsumeMode, WorkloadContext, traffic};
-use crate::client::{Client, ClientError, Event, Incoming};
+use crate::client::{Client, ClientError, Event, WireDelivery};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -123,7 +123,7 @@ async fn receive(
     client: &mut Client,
     queue: &str,
     slow: Duration,
-    received: &mut VecDeque<Incoming>,
+    received: &mut VecDeque<WireDelivery>,
 ) -> Result<Option<Event>, ClientError> {
     let end = ctx.oracle.now() + slow;
     loop {

@@ -13,12 +13,11 @@ use crate::client::{Client, ClientError, Event};
 use crate::invariants::{Inspection, InspectionResponse, Inspections, QueueModel};
 use crate::message::MessageId;
 use crate::oracle::Oracle;
+use crate::oracle::STEADY_AFTER;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// After this long without a disturbance, the queue's leader must be available.
-const STEADY_AFTER: Duration = Duration::from_secs(22);
 /// How long the consumer waits for deliveries before it checks whether the concurrent operation has
 /// finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

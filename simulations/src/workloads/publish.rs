@@ -3,10 +3,9 @@
 
 use super::{WorkloadContext, traffic};
 use crate::client::{Client, ClientError, Event};
+use crate::oracle::STEADY_AFTER;
 use std::time::Duration;
 
-/// After this long without a disturbance, no publish may be nacked.
-const STEADY_AFTER: Duration = Duration::from_secs(22);
 /// Minimum pause between bursts. More than a few hundred messages per second add no coverage.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Maximum number of unconfirmed publishes.

@@ -8,7 +8,7 @@ use crate::wire::{Reader, Writer};
 
 /// A type that a method argument can have.
 pub(super) trait Field<'a>: Sized {
-    fn read(reader: &mut Reader<'a>, what: &'static str) -> Result<Self, DecodeError>;
+    fn read(reader: &mut Reader<'a>, field: &'static str) -> Result<Self, DecodeError>;
     fn write(&self, writer: &mut Writer<'_>);
 }
 
@@ -23,8 +23,8 @@ macro_rules! integer_field {
         $(
             impl<'a> Field<'a> for $ty {
                 #[inline(always)]
-                fn read(reader: &mut Reader<'a>, what: &'static str) -> Result<Self, DecodeError> {
-                    reader.$ty(what)
+                fn read(reader: &mut Reader<'a>, field: &'static str) -> Result<Self, DecodeError> {
+                    reader.$ty(field)
                 }
 
                 #[inline(always)]
@@ -40,8 +40,8 @@ integer_field!(u8, u16, u32, u64);
 
 impl<'a> Field<'a> for bool {
     #[inline(always)]
-    fn read(reader: &mut Reader<'a>, what: &'static str) -> Result<Self, DecodeError> {
-        reader.bit(what)
+    fn read(reader: &mut Reader<'a>, field: &'static str) -> Result<Self, DecodeError> {
+        reader.bit(field)
     }
 
     #[inline(always)]
@@ -52,8 +52,8 @@ impl<'a> Field<'a> for bool {
 
 impl<'a> Field<'a> for ShortStr<'a> {
     #[inline(always)]
-    fn read(reader: &mut Reader<'a>, what: &'static str) -> Result<Self, DecodeError> {
-        reader.short_str(what)
+    fn read(reader: &mut Reader<'a>, field: &'static str) -> Result<Self, DecodeError> {
+        reader.short_str(field)
     }
 
     #[inline(always)]
@@ -64,8 +64,8 @@ impl<'a> Field<'a> for ShortStr<'a> {
 
 impl<'a> Field<'a> for &'a [u8] {
     #[inline(always)]
-    fn read(reader: &mut Reader<'a>, what: &'static str) -> Result<Self, DecodeError> {
-        reader.long_str(what)
+    fn read(reader: &mut Reader<'a>, field: &'static str) -> Result<Self, DecodeError> {
+        reader.long_str(field)
     }
 
     #[inline(always)]
@@ -76,8 +76,8 @@ impl<'a> Field<'a> for &'a [u8] {
 
 impl<'a> Field<'a> for Table<'a> {
     #[inline(always)]
-    fn read(reader: &mut Reader<'a>, what: &'static str) -> Result<Self, DecodeError> {
-        Table::parse(reader.long_str(what)?)
+    fn read(reader: &mut Reader<'a>, field: &'static str) -> Result<Self, DecodeError> {
+        Table::parse(reader.long_str(field)?)
     }
 
     #[inline(always)]

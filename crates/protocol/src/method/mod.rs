@@ -245,9 +245,9 @@ impl<'a> Method<'a> {
 fn finish<'a>(
     method: Method<'a>,
     reader: Reader<'_>,
-    what: &'static str,
+    field: &'static str,
 ) -> Result<Method<'a>, DecodeError> {
-    reader.finish(what)?;
+    reader.finish(field)?;
     Ok(method)
 }
 

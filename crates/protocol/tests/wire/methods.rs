@@ -91,7 +91,7 @@ fn decode_errors_name_field_and_reply_code() {
     assert_eq!(
         trailing,
         DecodeError::TrailingBytes {
-            what: "tx.select",
+            field: "tx.select",
             count: 1
         }
     );

@@ -2,18 +2,17 @@
 //! reconnecting after failures.
 
 use super::{Case, POLL_INTERVAL, Scenario, ScenarioResult, WAIT};
-use crate::client::{Client, Event, Incoming};
+use crate::client::{Client, Event, WireDelivery};
 use crate::invariants::{Arrival, Breach, Deadline, SettingsChecker};
 use crate::message::MessageId;
 use crate::operator::{OperatorAction, operate};
+use crate::oracle::STEADY_AFTER;
 use crate::workloads::WorkloadContext;
 use std::time::Duration;
 use warren_protocol::{OwnedTable, Properties, ShortStr, Table};
 
 /// How long the scenario publishes.
 const PUBLISH_DURATION: Duration = Duration::from_secs(3);
-/// A message counts as lost if it has not arrived after this long without a disturbance.
-const STEADY_AFTER: Duration = Duration::from_secs(22);
 
 struct MessageTrace<'a> {
     scenario: &'a Scenario,
@@ -242,7 +241,7 @@ async fn roll_back_ack(client: &mut Client, tag: u64) -> ScenarioResult {
     client.end_transaction(true).await
 }
 
-fn id_of(got: &Incoming) -> Result<MessageId, Breach> {
+fn id_of(got: &WireDelivery) -> Result<MessageId, Breach> {
     MessageId::from_body(&got.body).ok_or_else(|| Breach {
         description: "a message body was modified".into(),
         steady_from: None,
