@@ -72,12 +72,13 @@ impl OperatorRequest {
             user: "guest".into(),
             ..Actor::default()
         };
-        let queue = browse::find(node, &actor, "/", &self.queue, true).ok()?;
+        let queue = browse::find(node.admin(), &actor, "/", &self.queue, true).ok()?;
         match self.action {
-            OperatorAction::Pause => browse::pause(node, queue, true).await.ok(),
-            OperatorAction::Resume => browse::pause(node, queue, false).await.ok(),
+            OperatorAction::Pause => browse::pause(node.admin(), queue, true).await.ok(),
+            OperatorAction::Resume => browse::pause(node.admin(), queue, false).await.ok(),
             OperatorAction::Unpark => {
-                let mut walk = QueueBrowser::new(node, queue, MessageSet::Parked, Bookmark::START);
+                let mut walk =
+                    QueueBrowser::new(node.admin(), queue, MessageSet::Parked, Bookmark::START);
                 let parked = walk.next(u32::MAX).await.ok()?;
                 let positions = parked.iter().map(|found| found.cursor.position);
                 walk.unpark(positions.collect()).await.ok().map(drop)

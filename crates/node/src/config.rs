@@ -1,8 +1,9 @@
 //! Node configuration, which the server binary or the simulator passes to `Node::start`.
 
-use crate::alarms::FreeDiskProbe;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use warren_model::FeatureLevel;
 use warren_model::command::PasswordHashing;
@@ -153,6 +154,29 @@ impl Default for Settings {
             logs: ShardLogLimits::default(),
             wall_clock_ms: system_clock_ms,
         }
+    }
+}
+
+/// A callback that returns the free bytes on the data volume, or `None` if they cannot be
+/// determined.
+#[derive(Clone)]
+pub struct FreeDiskProbe(Arc<dyn Fn() -> Option<u64> + Send + Sync>);
+
+impl FreeDiskProbe {
+    /// Wraps `probe`, which is called for every measurement.
+    pub fn new(probe: impl Fn() -> Option<u64> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(probe))
+    }
+
+    /// Returns the free bytes, if they can be determined.
+    pub fn free_bytes(&self) -> Option<u64> {
+        (self.0)()
+    }
+}
+
+impl fmt::Debug for FreeDiskProbe {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("FreeDiskProbe")
     }
 }
 

@@ -2,15 +2,30 @@
 //!
 //! [`Node::start`] loads the node's identity from storage, opens the metadata group and connects to
 //! peers. [`Node::serve`] runs one client connection. A published message travels from its session
-//! ([`sessions`]) to a queue worker on the queue leader ([`workers`]), and from there to the
-//! consumer's session.
+//! to a queue worker on the queue leader, and from there to the consumer's session.
 //!
 //! # Structure
 //!
-//! Subsystems import each other in one direction: [`admin`] → [`shards`] → [`workers`] →
-//! [`sessions`] → [`access`]. [`node`] holds their state and counters, and passes messages between
-//! them using its directory of queue leaders. A subsystem adds no methods to [`Node`]; it exposes a
-//! handle of its own: [`Admin`], [`PlacementView`], [`Alarms`] or [`AccessControl`].
+//! Each module imports only the modules above it in this table.
+//!
+//! | module | job | main types |
+//! |---|---|---|
+//! | `config`, `spans` | configuration and tracing spans | [`Config`] |
+//! | `local` | this node's identity, runtime and randomness | `LocalNode` |
+//! | `stats` | counters and rates | [`Counters`] |
+//! | `cluster` | the leader directory, and messages to nodes and tasks | `Cluster`, `Messenger` |
+//! | `auth` | logins, permissions, limits and auditing | [`AccessControl`], `Proposer` |
+//! | `alarms` | memory and disk alarms | [`Alarms`] |
+//! | `publish` | routing, batching and confirms | `Publisher` |
+//! | `connection` | AMQP connections | `Client` |
+//! | `worker` | the tasks that own queues | `Worker` |
+//! | `placement` | moves of replicas and leadership | `Placer`, [`PlacementView`] |
+//! | `admin` | queries and operations for the HTTP API | [`Admin`] |
+//! | `recovery` | recovery from a data rollback | [`RecoveryAction`] |
+//! | `node` | assembly, callbacks and the public API | [`Node`] |
+//!
+//! A subsystem holds handles to the earlier subsystems that it uses, never to [`Node`]. To notify a
+//! later one it defines a trait, such as `Loopback` or `LeadershipObserver`.
 //!
 //! The crate may depend on the protocol, model, session, routing, queue, placement, storage,
 //! transport and consensus crates. The caller supplies the storage engine, the UDP network and each
@@ -31,6 +46,7 @@ mod auth;
 mod cluster;
 mod config;
 mod connection;
+mod local;
 mod node;
 mod placement;
 mod publish;
@@ -48,28 +64,26 @@ pub use admin::history::{HistorySample, NodeLoad, QueueMetrics, TopObjects};
 pub use admin::process::{LinkStatus, LinkTraffic, NodeInfo};
 pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};
 pub use admin::vhosts::VhostTotals;
-pub use alarms::watermarks::{WatermarkAmount, WatermarkUpdate};
-pub use alarms::{Alarms, FreeDiskProbe, LowResources};
+pub use alarms::{Alarms, LowResources};
 pub use auth::login::counts::{LoginCount, LoginProtocol};
 pub use auth::tickets::{Ticket, TicketError};
 pub use auth::{AccessControl, audit};
+pub use cluster::CLUSTER_NAME;
 pub use cluster::directory::assignment::preferred_leader_among;
 pub use cluster::directory::leader_directory::LeaderDirectory;
-pub use cluster::rpc::{ConnectionDetail, NodeResponses};
-pub use config::{Config, ProcessFiles, Settings, ShardLogLimits};
-pub use connection::registry::{
-    Certificate, ChannelInfo, ConnectionInfo, ConnectionOrigin, ConnectionStatus, ConsumerInfo,
-    TlsPeer,
-};
-pub use node::{CLUSTER_NAME, Node, NodeError};
+pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkAmount, WatermarkUpdate};
+pub use config::{Config, FreeDiskProbe, ProcessFiles, Settings, ShardLogLimits};
+pub use connection::registry::{Certificate, ConnectionInfo, ConnectionOrigin, TlsPeer};
+pub use node::{Node, NodeError, publish};
 pub use placement::PlacementView;
 pub use placement::moves::ReplicaMove;
 pub use placement::quorum_critical::CriticalShards;
 pub use publish::OutgoingMessage;
-pub use publish::single::{PublishError, publish};
+pub use publish::single::PublishError;
 pub use recovery::RecoveryAction;
 pub use recovery::supervisor::{RecoveryEvent, RecoveryHost};
 pub use stats::Counters;
+pub use stats::connection::{ChannelInfo, ConnectionStatus, ConsumerInfo};
 pub use stats::latency::Latency;
 pub use stats::meter::{CountAndRate, MessageStats, add_stats};
 pub use stats::publish_totals::PublishTotals;

@@ -12,11 +12,11 @@
 pub(crate) mod supervisor;
 
 use crate::cluster::rpc::{AdminRequest, NodeResponses};
-use crate::node::{Node, store_incarnation};
+use crate::local::store_incarnation;
 use crate::placement::PlacementView;
 use crate::placement::quorum_critical::QuorumReport;
 use futures::future::join_all;
-use std::sync::Weak;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -41,7 +41,8 @@ pub enum RecoveryAction {
 /// Waits until a data rollback is detected, then until a recovery action is safe, and publishes
 /// that action.
 pub(crate) async fn watch_for_rollback(
-    node: Weak<Node>,
+    placement: Weak<PlacementView>,
+    decided: Arc<OnceLock<RecoveryAction>>,
     mut statuses: watch::Receiver<RollbackStatus>,
 ) {
     // The node may stop without any rollback being detected.
@@ -49,15 +50,17 @@ pub(crate) async fn watch_for_rollback(
     let Ok(RollbackStatus::RolledBack { late }) = older.await.map(|status| *status) else {
         return;
     };
-    let Some(node) = node.upgrade() else { return };
+    let Some(placement) = placement.upgrade() else {
+        return;
+    };
     let set_action = |action| {
-        node.placer_inbox.recovery_action.get_or_init(|| action);
+        decided.get_or_init(|| action);
     };
     if late {
         tracing::error!(
             "data rollback detected after startup: peers know a newer data generation of this node; restarting"
         );
-        if let Err(error) = node.metadata().revert_generations().await {
+        if let Err(error) = placement.cluster.metadata().revert_generations().await {
             tracing::error!(%error, "failed to persist the data generation");
         }
         return set_action(RecoveryAction::Restart);
@@ -66,12 +69,12 @@ pub(crate) async fn watch_for_rollback(
         "data rollback detected (restored backup?); not voting; will resync once peers are up to date"
     );
     let mut needed_since = None;
-    while !node.is_stopping() {
-        match node.placement().query_dependence().await {
+    while !placement.cluster.local.is_stopping() {
+        match placement.query_dependence().await {
             Dependence::None => return set_action(RecoveryAction::Quarantine),
             Dependence::Permanent => {
                 let since = *needed_since.get_or_insert_with(Instant::now);
-                if since.elapsed() >= NEEDED_FOR && node.placement().accept_loss().await {
+                if since.elapsed() >= NEEDED_FOR && placement.accept_loss().await {
                     return set_action(RecoveryAction::Restart);
                 }
             }
@@ -91,17 +94,22 @@ enum Dependence {
     Permanent,
 }
 
-impl PlacementView<'_> {
-    async fn query_dependence(self) -> Dependence {
+impl PlacementView {
+    async fn query_dependence(&self) -> Dependence {
         let until = Instant::now() + RESPONSE_TIMEOUT;
         let request = &AdminRequest::Without {
-            node: self.node.id().0,
+            node: self.cluster.id().0,
         };
         // Query every linked node, because the local routing table was rolled back too.
-        let pending = self.node.linked_peers().into_iter().map(|node| async move {
-            let report: Option<QuorumReport> = self.node.admin_request(node, request, until).await;
-            Some((node, report?))
-        });
+        let pending = self
+            .cluster
+            .linked_peers()
+            .into_iter()
+            .map(|node| async move {
+                let report: Option<QuorumReport> =
+                    self.cluster.admin_request(node, request, until).await;
+                Some((node, report?))
+            });
         let reports = NodeResponses {
             responses: join_all(pending).await.into_iter().flatten().collect(),
             unresponsive: Vec::new(),
@@ -109,7 +117,7 @@ impl PlacementView<'_> {
         self.dependence_from(&reports)
     }
 
-    fn dependence_from(self, reports: &NodeResponses<QuorumReport>) -> Dependence {
+    fn dependence_from(&self, reports: &NodeResponses<QuorumReport>) -> Dependence {
         let all_reports = || reports.responses.iter().map(|(_, report)| report);
         if all_reports().any(|report| report.routes) && self.critical_shards(reports).is_empty() {
             Dependence::None
@@ -124,15 +132,18 @@ impl PlacementView<'_> {
 
     /// Lets this node participate with its older data from its next start. Returns false if the
     /// decision cannot be persisted.
-    async fn accept_loss(self) -> bool {
+    async fn accept_loss(&self) -> bool {
         tracing::error!(
             "rejoining with rolled-back data: the peers have no quorum without this node, and hold all confirmed data"
         );
         let accepted = async {
-            let lost = self.node.metadata().accept_loss().await?;
+            let lost = self.cluster.metadata().accept_loss().await?;
             // The next start must use an incarnation later than any used before.
-            let last = self.node.incarnation().max(lost.unwrap_or(Incarnation(0)));
-            store_incarnation(self.node.storage(), last)
+            let last = self
+                .cluster
+                .incarnation()
+                .max(lost.unwrap_or(Incarnation(0)));
+            store_incarnation(&*self.storage, last)
         };
         let accepted = accepted.await;
         if let Err(error) = &accepted {

@@ -84,8 +84,8 @@ pub(crate) async fn start_at_level(max_level: FeatureLevel) -> Arc<Node> {
     .await
     .unwrap();
     let is_ready = || {
-        let table = node.metadata().table().read();
-        !node.leaders().led_by(node.id()).is_empty()
+        let table = node.cluster.metadata().table().read();
+        !node.cluster.leaders().led_by(node.cluster.id()).is_empty()
             && table.permission("guest", "/").is_some()
             && table.level() == max_level
     };

@@ -4,15 +4,17 @@
 //! A moved message is first published to its target, and removed only after the target has accepted
 //! it. After a failure it may be in both queues, but never in neither.
 
+use crate::admin::Admin;
 use crate::auth::audit::Actor;
 use crate::auth::permissions::{Access, Permissions};
+use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::cluster::inbox::InboxMessage;
+use crate::cluster::messaging::Messenger;
 use crate::cluster::wire::{
     BrowseCursor, BrowsedMessage, MessageSet, QueueOperation, QueueRequest, QueueRequestKind,
     QueueResponse, ToQueueLeader, ToSession,
 };
-use crate::connection::task::InboxMessage;
-use crate::node::COMMAND_TIMEOUT;
-use crate::node::Node;
+use crate::publish::PublishHandles;
 use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -50,20 +52,21 @@ pub enum QueueOperationError {
 /// 403 if the permission is missing, 404 if the queue does not exist, 405 if it is exclusive to a
 /// connection.
 pub fn find(
-    node: &Node,
+    admin: &Admin,
     actor: &Actor,
     vhost: &str,
     name: &str,
     configures: bool,
 ) -> Result<QueueRef, Refusal> {
-    let table = node.metadata().table().read();
+    let handles = &admin.publish;
+    let table = handles.cluster.metadata().table().read();
     let access = if configures {
         Access::Configure
     } else {
         Access::Read
     };
     Permissions::default().check(&table, &actor.user, vhost, access, "queue", name)?;
-    let view = table.check_passive_queue(vhost, name, node.own_session())?;
+    let view = table.check_passive_queue(vhost, name, handles.cluster.local.own_session())?;
     Ok(QueueRef {
         id: view.id,
         location: view.place,
@@ -75,11 +78,12 @@ pub fn find(
 /// # Errors
 /// See [`QueueOperationError`].
 pub async fn pause(
-    node: &Arc<Node>,
+    admin: &Admin,
     queue: QueueRef,
     paused: bool,
 ) -> Result<(), QueueOperationError> {
-    execute(node, queue, QueueOperation::Pause(paused))
+    let handles = &admin.publish;
+    execute(handles, queue, QueueOperation::Pause(paused))
         .await
         .map(drop)
 }
@@ -123,7 +127,7 @@ impl Bookmark {
 /// Iterates, in queue order, over the ready or parked messages that a queue held when browsing
 /// began.
 pub struct QueueBrowser {
-    node: Arc<Node>,
+    handles: Arc<PublishHandles>,
     queue: QueueRef,
     set: MessageSet,
     at: Bookmark,
@@ -131,9 +135,9 @@ pub struct QueueBrowser {
 
 impl QueueBrowser {
     /// Creates a browser that resumes at the bookmark `at`.
-    pub fn new(node: &Arc<Node>, queue: QueueRef, set: MessageSet, at: Bookmark) -> Self {
+    pub fn new(admin: &Admin, queue: QueueRef, set: MessageSet, at: Bookmark) -> Self {
         Self {
-            node: node.clone(),
+            handles: admin.publish.clone(),
             queue,
             set,
             at,
@@ -158,7 +162,7 @@ impl QueueBrowser {
             count,
         };
         let QueueResponse::Browsed { messages, next } =
-            execute(&self.node, self.queue, operation).await?
+            execute(&self.handles, self.queue, operation).await?
         else {
             return Err(QueueOperationError::TimedOut);
         };
@@ -200,8 +204,9 @@ impl QueueBrowser {
         moved: &mut u64,
     ) -> Result<(), QueueOperationError> {
         let (report, mut results) = mpsc::unbounded_channel();
-        let publisher =
-            InternalPublisher::start(self.node.clone(), move |results| drop(report.send(results)));
+        let publisher = InternalPublisher::start(self.handles.clone(), move |results| {
+            drop(report.send(results))
+        });
         let count = messages.len();
         for (tag, record, target) in messages {
             publisher.send(InternalMessage {
@@ -227,7 +232,8 @@ impl QueueBrowser {
     }
 
     async fn execute_counted(&self, operation: QueueOperation) -> Result<u64, QueueOperationError> {
-        let QueueResponse::MessageCount(count) = execute(&self.node, self.queue, operation).await?
+        let QueueResponse::MessageCount(count) =
+            execute(&self.handles, self.queue, operation).await?
         else {
             return Err(QueueOperationError::TimedOut);
         };
@@ -238,16 +244,16 @@ impl QueueBrowser {
 /// Executes an operation on the queue leader. All operations are idempotent, so they are retried
 /// whenever a response may have been lost.
 async fn execute(
-    node: &Arc<Node>,
+    handles: &Arc<PublishHandles>,
     queue: QueueRef,
     operation: QueueOperation,
 ) -> Result<QueueResponse, QueueOperationError> {
-    if node.metadata().table().level() < FeatureLevel::QUEUE_SETTINGS {
+    if handles.cluster.metadata().table().level() < FeatureLevel::QUEUE_SETTINGS {
         return Err(QueueOperationError::Unsupported);
     }
     let attempts = async {
         loop {
-            match execute_once(node, queue, &operation).await {
+            match execute_once(handles, queue, &operation).await {
                 Some(QueueResponse::Refused { .. }) => return Err(QueueOperationError::Deleted),
                 Some(QueueResponse::NotLeader) | None => sleep(RETRY_DELAY).await,
                 Some(response) => return Ok(response),
@@ -260,7 +266,7 @@ async fn execute(
 }
 
 /// A temporary session for one request, unregistered on drop.
-struct RequestSession<'a>(&'a Node, SessionId);
+struct RequestSession<'a>(&'a Messenger, SessionId);
 
 impl Drop for RequestSession<'_> {
     fn drop(&mut self) {
@@ -269,13 +275,16 @@ impl Drop for RequestSession<'_> {
 }
 
 async fn execute_once(
-    node: &Node,
+    handles: &PublishHandles,
     queue: QueueRef,
     operation: &QueueOperation,
 ) -> Option<QueueResponse> {
     let (sender, mut inbox) = mpsc::unbounded_channel();
-    let session = RequestSession(node, node.register_session(sender));
-    let leader = node.worker_for_queue(queue)?;
+    let session = RequestSession(
+        &handles.messenger,
+        handles.messenger.register_session(sender),
+    );
+    let leader = handles.cluster.worker_for_queue(queue)?;
     let kind = QueueRequestKind::Admin(Box::new(operation.clone()));
     let request = QueueRequest {
         session: session.1,
@@ -283,7 +292,9 @@ async fn execute_once(
         queue: queue.id,
         kind,
     };
-    node.send_to_worker(leader, ToQueueLeader::Request(request))
+    handles
+        .messenger
+        .send_to_worker(leader, ToQueueLeader::Request(request))
         .ok()?;
     loop {
         let message = inbox.recv().await?;

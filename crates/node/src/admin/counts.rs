@@ -3,7 +3,6 @@
 use crate::admin::Admin;
 use crate::cluster::directory::leader_directory::LeaderDirectory;
 use crate::cluster::directory::leaders::AnnouncedLeader;
-use crate::node::Node;
 use crate::stats::queue_rows::{self, QueueStats, QueueStatsReport};
 use crate::worker::WorkerMessage;
 use bytes::Bytes;
@@ -73,11 +72,11 @@ impl QueueCounts {
     }
 }
 
-impl Admin<'_> {
+impl Admin {
     /// Collects local statistics for the given queues, or for all queues in use if `ids` is `None`.
-    pub(crate) async fn local_report(self, ids: Option<Vec<QueueId>>) -> QueueStatsReport {
+    pub(crate) async fn local_report(&self, ids: Option<Vec<QueueId>>) -> QueueStatsReport {
         let mut replies = Vec::new();
-        self.node.broadcast_to_workers(|| {
+        self.workers.broadcast(|| {
             let (sender, receiver) = oneshot::channel();
             replies.push(receiver);
             WorkerMessage::Counts(ids.clone(), sender)
@@ -91,9 +90,9 @@ impl Admin<'_> {
     }
 
     /// Returns the statistics of the queues in use that this node leads.
-    pub async fn local_queue_counts(self) -> BTreeMap<QueueId, (MessageCounts, QueueStats)> {
+    pub async fn local_queue_counts(&self) -> BTreeMap<QueueId, (MessageCounts, QueueStats)> {
         let mut counts = QueueCounts::default();
-        counts.add(self.node.id(), Some(self.local_report(None).await));
+        counts.add(self.cluster.id(), Some(self.local_report(None).await));
         counts.queues
     }
 
@@ -102,13 +101,15 @@ impl Admin<'_> {
     ///
     /// Waits briefly for shards whose leadership is changing, because neither leader would report
     /// their queues.
-    pub async fn queue_counts(self, ids: Option<Vec<QueueId>>, timeout: Duration) -> QueueCounts {
+    pub async fn queue_counts(&self, ids: Option<Vec<QueueId>>, timeout: Duration) -> QueueCounts {
         let started = Instant::now();
         let leader_wait = timeout.min(LEADER_WAIT_MAX);
         let mut counts = QueueCounts::default();
         loop {
             let shards = self.shards_of(ids.as_deref());
-            let with_leaders = shards.into_iter().map(|s| (s, self.node.leaders().get(s)));
+            let with_leaders = shards
+                .into_iter()
+                .map(|s| (s, self.cluster.leaders().get(s)));
             let mut changing: Vec<(ShardId, Option<AnnouncedLeader>)> = with_leaders.collect();
             let left = timeout.saturating_sub(started.elapsed());
             self.query_leaders(ids.as_deref(), left, &mut counts).await;
@@ -117,7 +118,7 @@ impl Admin<'_> {
                 return counts;
             }
             let has_new_leader = |(shard, last): &(ShardId, Option<AnnouncedLeader>)| {
-                let now = self.node.leaders().get(*shard);
+                let now = self.cluster.leaders().get(*shard);
                 now.is_some() && now != *last
             };
             while !changing.iter().all(has_new_leader) && started.elapsed() < leader_wait {
@@ -127,10 +128,10 @@ impl Admin<'_> {
     }
 
     /// Returns the shards of the given queues, or all placed shards if `ids` is `None`.
-    fn shards_of(self, ids: Option<&[QueueId]>) -> BTreeSet<ShardId> {
-        let table = self.node.metadata().table().read();
+    fn shards_of(&self, ids: Option<&[QueueId]>) -> BTreeSet<ShardId> {
+        let table = self.cluster.metadata().table().read();
         let Some(ids) = ids else {
-            let all = (0..self.node.assignment(&table).shards()).map(ShardId);
+            let all = (0..self.cluster.assignment(&table).shards()).map(ShardId);
             return all.filter(|s| table.placement(*s).is_some()).collect();
         };
         let places = ids
@@ -145,22 +146,22 @@ impl Admin<'_> {
     }
 
     async fn query_leaders(
-        self,
+        &self,
         ids: Option<&[QueueId]>,
         timeout: Duration,
         counts: &mut QueueCounts,
     ) {
         let requests = {
-            let table = self.node.metadata().table().read();
-            let assignment = self.node.assignment(&table);
+            let table = self.cluster.metadata().table().read();
+            let assignment = self.cluster.assignment(&table);
             requests_by_node(
                 &table,
-                |location| self.node.leader_of(&assignment, location),
+                |location| self.cluster.leader_of(&assignment, location),
                 ids,
             )
         };
         let pending = requests.into_iter().map(|(node, wanted)| async move {
-            if node == self.node.id() {
+            if node == self.cluster.id() {
                 let wanted = wanted.map(|ids| ids.into_iter().map(QueueId).collect());
                 return (node, Some(self.local_report(wanted).await));
             }
@@ -172,18 +173,18 @@ impl Admin<'_> {
     }
 
     async fn remote_report(
-        self,
+        &self,
         node: NodeId,
         wanted: &Option<Vec<u64>>,
         timeout: Duration,
     ) -> Option<QueueStatsReport> {
         let head = Bytes::copy_from_slice(&rkyv::to_bytes::<rancor::Error>(wanted).ok()?);
-        let format = queue_rows::format_tag(self.node.metadata().table().level());
+        let format = queue_rows::format_tag(self.cluster.metadata().table().level());
         let frame = Frame {
             head,
             bulk: format.clone(),
         };
-        let reply = self.node.request_peer(node, frame, timeout).await?;
+        let reply = self.cluster.request_peer(node, frame, timeout).await?;
         let led = rkyv::from_bytes::<Vec<u16>, rancor::Error>(&reply.head).ok()?;
         Some(QueueStatsReport {
             led_shards: led.into_iter().map(ShardId).collect(),
@@ -223,7 +224,7 @@ fn requests_by_node(
 }
 
 /// Handles a peer's request for queue statistics.
-pub(crate) fn handle_request(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
+pub(crate) fn handle_request(admin: &Arc<Admin>, frame: Frame, reply: ReplyTo) {
     let ids = match rkyv::from_bytes::<Option<Vec<u64>>, rancor::Error>(&frame.head) {
         Ok(ids) => ids.map(|ids| ids.into_iter().map(QueueId).collect()),
         Err(error) => {
@@ -231,9 +232,9 @@ pub(crate) fn handle_request(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
             return;
         }
     };
-    let node = node.clone();
+    let admin = admin.clone();
     tokio::spawn(async move {
-        let report = node.admin().local_report(ids).await;
+        let report = admin.local_report(ids).await;
         let led: Vec<u16> = report.led_shards.into_iter().map(|shard| shard.0).collect();
         let encoded = (
             rkyv::to_bytes::<rancor::Error>(&led),

@@ -11,11 +11,30 @@ pub(crate) mod process;
 pub(crate) mod table_diff;
 pub(crate) mod vhosts;
 
-use crate::node::Node;
+use crate::alarms::Alarms;
+use crate::auth::AccessControl;
+use crate::cluster::Cluster;
+use crate::connection::registry::Registry;
+use crate::placement::PlacementView;
+use crate::publish::PublishHandles;
+use crate::stats::Counters;
+use crate::worker::WorkerInboxes;
+use history::History;
 use std::sync::Arc;
+use warren_consensus::Shards;
+use warren_storage::Storage;
 
-/// Handle for admin queries about a node and its cluster.
-#[derive(Clone, Copy)]
-pub struct Admin<'a> {
-    pub(crate) node: &'a Arc<Node>,
+/// Admin queries about a node and its cluster.
+pub struct Admin {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) access: Arc<AccessControl>,
+    pub(crate) alarms: Arc<Alarms>,
+    pub(crate) publish: Arc<PublishHandles>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) storage: Arc<dyn Storage>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) workers: WorkerInboxes,
+    pub(crate) placement: Arc<PlacementView>,
+    pub(crate) history: History,
 }

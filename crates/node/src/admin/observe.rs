@@ -8,7 +8,6 @@ use crate::alarms::watermarks;
 use crate::auth::audit::{self, Actor};
 use crate::cluster::rpc::{AdminRequest, ConnectionDetail, NodeResponses};
 use crate::connection::registry::ConnectionInfo;
-use crate::node::Node;
 use crate::stats::meter::{MessageStats, add_stats};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -38,21 +37,21 @@ struct ConnectionPage {
 /// An exchange's virtual host, name and statistics.
 type ExchangeStatsRow = (String, String, MessageStats);
 
-impl Admin<'_> {
+impl Admin {
     /// Lists the client connections of all nodes that respond within `timeout`.
     pub async fn connections(
-        self,
+        &self,
         detail: ConnectionDetail,
         timeout: Duration,
     ) -> NodeResponses<Vec<ConnectionInfo>> {
         let until = Instant::now() + timeout;
-        self.node
+        self.cluster
             .request_all(|node| async move {
                 let (mut all, mut after) = (Vec::new(), 0);
                 loop {
                     let request = AdminRequest::Connections { after, detail };
                     let page: ConnectionPage =
-                        self.node.admin_request(node, &request, until).await?;
+                        self.cluster.admin_request(node, &request, until).await?;
                     all.extend(page.items);
                     match page.more {
                         Some(more) if more > after => after = more,
@@ -64,11 +63,11 @@ impl Admin<'_> {
     }
 
     /// Returns process information from all nodes that respond within `timeout`.
-    pub async fn processes(self, timeout: Duration) -> NodeResponses<NodeInfo> {
+    pub async fn processes(&self, timeout: Duration) -> NodeResponses<NodeInfo> {
         let until = Instant::now() + timeout;
-        self.node
+        self.cluster
             .request_all(|node| async move {
-                self.node
+                self.cluster
                     .admin_request(node, &AdminRequest::Node, until)
                     .await
             })
@@ -79,21 +78,21 @@ impl Admin<'_> {
     /// host and name, together with the nodes that did not respond within `timeout`. Exchanges that
     /// were never published to are omitted.
     pub async fn exchange_stats(
-        self,
+        &self,
         only: Option<(String, String)>,
         timeout: Duration,
     ) -> (BTreeMap<(String, String), MessageStats>, Vec<NodeId>) {
         let until = Instant::now() + timeout;
         let only = &only;
         let responses = self
-            .node
+            .cluster
             .request_all(|node| async move {
                 let (mut all, mut after) = (Vec::new(), None);
                 loop {
                     let only = only.clone();
                     let request = AdminRequest::Exchanges { after, only };
                     let page: Vec<ExchangeStatsRow> =
-                        self.node.admin_request(node, &request, until).await?;
+                        self.cluster.admin_request(node, &request, until).await?;
                     let more = page.last().filter(|_| page.len() == EXCHANGES_PER_PAGE);
                     after = more.map(|(vhost, name, _)| (vhost.clone(), name.clone()));
                     all.extend(page);
@@ -113,7 +112,7 @@ impl Admin<'_> {
     /// Closes a connection on `node` on behalf of `actor`. Returns false if no connection with that
     /// number and name exists, or `None` on timeout.
     pub async fn close_connection(
-        self,
+        &self,
         actor: &Actor,
         node: NodeId,
         connection: &ConnectionInfo,
@@ -126,7 +125,7 @@ impl Admin<'_> {
             reason: reason.to_owned(),
         };
         let closed = self
-            .node
+            .cluster
             .admin_request(node, &close, Instant::now() + timeout)
             .await;
         let outcome = match closed {
@@ -142,8 +141,8 @@ impl Admin<'_> {
     }
 
     /// Lists this node's client connections.
-    pub async fn local_connections(self, detail: ConnectionDetail) -> Vec<ConnectionInfo> {
-        let registry = self.node.registry();
+    pub async fn local_connections(&self, detail: ConnectionDetail) -> Vec<ConnectionInfo> {
+        let registry = &self.registry;
         registry
             .describe(0, usize::MAX, detail, STATUS_TIMEOUT)
             .await
@@ -151,7 +150,7 @@ impl Admin<'_> {
 }
 
 /// Handles a peer's admin request.
-pub(crate) fn handle_request(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
+pub(crate) fn handle_request(admin: &Arc<Admin>, frame: Frame, reply: ReplyTo) {
     let request = match serde_json::from_slice(&frame.bulk) {
         Ok(request) => request,
         Err(error) => {
@@ -159,9 +158,9 @@ pub(crate) fn handle_request(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
             return;
         }
     };
-    let node = node.clone();
+    let admin = admin.clone();
     tokio::spawn(async move {
-        if let Some(response) = execute_request(&node, request).await {
+        if let Some(response) = execute_request(&admin, request).await {
             reply.send(Frame::new(Bytes::new(), response));
         }
     });
@@ -170,13 +169,13 @@ pub(crate) fn handle_request(node: &Arc<Node>, frame: Frame, reply: ReplyTo) {
 /// Executes an admin request and returns the encoded response. Returns `None` for an unknown
 /// request from a later release.
 pub(crate) async fn execute_request(
-    node: &Arc<Node>,
+    admin: &Arc<Admin>,
     request: serde_json::Value,
 ) -> Option<Vec<u8>> {
     match serde_json::from_value(request).ok()? {
         AdminRequest::Connections { after, detail } => {
-            let items = node
-                .registry()
+            let items = admin
+                .registry
                 .describe(after, CONNECTIONS_PER_PAGE, detail, STATUS_TIMEOUT)
                 .await;
             let more = (items.len() == CONNECTIONS_PER_PAGE)
@@ -184,9 +183,9 @@ pub(crate) async fn execute_request(
                 .flatten();
             serde_json::to_vec(&ConnectionPage { items, more }).ok()
         }
-        AdminRequest::Node => serde_json::to_vec(&node.admin().process()).ok(),
+        AdminRequest::Node => serde_json::to_vec(&admin.process()).ok(),
         AdminRequest::Exchanges { after, only } => {
-            let traffic = &node.counters().traffic;
+            let traffic = &admin.counters.traffic;
             let all = match only {
                 Some((vhost, name)) => {
                     let stats = traffic.stats_of(&vhost, &name);
@@ -205,7 +204,7 @@ pub(crate) async fn execute_request(
             name,
             reason,
         } => {
-            let entry = node.registry().get(number).filter(|k| k.info.name == name);
+            let entry = admin.registry.get(number).filter(|k| k.info.name == name);
             if let Some(entry) = &entry {
                 tracing::info!(
                     connection = name,
@@ -213,46 +212,45 @@ pub(crate) async fn execute_request(
                     "closing connection at an operator's request"
                 );
                 entry.close(&reason);
-                node.registry()
+                admin
+                    .registry
                     .abort_after_grace(|info| info.number == number);
             }
             serde_json::to_vec(&entry.is_some()).ok()
         }
         AdminRequest::SetWatermarks { new } => {
-            watermarks::set(node, new);
+            watermarks::set(&admin.alarms, new);
             serde_json::to_vec(&()).ok()
         }
-        AdminRequest::Logins => serde_json::to_vec(&node.access.login_counts.snapshot()).ok(),
+        AdminRequest::Logins => serde_json::to_vec(&admin.access.login_counts.snapshot()).ok(),
         AdminRequest::ForgetLogins => {
             tracing::info!("resetting login counts at an operator's request");
-            node.access.login_counts.reset();
+            admin.access.login_counts.reset();
             serde_json::to_vec(&()).ok()
         }
         AdminRequest::Ticket { id, revoke } => {
-            serde_json::to_vec(&node.access.tickets.stub(&id, revoke)).ok()
+            serde_json::to_vec(&admin.access.tickets.stub(&id, revoke)).ok()
         }
-        AdminRequest::Reading => serde_json::to_vec(&node.admin().reading().await).ok(),
+        AdminRequest::Reading => serde_json::to_vec(&admin.reading().await).ok(),
         AdminRequest::Lags { shard } => {
-            serde_json::to_vec(&node.placement().local_lags(ShardId(shard))).ok()
+            serde_json::to_vec(&admin.placement.local_lags(ShardId(shard))).ok()
         }
-        AdminRequest::Vhosts => serde_json::to_vec(&node.admin().local_vhost_totals().await).ok(),
+        AdminRequest::Vhosts => serde_json::to_vec(&admin.local_vhost_totals().await).ok(),
         AdminRequest::Digest => {
-            let digest = table_diff::digest(&node.metadata().table().read());
+            let digest = table_diff::digest(&admin.cluster.metadata().table().read());
             serde_json::to_vec(&digest).ok()
         }
-        AdminRequest::Sums => {
-            serde_json::to_vec(&node.admin().scan_table(table_diff::sums).await?).ok()
-        }
+        AdminRequest::Sums => serde_json::to_vec(&admin.scan_table(table_diff::sums).await?).ok(),
         AdminRequest::Hashes { buckets } => {
             let visit = move |table: &Table| table_diff::hashes(table, &buckets);
-            serde_json::to_vec(&node.admin().scan_table(visit).await?).ok()
+            serde_json::to_vec(&admin.scan_table(visit).await?).ok()
         }
         AdminRequest::Describe { hashes } => {
             let visit = move |table: &Table| table_diff::describe(table, &hashes);
-            serde_json::to_vec(&node.admin().scan_table(visit).await?).ok()
+            serde_json::to_vec(&admin.scan_table(visit).await?).ok()
         }
         AdminRequest::Without { node: gone } => {
-            serde_json::to_vec(&node.placement().local_quorum_report(NodeId(gone))).ok()
+            serde_json::to_vec(&admin.placement.local_quorum_report(NodeId(gone))).ok()
         }
     }
 }

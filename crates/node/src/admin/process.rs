@@ -1,8 +1,7 @@
 //! Information about a node's process and peer links, for the admin API.
 
 use crate::admin::Admin;
-use crate::alarms::FreeDiskProbe;
-use crate::config::ProcessFiles;
+use crate::config::{FreeDiskProbe, ProcessFiles};
 use crate::placement::moves::ReplicaMove;
 use crate::stats::meter::MessageStats;
 use serde::{Deserialize, Serialize};
@@ -108,11 +107,11 @@ pub struct LinkStatus {
     pub classes: Vec<ClassTraffic>,
 }
 
-impl Admin<'_> {
+impl Admin {
     /// Returns the status of all peer links.
-    pub fn links(self) -> Vec<LinkStatus> {
+    pub fn links(&self) -> Vec<LinkStatus> {
         let links = self
-            .node
+            .cluster
             .transport()
             .map_or_else(Vec::new, Transport::links);
         links
@@ -130,9 +129,9 @@ impl Admin<'_> {
             .collect()
     }
 
-    fn link_traffic(self) -> Vec<LinkTraffic> {
+    fn link_traffic(&self) -> Vec<LinkTraffic> {
         let links = self
-            .node
+            .cluster
             .transport()
             .map_or_else(Vec::new, Transport::links);
         let traffic = links.into_iter().map(|link| LinkTraffic {
@@ -144,44 +143,46 @@ impl Admin<'_> {
     }
 
     /// Returns information about this node's process.
-    pub fn process(self) -> NodeInfo {
-        let (received_bytes, sent_bytes) = self.node.registry().traffic();
-        let unopened = *self.node.placer_inbox.unopened.lock();
+    pub fn process(&self) -> NodeInfo {
+        let (received_bytes, sent_bytes) = self.registry.traffic();
+        let unopened = *self.placement.inbox.unopened.lock();
         NodeInfo {
-            uptime_ms: u64::try_from(self.node.started().elapsed().as_millis()).unwrap_or(u64::MAX),
+            uptime_ms: u64::try_from(self.cluster.local.started.elapsed().as_millis())
+                .unwrap_or(u64::MAX),
             os_pid: std::process::id(),
             processors: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
             memory_used: memory_used().unwrap_or(0),
             fd_used: std::fs::read_dir("/proc/self/fd").map_or(0, |all| all.count() as u64),
             fd_total: resource_limit("Max open files").unwrap_or(0),
-            alarm: self.node.alarms().low().memory,
-            low_on_disk: self.node.alarms().low().disk,
-            queued_bytes: self.node.alarms().queued_bytes(),
-            queued_bytes_limit: self.node.watermarks.memory_limit(),
-            connections: self.node.registry().len() as u64,
-            churn: self.node.counters().churn.stats(),
+            alarm: self.alarms.low().memory,
+            low_on_disk: self.alarms.low().disk,
+            queued_bytes: self.alarms.queued_bytes(),
+            queued_bytes_limit: self.alarms.watermarks.memory_limit(),
+            connections: self.registry.len() as u64,
+            churn: self.counters.churn.stats(),
             received_bytes,
             sent_bytes,
-            stats: self.node.counters().message_stats(),
-            listeners: self.node.config().listeners.clone(),
-            serves: self.node.metadata().may_route() && !self.node.is_stopping(),
-            storage_failure: self.node.storage_failure().map(|error| error.to_string()),
-            replicas: unopened.map(|more| (self.node.shards().shards().len() + more) as u64),
-            shards_led: self.node.leaders().led_by(self.node.id()).len() as u64,
-            replica_moves: self.node.placement().replica_moves(),
+            stats: self.counters.message_stats(),
+            listeners: self.cluster.local.config.listeners.clone(),
+            serves: self.cluster.metadata().may_route() && !self.cluster.local.is_stopping(),
+            storage_failure: self.storage.failure().map(|error| error.to_string()),
+            replicas: unopened.map(|more| (self.shards.shards().len() + more) as u64),
+            shards_led: self.cluster.leaders().led_by(self.cluster.id()).len() as u64,
+            replica_moves: self.placement.replica_moves(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             threads: threads().unwrap_or(0),
             threads_total: resource_limit("Max processes").or_else(host_thread_limit),
-            run_queue: self.node.run_queue_depth() as u64,
+            run_queue: self.cluster.local.run_queue_depth() as u64,
             disk_free: self
-                .node
-                .config()
+                .cluster
+                .local
+                .config
                 .free_disk
                 .as_ref()
                 .and_then(FreeDiskProbe::free_bytes),
-            disk_free_limit: self.node.watermarks.disk_free_limit(),
+            disk_free_limit: self.alarms.watermarks.disk_free_limit(),
             links: self.link_traffic(),
-            files: self.node.config().files.clone(),
+            files: self.cluster.local.config.files.clone(),
         }
     }
 }

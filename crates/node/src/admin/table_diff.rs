@@ -125,10 +125,10 @@ impl Indexed for BucketHashes {
 
 type ByNode<T> = BTreeMap<NodeId, T>;
 
-impl Admin<'_> {
+impl Admin {
     /// Compares the routing tables of all nodes. Nodes that do not respond within `timeout` are
     /// reported without a digest.
-    pub async fn table_diff(self, timeout: Duration) -> TableDiff {
+    pub async fn table_diff(&self, timeout: Duration) -> TableDiff {
         let started = Instant::now();
         let mut diff = TableDiff {
             nodes: BTreeMap::new(),
@@ -137,7 +137,7 @@ impl Admin<'_> {
             more: false,
         };
         let all_nodes: Vec<NodeId> = {
-            let table = self.node.metadata().table().read();
+            let table = self.cluster.metadata().table().read();
             table.nodes().map(|record| record.id).collect()
         };
         diff.nodes.extend(all_nodes.iter().map(|id| (*id, None)));
@@ -173,7 +173,7 @@ impl Admin<'_> {
     }
 
     /// Returns the differences between these nodes' tables, and whether there may be more.
-    async fn differences(self, nodes: &[NodeId]) -> (Vec<Difference>, bool) {
+    async fn differences(&self, nodes: &[NodeId]) -> (Vec<Difference>, bool) {
         let until = Instant::now() + DIFF_TIMEOUT;
         loop {
             let sums: ByNode<BucketSums> =
@@ -197,7 +197,7 @@ impl Admin<'_> {
     }
 
     async fn describe(
-        self,
+        &self,
         nodes: &[NodeId],
         found: BTreeMap<u64, Vec<NodeId>>,
         until: Instant,
@@ -213,7 +213,7 @@ impl Admin<'_> {
             }
             let request = AdminRequest::Describe { hashes };
             let response: Option<Vec<DiffRecord>> =
-                self.node.admin_request(*node, &request, until).await;
+                self.cluster.admin_request(*node, &request, until).await;
             described.extend(
                 response
                     .unwrap_or_default()
@@ -244,14 +244,14 @@ impl Admin<'_> {
     }
 
     async fn request_nodes<T: DeserializeOwned>(
-        self,
+        &self,
         nodes: &[NodeId],
         request: &AdminRequest,
         until: Instant,
     ) -> ByNode<T> {
         let pending = nodes
             .iter()
-            .map(|node| self.node.admin_request(*node, request, until));
+            .map(|node| self.cluster.admin_request(*node, request, until));
         let responses = futures::future::join_all(pending).await;
         let all = nodes.iter().copied().zip(responses);
         all.filter_map(|(node, response)| Some((node, response?)))
@@ -260,13 +260,13 @@ impl Admin<'_> {
 
     /// Runs `scan` on the routing table on a blocking thread.
     pub(crate) async fn scan_table<T: Send + 'static>(
-        self,
+        &self,
         scan: impl FnOnce(&Table) -> T + Send + 'static,
     ) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
-        let node = self.node.clone();
-        self.node.spawn_blocking(move || {
-            let found = scan(&node.metadata().table().read());
+        let cluster = self.cluster.clone();
+        self.cluster.local.spawn_blocking(move || {
+            let found = scan(&cluster.metadata().table().read());
             // The requester may have gone.
             drop(sender.send(found));
         });

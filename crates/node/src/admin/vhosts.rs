@@ -50,18 +50,18 @@ fn add(to: &mut CountAndRate, more: CountAndRate) {
 
 type Totals = BTreeMap<String, VhostTotals>;
 
-impl Admin<'_> {
+impl Admin {
     /// Returns the totals per virtual host, summed over the nodes that respond within `timeout`,
     /// and which nodes responded. A virtual host without messages or connections may be omitted.
     pub async fn vhost_totals(
-        self,
+        &self,
         timeout: Duration,
     ) -> (BTreeMap<String, VhostTotals>, NodeResponses<()>) {
         let until = Instant::now() + timeout;
         let collected: NodeResponses<Totals> = self
-            .node
+            .cluster
             .request_all(|node| async move {
-                self.node
+                self.cluster
                     .admin_request(node, &AdminRequest::Vhosts, until)
                     .await
             })
@@ -82,19 +82,16 @@ impl Admin<'_> {
     }
 
     /// Returns this node's share of the totals per virtual host.
-    pub(crate) async fn local_vhost_totals(self) -> Totals {
+    pub(crate) async fn local_vhost_totals(&self) -> Totals {
         let mut sums = Totals::new();
         let counted: Vec<_> = self.local_queue_counts().await.into_iter().collect();
         for chunk in counted.chunks(CHUNK) {
             self.add_queues(chunk, &mut sums);
             tokio::task::yield_now().await;
         }
-        let connections = self.node.registry().describe(
-            0,
-            usize::MAX,
-            ConnectionDetail::Connections,
-            STATUS_TIMEOUT,
-        );
+        let connections =
+            self.registry
+                .describe(0, usize::MAX, ConnectionDetail::Connections, STATUS_TIMEOUT);
         for connection in connections.await {
             if let Some(live) = &connection.live {
                 let totals = totals_for(&mut sums, &connection.vhost);
@@ -105,8 +102,8 @@ impl Admin<'_> {
         sums
     }
 
-    fn add_queues(self, counted: &[(QueueId, (MessageCounts, QueueStats))], to: &mut Totals) {
-        let table = self.node.metadata().table().read();
+    fn add_queues(&self, counted: &[(QueueId, (MessageCounts, QueueStats))], to: &mut Totals) {
+        let table = self.cluster.metadata().table().read();
         for (id, (counts, stats)) in counted {
             let Some(queue) = table.queue_by_id(*id) else {
                 continue;

@@ -7,39 +7,17 @@
 
 pub(crate) mod watermarks;
 
+use crate::cluster::Cluster;
 use crate::cluster::broadcast::StateBroadcaster;
+use crate::cluster::inbox::{InboxMessage, MemoryAccount};
+use crate::cluster::messaging::Messenger;
 use crate::cluster::wire::NodeMessage;
-use crate::connection::task::InboxMessage;
-use crate::node::Node;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use warren_model::NodeId;
-
-/// A callback that returns the free bytes on the data volume, or `None` if they cannot be
-/// determined.
-#[derive(Clone)]
-pub struct FreeDiskProbe(Arc<dyn Fn() -> Option<u64> + Send + Sync>);
-
-impl FreeDiskProbe {
-    /// Wraps `probe`, which is called for every measurement.
-    pub fn new(probe: impl Fn() -> Option<u64> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(probe))
-    }
-
-    /// Returns the free bytes, if they can be determined.
-    pub fn free_bytes(&self) -> Option<u64> {
-        (self.0)()
-    }
-}
-
-impl fmt::Debug for FreeDiskProbe {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("FreeDiskProbe")
-    }
-}
+use watermarks::Watermarks;
 
 /// The resources that a node is low on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -100,42 +78,56 @@ impl AlarmState {
     }
 }
 
-/// Handle to a node's alarms and watermarks.
-#[derive(Clone, Copy)]
-pub struct Alarms<'a> {
-    pub(crate) node: &'a Arc<Node>,
+/// A node's alarms and watermarks.
+pub struct Alarms {
+    cluster: Arc<Cluster>,
+    messenger: Arc<Messenger>,
+    raised: AlarmState,
+    pub(crate) watermarks: Watermarks,
 }
 
-impl Alarms<'_> {
+impl MemoryAccount for Alarms {
+    fn release(&self, bytes: u64) {
+        self.account_memory(bytes, 0);
+    }
+}
+
+impl Alarms {
+    pub(crate) fn new(cluster: Arc<Cluster>, messenger: Arc<Messenger>) -> Self {
+        Self {
+            watermarks: Watermarks::new(cluster.settings()),
+            raised: AlarmState::default(),
+            cluster,
+            messenger,
+        }
+    }
+
     /// Returns whether publishers are blocked by an alarm on any node.
-    pub fn is_active(self) -> bool {
-        self.node.alarm_state.any()
+    pub fn is_active(&self) -> bool {
+        self.raised.any()
     }
 
     /// Returns the blocking reason that is sent to clients, if an alarm is active.
-    pub fn alarm_reason(self) -> Option<&'static str> {
-        self.node.alarm_state.state.lock().reason()
+    pub fn alarm_reason(&self) -> Option<&'static str> {
+        self.raised.state.lock().reason()
     }
 
     /// Returns the resources that this node is low on.
-    pub fn low(self) -> LowResources {
-        self.node.alarm_state.state.lock().own
+    pub fn low(&self) -> LowResources {
+        self.raised.state.lock().own
     }
 
     /// Updates this node's alarms and notifies peers and sessions of any change.
-    pub(crate) fn set_low(self, change: impl FnOnce(&mut LowResources)) {
-        let changed = self.node.alarm_state.change(|state| change(&mut state.own));
-        let to_all = |low: &LowResources| self.node.send_to_linked(&alarm_message(*low));
-        self.node
-            .alarm_state
-            .broadcaster
-            .update(|| self.low(), to_all);
+    pub(crate) fn set_low(&self, change: impl FnOnce(&mut LowResources)) {
+        let changed = self.raised.change(|state| change(&mut state.own));
+        let to_all = |low: &LowResources| self.cluster.send_to_linked(&alarm_message(*low));
+        self.raised.broadcaster.update(|| self.low(), to_all);
         self.block_or_unblock(changed);
     }
 
     /// Stores a peer's alarms. `None` means that its link was lost.
-    pub(crate) fn set_peer_alarms(self, peer: NodeId, low: Option<LowResources>) {
-        let changed = self.node.alarm_state.change(|state| {
+    pub(crate) fn set_peer_alarms(&self, peer: NodeId, low: Option<LowResources>) {
+        let changed = self.raised.change(|state| {
             match low.filter(|low| low.any()) {
                 Some(low) => state.peers.insert(peer, low),
                 None => state.peers.remove(&peer),
@@ -145,17 +137,17 @@ impl Alarms<'_> {
     }
 
     /// Sends this node's alarms to a newly linked peer.
-    pub(crate) fn send_alarms_to(self, peer: NodeId) {
-        let to_peer = |low: &LowResources| self.node.send_to_node(peer, alarm_message(*low));
-        self.node.alarm_state.broadcaster.resend(to_peer);
+    pub(crate) fn send_alarms_to(&self, peer: NodeId) {
+        let to_peer = |low: &LowResources| self.cluster.send_to_node(peer, alarm_message(*low));
+        self.raised.broadcaster.resend(to_peer);
     }
 
-    fn block_or_unblock(self, changed: Option<Option<&'static str>>) {
+    fn block_or_unblock(&self, changed: Option<Option<&'static str>>) {
         match changed {
             None => {}
             Some(None) => {
                 tracing::info!("all resource alarms cleared; unblocking publishers");
-                self.node
+                self.messenger
                     .broadcast_to_sessions(|| InboxMessage::Alarm(None));
             }
             Some(Some(reason)) => {
@@ -163,7 +155,7 @@ impl Alarms<'_> {
                     reason,
                     "resource alarm on this node or a peer; blocking publishers"
                 );
-                self.node
+                self.messenger
                     .broadcast_to_sessions(|| InboxMessage::Alarm(Some(reason.to_owned())));
             }
         }

@@ -5,10 +5,8 @@
 
 use crate::alarms::Alarms;
 use crate::auth::audit::{self, Actor};
-use crate::cluster::rpc::AdminRequest;
+use crate::cluster::rpc::{AdminRequest, WatermarkAmount, WatermarkUpdate};
 use crate::config::Settings;
-use crate::node::Node;
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -22,27 +20,6 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// operators set a tiny one to block publishers. A watermark below this size is therefore treated
 /// as 0.
 const PROCESS_BYTES_MIN: u64 = 16 << 20;
-
-/// An amount of memory or disk space.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum WatermarkAmount {
-    /// In bytes.
-    Bytes(u64),
-    /// As a multiple of the memory available to the process.
-    OfMemory(f64),
-}
-
-/// New watermarks for a node, effective until it restarts.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct WatermarkUpdate {
-    /// Publishers are blocked when messages use this much memory. A value below 16 MiB blocks them
-    /// immediately.
-    pub memory: Option<WatermarkAmount>,
-    /// Publishers are blocked when free disk space falls below this.
-    pub disk_free: Option<WatermarkAmount>,
-}
 
 #[derive(Debug)]
 pub(crate) struct Watermarks {
@@ -81,22 +58,22 @@ impl Watermarks {
     }
 }
 
-impl Alarms<'_> {
+impl Alarms {
     /// Returns the message bytes that this node holds in memory.
-    pub fn queued_bytes(self) -> u64 {
-        self.node.watermarks.queued_bytes.load(SeqCst)
+    pub fn queued_bytes(&self) -> u64 {
+        self.watermarks.queued_bytes.load(SeqCst)
     }
 
     /// Records that a worker's or connection's memory use changed from `before` to `after` bytes.
-    pub(crate) fn account_memory(self, before: u64, after: u64) {
-        let bytes = &self.node.watermarks.queued_bytes;
+    pub(crate) fn account_memory(&self, before: u64, after: u64) {
+        let bytes = &self.watermarks.queued_bytes;
         bytes.fetch_add(after.wrapping_sub(before), SeqCst);
-        check_memory(self.node);
+        check_memory(self);
     }
 
     /// Changes the watermarks of the given node. Returns false on timeout.
     pub async fn set_watermarks(
-        self,
+        &self,
         actor: &Actor,
         (node, name): (NodeId, &str),
         new: WatermarkUpdate,
@@ -107,7 +84,7 @@ impl Alarms<'_> {
             Instant::now() + timeout,
         );
         let is_done = self
-            .node
+            .cluster
             .admin_request::<()>(node, &request, until)
             .await
             .is_some();
@@ -117,12 +94,14 @@ impl Alarms<'_> {
 }
 
 /// Changes this node's watermarks and updates its alarms before returning.
-pub(crate) fn set(node: &Arc<Node>, new: WatermarkUpdate) {
+pub(crate) fn set(alarms: &Alarms, new: WatermarkUpdate) {
     let bytes = |amount| match amount {
         WatermarkAmount::Bytes(bytes) => bytes,
-        WatermarkAmount::OfMemory(times) => (node.settings().memory_bytes as f64 * times) as u64,
+        WatermarkAmount::OfMemory(times) => {
+            (alarms.cluster.settings().memory_bytes as f64 * times) as u64
+        }
     };
-    let watermarks = &node.watermarks;
+    let watermarks = &alarms.watermarks;
     if let Some(limit) = new.memory.map(bytes) {
         let limit = if limit < PROCESS_BYTES_MIN { 0 } else { limit };
         watermarks.memory_limit.store(limit, SeqCst);
@@ -132,21 +111,21 @@ pub(crate) fn set(node: &Arc<Node>, new: WatermarkUpdate) {
     }
     let (memory, disk_free) = (watermarks.memory_limit(), watermarks.disk_free_limit());
     tracing::info!(memory, disk_free, "alarm watermarks changed by an operator");
-    check_memory(node);
-    check_disk(node);
+    check_memory(alarms);
+    check_disk(alarms);
 }
 
-fn check_memory(node: &Arc<Node>) {
-    let watermarks = &node.watermarks;
+fn check_memory(alarms: &Alarms) {
+    let watermarks = &alarms.watermarks;
     // Check again under the alarm lock and after releasing it, because other threads update the
     // count concurrently.
     while watermarks.has_crossed() {
-        node.alarms().set_low(|low| {
+        alarms.set_low(|low| {
             if !watermarks.has_crossed() {
                 return;
             }
             low.memory = !watermarks.is_low_on_memory.fetch_not(SeqCst);
-            let (bytes, limit) = (node.alarms().queued_bytes(), watermarks.memory_limit());
+            let (bytes, limit) = (alarms.queued_bytes(), watermarks.memory_limit());
             if low.memory {
                 tracing::warn!(
                     bytes,
@@ -160,17 +139,19 @@ fn check_memory(node: &Arc<Node>) {
     }
 }
 
-fn check_disk(node: &Arc<Node>) {
-    let Some(free) = node
-        .config()
+fn check_disk(alarms: &Alarms) {
+    let Some(free) = alarms
+        .cluster
+        .local
+        .config
         .free_disk
         .as_ref()
         .and_then(|disk| disk.free_bytes())
     else {
         return;
     };
-    node.alarms().set_low(|low| {
-        let limit = node.watermarks.disk_free_limit();
+    alarms.set_low(|low| {
+        let limit = alarms.watermarks.disk_free_limit();
         if std::mem::replace(&mut low.disk, free < limit) != low.disk {
             tracing::warn!(
                 free,
@@ -183,9 +164,9 @@ fn check_disk(node: &Arc<Node>) {
 }
 
 /// Checks free disk space periodically until the node stops.
-pub(crate) async fn watch_disk(node: Arc<Node>) {
-    while node.config().free_disk.is_some() && !node.is_stopping() {
-        check_disk(&node);
+pub(crate) async fn watch_disk(alarms: Arc<Alarms>) {
+    while alarms.cluster.local.config.free_disk.is_some() && !alarms.cluster.local.is_stopping() {
+        check_disk(&alarms);
         tokio::time::sleep(DISK_CHECK_INTERVAL).await;
     }
 }

@@ -104,7 +104,7 @@ pub fn queue_changed(actor: &Actor, action: &str, vhost: &str, object: &str, det
 pub(crate) fn watermarks_set(actor: &Actor, node: &str, detail: &str, is_done: bool) {
     let Actor { user, peer, via } = actor;
     let outcome = if is_done { "ok" } else { "unknown" };
-    tracing::info!(target: TARGET, event = "change", user, peer, via, action = "node.watermarks", vhost = "", object = node, detail, outcome, reason = "");
+    tracing::info!(target: TARGET, event = "change", user, peer, via, action = "access.alarms.watermarks", vhost = "", object = node, detail, outcome, reason = "");
 }
 
 /// Records a request to close a client connection, and its `outcome`.

@@ -15,7 +15,6 @@
 use crate::auth::AccessControl;
 use crate::cluster::broadcast::StateBroadcaster;
 use crate::cluster::wire::{NodeMessage, Usage};
-use crate::node::Node;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -227,41 +226,42 @@ fn not_allowed(text: String) -> Refusal {
     Refusal::new(530, text)
 }
 
-impl AccessControl<'_> {
+impl AccessControl {
     /// Schedules a usage broadcast after connections or channels opened or closed.
-    pub(crate) fn usage_changed(self) {
-        if self.node.metadata().table().read().has_limits() {
-            self.node.access.usage.notify_changed();
+    pub(crate) fn usage_changed(&self) {
+        if self.cluster.metadata().table().read().has_limits() {
+            self.usage.notify_changed();
         }
     }
 
     /// Sends this node's usage to a newly linked peer.
-    pub(crate) fn send_usage_to(self, peer: NodeId) {
+    pub(crate) fn send_usage_to(&self, peer: NodeId) {
         let to_peer = |usage: &Usage| {
-            self.node
+            self.cluster
                 .send_to_node(peer, NodeMessage::Usage(usage.clone()))
         };
-        self.node.access.usage.broadcaster.resend(to_peer);
+        self.usage.broadcaster.resend(to_peer);
     }
 
-    fn limited_usage(self) -> Usage {
-        self.node
-            .access
-            .usage
-            .limited(&self.node.metadata().table().read())
+    fn limited_usage(&self) -> Usage {
+        self.usage.limited(&self.cluster.metadata().table().read())
     }
 }
 
 /// Broadcasts usage changes to peers until the node stops.
-pub(crate) async fn broadcast_usage(node: Arc<Node>) {
+pub(crate) async fn broadcast_usage(access: Arc<AccessControl>) {
     loop {
-        node.access.usage.changed.notified().await;
-        if node.is_stopping() {
+        access.usage.changed.notified().await;
+        if access.cluster.local.is_stopping() {
             return;
         }
-        let to_all = |usage: &Usage| node.send_to_linked(&NodeMessage::Usage(usage.clone()));
-        let current = || node.access().limited_usage();
-        node.access.usage.broadcaster.update(current, to_all);
+        let to_all = |usage: &Usage| {
+            access
+                .cluster
+                .send_to_linked(&NodeMessage::Usage(usage.clone()))
+        };
+        let current = || access.limited_usage();
+        access.usage.broadcaster.update(current, to_all);
         tokio::time::sleep(BROADCAST_INTERVAL).await;
     }
 }

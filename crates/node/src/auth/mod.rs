@@ -1,6 +1,6 @@
 //! Authentication, authorization, connection limits and auditing.
 //!
-//! [`logins`] verifies a password, [`limits`] admits the connection, [`permissions`] authorizes
+//! [`login`] verifies a password, [`limits`] admits the connection, [`permissions`] authorizes
 //! each access to a resource, and [`audit`] records the results. Sessions and the HTTP API use them
 //! through [`AccessControl`].
 
@@ -9,21 +9,19 @@ pub(crate) mod denials;
 pub(crate) mod limits;
 pub(crate) mod login;
 pub(crate) mod permissions;
+pub(crate) mod proposals;
 pub(crate) mod recovery;
 pub(crate) mod roster;
 pub(crate) mod tickets;
 
-use crate::node::Node;
+use crate::cluster::Cluster;
+use proposals::Proposer;
 use std::sync::{Arc, OnceLock};
 
-/// Handle to a node's logins, tickets and permissions.
-#[derive(Clone, Copy)]
-pub struct AccessControl<'a> {
-    pub(crate) node: &'a Arc<Node>,
-}
-
-/// The per-node state of access control.
-pub(crate) struct AccessState {
+/// A node's logins, tickets and permissions.
+pub struct AccessControl {
+    cluster: Arc<Cluster>,
+    proposer: Proposer,
     logins: login::Logins,
     pub(crate) login_counts: login::counts::LoginCounts,
     pub(crate) tickets: tickets::Tickets,
@@ -32,9 +30,11 @@ pub(crate) struct AccessState {
     pub(crate) roster: OnceLock<roster::Roster>,
 }
 
-impl AccessState {
-    pub(crate) fn new(login_key: [u8; 32]) -> Self {
+impl AccessControl {
+    pub(crate) fn new(cluster: Arc<Cluster>, proposer: Proposer, login_key: [u8; 32]) -> Self {
         Self {
+            cluster,
+            proposer,
             logins: login::Logins::new(login_key),
             login_counts: Default::default(),
             tickets: Default::default(),

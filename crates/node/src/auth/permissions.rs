@@ -305,10 +305,10 @@ impl Permissions {
     }
 }
 
-impl AccessControl<'_> {
+impl AccessControl {
     /// Returns a 403 refusal unless the user may publish to `exchange` with `key`.
     pub fn check_publish(
-        self,
+        &self,
         table: &Table,
         user: &str,
         vhost: &str,
@@ -320,15 +320,15 @@ impl AccessControl<'_> {
 
     /// Returns whether the user's messages skip `queue` for lack of write permission. Always false
     /// if queue write checks are disabled.
-    pub fn skips_queue(self, table: &Table, user: &str, vhost: &str, queue: &str) -> bool {
-        self.node.settings().queue_write_checks
+    pub fn skips_queue(&self, table: &Table, user: &str, vhost: &str, queue: &str) -> bool {
+        self.cluster.settings().queue_write_checks
             && !Permissions::default().allows(table, user, vhost, Access::Write, queue)
     }
 
     /// Returns whether a user may declare a queue, publish to it through the default exchange, and
     /// read from it.
-    pub fn may_send_through(self, user: &str, vhost: &str, queue: &str) -> bool {
-        let table = self.node.metadata().table().read();
+    pub fn may_send_through(&self, user: &str, vhost: &str, queue: &str) -> bool {
+        let table = self.cluster.metadata().table().read();
         let may = |access| Permissions::default().allows(&table, user, vhost, access, queue);
         let publish = self.check_publish(&table, user, vhost, "", queue.as_bytes());
         may(Access::Configure)
@@ -339,8 +339,8 @@ impl AccessControl<'_> {
 
     /// Authorizes (403) a change to exchanges, queues or bindings by the same rules as AMQP. Access
     /// to the virtual host itself is not checked.
-    pub fn check_change(self, user: &str, command: &Command) -> Result<(), Refusal> {
-        let table = self.node.metadata().table().read();
+    pub fn check_change(&self, user: &str, command: &Command) -> Result<(), Refusal> {
+        let table = self.cluster.metadata().table().read();
         let permissions = Permissions::default();
         if let Command::DeclareExchange(declare) = command {
             permissions.check_exchange(&table, user, &declare.vhost, declare)

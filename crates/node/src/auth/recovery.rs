@@ -15,11 +15,11 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const NAME_BYTES_MAX: usize = 255;
 const ADMINISTRATOR: &str = "administrator";
 
-impl AccessControl<'_> {
+impl AccessControl {
     /// Sets a user's password and adds the administrator tag, creating the user if needed. Returns
     /// a confirmation for the operator, or the reason for the failure.
     pub async fn recover_administrator(
-        self,
+        &self,
         name: &str,
         password: &str,
         actor: Actor,
@@ -34,7 +34,7 @@ impl AccessControl<'_> {
             return Err("the password must not be empty".into());
         }
         let existing = {
-            let table = self.node.metadata().table().read();
+            let table = self.cluster.metadata().table().read();
             if table.cluster().is_none() {
                 return Err("this node has not bootstrapped or joined a cluster yet".into());
             }
@@ -46,7 +46,7 @@ impl AccessControl<'_> {
         }
         self.set_password(&mut user, password).await;
         let proposed =
-            self.node
+            self.proposer
                 .propose_for(&|| actor.clone(), Command::PutUser(user), RECOVERY_TIMEOUT);
         match proposed.await.map_err(|error| error.to_string())?.outcome {
             CommandOutcome::Refused(refusal) => return Err(refusal.text),
@@ -54,7 +54,7 @@ impl AccessControl<'_> {
             CommandOutcome::Done | CommandOutcome::Queue { .. } => {}
         }
         let from = if self
-            .node
+            .cluster
             .settings()
             .loopback_users
             .iter()

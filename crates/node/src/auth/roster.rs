@@ -76,14 +76,14 @@ fn changes<'a>(before: &'a Nodes, after: &'a Nodes) -> Vec<RosterChange<'a>> {
     all
 }
 
-impl AccessControl<'_> {
+impl AccessControl {
     /// Updates the roster from the routing table and, on the metadata leader, writes the changes to
     /// the audit log.
-    pub(crate) fn audit_membership(self, roster: &Roster) {
-        let after = nodes(&self.node.metadata().table().read());
+    pub(crate) fn audit_membership(&self, roster: &Roster) {
+        let after = nodes(&self.cluster.metadata().table().read());
         let mut seen = roster.0.lock();
         let before = std::mem::replace(&mut *seen, after);
-        if self.node.metadata().leader() == Some(self.node.id()) {
+        if self.cluster.metadata().leader() == Some(self.cluster.id()) {
             for RosterChange {
                 action,
                 node,

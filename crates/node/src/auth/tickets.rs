@@ -111,10 +111,10 @@ impl Tickets {
     }
 }
 
-impl AccessControl<'_> {
+impl AccessControl {
     /// Issues a ticket for credentials that the caller has already verified.
     pub fn issue_ticket(
-        self,
+        &self,
         user: &[u8],
         password: &[u8],
         lifetime: Duration,
@@ -122,19 +122,19 @@ impl AccessControl<'_> {
         // Do not use the node's generator: its seed may be fixed.
         let mut key = [0; 32];
         OsRng.try_fill_bytes(&mut key)?;
-        let issuer = self.node.id();
+        let issuer = self.cluster.id();
         let ticket = Ticket { issuer, key };
         let stub = TicketStub {
             user: user.to_vec(),
             sealed_password: ticket.cipher(password),
         };
-        self.node.access.tickets.insert(ticket.id(), stub, lifetime);
+        self.tickets.insert(ticket.id(), stub, lifetime);
         Ok(ticket)
     }
 
     /// Returns the user and password of a ticket. The caller must still verify them.
     pub async fn redeem_ticket(
-        self,
+        &self,
         ticket: &Ticket,
         timeout: Duration,
     ) -> Result<(Vec<u8>, Vec<u8>), TicketError> {
@@ -144,7 +144,7 @@ impl AccessControl<'_> {
 
     /// Revokes a ticket for the whole cluster.
     pub async fn revoke_ticket(
-        self,
+        &self,
         ticket: &Ticket,
         timeout: Duration,
     ) -> Result<(), TicketError> {
@@ -152,20 +152,20 @@ impl AccessControl<'_> {
     }
 
     async fn request_stub(
-        self,
+        &self,
         ticket: &Ticket,
         revoke: bool,
         timeout: Duration,
     ) -> Result<TicketStub, TicketError> {
         let (issuer, id) = (ticket.issuer, ticket.id());
         let is_up = self
-            .node
+            .cluster
             .metadata()
             .table()
             .read()
             .node(issuer)
             .map(|n| n.up);
-        if issuer != self.node.id() && is_up != Some(true) {
+        if issuer != self.cluster.id() && is_up != Some(true) {
             return Err(TicketError::Expired);
         }
         let (request, until) = (
@@ -173,7 +173,7 @@ impl AccessControl<'_> {
             Instant::now() + timeout,
         );
         let response: Option<Option<TicketStub>> =
-            self.node.admin_request(issuer, &request, until).await;
+            self.cluster.admin_request(issuer, &request, until).await;
         response
             .ok_or(TicketError::IssuerUnresponsive)?
             .ok_or(TicketError::Expired)

@@ -1,6 +1,146 @@
-//! Communication within the cluster: the directory of queue leaders, and the messages between nodes.
+//! Communication within the cluster.
+//!
+//! [`Cluster`] knows the routing table, the peer links and the leader of each queue
+//! ([`directory`]), and sends node-level messages and requests ([`rpc`]). [`messaging`] carries the
+//! traffic between sessions and queue workers. The messages are defined in [`wire`] and [`inbox`].
 
 pub(crate) mod broadcast;
 pub(crate) mod directory;
+pub(crate) mod inbox;
+pub(crate) mod messaging;
 pub(crate) mod rpc;
 pub(crate) mod wire;
+
+use crate::config::Settings;
+use crate::local::LocalNode;
+use directory::assignment::AssignmentCache;
+use directory::leaders::ShardLeaders;
+use futures::future::BoxFuture;
+use parking_lot::RwLock;
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
+use warren_consensus::Metadata;
+use warren_model::{FeatureLevel, Incarnation, NodeId};
+use warren_session::ServerIdentity;
+use warren_transport::{TrafficClass, Transport};
+use wire::{NodeMessage, encode_to_node};
+
+/// The RabbitMQ version whose behaviour clients can rely on.
+const COMPATIBLE_VERSION: &str = "4.3.0";
+/// Name of the global parameter that holds the cluster name.
+pub const CLUSTER_NAME: &str = "cluster_name";
+
+/// Receives what this node addresses to itself, as the transport's handler does for peers.
+pub(crate) trait Loopback: Send + Sync {
+    fn node_message(&self, message: NodeMessage);
+
+    /// Returns the encoded response, if the request has one.
+    fn admin_request(&self, request: serde_json::Value) -> BoxFuture<'_, Option<Vec<u8>>>;
+}
+
+/// This node's view of the cluster, and its links to the other nodes.
+pub(crate) struct Cluster {
+    pub(crate) local: LocalNode,
+    /// Set during startup, before any worker or session exists.
+    pub(crate) metadata: OnceLock<Metadata>,
+    /// Set during startup, after the workers have started.
+    pub(crate) transport: OnceLock<Transport>,
+    /// Peers that currently have a link to this node.
+    pub(crate) linked_peers: RwLock<BTreeSet<NodeId>>,
+    pub(crate) assignment: OnceLock<AssignmentCache>,
+    leaders: ShardLeaders,
+    loopback: Box<dyn Loopback>,
+}
+
+impl Cluster {
+    pub(crate) fn new(local: LocalNode, loopback: Box<dyn Loopback>) -> Self {
+        Self {
+            local,
+            metadata: OnceLock::new(),
+            transport: OnceLock::new(),
+            linked_peers: RwLock::default(),
+            assignment: OnceLock::new(),
+            leaders: ShardLeaders::default(),
+            loopback,
+        }
+    }
+
+    pub(crate) fn id(&self) -> NodeId {
+        self.local.id
+    }
+
+    pub(crate) fn incarnation(&self) -> Incarnation {
+        self.local.incarnation()
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.local.config.settings
+    }
+
+    /// Returns the metadata group, which holds the routing table.
+    pub(crate) fn metadata(&self) -> &Metadata {
+        match self.metadata.get() {
+            Some(metadata) => metadata,
+            None => unreachable!("metadata group accessed before it was opened"),
+        }
+    }
+
+    pub(crate) fn transport(&self) -> Option<&Transport> {
+        self.transport.get()
+    }
+
+    pub(crate) fn leaders(&self) -> &ShardLeaders {
+        &self.leaders
+    }
+
+    /// Returns the peers that currently have a link to this node.
+    pub(crate) fn linked_peers(&self) -> Vec<NodeId> {
+        self.linked_peers.read().iter().copied().collect()
+    }
+
+    /// Returns the cluster name: the global parameter `cluster_name`, as in RabbitMQ, or the
+    /// configured name if that parameter is not set to a string.
+    pub(crate) fn cluster_name(&self) -> String {
+        let parameter = {
+            let table = self.metadata().table().read();
+            let json = table.global_parameter(CLUSTER_NAME);
+            json.and_then(|json| serde_json::from_str(json).ok())
+        };
+        parameter.unwrap_or_else(|| self.local.config.cluster_name.clone())
+    }
+
+    pub(crate) fn identity(&self) -> ServerIdentity {
+        ServerIdentity {
+            compatible_version: COMPATIBLE_VERSION.into(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            cluster_name: self.cluster_name(),
+            node_name: self.local.config.name.clone(),
+        }
+    }
+
+    pub(crate) fn level(&self) -> FeatureLevel {
+        self.metadata().table().level()
+    }
+
+    pub(crate) fn send_to_node(&self, to: NodeId, message: NodeMessage) {
+        if to == self.id() {
+            return self.loopback.node_message(message);
+        }
+        match encode_to_node(&message, self.level()) {
+            Ok(frame) => {
+                if let Some(transport) = self.transport.get() {
+                    // If the link is down, any relevant state is resent when it comes back up.
+                    let _ = transport.send(to, TrafficClass::Publish, frame);
+                }
+            }
+            Err(error) => tracing::error!(%error, "failed to encode a message to a peer"),
+        }
+    }
+
+    /// Sends a message to every linked peer.
+    pub(crate) fn send_to_linked(&self, message: &NodeMessage) {
+        for peer in self.linked_peers() {
+            self.send_to_node(peer, message.clone());
+        }
+    }
+}

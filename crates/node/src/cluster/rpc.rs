@@ -6,14 +6,12 @@
 //! head distinguishes it from a request for queue counts. A request fails at its deadline, or
 //! earlier if nothing has arrived from the peer for several heartbeats.
 
-use crate::alarms::watermarks::WatermarkUpdate;
-use crate::node::Node;
+use super::Cluster;
 use bytes::Bytes;
 use futures::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
@@ -99,6 +97,27 @@ pub enum ConnectionDetail {
     Consumers,
 }
 
+/// An amount of memory or disk space.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WatermarkAmount {
+    /// In bytes.
+    Bytes(u64),
+    /// As a multiple of the memory available to the process.
+    OfMemory(f64),
+}
+
+/// New watermarks for a node, effective until it restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WatermarkUpdate {
+    /// Publishers are blocked when messages use this much memory. A value below 16 MiB blocks them
+    /// immediately.
+    pub memory: Option<WatermarkAmount>,
+    /// Publishers are blocked when free disk space falls below this.
+    pub disk_free: Option<WatermarkAmount>,
+}
+
 /// Identifies a ticket between nodes. The ticket's key cannot be derived from it.
 pub(crate) type TicketId = [u8; 32];
 
@@ -125,7 +144,7 @@ impl<T> NodeResponses<T> {
     }
 }
 
-impl Node {
+impl Cluster {
     /// Runs `request` concurrently for this node and for every peer that is up.
     pub(crate) async fn request_all<T, F: Future<Output = Option<T>>>(
         &self,
@@ -156,13 +175,14 @@ impl Node {
     /// Sends a request to a node, which may be this one. Returns `None` on timeout or if the
     /// response cannot be decoded.
     pub(crate) async fn admin_request<T: DeserializeOwned>(
-        self: &Arc<Self>,
+        &self,
         node: NodeId,
         request: &AdminRequest,
         until: Instant,
     ) -> Option<T> {
         let bytes = if node == self.id() {
-            self.handle_local_admin_request(serde_json::to_value(request).ok()?)
+            self.loopback
+                .admin_request(serde_json::to_value(request).ok()?)
                 .await?
         } else {
             let frame = Frame::new(Bytes::new(), serde_json::to_vec(request).ok()?);

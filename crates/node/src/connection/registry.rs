@@ -5,9 +5,9 @@
 //! read may fail to respond in time, and is then listed without statistics. It can still be closed
 //! with [`Registry::abort_after_grace`].
 
+use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
-use crate::connection::task::InboxMessage;
-use crate::stats::meter::{CountAndRate, MessageStats};
+use crate::stats::connection::ConnectionStatus;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -95,88 +95,6 @@ pub struct ConnectionInfo {
     pub heartbeat_s: u16,
     /// Current status; `None` if the connection's task did not respond in time.
     pub live: Option<ConnectionStatus>,
-}
-
-/// The current state and statistics of a connection.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ConnectionStatus {
-    /// `running`, `blocked` or `closing`.
-    pub state: String,
-    /// Open channels.
-    pub channel_count: u64,
-    /// Bytes received from the client.
-    pub received: CountAndRate,
-    /// Bytes sent to the client.
-    pub sent: CountAndRate,
-    /// Number of socket reads.
-    pub reads: u64,
-    /// Number of socket writes.
-    pub writes: u64,
-    /// Bytes waiting to be written.
-    pub pending: u64,
-    /// Message statistics.
-    pub stats: MessageStats,
-    /// The connection's channels, if requested.
-    pub channels: Vec<ChannelInfo>,
-    /// The connection's consumers, if requested.
-    pub consumers: Vec<ConsumerInfo>,
-}
-
-/// The state and statistics of a channel.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ChannelInfo {
-    /// Channel number.
-    pub number: u16,
-    /// Whether the channel is in confirm mode.
-    pub confirm: bool,
-    /// Publishes not yet confirmed.
-    pub unconfirmed: u64,
-    /// Whether the channel is in transaction mode.
-    pub transactional: bool,
-    /// Publishes in the open transaction.
-    pub uncommitted: u64,
-    /// Messages acked, nacked or rejected in the open transaction.
-    pub acks_uncommitted: u64,
-    /// Deliveries not yet acknowledged.
-    pub unacked: u64,
-    /// Number of consumers.
-    pub consumers: u32,
-    /// Prefetch limit for new consumers.
-    pub prefetch: u32,
-    /// Prefetch limit shared by the channel's consumers.
-    pub global_prefetch: u32,
-    /// Whether the channel is closing.
-    pub closing: bool,
-    /// Message statistics.
-    pub stats: MessageStats,
-}
-
-/// The settings and state of a consumer.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ConsumerInfo {
-    /// Channel number.
-    pub channel: u16,
-    /// Consumer tag.
-    pub tag: String,
-    /// Queue id.
-    pub queue: u64,
-    /// Whether the consumer acknowledges messages.
-    pub acks: bool,
-    /// Whether the consumer is exclusive.
-    pub exclusive: bool,
-    /// Maximum number of unacked messages; 0 means unlimited.
-    pub prefetch: u32,
-    /// Consumer arguments as raw field table entries, omitted if large.
-    pub arguments: Vec<u8>,
-    /// Whether the consumer is attached to its queue's leader.
-    pub active: bool,
-    /// Whether this is the active consumer, if the queue uses single active consumer.
-    pub single_active: Option<bool>,
-    /// The acknowledgement timeout, if the consumer sets its own.
-    pub timeout_ms: Option<u64>,
 }
 
 /// A registered connection.

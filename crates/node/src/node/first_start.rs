@@ -2,12 +2,13 @@
 //! first user.
 
 use super::NodeError;
+use crate::local::store_incarnation;
 use rand::RngCore;
 use rand::rngs::StdRng;
 use warren_model::command::{PasswordHashing, Permission, User};
 use warren_model::{Command, Incarnation, NodeId};
 use warren_passwords::{generate_salt, hash_password};
-use warren_storage::{Space, Storage, StorageError, Write};
+use warren_storage::{Space, Storage, Write};
 
 /// Loads the node's id, generating it on the first start, and persists a new incarnation for this
 /// start.
@@ -43,27 +44,6 @@ pub(super) fn load_identity(
     let incarnation = Incarnation(number("incarnation")?.unwrap_or(0) + 1);
     store_incarnation(storage, incarnation)?;
     Ok((id, incarnation))
-}
-
-pub(crate) fn store_incarnation(
-    storage: &dyn Storage,
-    incarnation: Incarnation,
-) -> Result<(), StorageError> {
-    let state = storage.state();
-    state.write(
-        Space::Node,
-        vec![Write::Put(
-            "incarnation".into(),
-            incarnation.0.to_be_bytes().to_vec().into(),
-        )],
-    )?;
-    state.sync()
-}
-
-pub(super) fn random_bytes<const N: usize>(random: &mut StdRng) -> [u8; N] {
-    let mut bytes = [0; N];
-    random.fill_bytes(&mut bytes);
-    bytes
 }
 
 pub(super) fn first_user_commands(

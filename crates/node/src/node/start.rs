@@ -1,32 +1,37 @@
 //! Node startup: loads the identity, opens the metadata group, and starts the queue workers, peer
 //! links and background tasks.
 
-use super::first_start::{first_user_commands, load_identity, random_bytes};
+use super::first_start::{first_user_commands, load_identity};
 use super::wiring::NodeCallbacks;
 use super::{Node, NodeError};
+use crate::admin::Admin;
 use crate::admin::history::History;
-use crate::alarms::AlarmState;
-use crate::alarms::watermarks::{Watermarks, watch_disk};
-use crate::auth::AccessState;
+use crate::alarms::Alarms;
+use crate::alarms::watermarks::watch_disk;
+use crate::auth::AccessControl;
+use crate::auth::limits::broadcast_usage;
+use crate::auth::proposals::Proposer;
 use crate::auth::roster::Roster;
-use crate::cluster::directory::assignment::{AssignmentCache, WORKER_COUNT};
-use crate::cluster::directory::leaders::ShardLeaders;
+use crate::cluster::Cluster;
+use crate::cluster::directory::assignment::AssignmentCache;
+use crate::cluster::messaging::Messenger;
 use crate::config::Config;
+use crate::connection::ConnectionHandles;
 use crate::connection::registry::Registry;
+use crate::local::{LocalNode, random_bytes};
+use crate::placement::PlacementView;
 use crate::placement::placer::Placer;
-use crate::placement::placer_inbox::PlacerInbox;
+use crate::publish::PublishHandles;
 use crate::publish::replies::Recipients;
 use crate::stats::Counters;
-use crate::worker::Worker;
+use crate::worker::{Worker, WorkerHandles, WorkerInboxes};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Weak};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
 use tokio::time::Instant;
 use warren_consensus::{DataGenerations, Metadata, Shards, ShardsConfig};
 use warren_model::command::PasswordHashing;
@@ -66,8 +71,7 @@ impl Node {
         let generations = DataGenerations::new(storage);
         let storage = generations.storage();
         let (id, incarnation) = load_identity(&*storage, &mut random)?;
-        let (workers, inboxes): (Vec<_>, Vec<_>) =
-            (0..WORKER_COUNT).map(|_| mpsc::unbounded_channel()).unzip();
+        let (workers, inboxes) = WorkerInboxes::new();
         let (raft_seed, shards_seed, quic_seed) = (
             random.next_u64(),
             random.next_u64(),
@@ -88,37 +92,12 @@ impl Node {
         };
         // Not taken from the node's seeded generator; no observable behaviour depends on this key.
         let login_key = random_bytes(&mut StdRng::from_os_rng());
-        let node = Arc::new(Self {
-            id,
-            incarnation: AtomicU64::new(incarnation.0),
-            storage,
-            metadata: OnceLock::new(),
-            transport: OnceLock::new(),
-            shards: Shards::new(ShardsConfig::new(id, shards_seed), generations.clone()),
-            leaders: ShardLeaders::default(),
-            linked_peers: RwLock::default(),
-            placer_inbox: PlacerInbox::default(),
-            assignment: OnceLock::new(),
-            workers,
-            sessions: RwLock::default(),
-            last_session: AtomicU64::new(0),
-            random: Mutex::new(random),
-            watermarks: Watermarks::new(&config.settings),
-            alarm_state: AlarmState::default(),
-            registry: Registry::default(),
-            recipients: Recipients::default(),
-            counters: Counters::new(Instant::now()),
-            history: History::default(),
-            access: AccessState::new(login_key),
-            certificates: RwLock::default(),
-            started: Instant::now(),
-            resetting: AtomicBool::new(false),
-            incarnations: Mutex::default(),
-            stopping: AtomicBool::new(false),
-            runtime,
-            config,
+        let shards = Shards::new(ShardsConfig::new(id, shards_seed), generations.clone());
+        let local = LocalNode::new(id, incarnation, config, runtime.clone(), random);
+        let node = Arc::new_cyclic(|node| {
+            Self::assemble(node, local, storage, shards, workers, login_key)
         });
-        let config = &node.config;
+        let config = node.config();
         let mut group = warren_consensus::Config::new(
             id,
             incarnation,
@@ -138,7 +117,7 @@ impl Node {
         let metadata = Metadata::open(group, generations, wiring.clone()).await?;
         let cluster = {
             let table = metadata.table().read();
-            let _ = node.assignment.set(AssignmentCache::new(&table));
+            let _ = node.cluster.assignment.set(AssignmentCache::new(&table));
             let _ = node.access.roster.set(Roster::new(&table));
             node.incarnations.lock().update(table.nodes());
             table.cluster()
@@ -152,11 +131,17 @@ impl Node {
                 "ignoring the configured shard count: it is fixed when the cluster is bootstrapped"
             );
         }
-        if node.metadata.set(metadata.clone()).is_err() {
+        if node.cluster.metadata.set(metadata.clone()).is_err() {
             unreachable!("metadata group opened twice");
         }
+        let handles = Arc::new(node.worker_handles());
         for (index, inbox) in (0..).zip(inboxes) {
-            node.runtime.spawn(Worker::run(node.clone(), index, inbox));
+            let (worker, node) = (Worker::run(handles.clone(), index, inbox), node.clone());
+            runtime.spawn(async move {
+                // The callbacks refer to the node weakly, and must work while any worker runs.
+                let _node = node;
+                worker.await;
+            });
         }
         let hello = Hello {
             cluster: cluster.map(|(cluster, _)| cluster),
@@ -175,19 +160,116 @@ impl Node {
         );
         links.rng_seed = quic_seed;
         let transport = Transport::start(links, network, wiring).await?;
-        let _ = node.transport.set(transport.clone());
+        let _ = node.cluster.transport.set(transport.clone());
         node.shards.start(transport.clone());
         metadata.start(transport);
-        node.runtime.spawn(Placer::run(node.clone()));
-        node.runtime.spawn(watch_disk(node.clone()));
-        node.runtime
-            .spawn(crate::auth::limits::broadcast_usage(node.clone()));
+        runtime.spawn(Placer::run(node.placement.clone()));
+        runtime.spawn(watch_disk(node.alarms.clone()));
+        runtime.spawn(broadcast_usage(node.access.clone()));
         let rollback_status = node.metadata().watch_rollback_status();
-        node.runtime.spawn(crate::recovery::watch_for_rollback(
-            Arc::downgrade(&node),
+        runtime.spawn(crate::recovery::watch_for_rollback(
+            Arc::downgrade(&node.placement),
+            node.recovery_action.clone(),
             rollback_status,
         ));
         tracing::info!(node = %id, name = config.name, incarnation = incarnation.0, links = %config.bind, "node started");
         Ok(node)
+    }
+
+    /// Creates the subsystems, from the first layer to the last. Starts no task.
+    fn assemble(
+        node: &Weak<Self>,
+        local: LocalNode,
+        storage: Arc<dyn Storage>,
+        shards: Shards,
+        workers: WorkerInboxes,
+        login_key: [u8; 32],
+    ) -> Self {
+        let (shards, registry) = (Arc::new(shards), Arc::new(Registry::default()));
+        let counters = Arc::new(Counters::new(Instant::now()));
+        let cluster = Arc::new(Cluster::new(local, Box::new(NodeCallbacks(node.clone()))));
+        let messenger = Arc::new(Messenger::new(cluster.clone(), Box::new(workers.clone())));
+        let proposer = Proposer {
+            cluster: cluster.clone(),
+            counters: counters.clone(),
+        };
+        let access = Arc::new(AccessControl::new(
+            cluster.clone(),
+            proposer.clone(),
+            login_key,
+        ));
+        let alarms = Arc::new(Alarms::new(cluster.clone(), messenger.clone()));
+        let publish = Arc::new(PublishHandles {
+            cluster: cluster.clone(),
+            messenger: messenger.clone(),
+            counters: counters.clone(),
+            access: access.clone(),
+            alarms: alarms.clone(),
+            recipients: Recipients::default(),
+        });
+        let connections = Arc::new(ConnectionHandles {
+            cluster: cluster.clone(),
+            messenger: messenger.clone(),
+            counters: counters.clone(),
+            access: access.clone(),
+            alarms: alarms.clone(),
+            proposer: proposer.clone(),
+            publish: publish.clone(),
+            registry: registry.clone(),
+        });
+        let placement = Arc::new(PlacementView {
+            cluster: cluster.clone(),
+            storage: storage.clone(),
+            shards: shards.clone(),
+            workers: workers.clone(),
+            inbox: Arc::default(),
+        });
+        let admin = Arc::new(Admin {
+            cluster: cluster.clone(),
+            counters: counters.clone(),
+            access: access.clone(),
+            alarms: alarms.clone(),
+            publish: publish.clone(),
+            registry: registry.clone(),
+            storage: storage.clone(),
+            shards: shards.clone(),
+            workers: workers.clone(),
+            placement: placement.clone(),
+            history: History::default(),
+        });
+        Self {
+            cluster,
+            messenger,
+            counters,
+            access,
+            alarms,
+            proposer,
+            publish,
+            registry,
+            storage,
+            shards,
+            workers,
+            placement,
+            admin,
+            connections,
+            recovery_action: Arc::default(),
+            certificates: RwLock::default(),
+            incarnations: Mutex::default(),
+        }
+    }
+
+    fn worker_handles(&self) -> WorkerHandles {
+        WorkerHandles {
+            cluster: self.cluster.clone(),
+            messenger: self.messenger.clone(),
+            counters: self.counters.clone(),
+            alarms: self.alarms.clone(),
+            proposer: self.proposer.clone(),
+            publish: self.publish.clone(),
+            storage: self.storage.clone(),
+            shards: self.shards.clone(),
+            workers: self.workers.clone(),
+            leadership: self.placement.inbox.clone(),
+        }
     }
 }

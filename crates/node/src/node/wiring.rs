@@ -2,12 +2,18 @@
 //! events, link changes and incoming frames into messages for workers and sessions.
 
 use super::Node;
+use crate::admin::{counts, observe};
+use crate::alarms::LowResources;
 use crate::auth::audit;
+use crate::cluster::Loopback;
+use crate::cluster::directory::leaders::{self, AnnouncedLeader};
+use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{NodeMessage, PeerMessage, decode_from_peer, decode_to_session};
-use crate::connection::task::InboxMessage;
+use crate::placement::placer;
 use crate::publish::replies;
 use crate::stats::churn::ChurnEvent;
-use crate::worker::{WorkerMessage, worker_index_at};
+use crate::worker::{ShardMessage, WorkerMessage, worker_index_at};
+use futures::future::BoxFuture;
 use std::sync::Weak;
 use warren_consensus::MetadataHooks;
 use warren_model::command::QueueLocation;
@@ -23,7 +29,7 @@ impl MetadataHooks for NodeCallbacks {
     fn applied(&self, _: u64, events: &[TableEvent]) {
         let Some(node) = self.0.upgrade() else { return };
         // During startup there are no workers or sessions to notify yet.
-        if node.metadata.get().is_none() {
+        if node.cluster.metadata.get().is_none() {
             return;
         }
         let mut deleted: Vec<QueueId> = Vec::new();
@@ -36,32 +42,33 @@ impl MetadataHooks for NodeCallbacks {
                     node.counters.traffic.remove(vhost, name)
                 }
                 TableEvent::UserDeleted { name } => {
-                    node.broadcast_to_sessions(|| InboxMessage::UserDeleted(name.clone()));
+                    node.messenger
+                        .broadcast_to_sessions(|| InboxMessage::UserDeleted(name.clone()));
                     node.registry.abort_after_grace(|info| info.user == *name);
                 }
                 TableEvent::VhostDeleted { name } => {
-                    node.broadcast_to_sessions(|| InboxMessage::VhostDeleted(name.clone()));
+                    node.messenger
+                        .broadcast_to_sessions(|| InboxMessage::VhostDeleted(name.clone()));
                     node.registry.abort_after_grace(|info| info.vhost == *name);
                 }
                 TableEvent::MembersChanged { .. } => members_changed = true,
                 TableEvent::LimitsChanged => node.access.usage.notify_changed(),
                 TableEvent::ShardMoved { .. } | TableEvent::ShardsPlaced => {
-                    node.placer_inbox.wake()
+                    node.placement.inbox.wake()
                 }
                 TableEvent::QueueCreated { id, place } => {
                     created += 1;
                     let queue_leader = match *place {
                         QueueLocation::Shard(shard) => {
-                            node.leaders.get(shard).map(|leader| leader.node)
+                            node.cluster.leaders().get(shard).map(|leader| leader.node)
                         }
                         QueueLocation::Node(node_id, _) => Some(node_id),
                     };
-                    if queue_leader == Some(node.id) {
+                    if queue_leader == Some(node.id()) {
                         // Workers live as long as the node.
-                        let _ = node.send_to_local_worker(
-                            worker_index_at(*id, *place),
-                            WorkerMessage::Created(*id),
-                        );
+                        let _ = node
+                            .workers
+                            .send(worker_index_at(*id, *place), WorkerMessage::Created(*id));
                     }
                 }
                 TableEvent::QueueSettingsChanged => settings_changed = true,
@@ -70,7 +77,7 @@ impl MetadataHooks for NodeCallbacks {
                 TableEvent::UserChanged { .. } => {}
             }
         }
-        if created + deleted.len() > 0 && node.metadata().leader() == Some(node.id) {
+        if created + deleted.len() > 0 && node.cluster.metadata().leader() == Some(node.id()) {
             node.counters
                 .churn
                 .count(ChurnEvent::QueueCreated, created as u64);
@@ -78,10 +85,11 @@ impl MetadataHooks for NodeCallbacks {
             node.counters.churn.count(ChurnEvent::QueueDeleted, gone);
         }
         if !deleted.is_empty() {
-            node.broadcast_to_workers(|| WorkerMessage::Deleted(deleted.clone()));
+            node.workers
+                .broadcast(|| WorkerMessage::Deleted(deleted.clone()));
         }
         if settings_changed {
-            node.broadcast_to_workers(|| WorkerMessage::Reconcile);
+            node.workers.broadcast(|| WorkerMessage::Reconcile);
         }
         if members_changed {
             node.on_members_changed();
@@ -90,9 +98,9 @@ impl MetadataHooks for NodeCallbacks {
 
     fn replaced(&self, _: u64) {
         let Some(node) = self.0.upgrade() else { return };
-        if node.metadata.get().is_some() {
+        if node.cluster.metadata.get().is_some() {
             {
-                let table = node.metadata().table().read();
+                let table = node.cluster.metadata().table().read();
                 let exists = |vhost: &str, name: &str| table.exchange(vhost, name).is_some();
                 node.counters.traffic.retain(exists);
                 node.registry.abort_after_grace(|info| {
@@ -100,8 +108,9 @@ impl MetadataHooks for NodeCallbacks {
                 });
             }
             node.access.usage.notify_changed();
-            node.broadcast_to_sessions(|| InboxMessage::TableReplaced);
-            node.broadcast_to_workers(|| WorkerMessage::Reconcile);
+            node.messenger
+                .broadcast_to_sessions(|| InboxMessage::TableReplaced);
+            node.workers.broadcast(|| WorkerMessage::Reconcile);
             node.on_members_changed();
         }
     }
@@ -113,7 +122,7 @@ impl Handler for NodeCallbacks {
             .0
             .upgrade()
             .as_ref()
-            .and_then(|n| n.metadata.get().cloned())
+            .and_then(|n| n.cluster.metadata.get().cloned())
         {
             Some(metadata) => metadata.admit(peer),
             None => Err("the node is stopping".into()),
@@ -126,38 +135,41 @@ impl Handler for NodeCallbacks {
 
     fn link_up(&self, peer: &Hello, _: LinkId) {
         if let Some(node) = self.0.upgrade() {
-            node.metadata().on_link_up(peer);
+            node.cluster.metadata().on_link_up(peer);
             node.shards.on_link_up(peer.node);
-            node.linked_peers.write().insert(peer.node);
+            node.cluster.linked_peers.write().insert(peer.node);
             // Resend state that may have been lost with an earlier link. Announcing the shards led
             // here also makes the peer's sessions resend their pending work.
-            for (shard, term) in node.leaders.led_by(node.id) {
-                node.send_to_node(peer.node, NodeMessage::LeaderElected { shard, term });
+            for (shard, term) in node.cluster.leaders().led_by(node.id()) {
+                node.cluster
+                    .send_to_node(peer.node, NodeMessage::LeaderElected { shard, term });
             }
-            node.alarms().send_alarms_to(peer.node);
-            node.access().send_usage_to(peer.node);
-            node.placer_inbox.wake();
+            node.alarms.send_alarms_to(peer.node);
+            node.access.send_usage_to(peer.node);
+            node.placement.inbox.wake();
         }
     }
 
     fn link_down(&self, peer: &Hello, _: LinkId) {
         let Some(node) = self.0.upgrade() else { return };
-        node.metadata().on_link_down(peer);
+        node.cluster.metadata().on_link_down(peer);
         node.shards.on_link_down(peer.node);
-        node.linked_peers.write().remove(&peer.node);
-        node.alarms().set_peer_alarms(peer.node, None);
+        node.cluster.linked_peers.write().remove(&peer.node);
+        node.alarms.set_peer_alarms(peer.node, None);
         node.access.usage.set_peer_usage(peer.node, None);
         // In-flight requests to the peer will get no response, and its sessions' unacked messages
         // must be requeued.
-        node.broadcast_to_sessions(|| InboxMessage::NodeLost(peer.node));
-        node.broadcast_to_workers(|| WorkerMessage::PeerGone(peer.node, None));
+        node.messenger
+            .broadcast_to_sessions(|| InboxMessage::NodeLost(peer.node));
+        node.workers
+            .broadcast(|| WorkerMessage::PeerGone(peer.node, None));
     }
 
     fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
         let Some(node) = self.0.upgrade() else { return };
         let result = match class {
             TrafficClass::Raft | TrafficClass::Control => {
-                node.metadata().on_message(from, class, frame);
+                node.cluster.metadata().on_message(from, class, frame);
                 Ok(())
             }
             TrafficClass::Shard | TrafficClass::ShardHeartbeat => {
@@ -165,17 +177,18 @@ impl Handler for NodeCallbacks {
                 Ok(())
             }
             TrafficClass::Publish if replies::is_reply_frame(&frame) => {
-                replies::receive(&node, &frame)
+                replies::receive(&node.publish, &frame)
             }
             TrafficClass::Publish => decode_from_peer(frame).map(|message| match message {
                 PeerMessage::Worker(worker, message) => {
-                    let _ = node.send_to_local_worker(worker, WorkerMessage::Session(message));
+                    let _ = node.workers.send(worker, WorkerMessage::Session(message));
                 }
                 PeerMessage::Node(message) => node.handle_node_message(from, message),
             }),
             TrafficClass::Delivery => decode_to_session(frame).map(|envelope| {
-                if envelope.incarnation == node.incarnation() {
-                    node.send_to_local_session(envelope.session, envelope.events);
+                if envelope.incarnation == node.cluster.incarnation() {
+                    node.messenger
+                        .send_to_local_session(envelope.session, envelope.events);
                 }
             }),
         };
@@ -187,22 +200,23 @@ impl Handler for NodeCallbacks {
     fn request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
         let Some(node) = self.0.upgrade() else { return };
         match class {
-            TrafficClass::Raft | TrafficClass::Control => {
-                node.metadata().on_request(from, class, frame, reply)
-            }
+            TrafficClass::Raft | TrafficClass::Control => node
+                .cluster
+                .metadata()
+                .on_request(from, class, frame, reply),
             TrafficClass::Shard | TrafficClass::ShardHeartbeat => {
                 node.shards.on_request(from, class, frame, reply)
             }
             TrafficClass::Publish if replies::is_reply_frame(&frame) => {
-                replies::handle_lookup(&node, &frame, reply)
+                replies::handle_lookup(&node.publish, &frame, reply)
             }
             TrafficClass::Publish => {
                 tracing::warn!(%from, "unexpected request on the publish stream")
             }
             TrafficClass::Delivery if frame.head.is_empty() => {
-                crate::admin::observe::handle_request(&node, frame, reply)
+                observe::handle_request(&node.admin, frame, reply)
             }
-            TrafficClass::Delivery => crate::admin::counts::handle_request(&node, frame, reply),
+            TrafficClass::Delivery => counts::handle_request(&node.admin, frame, reply),
         }
     }
 
@@ -211,10 +225,60 @@ impl Handler for NodeCallbacks {
     }
 }
 
+impl Loopback for NodeCallbacks {
+    fn node_message(&self, message: NodeMessage) {
+        if let Some(node) = self.0.upgrade() {
+            node.handle_node_message(node.id(), message);
+        }
+    }
+
+    fn admin_request(&self, request: serde_json::Value) -> BoxFuture<'_, Option<Vec<u8>>> {
+        Box::pin(async move {
+            let node = self.0.upgrade()?;
+            observe::execute_request(&node.admin, request).await
+        })
+    }
+}
+
+impl Node {
+    /// Passes a node-level message to the subsystem that it concerns.
+    fn handle_node_message(&self, from: NodeId, message: NodeMessage) {
+        match message {
+            NodeMessage::LeaderElected { shard, term } => {
+                leaders::handle_announcement(
+                    &self.messenger,
+                    shard,
+                    AnnouncedLeader { term, node: from },
+                );
+            }
+            NodeMessage::Reattached { shard, term } => {
+                self.workers
+                    .send_to_shard(shard, ShardMessage::Reattached { node: from, term });
+            }
+            NodeMessage::Alarms { memory, disk } => self
+                .alarms
+                .set_peer_alarms(from, Some(LowResources { memory, disk })),
+            NodeMessage::LeadershipRequest { shard } => {
+                self.placement.inbox.record_leadership_request(shard, from)
+            }
+            NodeMessage::MembershipQuery { shard, last_log } => {
+                if placer::has_removed(&self.placement, shard, from) {
+                    self.cluster
+                        .send_to_node(from, NodeMessage::ReplicaRemoved { shard, last_log });
+                }
+            }
+            NodeMessage::ReplicaRemoved { shard, last_log } => {
+                self.placement.inbox.record_removal(shard, last_log)
+            }
+            NodeMessage::Usage(usage) => self.access.usage.set_peer_usage(from, Some(usage)),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::COMMAND_TIMEOUT;
+    use crate::auth::proposals::COMMAND_TIMEOUT;
     use crate::testing::{TestClient, start};
     use std::sync::Arc;
     use warren_model::Command;
@@ -235,10 +299,14 @@ mod tests {
             wiring.replaced(0);
             client.declare("q").await;
             // A snapshot produces no events, so hide the deletion event from the session.
-            let sessions = std::mem::take(&mut *node.sessions.write());
-            let deleted = node.metadata().propose(deletion, COMMAND_TIMEOUT).await;
+            let sessions = std::mem::take(&mut *node.messenger.sessions.write());
+            let deleted = node
+                .cluster
+                .metadata()
+                .propose(deletion, COMMAND_TIMEOUT)
+                .await;
             deleted.unwrap();
-            *node.sessions.write() = sessions;
+            *node.messenger.sessions.write() = sessions;
             wiring.replaced(0);
             let code = client.frame(|frame| {
                 let Ok(Method::ConnectionClose(close)) = Method::decode(frame.payload) else {

@@ -2,7 +2,7 @@
 //!
 //! The [`placer`] opens, closes and hands over Raft groups, and receives requests from peers
 //! through its inbox ([`placer_inbox`]). The other modules report replication progress and whether a
-//! node can be stopped safely, and recover from a data rollback.
+//! node can be stopped safely.
 
 pub(crate) mod hand_over;
 pub(crate) mod lag;
@@ -11,11 +11,18 @@ pub(crate) mod placer;
 pub(crate) mod placer_inbox;
 pub(crate) mod quorum_critical;
 
-use crate::node::Node;
+use crate::cluster::Cluster;
+use crate::worker::WorkerInboxes;
+use placer_inbox::PlacerInbox;
 use std::sync::Arc;
+use warren_consensus::Shards;
+use warren_storage::Storage;
 
-/// Handle for queries about replica placement, and about which nodes the cluster can do without.
-#[derive(Clone, Copy)]
-pub struct PlacementView<'a> {
-    pub(crate) node: &'a Arc<Node>,
+/// Queries about replica placement, and about which nodes the cluster can do without.
+pub struct PlacementView {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) storage: Arc<dyn Storage>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) workers: WorkerInboxes,
+    pub(crate) inbox: Arc<PlacerInbox>,
 }

@@ -23,20 +23,20 @@ pub struct ReplicaMove {
     pub arrives: bool,
 }
 
-impl PlacementView<'_> {
+impl PlacementView {
     /// Returns the pending moves of the shards that this node leads. An incoming replica on a node
     /// that is down is omitted, because it cannot make progress.
-    pub(crate) fn replica_moves(self) -> Vec<ReplicaMove> {
-        let table = self.node.metadata().table().read();
-        let assignment = self.node.assignment(&table);
+    pub(crate) fn replica_moves(&self) -> Vec<ReplicaMove> {
+        let table = self.cluster.metadata().table().read();
+        let assignment = self.cluster.assignment(&table);
         let is_up = |node: &NodeId| table.node(*node).is_some_and(|record| record.up);
         let mut all = Vec::new();
-        for (shard, _) in self.node.leaders().led_by(self.node.id()) {
-            let Some(status) = self.node.shards().status(shard) else {
+        for (shard, _) in self.cluster.leaders().led_by(self.cluster.id()) {
+            let Some(status) = self.shards.status(shard) else {
                 continue;
             };
             let wanted = wanted_replicas(&table, &assignment, shard);
-            let pending = moves(&status, self.node.id(), &wanted);
+            let pending = moves(&status, self.cluster.id(), &wanted);
             let moves = pending.filter(|(node, arrives)| !arrives || is_up(node));
             all.extend(moves.map(|(node, arrives)| ReplicaMove {
                 shard: shard.0,

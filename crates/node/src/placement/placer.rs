@@ -16,7 +16,7 @@
 
 use crate::cluster::directory::assignment::{RingAssignment, preferred_leader};
 use crate::cluster::wire::{LastLogIndex, NodeMessage};
-use crate::node::Node;
+use crate::placement::PlacementView;
 use crate::placement::hand_over;
 use crate::worker::store::state_keys;
 use crate::worker::{LEADER_LEASE, ShardMessage, open_replica};
@@ -47,7 +47,7 @@ const EVACUATION_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Performs this node's share of shard placement.
 pub(crate) struct Placer {
-    node: Arc<Node>,
+    placement: Arc<PlacementView>,
     bootstrap_seen: Option<Instant>,
     /// Unopened shards with data from before this start. Even a replica that is now placed
     /// elsewhere may still be needed, so it is deleted only when the shard leader confirms its
@@ -75,9 +75,9 @@ struct ReplicaChange {
 
 impl Placer {
     /// Runs until the node stops.
-    pub(crate) async fn run(node: Arc<Node>) {
+    pub(crate) async fn run(placement: Arc<PlacementView>) {
         let mut placer = Self {
-            node,
+            placement,
             bootstrap_seen: None,
             left_over: None,
             moved_away: BTreeSet::new(),
@@ -85,30 +85,30 @@ impl Placer {
             evacuated_to: BTreeMap::new(),
             change: None,
         };
-        while !placer.node.is_stopping() {
+        while !placer.placement.cluster.local.is_stopping() {
             placer.update_placements().await;
             placer.open_and_close().await;
             placer.request_preferred_shards();
             placer.reconcile_led_shards().await;
-            let _ = tokio::time::timeout(POLL_INTERVAL, placer.node.placer_inbox.woken()).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, placer.placement.inbox.woken()).await;
         }
     }
 
     /// On the metadata leader, proposes the placements that the ring requires.
     async fn update_placements(&mut self) {
-        let status = self.node.metadata().status();
-        if status.leader != Some(self.node.id()) || !status.has_lease {
+        let status = self.placement.cluster.metadata().status();
+        if status.leader != Some(self.placement.cluster.id()) || !status.has_lease {
             return;
         }
         let placements = {
-            let table = self.node.metadata().table().read();
+            let table = self.placement.cluster.metadata().table().read();
             let Some((_, shards)) = table.cluster() else {
                 return;
             };
-            let assignment = self.node.assignment(&table);
-            let expected = self.node.config().peers.iter();
+            let assignment = self.placement.cluster.assignment(&table);
+            let expected = self.placement.cluster.local.config.peers.iter();
             let all_here = expected
-                .filter(|peer| peer.name != self.node.name())
+                .filter(|peer| peer.name != self.placement.cluster.local.config.name)
                 .all(|peer| table.nodes().any(|n| n.name == peer.name));
             let since = *self.bootstrap_seen.get_or_insert_with(Instant::now);
             let is_new = table.placement(ShardId(0)).is_none();
@@ -131,7 +131,8 @@ impl Placer {
         tracing::info!(shards = placements.len(), "placing shards");
         let command = Command::PlaceShards { placements };
         if let Err(error) = self
-            .node
+            .placement
+            .cluster
             .metadata()
             .propose(command, PLACEMENT_TIMEOUT)
             .await
@@ -142,19 +143,19 @@ impl Placer {
 
     /// Opens the Raft groups that this node must host, and closes those that have moved away.
     async fn open_and_close(&mut self) {
-        let me = self.node.id();
+        let me = self.placement.cluster.id();
         let (mut to_open, mut to_close) = (Vec::new(), Vec::new());
-        let shards = self.node.metadata().table().read().cluster();
+        let shards = self.placement.cluster.metadata().table().read().cluster();
         let shards = shards.map_or(0, |(_, shards)| shards);
         let left_over = self.left_over(shards);
-        let removals = self.node.placer_inbox.take_removals();
+        let removals = self.placement.inbox.take_removals();
         {
-            let table = self.node.metadata().table().read();
+            let table = self.placement.cluster.metadata().table().read();
             for shard in (0..shards).map(ShardId) {
                 let Some(placed) = table.placement(shard) else {
                     continue;
                 };
-                let is_open = self.node.shards().is_open(shard);
+                let is_open = self.placement.shards.is_open(shard);
                 let wanted = placed.replicas.contains(&me);
                 let bootstraps =
                     placed.bootstrap_members.contains(&me) && !self.moved_away.contains(&shard);
@@ -169,7 +170,15 @@ impl Placer {
             }
         }
         for (shard, bootstrap) in to_open {
-            if let Err(error) = open_replica(&self.node, shard, bootstrap).await {
+            if let Err(error) = open_replica(
+                &*self.placement.storage,
+                &self.placement.shards,
+                &self.placement.workers,
+                shard,
+                bootstrap,
+            )
+            .await
+            {
                 tracing::error!(shard = shard.0, %error, "failed to open the local shard replica; will retry");
                 self.back_off(shard);
                 continue;
@@ -179,7 +188,7 @@ impl Placer {
             }
         }
         if let Some(left_over) = &self.left_over {
-            *self.node.placer_inbox.unopened.lock() = Some(left_over.len());
+            *self.placement.inbox.unopened.lock() = Some(left_over.len());
         }
         for shard in to_close {
             self.close_if_removed(shard, removals.get(&shard).copied())
@@ -194,7 +203,7 @@ impl Placer {
     /// removes it, and its own log may be stale. Until the confirmation, a quorum may still need
     /// it.
     async fn close_if_removed(&mut self, shard: ShardId, removal: Option<LastLogIndex>) {
-        let Some(status) = self.node.shards().status(shard) else {
+        let Some(status) = self.placement.shards.status(shard) else {
             return;
         };
         // The confirmation is valid only if the log has not grown since the query. A replica that
@@ -204,16 +213,18 @@ impl Placer {
                 shard = shard.0,
                 "shard replica moved to another node; closing the local replica"
             );
-            self.node.shards().close(shard).await;
-            self.node.send_to_shard(shard, ShardMessage::Closed);
+            self.placement.shards.close(shard).await;
+            self.placement
+                .workers
+                .send_to_shard(shard, ShardMessage::Closed);
             self.moved_away.insert(shard);
             return;
         }
-        if let Some(leader) = self.node.leaders().get(shard)
-            && leader.node != self.node.id()
+        if let Some(leader) = self.placement.cluster.leaders().get(shard)
+            && leader.node != self.placement.cluster.id()
         {
             let last_log = LastLogIndex(status.last_log);
-            self.node.send_to_node(
+            self.placement.cluster.send_to_node(
                 leader.node,
                 NodeMessage::MembershipQuery { shard, last_log },
             );
@@ -224,10 +235,10 @@ impl Placer {
     /// until the shard count is known.
     fn left_over(&mut self, shards: u16) -> BTreeSet<ShardId> {
         if shards > 0 && self.left_over.is_none() {
-            let store = self.node.storage().state();
+            let store = self.placement.storage.state();
             let has_data = |shard: &ShardId| {
                 state_keys::has_checkpoint(&*store, *shard)
-                    .and_then(|kept| Ok(kept || self.node.shards().has_entries(*shard)?))
+                    .and_then(|kept| Ok(kept || self.placement.shards.has_entries(*shard)?))
                     .unwrap_or_else(|error| {
                         tracing::error!(shard = shard.0, %error, "failed to read local shard state");
                         false
@@ -242,26 +253,31 @@ impl Placer {
     /// leadership to the preferred leader.
     async fn reconcile_led_shards(&mut self) {
         self.poll_change().await;
-        let is_corrupt = self.node.storage_corruption().is_some();
-        for (shard, _) in self.node.leaders().led_by(self.node.id()) {
-            if self.node.is_stopping() {
+        let is_corrupt = self.placement.storage.corruption().is_some();
+        for (shard, _) in self
+            .placement
+            .cluster
+            .leaders()
+            .led_by(self.placement.cluster.id())
+        {
+            if self.placement.cluster.local.is_stopping() {
                 return;
             }
             if self.is_backing_off(shard) {
                 continue;
             }
-            let Some(status) = self.node.shards().status(shard) else {
+            let Some(status) = self.placement.shards.status(shard) else {
                 continue;
             };
             if status.leading.is_none() || (is_corrupt && self.evacuate(shard, &status).await) {
                 continue;
             }
             let (placed, preferred, is_up) = {
-                let table = self.node.metadata().table().read();
+                let table = self.placement.cluster.metadata().table().read();
                 let Some(placed) = table.placement(shard) else {
                     continue;
                 };
-                let me = table.node(self.node.id());
+                let me = table.node(self.placement.cluster.id());
                 (
                     placed.replicas.clone(),
                     preferred_leader(&table, shard),
@@ -292,10 +308,10 @@ impl Placer {
             // only a stand-in.
             if let Some(to) = next
                 && is_up
-                && to != self.node.id()
+                && to != self.placement.cluster.id()
                 && has_caught_up(&status, to)
-                && (wanders || self.node.placer_inbox.is_leadership_requested_by(shard, to))
-                && let Err(error) = hand_over::transfer_shard(&self.node, shard, to).await
+                && (wanders || self.placement.inbox.is_leadership_requested_by(shard, to))
+                && let Err(error) = hand_over::transfer_shard(&self.placement, shard, to).await
             {
                 tracing::info!(shard = shard.0, %to, %error, "failed to transfer leadership to the preferred leader; will retry");
                 self.back_off(shard);
@@ -306,8 +322,9 @@ impl Placer {
     /// Returns whether a majority of `placed` is reachable. Moving a shard to unreachable nodes
     /// would stall it.
     fn has_majority(&self, placed: &[NodeId]) -> bool {
-        let linked = self.node.linked_peers();
-        let is_reachable = |node: &&NodeId| **node == self.node.id() || linked.contains(node);
+        let linked = self.placement.cluster.linked_peers();
+        let is_reachable =
+            |node: &&NodeId| **node == self.placement.cluster.id() || linked.contains(node);
         placed.iter().filter(is_reachable).count() > placed.len() / 2
     }
 
@@ -319,10 +336,10 @@ impl Placer {
         placed: &[NodeId],
         preferred: Option<NodeId>,
     ) -> Option<NodeId> {
-        if placed.contains(&self.node.id()) || status.changing {
+        if placed.contains(&self.placement.cluster.id()) || status.changing {
             return None;
         }
-        let linked = self.node.linked_peers();
+        let linked = self.placement.cluster.linked_peers();
         let is_eligible = |node: &NodeId| linked.contains(node) && has_caught_up(status, *node);
         let mut others = preferred.into_iter().chain(placed.iter().copied());
         others.find(is_eligible)
@@ -331,7 +348,7 @@ impl Placer {
     /// Transfers a shard away from this node's corrupt data, because an unreadable message blocks
     /// its queue. Returns false if no replica is eligible to take over.
     async fn evacuate(&mut self, shard: ShardId, status: &ShardStatus) -> bool {
-        let linked = self.node.linked_peers();
+        let linked = self.placement.cluster.linked_peers();
         let is_eligible = |node: &NodeId| {
             let left = self.evacuated_to.get(&(shard, *node));
             linked.contains(node)
@@ -350,7 +367,7 @@ impl Placer {
 
     /// Transfers a shard's leadership and returns whether that succeeded.
     async fn transfer_leadership(&mut self, shard: ShardId, to: NodeId) -> bool {
-        let result = hand_over::transfer_shard(&self.node, shard, to).await;
+        let result = hand_over::transfer_shard(&self.placement, shard, to).await;
         if let Err(error) = &result {
             tracing::info!(shard = shard.0, %to, %error, "failed to transfer shard leadership; will retry");
             self.back_off(shard);
@@ -365,7 +382,7 @@ impl Placer {
             return;
         }
         // Starting a change ends any change of this shard to an earlier placement.
-        let (shards, to) = (self.node.shards().clone(), placed.clone());
+        let (shards, to) = (self.placement.shards.clone(), placed.clone());
         let task = tokio::spawn(async move { shards.set_replicas(shard, to).await });
         self.change = Some(ReplicaChange {
             shard,
@@ -379,10 +396,13 @@ impl Placer {
     async fn poll_change(&mut self) {
         let Some(change) = &self.change else { return };
         if !change.task.is_finished() {
-            let (me, linked) = (self.node.id(), self.node.linked_peers());
+            let (me, linked) = (
+                self.placement.cluster.id(),
+                self.placement.cluster.linked_peers(),
+            );
             let is_reachable = |node: &NodeId| *node == me || linked.contains(node);
             if !change.placed.iter().all(is_reachable) {
-                self.node.shards().cancel_change(change.shard);
+                self.placement.shards.cancel_change(change.shard);
             }
             return;
         }
@@ -406,15 +426,15 @@ impl Placer {
     /// learn about all unacked messages. No request is made while local data is corrupt or may have
     /// been rolled back.
     fn request_preferred_shards(&self) {
-        if self.node.storage_corruption().is_some()
-            || self.node.metadata().rollback_status() != RollbackStatus::Participating
+        if self.placement.storage.corruption().is_some()
+            || self.placement.cluster.metadata().rollback_status() != RollbackStatus::Participating
         {
             return;
         }
-        let me = self.node.id();
+        let me = self.placement.cluster.id();
         let wanted: Vec<ShardId> = {
-            let table = self.node.metadata().table().read();
-            let linked = self.node.linked_peers();
+            let table = self.placement.cluster.metadata().table().read();
+            let linked = self.placement.cluster.linked_peers();
             let mut up = table.nodes().filter(|n| n.up && n.id != me);
             if !up.all(|n| linked.contains(&n.id)) {
                 return;
@@ -426,10 +446,11 @@ impl Placer {
                 .collect()
         };
         for shard in wanted {
-            if let Some(leader) = self.node.leaders().get(shard)
+            if let Some(leader) = self.placement.cluster.leaders().get(shard)
                 && leader.node != me
             {
-                self.node
+                self.placement
+                    .cluster
                     .send_to_node(leader.node, NodeMessage::LeadershipRequest { shard });
             }
         }
@@ -483,19 +504,19 @@ pub(crate) fn has_caught_up(status: &ShardStatus, node: NodeId) -> bool {
 
 /// Returns whether the local node `leader` leads the shard, and `node` is neither a member nor
 /// placed to become one.
-pub(crate) fn has_removed(leader: &Node, shard: ShardId, node: NodeId) -> bool {
-    let table = leader.metadata().table().read();
+pub(crate) fn has_removed(leader: &PlacementView, shard: ShardId, node: NodeId) -> bool {
+    let table = leader.cluster.metadata().table().read();
     let is_placed = table
         .placement(shard)
         .is_none_or(|placed| placed.replicas.contains(&node));
     drop(table);
     !is_placed
-            && leader.shards().status(shard).is_some_and(|status| {
+            && leader.shards.status(shard).is_some_and(|status| {
                 status.leading.is_some()
                     && !status.changing
                     && !status.voters.contains(&node)
                     && !status.learners.contains(&node)
             })
             // Require a valid leader lease: a later leader may have added the node again.
-            && leader.shards().has_leader_lease(shard, LEADER_LEASE)
+            && leader.shards.has_leader_lease(shard, LEADER_LEASE)
 }

@@ -2,10 +2,9 @@
 //! the node.
 
 use crate::cluster::wire::LastLogIndex;
-use crate::recovery::RecoveryAction;
+use crate::worker::LeadershipObserver;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -25,8 +24,6 @@ pub(crate) struct PlacerInbox {
     /// Number of stored replicas that are not open yet; `None` until the placer has scanned the
     /// storage.
     pub(crate) unopened: Mutex<Option<usize>>,
-    /// The action required after a data rollback. It is set at most once per process.
-    pub(crate) recovery_action: OnceLock<RecoveryAction>,
 }
 
 impl PlacerInbox {
@@ -46,11 +43,6 @@ impl PlacerInbox {
         self.wake();
     }
 
-    /// Discards earlier leadership requests for a shard, when this node becomes its leader.
-    pub(crate) fn clear_leadership_request(&self, shard: ShardId) {
-        self.leadership_requests.lock().remove(&shard);
-    }
-
     pub(super) fn is_leadership_requested_by(&self, shard: ShardId, node: NodeId) -> bool {
         let request = self.leadership_requests.lock().get(&shard).copied();
         request.is_some_and(|(requester, at)| {
@@ -65,5 +57,16 @@ impl PlacerInbox {
 
     pub(super) fn take_removals(&self) -> BTreeMap<ShardId, LastLogIndex> {
         std::mem::take(&mut *self.removals.lock())
+    }
+}
+
+impl LeadershipObserver for PlacerInbox {
+    /// Discards the leadership requests that were made to an earlier leader.
+    fn elected(&self, shard: ShardId) {
+        self.leadership_requests.lock().remove(&shard);
+    }
+
+    fn resigned(&self, _: ShardId) {
+        self.wake();
     }
 }

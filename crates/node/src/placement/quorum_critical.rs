@@ -57,22 +57,22 @@ impl CriticalShards {
     }
 }
 
-impl PlacementView<'_> {
+impl PlacementView {
     /// Returns whether all other nodes are up and linked, and every Raft group has an up-to-date
     /// majority without this node. Returns false if that cannot be determined.
-    pub async fn has_quorum_without_self(self) -> bool {
-        let linked = self.node.linked_peers();
+    pub async fn has_quorum_without_self(&self) -> bool {
+        let linked = self.cluster.linked_peers();
         {
-            let table = self.node.metadata().table().read();
-            let mut others = table.nodes().filter(|n| n.id != self.node.id());
+            let table = self.cluster.metadata().table().read();
+            let mut others = table.nodes().filter(|n| n.id != self.cluster.id());
             if !others.all(|n| n.up && linked.contains(&n.id)) {
                 return false;
             }
         }
-        let me = self.node.id();
+        let me = self.cluster.id();
         let reports = self.collect_quorum_reports(me).await;
         let critical = self.critical_shards(&reports);
-        let members = self.node.metadata().status().members;
+        let members = self.cluster.metadata().status().members;
         let voters = members.iter().filter(|member| member.voter);
         let routing = voters.clone().filter(|voter| {
             let report = reports.get(voter.node).filter(|_| voter.node != me);
@@ -83,7 +83,7 @@ impl PlacementView<'_> {
 
     /// Returns the shards that depend on `node`, according to their leaders. Waits briefly for
     /// shards whose leadership is changing.
-    pub async fn shards_depending_on(self, node: NodeId) -> CriticalShards {
+    pub async fn shards_depending_on(&self, node: NodeId) -> CriticalShards {
         let until = Instant::now() + LEADER_WAIT;
         loop {
             let reports = self.collect_quorum_reports(node).await;
@@ -98,25 +98,25 @@ impl PlacementView<'_> {
     }
 
     /// Collects every node's report on whether the cluster can do without `gone`.
-    async fn collect_quorum_reports(self, gone: NodeId) -> NodeResponses<QuorumReport> {
+    async fn collect_quorum_reports(&self, gone: NodeId) -> NodeResponses<QuorumReport> {
         let until = Instant::now() + RESPONSE_TIMEOUT;
         let request = &AdminRequest::Without { node: gone.0 };
-        self.node
+        self.cluster
             .request_all(|node| async move {
-                self.node
+                self.cluster
                     .admin_request::<QuorumReport>(node, request, until)
                     .await
             })
             .await
     }
 
-    pub(crate) fn critical_shards(self, reports: &NodeResponses<QuorumReport>) -> CriticalShards {
+    pub(crate) fn critical_shards(&self, reports: &NodeResponses<QuorumReport>) -> CriticalShards {
         let union_of = |field: fn(&QuorumReport) -> &BTreeSet<u16>| -> BTreeSet<u16> {
             let responses = reports.responses.iter();
             responses.flat_map(|(_, s)| field(s)).copied().collect()
         };
         let (safe, led) = (union_of(|s| &s.shards), union_of(|s| &s.led));
-        let table = self.node.metadata().table().read();
+        let table = self.cluster.metadata().table().read();
         let all = table.cluster().map_or(0, |(_, shards)| shards);
         let placed = (0..all).filter(|s| table.placement(ShardId(*s)).is_some());
         let (losing_quorum, without_leader) = placed
@@ -130,21 +130,21 @@ impl PlacementView<'_> {
     }
 
     /// Returns this node's report on whether the cluster can do without `gone`.
-    pub(crate) fn local_quorum_report(self, gone: NodeId) -> QuorumReport {
-        let linked = self.node.linked_peers();
-        let is_reachable = |node: NodeId| node == self.node.id() || linked.contains(&node);
-        let led = self.node.leaders().led_by(self.node.id()).into_iter();
+    pub(crate) fn local_quorum_report(&self, gone: NodeId) -> QuorumReport {
+        let linked = self.cluster.linked_peers();
+        let is_reachable = |node: NodeId| node == self.cluster.id() || linked.contains(&node);
+        let led = self.cluster.leaders().led_by(self.cluster.id()).into_iter();
         let led = led.map(|(shard, _)| shard);
         let led: Vec<ShardId> = led
-            .filter(|shard| self.node.shards().has_leader_lease(*shard, LEADER_LEASE))
+            .filter(|shard| self.shards.has_leader_lease(*shard, LEADER_LEASE))
             .collect();
         let keeps_quorum = |shard: &&ShardId| {
-            let status = self.node.shards().status(**shard);
+            let status = self.shards.status(**shard);
             status.is_some_and(|status| {
-                has_quorum_without(&status, self.node.id(), gone, is_reachable)
+                has_quorum_without(&status, self.cluster.id(), gone, is_reachable)
             })
         };
-        let members = self.node.metadata().status().members.into_iter();
+        let members = self.cluster.metadata().status().members.into_iter();
         QuorumReport {
             shards: led
                 .iter()
@@ -152,7 +152,7 @@ impl PlacementView<'_> {
                 .map(|shard| shard.0)
                 .collect(),
             led: led.iter().map(|shard| shard.0).collect(),
-            routes: self.node.metadata().may_route() && !self.node.is_stopping(),
+            routes: self.cluster.metadata().may_route() && !self.cluster.local.is_stopping(),
             voters: members.filter(|member| member.voter).count(),
         }
     }

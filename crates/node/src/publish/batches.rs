@@ -148,7 +148,8 @@ impl Publisher {
                 block: block.into(),
             };
             if self
-                .node
+                .handles
+                .messenger
                 .send_to_worker(address, ToQueueLeader::Publish(batch))
                 .is_err()
             {
@@ -160,7 +161,7 @@ impl Publisher {
             let items = std::mem::take(&mut out.settled);
             // If the leader is lost, so is its record of unacked messages, and they are
             // redelivered.
-            let _ = self.node.send_to_worker(
+            let _ = self.handles.messenger.send_to_worker(
                 address,
                 ToQueueLeader::Settle(SettlementBatch {
                     session: self.id,
@@ -204,7 +205,7 @@ impl Publisher {
     /// Sends a batch to the shard's leader. If there is none, the batch waits for the next
     /// announcement.
     fn send_batch(&mut self, shard: ShardId, number: u64) {
-        let Some(address) = self.node.worker_for_shard(shard) else {
+        let Some(address) = self.handles.cluster.worker_for_shard(shard) else {
             return;
         };
         let Some(in_flight) = self
@@ -220,14 +221,19 @@ impl Publisher {
             batch.settled.clear();
         }
         let message = ToQueueLeader::Shard(batch);
-        in_flight.sent |= self.node.send_to_worker(address, message).is_ok();
+        in_flight.sent |= self
+            .handles
+            .messenger
+            .send_to_worker(address, message)
+            .is_ok();
     }
 
     /// Resends a shard's in-flight batches, in order, after its leader was elected or reconnected.
     /// Returns false if a leader of another term has been announced since.
     pub(crate) fn leader_announced(&mut self, shard: ShardId, term: u64) -> bool {
         if self
-            .node
+            .handles
+            .cluster
             .leaders()
             .get(shard)
             .is_none_or(|l| l.term != term)
@@ -239,7 +245,7 @@ impl Publisher {
         // session has ended.
         if self.to_shards.contains_key(&shard) {
             self.contacted_workers
-                .extend(self.node.worker_for_shard(shard));
+                .extend(self.handles.cluster.worker_for_shard(shard));
         }
         let numbers: Vec<u64> = self
             .to_shards
@@ -261,7 +267,10 @@ impl Publisher {
         if self.to_shards.values().all(|to| to.in_flight.is_empty()) {
             return Ok(());
         }
-        let (now, leader_wait) = (Instant::now(), self.node.settings().unroutable_wait);
+        let (now, leader_wait) = (
+            Instant::now(),
+            self.handles.cluster.settings().unroutable_wait,
+        );
         for (shard, to) in &mut self.to_shards {
             let Some(first) = to.in_flight.values().next() else {
                 continue;
@@ -289,7 +298,7 @@ impl Publisher {
 
     /// Returns when [`Self::expire_batches`] must next be called.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let leader_wait = self.node.settings().unroutable_wait;
+        let leader_wait = self.handles.cluster.settings().unroutable_wait;
         let first = self
             .to_shards
             .values()

@@ -10,7 +10,7 @@
 
 use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
 use super::{PublishTag, Publisher};
-use crate::node::Node;
+use crate::publish::PublishHandles;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -53,12 +53,12 @@ impl<T: Send + 'static> InternalPublisher<T> {
     /// Starts the task on the caller's runtime. `report` is called from the task with each
     /// iteration's results and must not block.
     pub(crate) fn start(
-        node: Arc<Node>,
+        handles: Arc<PublishHandles>,
         report: impl FnMut(Vec<(T, PublishResult)>) + Send + 'static,
     ) -> Self {
         let (sender, messages) = mpsc::unbounded_channel();
         let task = PublisherTask {
-            node,
+            handles,
             messages,
             report: Box::new(report),
             waiting: VecDeque::new(),
@@ -81,7 +81,7 @@ impl<T: Send + 'static> InternalPublisher<T> {
 type Report<T> = Box<dyn FnMut(Vec<(T, PublishResult)>) + Send>;
 
 struct PublisherTask<T> {
-    node: Arc<Node>,
+    handles: Arc<PublishHandles>,
     messages: mpsc::UnboundedReceiver<InternalMessage<T>>,
     report: Report<T>,
     waiting: VecDeque<InternalMessage<T>>,
@@ -96,7 +96,7 @@ impl<T> PublisherTask<T> {
     async fn run(mut self) {
         while let Some(first) = self.messages.recv().await {
             self.waiting.push_back(first);
-            if let Err(why) = self.serve(StandalonePublisher::open(&self.node)).await {
+            if let Err(why) = self.serve(StandalonePublisher::open(&self.handles)).await {
                 tracing::debug!(%why, "internal publisher session ended");
                 let lost = std::mem::take(&mut self.in_flight).into_values();
                 self.results
@@ -137,15 +137,15 @@ impl<T> PublisherTask<T> {
         while let Ok(message) = self.messages.try_recv() {
             self.waiting.push_back(message);
         }
-        if !self.waiting.is_empty() && !self.node.metadata().may_route() {
+        if !self.waiting.is_empty() && !self.handles.cluster.metadata().may_route() {
             let since = *self.unroutable_since.get_or_insert_with(Instant::now);
-            if since.elapsed() >= self.node.settings().unroutable_wait {
+            if since.elapsed() >= self.handles.cluster.settings().unroutable_wait {
                 self.refuse_waiting();
             }
             return;
         }
         self.unroutable_since = None;
-        let assignment = self.node.current_assignment();
+        let assignment = self.handles.cluster.current_assignment();
         while publisher.has_room()
             && let Some(InternalMessage { tag, record, to }) = self.waiting.pop_front()
         {

@@ -26,11 +26,16 @@ mod tests;
 pub(crate) use routing::PublishingUser;
 pub(crate) use staged::StagedMessage;
 
+use crate::alarms::Alarms;
+use crate::auth::AccessControl;
+use crate::cluster::Cluster;
 use crate::cluster::directory::assignment::WorkerAddress;
+use crate::cluster::messaging::Messenger;
 use crate::cluster::wire::{PublishItem, SettlementItem, ToQueueLeader};
-use crate::node::Node;
+use crate::stats::Counters;
 use crate::stats::traffic::SessionTraffic;
 use batches::{OutgoingBatch, ShardBatches, WorkerInFlight};
+use replies::Recipients;
 use routes::{Hop, RouteCache};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,9 +85,19 @@ pub(crate) enum BatchTarget {
 /// The destination queues of one message.
 type Hops = SmallVec<[Hop; 4]>;
 
+/// What publishers use of the rest of the node.
+pub(crate) struct PublishHandles {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) messenger: Arc<Messenger>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) access: Arc<AccessControl>,
+    pub(crate) alarms: Arc<Alarms>,
+    pub(crate) recipients: Recipients,
+}
+
 /// Tracks one session's publishes from routing to outcome.
 pub(crate) struct Publisher {
-    node: Arc<Node>,
+    handles: Arc<PublishHandles>,
     id: SessionId,
     cache: RouteCache,
     traffic: SessionTraffic,
@@ -102,9 +117,9 @@ pub(crate) struct Publisher {
 
 impl Publisher {
     /// Creates a publisher for a session that is registered with the node.
-    pub(crate) fn new(node: Arc<Node>, id: SessionId) -> Self {
+    pub(crate) fn new(handles: Arc<PublishHandles>, id: SessionId) -> Self {
         Self {
-            node,
+            handles,
             id,
             cache: RouteCache::default(),
             traffic: SessionTraffic::default(),
@@ -172,7 +187,8 @@ impl Publisher {
         for &address in &self.contacted_workers {
             // An unreachable worker released the session when its link was lost.
             let _ = self
-                .node
+                .handles
+                .messenger
                 .send_to_worker(address, ToQueueLeader::SessionGone(self.id));
         }
     }
@@ -266,7 +282,7 @@ impl Publisher {
     #[inline]
     fn long_head_if_supported(&self, head: RecordMetadata) -> Option<RecordMetadata> {
         (head.needs_extension()
-            && self.node.metadata().table().level() >= FeatureLevel::HEADER_EXTENSIONS)
+            && self.handles.cluster.metadata().table().level() >= FeatureLevel::HEADER_EXTENSIONS)
             .then_some(head)
     }
 

@@ -12,15 +12,16 @@
 //! Invariant: the replies waiting for a connection or a link are bounded, and excess replies are
 //! dropped.
 
+use crate::alarms::Alarms;
+use crate::cluster::inbox::{DirectReply, InboxMessage, ReplyHeader};
 use crate::cluster::wire::MalformedFrame;
-use crate::connection::task::InboxMessage;
-use crate::node::Node;
+use crate::publish::PublishHandles;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use parking_lot::RwLock;
-use rkyv::{Archive, Deserialize, Serialize, rancor};
+use rkyv::rancor;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use warren_model::{FeatureLevel, NodeId, Refusal, planted};
@@ -37,14 +38,6 @@ pub(crate) const WAITING_BYTES_MAX: u64 = 64 << 20;
 const REPLY_OVERHEAD: usize = 512;
 /// An address is treated as nonexistent if its node does not respond within this time.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A reply's destination and properties.
-#[derive(Archive, Serialize, Deserialize, PartialEq, Eq, Debug)]
-pub(crate) struct ReplyHeader {
-    pub(crate) vhost: String,
-    pub(crate) address: String,
-    pub(crate) properties: Vec<u8>,
-}
 
 impl ReplyHeader {
     fn encode(&self) -> Option<Vec<u8>> {
@@ -84,22 +77,29 @@ impl Recipients {
 
 /// A local reply address, which is unregistered on drop.
 pub(crate) struct ReplyAddress {
-    node: Arc<Node>,
+    handles: Arc<PublishHandles>,
     pub(crate) name: String,
 }
 
 impl ReplyAddress {
-    pub(crate) fn open(node: &Arc<Node>, recipient: Recipient) -> Result<Self, Refusal> {
-        if !is_supported(node) {
+    pub(crate) fn open(
+        handles: &Arc<PublishHandles>,
+        recipient: Recipient,
+    ) -> Result<Self, Refusal> {
+        if !is_supported(handles) {
             return Err(Refusal::precondition_failed(
                 "direct reply-to is available once all nodes of the cluster are upgraded",
             ));
         }
-        let name = format!("{REPLY_TO}.{:016x}.{}", node.id().0, node.unique_name());
-        let mut all = node.recipients().0.write();
+        let name = format!(
+            "{REPLY_TO}.{:016x}.{}",
+            handles.cluster.id().0,
+            handles.cluster.local.unique_name()
+        );
+        let mut all = handles.recipients.0.write();
         all.insert(name.clone(), Arc::new(recipient));
         Ok(Self {
-            node: node.clone(),
+            handles: handles.clone(),
             name,
         })
     }
@@ -107,27 +107,7 @@ impl ReplyAddress {
 
 impl Drop for ReplyAddress {
     fn drop(&mut self) {
-        self.node.recipients().0.write().remove(&self.name);
-    }
-}
-
-/// A reply in a session's inbox. It counts towards the memory alarm until dropped.
-#[derive(Debug)]
-pub(crate) struct DirectReply {
-    pub(crate) consumer: u32,
-    pub(crate) head: ReplyHeader,
-    pub(crate) body: Vec<u8>,
-    bytes: u64,
-    waiting_bytes: Arc<AtomicU64>,
-    node: Weak<Node>,
-}
-
-impl Drop for DirectReply {
-    fn drop(&mut self) {
-        self.waiting_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        if let Some(node) = self.node.upgrade() {
-            node.alarms().account_memory(self.bytes, 0);
-        }
+        self.handles.recipients.0.write().remove(&self.name);
     }
 }
 
@@ -142,11 +122,16 @@ pub(crate) fn parse(key: &[u8]) -> Option<(NodeId, &str)> {
 
 /// Sends a reply. Returns false if this node dropped it because a buffer is full. A reply to an
 /// unknown address counts as sent.
-pub(crate) fn send(node: &Arc<Node>, to: NodeId, head: ReplyHeader, body: &[u8]) -> bool {
-    if to == node.id() {
-        return deliver_locally(node, head, body);
+pub(crate) fn send(
+    handles: &Arc<PublishHandles>,
+    to: NodeId,
+    head: ReplyHeader,
+    body: &[u8],
+) -> bool {
+    if to == handles.cluster.id() {
+        return deliver_locally(handles, head, body);
     }
-    let (Some(transport), Some(head)) = (transport_if_supported(node), head.encode()) else {
+    let (Some(transport), Some(head)) = (transport_if_supported(handles), head.encode()) else {
         return false;
     };
     if transport.queued_bytes(to, TrafficClass::Publish) as u64 >= WAITING_BYTES_MAX {
@@ -162,7 +147,7 @@ pub(crate) fn send(node: &Arc<Node>, to: NodeId, head: ReplyHeader, body: &[u8])
 }
 
 /// Returns whether an address has a consumer, querying its node if necessary.
-pub(crate) async fn address_exists(node: &Node, vhost: &str, address: &str) -> bool {
+pub(crate) async fn address_exists(handles: &PublishHandles, vhost: &str, address: &str) -> bool {
     let Some((at, _)) = parse(address.as_bytes()) else {
         return false;
     };
@@ -171,10 +156,10 @@ pub(crate) async fn address_exists(node: &Node, vhost: &str, address: &str) -> b
         address: address.to_owned(),
         properties: Vec::new(),
     };
-    if at == node.id() {
-        return node.recipients().find(&head).is_some();
+    if at == handles.cluster.id() {
+        return handles.recipients.find(&head).is_some();
     }
-    let (Some(transport), Some(head)) = (transport_if_supported(node), head.encode()) else {
+    let (Some(transport), Some(head)) = (transport_if_supported(handles), head.encode()) else {
         return false;
     };
     let pending = transport.request(
@@ -194,23 +179,23 @@ pub(crate) fn is_reply_frame(frame: &Frame) -> bool {
 }
 
 /// Handles a reply from a peer's [`send`].
-pub(crate) fn receive(node: &Arc<Node>, frame: &Frame) -> Result<(), MalformedFrame> {
-    deliver_locally(node, ReplyHeader::decode(&frame.head)?, &frame.bulk);
+pub(crate) fn receive(handles: &Arc<PublishHandles>, frame: &Frame) -> Result<(), MalformedFrame> {
+    deliver_locally(handles, ReplyHeader::decode(&frame.head)?, &frame.bulk);
     if planted!(RepliesDoubled) {
-        deliver_locally(node, ReplyHeader::decode(&frame.head)?, &frame.bulk);
+        deliver_locally(handles, ReplyHeader::decode(&frame.head)?, &frame.bulk);
     }
     Ok(())
 }
 
 /// Handles a peer's [`address_exists`] request.
-pub(crate) fn handle_lookup(node: &Node, frame: &Frame, to: ReplyTo) {
+pub(crate) fn handle_lookup(handles: &PublishHandles, frame: &Frame, to: ReplyTo) {
     let exists =
-        ReplyHeader::decode(&frame.head).is_ok_and(|head| node.recipients().find(&head).is_some());
+        ReplyHeader::decode(&frame.head).is_ok_and(|head| handles.recipients.find(&head).is_some());
     to.send(Frame::from_head(if exists { ADDRESS_EXISTS } else { &[] }));
 }
 
-fn deliver_locally(node: &Arc<Node>, head: ReplyHeader, body: &[u8]) -> bool {
-    let Some(recipient) = node.recipients().find(&head) else {
+fn deliver_locally(handles: &Arc<PublishHandles>, head: ReplyHeader, body: &[u8]) -> bool {
+    let Some(recipient) = handles.recipients.find(&head) else {
         return true;
     };
     if recipient.waiting_bytes.load(Ordering::Relaxed) >= WAITING_BYTES_MAX {
@@ -222,7 +207,7 @@ fn deliver_locally(node: &Arc<Node>, head: ReplyHeader, body: &[u8]) -> bool {
     }
     let bytes = (head.properties.len() + body.len() + REPLY_OVERHEAD) as u64;
     recipient.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-    node.alarms().account_memory(0, bytes);
+    handles.alarms.account_memory(0, bytes);
     let reply = DirectReply {
         consumer: recipient.consumer,
         head,
@@ -230,7 +215,7 @@ fn deliver_locally(node: &Arc<Node>, head: ReplyHeader, body: &[u8]) -> bool {
         body: body.to_vec(),
         bytes,
         waiting_bytes: recipient.waiting_bytes.clone(),
-        node: Arc::downgrade(node),
+        memory: Arc::<Alarms>::downgrade(&handles.alarms),
     };
     // The session may have just ended.
     let _ = recipient
@@ -239,12 +224,15 @@ fn deliver_locally(node: &Arc<Node>, head: ReplyHeader, body: &[u8]) -> bool {
     true
 }
 
-fn is_supported(node: &Node) -> bool {
-    node.metadata().table().level() >= FeatureLevel::DIRECT_REPLIES
+fn is_supported(handles: &PublishHandles) -> bool {
+    handles.cluster.metadata().table().level() >= FeatureLevel::DIRECT_REPLIES
 }
 
-fn transport_if_supported(node: &Node) -> Option<&Transport> {
-    node.transport().filter(|_| is_supported(node))
+fn transport_if_supported(handles: &PublishHandles) -> Option<&Transport> {
+    handles
+        .cluster
+        .transport()
+        .filter(|_| is_supported(handles))
 }
 
 #[cfg(test)]
@@ -284,22 +272,31 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn unread_replies_are_bounded_and_count_as_memory() {
         let (node, (recipient, mut mail)) = (start().await, recipient());
-        let address = ReplyAddress::open(&node, recipient).unwrap();
+        let address = ReplyAddress::open(&node.publish, recipient).unwrap();
         let body = vec![0; 1 << 20];
-        let reply = || send(&node, node.id(), head("/", &address.name), &body);
+        let reply = || {
+            send(
+                &node.publish,
+                node.cluster.id(),
+                head("/", &address.name),
+                &body,
+            )
+        };
         assert_eq!((0..70).filter(|_| reply()).count(), 64);
-        assert!(node.alarms().queued_bytes() >= WAITING_BYTES_MAX);
+        assert!(node.alarms.queued_bytes() >= WAITING_BYTES_MAX);
         drop(mail.recv().await);
         assert!(reply());
         drop(mail);
-        assert_eq!(node.alarms().queued_bytes(), 0);
+        assert_eq!(node.alarms.queued_bytes(), 0);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn direct_reply_is_refused_below_its_feature_level() {
         let node = start_at_level(FeatureLevel(2)).await;
-        let refusal = ReplyAddress::open(&node, recipient().0).err().unwrap();
+        let refusal = ReplyAddress::open(&node.publish, recipient().0)
+            .err()
+            .unwrap();
         assert!(refusal.text.contains("upgraded"), "{refusal:?}");
-        assert!(!send(&node, NodeId(1), head("/", "a"), b""));
+        assert!(!send(&node.publish, NodeId(1), head("/", "a"), b""));
     }
 }

@@ -8,6 +8,7 @@ use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, cc_keys};
 use crate::auth::audit::{self, Actor};
 use crate::auth::permissions::{Access, Permissions};
 use crate::cluster::directory::assignment::{RingAssignment, WorkerAddress, worker_index_of_queue};
+use crate::cluster::inbox::ReplyHeader;
 use crate::publish::replies;
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -99,7 +100,7 @@ impl Publisher {
     fn flags(&self, hops: &[Hop], properties: &Properties<'_>) -> Result<RecordFlags, Refusal> {
         let headers = properties.headers.unwrap_or_default();
         let flags = RecordFlags::for_publish(headers, hops.iter().any(|hop| hop.is_delayed));
-        let level = self.node.metadata().table().level();
+        let level = self.handles.cluster.metadata().table().level();
         match (level >= FeatureLevel::QUEUE_SETTINGS, flags.delay_header()) {
             (true, _) => Ok(flags),
             (false, None) => Ok(RecordFlags::default()),
@@ -164,14 +165,14 @@ impl Publisher {
                     .ok()?
                     .without_header("BCC")
             });
-            let head = replies::ReplyHeader {
+            let head = ReplyHeader {
                 vhost: vhost.to_owned(),
                 address: address.to_owned(),
                 properties: blind
                     .flatten()
                     .unwrap_or_else(|| message.properties.to_vec()),
             };
-            let is_sent = replies::send(&self.node, node, head, message.body);
+            let is_sent = replies::send(&self.handles, node, head, message.body);
             self.outcomes.extend(tag.map(|tag| (tag, is_sent)));
         }
         addresses.len() as u32
@@ -179,8 +180,8 @@ impl Publisher {
 
     /// Adds the publish counts since the last call to the node's counters.
     pub(crate) fn count_traffic(&mut self, at: Instant) {
-        self.node
-            .counters()
+        self.handles
+            .counters
             .add_publish_totals(std::mem::take(&mut self.traffic.totals));
         if !self.traffic.flush(at) {
             self.cache = RouteCache::default();
@@ -203,7 +204,7 @@ impl Publisher {
             key: message.routing_key,
             cc_keys,
         };
-        let version = self.node.metadata().table().version();
+        let version = self.handles.cluster.metadata().table().version();
         let Some(cached) = self.cache.find(version, route_key) else {
             *hops = self.find_route(publishing_user, message, route_key)?;
             return Ok(());
@@ -212,7 +213,7 @@ impl Publisher {
             [only] => hops.push(*only),
             all => hops.extend_from_slice(all),
         }
-        self.node.access.denials.count(cached.denied);
+        self.handles.access.denials.count(cached.denied);
         self.traffic.count(cached.exchange_index, cached.hops.len());
         self.traffic
             .totals
@@ -229,8 +230,8 @@ impl Publisher {
         let keys: SmallVec<[&[u8]; 4]> = std::iter::once(route_key.key)
             .chain(cc_keys::keys(route_key.cc_keys))
             .collect();
-        let (node, vhost) = (self.node.clone(), publishing_user.vhost);
-        let table = node.metadata().table().read();
+        let (handles, vhost) = (self.handles.clone(), publishing_user.vhost);
+        let table = handles.cluster.metadata().table().read();
         let exchange = String::from_utf8_lossy(message.exchange);
         let permissions = publishing_user.permissions;
         if let Err(refusal) =
@@ -251,10 +252,10 @@ impl Publisher {
             .map_err(|e| e.refusal())?;
         let exchange_index =
             self.traffic
-                .exchange_index(&node.counters().traffic, vhost, message.exchange);
-        let assignment = node.assignment(&table);
+                .exchange_index(&handles.counters.traffic, vhost, message.exchange);
+        let assignment = handles.cluster.assignment(&table);
         let mut hops = Hops::with_capacity(self.route.queues.len());
-        let checks = node.settings().queue_write_checks;
+        let checks = handles.cluster.settings().queue_write_checks;
         let mut denied = 0;
         for i in 0..self.route.queues.len() {
             let queue = self.route.queues[i];
@@ -275,7 +276,7 @@ impl Publisher {
             };
             self.cache.insert(table.index(), route_key, cached);
         }
-        node.access.denials.count(denied);
+        handles.access.denials.count(denied);
         self.traffic.count(exchange_index, hops.len());
         self.traffic.totals.count(message.body.len(), hops.len());
         Ok(hops)
@@ -323,7 +324,7 @@ impl Publisher {
                 .permissions
                 .allows(table, user, vhost, Access::Write, name);
         if !is_allowed {
-            self.node
+            self.handles
                 .access
                 .denials
                 .log(publishing_user.actor, vhost, exchange, name);

@@ -7,7 +7,7 @@ use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePubli
 use super::{OutgoingMessage, PublishTag, PublishingUser};
 use crate::auth::audit::{self, Actor};
 use crate::auth::permissions::{Permissions, may_impersonate};
-use crate::node::Node;
+use crate::publish::PublishHandles;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -42,25 +42,25 @@ pub enum PublishError {
 ///
 /// # Errors
 /// See [`PublishError`].
-pub async fn publish(
-    node: &Arc<Node>,
+pub(crate) async fn publish(
+    handles: &Arc<PublishHandles>,
     actor: &Actor,
     vhost: &str,
     message: &OutgoingMessage<'_>,
     timeout: Duration,
 ) -> Result<bool, PublishError> {
     let until = Instant::now() + timeout;
-    if node.alarms().is_active() {
+    if handles.alarms.is_active() {
         return Err(PublishError::Blocked);
     }
-    while !node.metadata().may_route() {
+    while !handles.cluster.metadata().may_route() {
         if Instant::now() >= until {
             return Err(PublishError::NoLease);
         }
         sleep(LEASE_POLL_INTERVAL).await;
     }
-    check(node, actor, vhost, message).map_err(PublishError::Refused)?;
-    let mut session = StandalonePublisher::open(node);
+    check(handles, actor, vhost, message).map_err(PublishError::Refused)?;
+    let mut session = StandalonePublisher::open(handles);
     let queues =
         start_publish(&mut session, actor, vhost, message).map_err(PublishError::Refused)?;
     let outcome = timeout_at(until, wait_for_outcomes(&mut session, queues)).await;
@@ -70,7 +70,7 @@ pub async fn publish(
         return_unroutable: (queues == 0).into(),
         ..MessageCounts::default()
     };
-    node.counters().count_messages(counts, Instant::now());
+    handles.counters.count_messages(counts, Instant::now());
     match outcome {
         Ok(Ok(true)) => Ok(queues > 0),
         Ok(Ok(false)) => Err(PublishError::Nacked),
@@ -83,19 +83,19 @@ pub async fn publish(
 }
 
 fn check(
-    node: &Node,
+    handles: &PublishHandles,
     actor: &Actor,
     vhost: &str,
     message: &OutgoingMessage<'_>,
 ) -> Result<(), Refusal> {
-    let (table, user) = (node.metadata().table().read(), &actor.user);
+    let (table, user) = (handles.cluster.metadata().table().read(), &actor.user);
     if table.permission(user, vhost).is_none() {
         let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
         let exchange = String::from_utf8_lossy(message.exchange);
         audit::change_refused(actor, "exchange.publish", vhost, &exchange, &reason);
         return Err(Refusal::access_refused(reason));
     }
-    let limits = node.settings().limits;
+    let limits = handles.cluster.settings().limits;
     check_size(message.body.len() as u64, limits.message_max)?;
     // Consumers receive the properties in a single frame, so they must fit in one.
     let (frame, max) = (

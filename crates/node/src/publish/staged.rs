@@ -53,7 +53,7 @@ impl Publisher {
         tag: PublishTag,
     ) -> u32 {
         {
-            let table = self.node.metadata().table().read();
+            let table = self.handles.cluster.metadata().table().read();
             staged
                 .hops
                 .retain(|hop| table.queue_by_id(hop.queue).is_some());

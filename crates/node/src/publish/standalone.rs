@@ -6,9 +6,9 @@
 
 use super::Publisher;
 use super::batches::OutcomeUnknown;
+use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::ToSession;
-use crate::connection::task::InboxMessage;
-use crate::node::Node;
+use crate::publish::PublishHandles;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -34,9 +34,9 @@ pub(super) struct StandalonePublisher {
 }
 
 impl StandalonePublisher {
-    pub(super) fn open(node: &Arc<Node>) -> Self {
+    pub(super) fn open(handles: &Arc<PublishHandles>) -> Self {
         let (sender, inbox) = mpsc::unbounded_channel();
-        let publisher = Publisher::new(node.clone(), node.register_session(sender));
+        let publisher = Publisher::new(handles.clone(), handles.messenger.register_session(sender));
         Self { publisher, inbox }
     }
 
@@ -86,6 +86,9 @@ impl StandalonePublisher {
 impl Drop for StandalonePublisher {
     fn drop(&mut self) {
         self.publisher.notify_session_end();
-        self.publisher.node.unregister_session(self.publisher.id);
+        self.publisher
+            .handles
+            .messenger
+            .unregister_session(self.publisher.id);
     }
 }

@@ -3,7 +3,8 @@
 use super::internal::{InternalMessage, InternalPublisher, PublishResult};
 use super::standalone::StandalonePublisher;
 use super::*;
-use crate::connection::task::InboxMessage;
+use crate::cluster::inbox::InboxMessage;
+use crate::node::Node;
 use crate::testing::{TEST_TIMEOUT, TestClient, start};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -26,8 +27,9 @@ impl Fixture {
             client.declare(queue).await;
         }
         let (sender, results) = mpsc::unbounded_channel();
-        let internal =
-            InternalPublisher::start(node.clone(), move |results| drop(sender.send(results)));
+        let internal = InternalPublisher::start(node.publish.clone(), move |results| {
+            drop(sender.send(results))
+        });
         Self {
             node,
             client,
@@ -37,7 +39,7 @@ impl Fixture {
     }
 
     fn queue(&self, name: &str) -> QueueRef {
-        let table = self.node.metadata().table().read();
+        let table = self.node.cluster.metadata().table().read();
         let view = table.queue("/", name).unwrap();
         QueueRef {
             id: view.id,
@@ -49,7 +51,10 @@ impl Fixture {
     fn send(&self, tag: u32, to: QueueRef) {
         let mut body = tag.to_be_bytes().to_vec();
         body.resize(10_000, 0);
-        let mut writer = Publisher::new(self.node.clone(), self.node.own_session());
+        let mut writer = Publisher::new(
+            self.node.publish.clone(),
+            self.node.cluster.local.own_session(),
+        );
         enqueue(&mut writer, self.queue("a"), &body, 0);
         let record = writer.outgoing.remove(0).block.into();
         self.internal.send(InternalMessage { tag, record, to });
@@ -70,7 +75,7 @@ impl Fixture {
 
     async fn wait_for_session_count(&self, count: usize) {
         let reached = async {
-            while self.node.session_count() != count {
+            while self.node.messenger.session_count() != count {
                 sleep(Duration::from_millis(5)).await;
             }
         };
@@ -86,7 +91,7 @@ fn enqueue(publisher: &mut Publisher, queue: QueueRef, body: &[u8], sequence: u6
         body,
     };
     let hop = publisher.hop(
-        &publisher.node.current_assignment(),
+        &publisher.handles.cluster.current_assignment(),
         queue.id,
         queue.location,
     );
@@ -150,6 +155,7 @@ async fn internal_publisher_refuses_pending_and_reopens_after_close() {
     fixture.wait_for_session_count(2).await;
     fixture
         .node
+        .messenger
         .broadcast_to_sessions(|| InboxMessage::Close("cut off".into()));
     assert_eq!(fixture.results(1).await, [(1, PublishResult::Refused)]);
     fixture.send(2, fixture.queue("a"));
@@ -159,8 +165,12 @@ async fn internal_publisher_refuses_pending_and_reopens_after_close() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resent_batch_is_applied_once() {
     let mut fixture = Fixture::new().await;
-    let mut session = StandalonePublisher::open(&fixture.node);
-    let (shard, term) = fixture.node.leaders().led_by(fixture.node.id())[0];
+    let mut session = StandalonePublisher::open(&fixture.node.publish);
+    let (shard, term) = fixture
+        .node
+        .cluster
+        .leaders()
+        .led_by(fixture.node.cluster.id())[0];
     enqueue(&mut session.publisher, fixture.queue("a"), b"m", 7);
     assert!(session.publisher.leader_announced(shard, term));
     assert!(!session.publisher.leader_announced(shard, term + 1));

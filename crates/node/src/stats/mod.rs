@@ -1,6 +1,7 @@
 //! Node-wide statistics. Sessions and workers update them, and the admin API and metrics read them.
 
 pub(crate) mod churn;
+pub(crate) mod connection;
 pub(crate) mod latency;
 pub(crate) mod meter;
 pub(crate) mod publish_totals;

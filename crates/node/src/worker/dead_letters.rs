@@ -12,8 +12,8 @@
 //!   dead-lettering.
 
 use super::{QueueGroup, WorkerMessage};
-use crate::node::Node;
 use crate::publish::internal::{self, InternalMessage, InternalPublisher};
+use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -59,8 +59,8 @@ struct InFlightLetter {
 impl InFlightLetter {
     /// Returns whether a target that refused the message still exists and is still bound. Unbinding
     /// a full queue thus releases the dead letters that wait for it, and those behind them.
-    fn still_routes_to(&self, target: QueueId, node: &Node, route: &mut Route) -> bool {
-        let table = node.metadata().table().read();
+    fn still_routes_to(&self, target: QueueId, handles: &WorkerHandles, route: &mut Route) -> bool {
+        let table = handles.cluster.metadata().table().read();
         let letter = (&self.record[..], &self.keys[..]);
         let found = (table.queue_by_id(target))
             .and_then(|view| find_targets(&table, view.vhost, letter, route));
@@ -105,7 +105,7 @@ struct TargetBacklog {
 }
 
 struct ForwarderTask {
-    node: Arc<Node>,
+    handles: Arc<WorkerHandles>,
     publisher: InternalPublisher<ForwardTag>,
     unrouted: VecDeque<DeadLetterBatch>,
     letters: BTreeMap<u64, InFlightLetter>,
@@ -116,14 +116,19 @@ struct ForwarderTask {
 }
 
 impl DeadLetterForwarder {
-    pub(super) fn start(node: Arc<Node>, worker: u8, group: QueueGroup, term: u64) -> Self {
+    pub(super) fn start(
+        handles: Arc<WorkerHandles>,
+        worker: u8,
+        group: QueueGroup,
+        term: u64,
+    ) -> Self {
         let (sender, mut letters) = mpsc::unbounded_channel();
         let (report, mut outcomes) = mpsc::unbounded_channel();
         let mut task = ForwarderTask {
-            publisher: InternalPublisher::start(node.clone(), move |results| {
+            publisher: InternalPublisher::start(handles.publish.clone(), move |results| {
                 drop(report.send(results))
             }),
-            node,
+            handles,
             unrouted: VecDeque::new(),
             letters: BTreeMap::new(),
             last_letter: 0,
@@ -148,7 +153,7 @@ impl DeadLetterForwarder {
                 task.send();
                 for (queue, results) in std::mem::take(&mut task.results) {
                     // Workers live as long as the node.
-                    let _ = task.node.send_to_local_worker(
+                    let _ = task.handles.workers.send(
                         worker,
                         WorkerMessage::Forwarded {
                             group,
@@ -171,21 +176,21 @@ impl DeadLetterForwarder {
 
 impl ForwarderTask {
     fn route_all(&mut self) {
-        let node = self.node.clone();
-        while node.metadata().may_route()
+        let handles = self.handles.clone();
+        while handles.cluster.metadata().may_route()
             && let Some(DeadLetterBatch {
                 queue,
                 definition,
                 mut letters,
             }) = self.unrouted.pop_front()
         {
-            let time_s = (node.settings().wall_clock_ms)() / 1000;
+            let time_s = (handles.cluster.settings().wall_clock_ms)() / 1000;
             if planted!(DeadLettersReordered) {
                 letters.reverse();
             }
             for letter in letters {
                 let routed = self.route(
-                    &node.metadata().table().read(),
+                    &handles.cluster.metadata().table().read(),
                     &definition,
                     &letter,
                     time_s,
@@ -326,7 +331,7 @@ impl ForwarderTask {
             if outcome == internal::PublishResult::Accepted {
                 letter.result = DeadLetterOutcome::Confirmed;
             } else if !letter.is_at_most_once
-                && letter.still_routes_to(target.id, &self.node, &mut self.route)
+                && letter.still_routes_to(target.id, &self.handles, &mut self.route)
             {
                 backlog.unsent.insert(number);
                 backlog.backoff = Some((1, Instant::now() + RETRY_DELAY));

@@ -33,7 +33,7 @@ impl Worker {
     /// Handles a message now, or defers it.
     pub(super) fn handle_or_defer(&mut self, message: WorkerMessage) {
         self.handle_or_defer_until(
-            self.node.started() + self.now.monotonic + CATCH_UP_TIMEOUT,
+            self.handles.cluster.local.started + self.now.monotonic + CATCH_UP_TIMEOUT,
             message,
         );
     }
@@ -60,7 +60,8 @@ impl Worker {
         };
         if !self.deferred.blocks(sender) {
             let index = queue.map_or(0, |queue| queue.created_at());
-            if index <= self.node.metadata().table().version() || Instant::now() >= until {
+            if index <= self.handles.cluster.metadata().table().version() || Instant::now() >= until
+            {
                 return self.handle(message);
             }
             if self.deferred.messages.is_empty() {
@@ -72,17 +73,19 @@ impl Worker {
     }
 
     fn wake_when_applied(&self, index: u64, until: Instant) {
-        let (node, worker) = (self.node.clone(), self.index);
+        let (handles, worker) = (self.handles.clone(), self.index);
         tokio::spawn(async move {
-            node.metadata()
+            handles
+                .cluster
+                .metadata()
                 .wait_applied(index, until - Instant::now())
                 .await;
-            if node.metadata().table().version() < index {
+            if handles.cluster.metadata().table().version() < index {
                 // A stopped metadata group returns immediately, so wait out the deadline here.
                 tokio::time::sleep_until(until).await;
             }
             // Workers live as long as the node.
-            let _ = node.send_to_local_worker(worker, WorkerMessage::CaughtUp);
+            let _ = handles.workers.send(worker, WorkerMessage::CaughtUp);
         });
     }
 }

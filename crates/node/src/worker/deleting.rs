@@ -3,9 +3,9 @@
 
 use super::{QueueGroup, Worker, WorkerMessage};
 use crate::auth::audit::Actor;
+use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::auth::proposals::into_refusal_result;
 use crate::cluster::wire::{QueueResponse, ToSession};
-use crate::connection::client::into_refusal_result;
-use crate::node::COMMAND_TIMEOUT;
 use futures::FutureExt;
 use warren_consensus::ProposeError;
 use warren_model::{Command, Refusal, SessionId};
@@ -24,16 +24,18 @@ impl Worker {
             reason: purpose,
             awaited,
         } = deletion;
-        let (node, worker) = (self.node.clone(), self.index);
+        let (handles, worker) = (self.handles.clone(), self.index);
         let command = |session: Option<SessionId>| Command::DeleteQueue {
             vhost: definition.vhost.to_string(),
             name: definition.name.to_string(),
             only: Some(queue),
-            session: session.unwrap_or_else(|| node.own_session()),
+            session: session.unwrap_or_else(|| handles.cluster.local.own_session()),
         };
         let (proposed, message_count, fenced) = match purpose {
             DeletionReason::Unused(with) => (
-                node.metadata()
+                handles
+                    .cluster
+                    .metadata()
                     .propose(command(None), COMMAND_TIMEOUT)
                     .boxed(),
                 None,
@@ -51,7 +53,9 @@ impl Worker {
                 };
                 let command = command(awaited.map(|(session, _)| session));
                 (
-                    node.propose_for(&|| actor.clone(), command, REQUEST_TIMEOUT)
+                    handles
+                        .proposer
+                        .propose_for(&|| actor.clone(), command, REQUEST_TIMEOUT)
                         .boxed(),
                     Some(messages),
                     None,
@@ -70,7 +74,7 @@ impl Worker {
             if deleted.is_err() {
                 let try_again = may_still_commit && message_count.is_none();
                 // Workers live as long as the node.
-                let _ = node.send_to_local_worker(
+                let _ = handles.workers.send(
                     worker,
                     WorkerMessage::DeletionFailed {
                         group,
@@ -82,7 +86,9 @@ impl Worker {
             }
             let response = deletion_response(deleted, message_count);
             if let Some((session, id)) = awaited {
-                node.send_to_session(session, vec![ToSession::Response { id, response }]);
+                handles
+                    .messenger
+                    .send_to_session(session, vec![ToSession::Response { id, response }]);
             }
         });
         if let Some(session) = fenced {
@@ -96,14 +102,16 @@ impl Worker {
 
     /// Responds to a fence once all deletions triggered by the session's releases have finished.
     pub(super) fn fence(&mut self, session: SessionId, id: u64) {
-        let (node, response) = (self.node.clone(), QueueResponse::Done);
+        let (handles, response) = (self.handles.clone(), QueueResponse::Done);
         let Some(tasks) = self.deletions.remove(&session) else {
             return self.out.outbox.respond(session, id, response);
         };
         tokio::spawn(async move {
             // Each task reports its own failure.
             futures::future::join_all(tasks).await;
-            node.send_to_session(session, vec![ToSession::Response { id, response }]);
+            handles
+                .messenger
+                .send_to_session(session, vec![ToSession::Response { id, response }]);
         });
     }
 }

@@ -2,7 +2,7 @@
 //! and peer liveness.
 
 use super::{QueueGroup, ShardReplica};
-use crate::node::Node;
+use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use std::sync::{Arc, LazyLock};
 use warren_model::{NodeId, QueueId, QueueSettings};
@@ -12,17 +12,17 @@ use warren_queue::leader::{LeaderEnv, QueueDefinition};
 static DEFAULT_SETTINGS: LazyLock<Arc<QueueSettings>> = LazyLock::new(Arc::default);
 
 pub(super) struct WorkerEnvironment<'a> {
-    pub(super) node: &'a Node,
+    pub(super) handles: &'a WorkerHandles,
     pub(super) group: QueueGroup,
     pub(super) replica: &'a ShardReplica,
 }
 
 impl LeaderEnv for WorkerEnvironment<'_> {
     fn definition(&self, queue: QueueId) -> Option<QueueDefinition> {
-        let table = self.node.metadata().table().read();
+        let table = self.handles.cluster.metadata().table().read();
         let view = table
             .queue_by_id(queue)
-            .filter(|view| view.place == self.group.location(self.node))?;
+            .filter(|view| view.place == self.group.location(self.handles))?;
         let settings = table.queue_settings(&view);
         Some(QueueDefinition {
             vhost: view.vhost.into(),
@@ -41,9 +41,9 @@ impl LeaderEnv for WorkerEnvironment<'_> {
     }
 
     fn peer_activity(&self, node: NodeId) -> Option<u64> {
-        if node == self.node.id() {
+        if node == self.handles.cluster.id() {
             return Some(0);
         }
-        self.node.transport()?.datagrams_received(node)
+        self.handles.cluster.transport()?.datagrams_received(node)
     }
 }

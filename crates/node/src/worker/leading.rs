@@ -3,7 +3,7 @@
 
 use super::{ActiveLeader, QueueGroup, ShardMessage, ShardReplica, Worker, worker_index_at};
 use crate::cluster::directory::leaders;
-use crate::node::Node;
+use crate::worker::WorkerHandles;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use warren_consensus::{Committed, Leadership};
@@ -69,7 +69,8 @@ impl Worker {
     }
 
     fn apply(&mut self, shard: ShardId, entries: Vec<Committed>) {
-        let (group, node, mut effects) = (QueueGroup::Shard(shard), self.node.clone(), Vec::new());
+        let (group, handles, mut effects) =
+            (QueueGroup::Shard(shard), self.handles.clone(), Vec::new());
         let leads = self.leaders.contains_key(&group);
         for entry in entries {
             // Never apply an entry that follows one that failed to apply.
@@ -80,7 +81,7 @@ impl Worker {
             effects.clear();
             let mut on_effect = |effect| {
                 if let ApplyEffect::Caused(span, cause) = effect {
-                    trace(&node, span, cause);
+                    trace(&handles, span, cause);
                 } else if leads {
                     effects.push(effect);
                 }
@@ -92,15 +93,15 @@ impl Worker {
                 tracing::error!(shard = shard.0, index = entry.index, %error, "failed to apply a shard log entry; stopping this replica");
                 replica.failed = true;
                 self.step_down(shard);
-                return node.stop_shard(shard);
+                return handles.stop_shard(shard);
             }
-            let log_bytes_max = node.settings().logs.log_bytes_max;
+            let log_bytes_max = handles.cluster.settings().logs.log_bytes_max;
             replica.record_applied(entry.index, &entry.payload, log_bytes_max);
             self.with_leader(group, |leader, context| {
                 if let Some(took) =
                     leader.handle_applied((entry.term, &entry.payload), &effects, context)
                 {
-                    node.counters().commits.shards.add(took);
+                    handles.counters.commits.shards.add(took);
                 }
             });
         }
@@ -111,19 +112,22 @@ impl Worker {
     /// Creates the shard's leader after this node won an election.
     fn begin_term(&mut self, shard: ShardId, term: u64) {
         self.step_down(shard);
-        let (node, group) = (self.node.clone(), QueueGroup::Shard(shard));
+        let (handles, group) = (self.handles.clone(), QueueGroup::Shard(shard));
         let Some(ShardReplica { state, .. }) = self.replicas.get(&shard) else {
             return;
         };
         let queues = state.queues().count();
         tracing::info!(shard = shard.0, term, queues, "became shard leader");
-        let table = node.metadata().table().read();
+        let table = handles.cluster.metadata().table().read();
         // Also wait for nodes that are up but not linked, because their link may come up shortly.
         let up = table
             .nodes()
             .filter(|record| record.up)
             .map(|record| record.id);
-        let missing = up.chain(node.linked_peers()).chain([node.id()]).collect();
+        let missing = up
+            .chain(handles.cluster.linked_peers())
+            .chain([handles.cluster.id()])
+            .collect();
         // Find sessions whose incarnation ended, or whose node was forgotten, while the shard had
         // no leader.
         let mut ended: BTreeMap<NodeId, Incarnation> = (state.sessions())
@@ -132,8 +136,13 @@ impl Worker {
             .collect();
         ended.extend(table.nodes().map(|record| (record.id, record.last_ended())));
         drop(table);
-        let earlier = node.leaders().get(shard).map(|leader| leader.node);
-        let earlier = earlier.and_then(|id| Some((id, node.transport()?.datagrams_received(id)?)));
+        let earlier = handles
+            .cluster
+            .leaders()
+            .get(shard)
+            .map(|leader| leader.node);
+        let earlier =
+            earlier.and_then(|id| Some((id, handles.cluster.transport()?.datagrams_received(id)?)));
         let recovery = ConsumerRecovery::new(missing, earlier, self.now.monotonic);
         let leader = QueueLeader::for_shard((shard, term), state, recovery);
         self.leaders.insert(
@@ -149,10 +158,10 @@ impl Worker {
             }
         });
         self.refresh_leader_leases();
-        node.on_elected(shard);
+        handles.leadership.elected(shard);
         // Announce first, so that the worker is notified of every queue created after `reconcile`
         // reads the table.
-        leaders::announce(&node, shard, term);
+        leaders::announce(&handles.messenger, shard, term);
         self.reconcile(group);
     }
 
@@ -161,13 +170,13 @@ impl Worker {
         if let Some(ActiveLeader { leader, .. }) = self.leaders.remove(&QueueGroup::Shard(shard)) {
             let term = leader.term();
             tracing::info!(shard = shard.0, term, "no longer shard leader");
-            self.node.on_resigned(shard, term);
+            self.handles.on_resigned(shard, term);
         }
     }
 
     pub(super) fn refresh_leader_leases(&mut self) {
         for shard in self.groups().into_iter().filter_map(QueueGroup::shard) {
-            let has_lease = self.node.shards().has_leader_lease(shard, LEADER_LEASE);
+            let has_lease = self.handles.shards.has_leader_lease(shard, LEADER_LEASE);
             self.with_leader(QueueGroup::Shard(shard), |leader, context| {
                 leader.set_lease_valid(has_lease, context)
             });
@@ -178,8 +187,8 @@ impl Worker {
     pub(super) fn reconcile(&mut self, group: QueueGroup) {
         let (index, mut in_table): (u64, BTreeSet<QueueId>) = {
             let (table, location) = (
-                self.node.metadata().table().read(),
-                group.location(&self.node),
+                self.handles.cluster.metadata().table().read(),
+                group.location(&self.handles),
             );
             let of_worker = table
                 .queues_at(location)
@@ -205,7 +214,7 @@ impl Worker {
 /// Emits a trace event with the reason why messages changed state, for operators who enable the
 /// `warren::messages` target.
 fn trace(
-    node: &Node,
+    handles: &WorkerHandles,
     MessageSpan {
         queue,
         position,
@@ -214,7 +223,7 @@ fn trace(
     cause: ChangeCause,
 ) {
     let name = || {
-        let table = node.metadata().table().read();
+        let table = handles.cluster.metadata().table().read();
         table.queue_by_id(queue).map(|view| view.name.to_owned())
     };
     tracing::trace!(target: "warren::messages", queue = name(), position, count, ?cause);

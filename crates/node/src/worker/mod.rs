@@ -17,6 +17,7 @@ mod dead_letters;
 mod deferred;
 mod deleting;
 mod environment;
+mod handles;
 mod leading;
 mod message;
 mod raft_adapter;
@@ -24,6 +25,7 @@ mod reads;
 mod replica;
 pub(crate) mod store;
 
+pub(crate) use handles::{LeadershipObserver, WorkerHandles, WorkerInboxes};
 pub(crate) use leading::LEADER_LEASE;
 pub(crate) use message::{ShardMessage, WorkerMessage};
 pub(crate) use raft_adapter::open_replica;
@@ -31,7 +33,6 @@ pub(crate) use replica::ShardReplica;
 
 use crate::cluster::directory::assignment::{worker_index_of_queue, worker_index_of_shard};
 use crate::cluster::wire::{QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader};
-use crate::node::Node;
 use crate::stats::queue_rows::QueueStatsReport;
 use dead_letters::DeadLetterForwarder;
 use deferred::DeferredMessages;
@@ -73,7 +74,7 @@ struct ActiveLeader {
 
 /// A queue worker.
 pub(crate) struct Worker {
-    node: Arc<Node>,
+    handles: Arc<WorkerHandles>,
     index: u8,
     replicas: BTreeMap<ShardId, ShardReplica>,
     /// An empty placeholder for non-replicated queues, which have no replica.
@@ -98,12 +99,12 @@ pub(crate) fn worker_index_at(queue: QueueId, location: QueueLocation) -> u8 {
 
 impl Worker {
     pub(crate) async fn run(
-        node: Arc<Node>,
+        handles: Arc<WorkerHandles>,
         index: u8,
         mut inbox: mpsc::UnboundedReceiver<WorkerMessage>,
     ) {
         let mut worker = Self {
-            node,
+            handles,
             index,
             replicas: BTreeMap::new(),
             no_replica: ShardReplica::default(),
@@ -143,10 +144,10 @@ impl Worker {
     }
 
     fn begin_iteration(&mut self) -> Instant {
-        let (started, metadata) = (Instant::now(), self.node.metadata());
+        let (started, metadata) = (Instant::now(), self.handles.cluster.metadata());
         self.now = StepTime {
-            monotonic: started - self.node.started(),
-            wall_ms: (self.node.settings().wall_clock_ms)(),
+            monotonic: started - self.handles.cluster.local.started,
+            wall_ms: (self.handles.cluster.settings().wall_clock_ms)(),
             level: metadata.table().level(),
             table_is_current: metadata.may_route(),
         };
@@ -203,7 +204,10 @@ impl Worker {
                 .into_iter()
                 .for_each(|group| self.reconcile(group)),
             WorkerMessage::Reset(incarnation) => {
-                self.handle(WorkerMessage::PeerGone(self.node.id(), Some(incarnation)));
+                self.handle(WorkerMessage::PeerGone(
+                    self.handles.cluster.id(),
+                    Some(incarnation),
+                ));
                 self.with_leader(QueueGroup::Memory, |leader, context| {
                     leader
                         .queues()
@@ -276,11 +280,11 @@ impl Worker {
         {
             return Ok(*group);
         }
-        let table = self.node.metadata().table().read();
+        let table = self.handles.cluster.metadata().table().read();
         let location = table.queue_by_id(queue).ok_or(QueueAbsence::Deleted)?.place;
         let mut groups = self.leaders.keys().copied();
         groups
-            .find(|group| group.location(&self.node) == location)
+            .find(|group| group.location(&self.handles) == location)
             .ok_or(QueueAbsence::Elsewhere)
     }
 
@@ -298,12 +302,12 @@ impl Worker {
             return;
         };
         let replica = group.shard().and_then(|shard| self.replicas.get(&shard));
-        let (node, replica) = (&*self.node, replica.unwrap_or(&self.no_replica));
+        let (handles, replica) = (&*self.handles, replica.unwrap_or(&self.no_replica));
         let mut context = StepContext {
             now: self.now,
             state: &replica.state,
             env: &WorkerEnvironment {
-                node,
+                handles,
                 group,
                 replica,
             },
@@ -348,7 +352,8 @@ impl Worker {
             }
         }
         for letters in self.out.dead_letters.drain(..) {
-            let start = || DeadLetterForwarder::start(self.node.clone(), self.index, group, term);
+            let start =
+                || DeadLetterForwarder::start(self.handles.clone(), self.index, group, term);
             active.forwarder.get_or_insert_with(start).send(letters);
         }
         for deletion in std::mem::take(&mut self.out.deletions) {
@@ -389,7 +394,7 @@ impl Worker {
     /// Proposes the iteration's log entries and sends its events. Returns the delay until the next
     /// iteration is due.
     fn end_iteration(&mut self) -> Option<Duration> {
-        let (node, mut next, mut bytes) = (self.node.clone(), None, 0);
+        let (handles, mut next, mut bytes) = (self.handles.clone(), None, 0);
         for group in self.groups() {
             let mut wanted = None;
             self.with_leader(group, |leader, context| {
@@ -401,7 +406,7 @@ impl Worker {
                 {
                     // If the proposal is refused, the worker's next message reports the loss of
                     // leadership.
-                    let _ = node.shards().propose(shard, leader.term(), entry);
+                    let _ = handles.shards.propose(shard, leader.term(), entry);
                 }
             });
             if let (Some(shard), Some((term, read))) = (group.shard(), wanted) {
@@ -410,7 +415,8 @@ impl Worker {
         }
         self.send_events();
         if bytes != self.reported_bytes {
-            node.alarms()
+            handles
+                .alarms
                 .account_memory(std::mem::replace(&mut self.reported_bytes, bytes), bytes);
         }
         next
@@ -418,7 +424,7 @@ impl Worker {
 
     fn send_events(&mut self) {
         for (session, events) in self.out.outbox.take() {
-            self.node.send_to_session(session, events);
+            self.handles.messenger.send_to_session(session, events);
         }
     }
 }
@@ -438,9 +444,9 @@ impl QueueGroup {
     }
 
     /// Returns the location that the routing table records for this group's queues.
-    fn location(self, node: &Node) -> QueueLocation {
+    fn location(self, handles: &WorkerHandles) -> QueueLocation {
         self.shard().map_or_else(
-            || QueueLocation::Node(node.id(), node.incarnation()),
+            || QueueLocation::Node(handles.cluster.id(), handles.cluster.incarnation()),
             QueueLocation::Shard,
         )
     }

@@ -1,27 +1,31 @@
 //! Connects a shard's Raft group to its queue worker. Committed entries, leadership changes, and
 //! checkpoint and snapshot requests are forwarded as worker messages.
 
+use super::WorkerInboxes;
 use super::store::state_keys;
 use super::{ShardMessage, ShardReplica};
-use crate::node::Node;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use tokio::sync::oneshot;
+use warren_consensus::Shards;
 use warren_consensus::{Committed, Leadership, Replica, ShardOpenError};
 use warren_model::{NodeId, ShardId};
+use warren_storage::Storage;
 use warren_storage::{Scan, StorageError};
 
 /// Loads a shard's stored state into its worker and starts its Raft group. `bootstrap` lists the
 /// initial members if this node is one of them.
 pub(crate) async fn open_replica(
-    node: &Arc<Node>,
+    storage: &dyn Storage,
+    shards: &Shards,
+    workers: &WorkerInboxes,
     shard: ShardId,
     bootstrap: Option<Vec<NodeId>>,
 ) -> Result<(), ShardOpenError> {
     let of_storage = |source| ShardOpenError::Storage { shard, source };
-    let store = node.storage().state();
+    let store = storage.state();
     let stored = state_keys::load(&*store, shard).map_err(of_storage)?;
     let (loaded, position) = match stored {
         Some((loaded, position)) => (loaded, Some(position)),
@@ -31,28 +35,26 @@ pub(crate) async fn open_replica(
     store
         .write_spaces(state_keys::delete_generation(shard, loaded.generation + 1))
         .map_err(of_storage)?;
-    node.send_to_shard(shard, ShardMessage::Opened(Box::new(loaded)));
+    workers.send_to_shard(shard, ShardMessage::Opened(Box::new(loaded)));
     let replica = Arc::new(WorkerReplicaHandle {
-        node: Arc::downgrade(node),
+        workers: workers.clone(),
         shard,
         position,
     });
-    node.shards().open(shard, replica, bootstrap).await
+    shards.open(shard, replica, bootstrap).await
 }
 
 /// The shard's state machine as seen by its Raft group. Each call becomes a message to the shard's
 /// worker.
 struct WorkerReplicaHandle {
-    node: Weak<Node>,
+    workers: WorkerInboxes,
     shard: ShardId,
     position: Option<Bytes>,
 }
 
 impl WorkerReplicaHandle {
     fn send(&self, message: ShardMessage) {
-        if let Some(node) = self.node.upgrade() {
-            node.send_to_shard(self.shard, message);
-        }
+        self.workers.send_to_shard(self.shard, message);
     }
 
     fn request<T: Send + 'static>(

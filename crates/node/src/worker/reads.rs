@@ -3,7 +3,7 @@
 
 use super::store::state_keys;
 use super::{ShardMessage, Worker};
-use crate::node::Node;
+use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use warren_model::ShardId;
 use warren_queue::leader::{DiskRead, RecordSource};
@@ -16,11 +16,13 @@ impl Worker {
             .replicas
             .get(&shard)
             .map_or(0, |replica| replica.generation);
-        let node = self.node.clone();
-        self.node.spawn_blocking(move || {
+        let handles = self.handles.clone();
+        self.handles.cluster.local.spawn_blocking(move || {
             let contents =
-                read.perform(|source| read_from_disk(&node, (shard, generation), source));
-            node.send_to_shard(shard, ShardMessage::ReadCompleted { term, contents });
+                read.perform(|source| read_from_disk(&handles, (shard, generation), source));
+            handles
+                .workers
+                .send_to_shard(shard, ShardMessage::ReadCompleted { term, contents });
         });
     }
 }
@@ -28,15 +30,15 @@ impl Worker {
 /// Reads a log entry or a stored message. A missing source may have been removed along with its
 /// messages in the meantime; the leader decides whether that is an error.
 fn read_from_disk(
-    node: &Node,
+    handles: &WorkerHandles,
     (shard, generation): (ShardId, u32),
     source: RecordSource,
 ) -> Option<Bytes> {
     let read = match source {
-        RecordSource::Entry(index) => node.shards().read(shard, index),
+        RecordSource::Entry(index) => handles.shards.read(shard, index),
         RecordSource::Stored(queue, position) => {
             let key = state_keys::message_key(shard, generation, queue, position);
-            node.storage().state().get(Space::Message, &key)
+            handles.storage.state().get(Space::Message, &key)
         }
     };
     read.unwrap_or_else(|error| {

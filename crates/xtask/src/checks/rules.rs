@@ -137,7 +137,7 @@ pub fn check(repository: &Repository) -> Result<()> {
     let dependencies = dependencies(&metadata)?;
     let mut violations = violations(&dependencies);
     violations.extend(check_clippy_links(repository)?);
-    violations.extend(super::rooms::violations(
+    violations.extend(super::layers::violations(
         &repository.root.join("crates/node/src"),
     )?);
     if !violations.is_empty() {

@@ -106,10 +106,10 @@ impl QueueScan {
             .ok_or_else(|| {
                 Error::bad_request("from must be a bookmark returned by an earlier response")
             })?;
-        let queue = browse::find(&node, &login.audit_actor(), &vhost, &name, false)?;
+        let queue = browse::find(node.admin(), &login.audit_actor(), &vhost, &name, false)?;
         Ok(Self {
             walk: QueueBrowser::new(
-                &node,
+                node.admin(),
                 queue,
                 message_set.map_or(MessageSet::Ready, |message_set| message_set.0),
                 from,
@@ -186,8 +186,8 @@ pub(crate) async fn pause(
 ) -> Result<StatusCode, Error> {
     let (actor, paused) = (login.audit_actor(), method == Method::PUT);
     browse::pause(
-        &node,
-        browse::find(&node, &actor, &vhost, &name, true)?,
+        node.admin(),
+        browse::find(node.admin(), &actor, &vhost, &name, true)?,
         paused,
     )
     .await?;

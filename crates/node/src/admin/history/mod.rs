@@ -130,16 +130,16 @@ pub(crate) struct History {
     recorder: tokio::sync::Mutex<()>,
 }
 
-impl Admin<'_> {
+impl Admin {
     /// Returns the stored samples, oldest first.
-    pub fn history(self) -> Vec<Arc<HistorySample>> {
-        self.node.history.samples.lock().iter().cloned().collect()
+    pub fn history(&self) -> Vec<Arc<HistorySample>> {
+        self.history.samples.lock().iter().cloned().collect()
     }
 
     /// Records samples until the future is dropped. If there are several callers, only one records
     /// at a time.
-    pub async fn record_history(self) {
-        let _guard = self.node.history.recorder.lock().await;
+    pub async fn record_history(&self) {
+        let _guard = self.history.recorder.lock().await;
         loop {
             // Align to the wall clock, so that nodes with synchronized clocks sample together and
             // share cached readings.
@@ -147,7 +147,7 @@ impl Admin<'_> {
             let past_ms = now.unwrap_or_default().as_millis() % PERIOD.as_millis();
             tokio::time::sleep(PERIOD - Duration::from_millis(past_ms as u64)).await;
             let sample = Arc::new(self.sample().await);
-            let mut samples = self.node.history.samples.lock();
+            let mut samples = self.history.samples.lock();
             if samples.len() == SAMPLES {
                 samples.pop_front();
             }
@@ -155,25 +155,25 @@ impl Admin<'_> {
         }
     }
 
-    async fn sample(self) -> HistorySample {
+    async fn sample(&self) -> HistorySample {
         let at = Instant::now();
-        let is_supported = self.node.metadata().table().level() >= FeatureLevel::HISTORY;
+        let is_supported = self.cluster.metadata().table().level() >= FeatureLevel::HISTORY;
         let request = |node| async move {
-            if !is_supported && node != self.node.id() {
+            if !is_supported && node != self.cluster.id() {
                 return None;
             }
-            self.node
+            self.cluster
                 .admin_request::<NodeReading>(node, &AdminRequest::Reading, at + READING_TIMEOUT)
                 .await
         };
-        let collected = self.node.request_all(request).await;
+        let collected = self.cluster.request_all(request).await;
         let readings = collected.responses.iter();
         let mut led: Vec<u16> = readings
             .flat_map(|(_, reading)| &reading.led)
             .copied()
             .collect();
         led.sort_unstable();
-        let cluster = self.node.metadata().table().read().cluster();
+        let cluster = self.cluster.metadata().table().read().cluster();
         let shards = cluster.map_or(0, |(_, shards)| shards);
         let mut sample = HistorySample {
             at,

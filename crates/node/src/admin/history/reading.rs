@@ -2,8 +2,8 @@
 //! previous reading.
 
 use super::{HistorySample, NodeLoad, QueueMetrics, TopObjects};
-use crate::QueueStats;
 use crate::admin::Admin;
+use crate::stats::queue_rows::QueueStats;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,25 +64,25 @@ pub(super) struct LastReading {
     cpu_ticks: u64,
 }
 
-impl Admin<'_> {
-    pub(crate) async fn reading(self) -> NodeReading {
-        let mut last = self.node.history.last.lock().await;
+impl Admin {
+    pub(crate) async fn reading(&self) -> NodeReading {
+        let mut last = self.history.last.lock().await;
         if last.at.is_none_or(|at| at.elapsed() >= READING_TTL) {
             *last = self.take_reading(&last).await;
         }
         last.reading.clone()
     }
 
-    async fn take_reading(self, last: &LastReading) -> LastReading {
+    async fn take_reading(&self, last: &LastReading) -> LastReading {
         let report = self.local_report(None).await;
         let (at, clients) = (Instant::now(), self.flow_of_clients());
-        let over = at - last.at.unwrap_or(self.node.started());
+        let over = at - last.at.unwrap_or(self.cluster.local.started);
         let seconds = over.as_secs_f32().max(f32::EPSILON);
         let mut all = rates(clients, last.clients, seconds);
         let (mut vhosts, mut queues) = (BTreeMap::<String, QueueMetrics>::new(), Vec::new());
         for chunk in report.queues.chunks(CHUNK) {
             tokio::task::yield_now().await;
-            let table = self.node.metadata().table().read();
+            let table = self.cluster.metadata().table().read();
             for (id, counts, stats) in chunk {
                 let before = last.queues.get(id).copied().unwrap_or_default();
                 let metrics = QueueMetrics {
@@ -129,8 +129,8 @@ impl Admin<'_> {
         }
     }
 
-    fn flow_of_clients(self) -> FlowTotals {
-        let stats = self.node.counters().message_stats();
+    fn flow_of_clients(&self) -> FlowTotals {
+        let stats = self.counters.message_stats();
         let total = |name: &str| stats.get(name).map_or(0, |rated| rated.total);
         let delivered = ["deliver", "deliver_no_ack", "get", "get_no_ack"];
         FlowTotals {

@@ -72,27 +72,27 @@ impl LoginCounts {
     }
 }
 
-impl AccessControl<'_> {
+impl AccessControl {
     /// Counts a login at this node.
-    pub fn count_login(self, protocol: LoginProtocol, succeeded: bool) {
-        self.node.access.login_counts.count(protocol, succeeded);
+    pub fn count_login(&self, protocol: LoginProtocol, succeeded: bool) {
+        self.login_counts.count(protocol, succeeded);
     }
 
     /// Returns a node's login counts per protocol since its start or the last reset, or `None` on
     /// timeout.
     pub async fn logins_at(
-        self,
+        &self,
         node: NodeId,
         timeout: Duration,
     ) -> Option<BTreeMap<String, LoginCount>> {
-        self.node
+        self.cluster
             .admin_request(node, &AdminRequest::Logins, Instant::now() + timeout)
             .await
     }
 
     /// Resets a node's login counts. Returns `None` on timeout.
-    pub async fn reset_logins_at(self, node: NodeId, timeout: Duration) -> Option<()> {
-        self.node
+    pub async fn reset_logins_at(&self, node: NodeId, timeout: Duration) -> Option<()> {
+        self.cluster
             .admin_request(node, &AdminRequest::ForgetLogins, Instant::now() + timeout)
             .await
     }

@@ -33,8 +33,8 @@ use crate::auth::login::failed_logins::{FailedLogins, LoginSource};
 use crate::auth::login::guesses::{GuessTracker, LoginAttempt};
 use crate::auth::login::priority_semaphore::PrioritySemaphore;
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -176,10 +176,10 @@ impl Logins {
     }
 }
 
-impl AccessControl<'_> {
+impl AccessControl {
     /// Authenticates a user by password. The error is the reason to log.
     pub async fn authenticate(
-        self,
+        self: &Arc<Self>,
         user: &[u8],
         password: &[u8],
         peer: IpAddr,
@@ -191,8 +191,8 @@ impl AccessControl<'_> {
     }
 
     /// Decides a login immediately if that needs no expensive hash and no delay.
-    pub(crate) fn begin_login(self, user: &[u8], password: &[u8], peer: IpAddr) -> LoginStep {
-        let (logins, now) = (&self.node.access.logins, Instant::now());
+    pub(crate) fn begin_login(&self, user: &[u8], password: &[u8], peer: IpAddr) -> LoginStep {
+        let (logins, now) = (&self.logins, Instant::now());
         let expected = self.stored_credential(user, password, peer);
         let name = String::from_utf8_lossy(user).into_owned();
         if self.uses_cheap_hashing()
@@ -213,7 +213,7 @@ impl AccessControl<'_> {
         let is_correct = logins.cached_result(&name, &fingerprint, now) == Some(true)
             || expected.matches_cheap_hash(password);
         let attempt = logins.guesses.attempt(&fingerprint, user, peer);
-        let per_minute = self.node.settings().login_failures_per_minute;
+        let per_minute = self.cluster.settings().login_failures_per_minute;
         let mut delay = None;
         if is_correct {
             delay = logins.guesses.delay(attempt, per_minute, now);
@@ -234,22 +234,22 @@ impl AccessControl<'_> {
     }
 
     /// True in simulations, which have one thread and no real secrets.
-    fn uses_cheap_hashing(self) -> bool {
-        self.node.settings().password_hashing != PasswordHashing::Argon2id
+    fn uses_cheap_hashing(&self) -> bool {
+        self.cluster.settings().password_hashing != PasswordHashing::Argon2id
     }
 
-    fn exceeds_failure_limit(self, source: LoginSource, now: Instant) -> bool {
-        let per_minute = self.node.settings().login_failures_per_minute;
-        let wrong = &self.node.access.logins.recent_failures;
+    fn exceeds_failure_limit(&self, source: LoginSource, now: Instant) -> bool {
+        let per_minute = self.cluster.settings().login_failures_per_minute;
+        let wrong = &self.logins.recent_failures;
         wrong.reaches_limit(source, per_minute, now)
     }
 
-    fn stored_credential(self, user: &[u8], password: &[u8], peer: IpAddr) -> StoredCredential {
+    fn stored_credential(&self, user: &[u8], password: &[u8], peer: IpAddr) -> StoredCredential {
         let Ok(name) = std::str::from_utf8(user) else {
             return StoredCredential::Denied("the user name is not UTF-8".to_owned());
         };
         let (hashing, hash) = {
-            let table = self.node.metadata().table().read();
+            let table = self.cluster.metadata().table().read();
             let Some(record) = table.user(name) else {
                 // Truncate, so that a client cannot flood the log with a long name.
                 let shown: String = name.chars().take(LOGGED_NAME_MAX).collect();
@@ -269,7 +269,10 @@ impl AccessControl<'_> {
     }
 
     /// Completes a login, waiting for a hashing permit if needed. The error is the reason to log.
-    pub(crate) async fn check_login(self, check: Box<PendingLogin>) -> Result<(), String> {
+    pub(crate) async fn check_login(
+        self: &Arc<Self>,
+        check: Box<PendingLogin>,
+    ) -> Result<(), String> {
         if let Some(delay) = check.delay {
             tokio::time::sleep(delay).await;
         } else if !self.verify_counted(&check).await {
@@ -278,14 +281,14 @@ impl AccessControl<'_> {
             }
             return Err(check.expected.refusal(&check.user));
         }
-        let guesses = &self.node.access.logins.guesses;
+        let guesses = &self.logins.guesses;
         guesses.record_accepted(check.attempt, Instant::now());
         self.check_unchanged(&check.user, check.expected.hash())
     }
 
     /// Verifies the password. The attempt counts as a failure until it is found to be correct.
-    async fn verify_counted(self, check: &PendingLogin) -> bool {
-        let (logins, started) = (&self.node.access.logins, Instant::now());
+    async fn verify_counted(self: &Arc<Self>, check: &PendingLogin) -> bool {
+        let (logins, started) = (&self.logins, Instant::now());
         let rank = logins.recent_failures.rank(check.source, started);
         logins.recent_failures.count(check.source, started);
         // A cached failure can be returned regardless of the client's address.
@@ -301,21 +304,21 @@ impl AccessControl<'_> {
         is_correct
     }
 
-    async fn is_correct(self, check: &PendingLogin, rank: u64) -> bool {
-        let permit = self.node.access.logins.hash_permits.acquire(rank).await;
+    async fn is_correct(self: &Arc<Self>, check: &PendingLogin, rank: u64) -> bool {
+        let permit = self.logins.hash_permits.acquire(rank).await;
         // Another login with the same password may have been verified during the wait.
-        let logins = &self.node.access.logins;
+        let logins = &self.logins;
         if let Some(cached) = logins.cached_result(&check.user, &check.fingerprint, Instant::now())
         {
             return cached;
         }
-        let (node, user, fingerprint) = (self.node.clone(), check.user.clone(), check.fingerprint);
+        let (access, user, fingerprint) = (self.clone(), check.user.clone(), check.fingerprint);
         let (expected, password) = (check.expected.clone(), check.password.clone());
         let hash = move || {
             let is_correct = expected.is_correct(&password);
-            let logins = &node.access.logins;
+            let logins = &access.logins;
             if is_correct {
-                let table = node.metadata().table().read();
+                let table = access.cluster.metadata().table().read();
                 logins.cache_correct(user, fingerprint, |user| table.user(user).is_some());
             } else {
                 logins.wrong.insert(fingerprint, Instant::now());
@@ -328,8 +331,8 @@ impl AccessControl<'_> {
     }
 
     /// Refuses the login if the user was changed or deleted during verification.
-    fn check_unchanged(self, user: &str, hash: &[u8]) -> Result<(), String> {
-        let table = self.node.metadata().table().read();
+    fn check_unchanged(&self, user: &str, hash: &[u8]) -> Result<(), String> {
+        let table = self.cluster.metadata().table().read();
         let same = table.user(user).is_some_and(|u| u.password_hash == hash);
         if same {
             Ok(())
@@ -339,16 +342,16 @@ impl AccessControl<'_> {
     }
 
     /// Authenticates a user identified by a client certificate. The error is the reason to log.
-    pub fn admit(self, user: &str, peer: IpAddr) -> Result<(), String> {
-        if self.node.metadata().table().read().user(user).is_none() {
+    pub fn admit(&self, user: &str, peer: IpAddr) -> Result<(), String> {
+        if self.cluster.metadata().table().read().user(user).is_none() {
             return Err(format!("there is no user '{user}'"));
         }
         self.check_source_address(user, peer)
     }
 
-    fn check_source_address(self, user: &str, peer: IpAddr) -> Result<(), String> {
+    fn check_source_address(&self, user: &str, peer: IpAddr) -> Result<(), String> {
         let only_loopback = self
-            .node
+            .cluster
             .settings()
             .loopback_users
             .iter()
@@ -360,29 +363,29 @@ impl AccessControl<'_> {
     }
 
     /// Returns a user record without a password, for [`warren_model::Command::PutUser`].
-    pub fn new_user(self, name: &str, tags: Vec<String>) -> User {
+    pub fn new_user(&self, name: &str, tags: Vec<String>) -> User {
         User {
             name: name.to_owned(),
             password_hash: Vec::new(),
-            hashing: self.node.settings().password_hashing,
+            hashing: self.cluster.settings().password_hashing,
             tags,
         }
     }
 
     /// Sets a user's password. An empty password disables password login.
-    pub async fn set_password(self, user: &mut User, password: &str) {
-        user.hashing = self.node.settings().password_hashing;
+    pub async fn set_password(&self, user: &mut User, password: &str) {
+        user.hashing = self.cluster.settings().password_hashing;
         user.password_hash = Vec::new();
         if password.is_empty() {
             return;
         }
         let (hashing, password) = (user.hashing, password.as_bytes().to_vec());
-        let salt = generate_salt(hashing, &mut *self.node.random().lock());
+        let salt = generate_salt(hashing, &mut *self.cluster.local.random.lock());
         let hash = move || hash_password(hashing, salt, &password);
         user.password_hash = match hashing {
             PasswordHashing::SaltedSha256 | PasswordHashing::SaltedSha512 => hash(),
             PasswordHashing::Argon2id => {
-                let permit = self.node.access.logins.hash_permits.acquire(0).await;
+                let permit = self.logins.hash_permits.acquire(0).await;
                 let hash = move || {
                     let hash = hash();
                     drop(permit);

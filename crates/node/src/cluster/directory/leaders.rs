@@ -8,8 +8,9 @@
 //! Invariant: the recorded term never decreases. A remote leader stays recorded until a later one
 //! announces itself, because no better information exists.
 
+use crate::cluster::Cluster;
+use crate::cluster::messaging::Messenger;
 use crate::cluster::wire::NodeMessage;
-use crate::node::Node;
 use parking_lot::RwLock;
 use std::sync::{Arc, Weak};
 use warren_model::{NodeId, ShardId};
@@ -88,15 +89,15 @@ impl ShardLeaders {
 /// Dropping the last reference notifies the leader.
 #[derive(Debug)]
 pub(crate) struct ReattachGuard {
-    pub(crate) node: Weak<Node>,
+    pub(crate) cluster: Weak<Cluster>,
     pub(crate) shard: ShardId,
     pub(crate) leader: AnnouncedLeader,
 }
 
 impl Drop for ReattachGuard {
     fn drop(&mut self) {
-        if let Some(node) = self.node.upgrade() {
-            node.send_to_node(
+        if let Some(cluster) = self.cluster.upgrade() {
+            cluster.send_to_node(
                 self.leader.node,
                 NodeMessage::Reattached {
                     shard: self.shard,
@@ -108,34 +109,36 @@ impl Drop for ReattachGuard {
 }
 
 /// Handles a leader's announcement and notifies the sessions, unless it is stale.
-pub(crate) fn handle_announcement(node: &Arc<Node>, shard: ShardId, leader: AnnouncedLeader) {
-    if node.leaders().record(shard, leader) {
-        notify_sessions(node, shard, leader);
+pub(crate) fn handle_announcement(messenger: &Messenger, shard: ShardId, leader: AnnouncedLeader) {
+    if messenger.cluster.leaders().record(shard, leader) {
+        notify_sessions(messenger, shard, leader);
     }
 }
 
 /// Announces to local sessions and all linked peers that this node leads a shard.
-pub(crate) fn announce(node: &Arc<Node>, shard: ShardId, term: u64) {
+pub(crate) fn announce(messenger: &Messenger, shard: ShardId, term: u64) {
     let leader = AnnouncedLeader {
         term,
-        node: node.id(),
+        node: messenger.cluster.id(),
     };
     // Record before reading the peer list: a peer that links afterwards is sent only the recorded
     // leaders.
-    let is_latest = node.leaders().record(shard, leader);
-    node.send_to_linked(&NodeMessage::LeaderElected { shard, term });
+    let is_latest = messenger.cluster.leaders().record(shard, leader);
+    messenger
+        .cluster
+        .send_to_linked(&NodeMessage::LeaderElected { shard, term });
     if is_latest {
-        notify_sessions(node, shard, leader);
+        notify_sessions(messenger, shard, leader);
     }
 }
 
-fn notify_sessions(node: &Arc<Node>, shard: ShardId, leader: AnnouncedLeader) {
+fn notify_sessions(messenger: &Messenger, shard: ShardId, leader: AnnouncedLeader) {
     let guard = Arc::new(ReattachGuard {
-        node: Arc::downgrade(node),
+        cluster: Arc::downgrade(&messenger.cluster),
         shard,
         leader,
     });
-    node.notify_sessions_of_leader(&guard);
+    messenger.notify_sessions_of_leader(&guard);
 }
 
 #[cfg(test)]
@@ -147,10 +150,10 @@ mod tests {
     #[tokio::test]
     async fn leader_is_recorded_before_peers_are_read() {
         let (node, led) = (testing::start().await, (ShardId(0), 99));
-        let is_recorded = || node.leaders().led_by(node.id()) == [led];
+        let is_recorded = || node.cluster.leaders().led_by(node.cluster.id()) == [led];
         std::thread::scope(|scope| {
-            let _coming_up = node.linked_peers.write();
-            scope.spawn(|| announce(&node, led.0, led.1));
+            let _coming_up = node.cluster.linked_peers.write();
+            scope.spawn(|| announce(&node.messenger, led.0, led.1));
             let until = Instant::now() + TEST_TIMEOUT;
             while !is_recorded() {
                 assert!(

@@ -9,4 +9,5 @@ pub(crate) mod assignment;
 pub(crate) mod incarnations;
 pub(crate) mod leader_directory;
 pub(crate) mod leaders;
+mod locate;
 pub(crate) mod new_queues;

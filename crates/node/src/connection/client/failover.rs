@@ -4,8 +4,8 @@
 //! their unacked messages; other consumers lose theirs.
 
 use super::{ATTACHMENT_SHIFT, Attachment, Client, PendingQueueRequest, ResponseAction, Retries};
+use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::wire::{QueueRequestKind, UnackedAge};
-use crate::node::COMMAND_TIMEOUT;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;
@@ -19,7 +19,9 @@ impl Client {
     pub(crate) fn node_lost(&mut self, session: &mut Session, node: NodeId) {
         self.publisher.node_lost(node);
         for attachment in self.attachments.values_mut() {
-            let leader = attachment.shard().and_then(|s| self.node.leaders().get(s));
+            let leader = attachment
+                .shard()
+                .and_then(|s| self.handles.cluster.leaders().get(s));
             attachment.is_disconnected |= leader.is_some_and(|leader| leader.node == node);
         }
         let in_flight: Vec<u64> = self
@@ -158,8 +160,8 @@ impl Client {
             ResponseAction::Reattached(consumer),
         );
         if !ages.is_empty()
-            && self.node.metadata().table().level() >= FeatureLevel::AGES
-            && let Some(address) = self.node.worker_for_queue(queue)
+            && self.handles.cluster.metadata().table().level() >= FeatureLevel::AGES
+            && let Some(address) = self.handles.cluster.worker_for_queue(queue)
         {
             self.send_supplement(
                 address,
@@ -183,7 +185,7 @@ impl Client {
     /// Handles a membership change by reattaching or cancelling consumers whose queue's node is
     /// gone.
     pub(crate) fn members_changed(&mut self, session: &mut Session) {
-        let assignment = self.node.current_assignment();
+        let assignment = self.handles.cluster.current_assignment();
         let is_lost = |a: &Attachment| match a.queue.location {
             QueueLocation::Shard(_) => false,
             QueueLocation::Node(node, incarnation) => {
@@ -206,11 +208,12 @@ impl Client {
             // committed its settlements, because its client would disconnect once cancelled.
             let has_unsettled = |shard| a.auto_settle && self.publisher.has_in_flight(shard);
             a.is_disconnected
-                && (a.shard())
-                    .is_some_and(|s| self.node.is_shard_unavailable(s) && !has_unsettled(s))
+                && (a.shard()).is_some_and(|s| {
+                    self.handles.cluster.is_shard_unavailable(s) && !has_unsettled(s)
+                })
         };
         let is_cancellable = |a: &Attachment| {
-            let table = self.node.metadata().table().read();
+            let table = self.handles.cluster.metadata().table().read();
             // Cancelling would delete an auto-delete queue along with its messages.
             (table.queue_by_id(a.queue.id)).is_some_and(|q| q.kind != QUORUM && !q.auto_delete)
         };

@@ -2,16 +2,16 @@
 //! checks against the local routing table, publishes, queue requests and settlements.
 
 use super::publish::PublishTiming;
-use super::requests::refusal_for;
 use super::{ATTACHMENT_SHIFT, Attachment, Client, ResponseAction};
 use crate::auth::audit::{self, Actor};
 use crate::auth::limits::ConnectionLimits;
 use crate::auth::login::LoginStep;
 use crate::auth::permissions::{Access, may_impersonate};
+use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::auth::proposals::refusal_for;
+use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{ControlAction, QueueRequestKind, SettlementItem};
-use crate::connection::task::InboxMessage;
-use crate::node::COMMAND_TIMEOUT;
-use crate::node::InFlightCounter;
+use crate::connection::exclusives::InFlightCounter;
 use crate::publish::BatchTarget;
 use crate::publish::replies::{self, Recipient, ReplyAddress};
 use crate::stats::churn::ChurnEvent;
@@ -35,24 +35,24 @@ impl Host for Client {
     }
 
     fn unique_name_suffix(&mut self) -> String {
-        self.node.unique_name()
+        self.handles.cluster.local.unique_name()
     }
 
     fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Option<Result<(), String>> {
         match self
-            .node
-            .access()
+            .handles
+            .access
             .begin_login(user, password, self.peer.ip())
         {
             LoginStep::Done(verdict) => Some(verdict),
             LoginStep::Check(check) => {
-                let (node, inbox) = (self.node.clone(), self.inbox.clone());
+                let (handles, inbox) = (self.handles.clone(), self.inbox.clone());
                 tokio::spawn(async move {
                     let verdict = tokio::select! {
                         // Poll the login first, so that a guess is counted even if the client
                         // disconnects immediately.
                         biased;
-                        verdict = node.access().check_login(check) => verdict,
+                        verdict = handles.access.check_login(check) => verdict,
                         // The client has disconnected and needs no result.
                         () = inbox.closed() => return,
                     };
@@ -64,18 +64,18 @@ impl Host for Client {
     }
 
     fn authenticate_external(&mut self, user: &str) -> Result<(), String> {
-        self.node.access().admit(user, self.peer.ip())
+        self.handles.access.admit(user, self.peer.ip())
     }
 
     fn open_vhost(&mut self, user: &str, vhost: &str) -> Result<(), Refusal> {
-        let table = self.node.metadata().table().read();
+        let table = self.handles.cluster.metadata().table().read();
         if !table.vhost_exists(vhost) {
             return Err(Refusal::new(530, format!("vhost {vhost} not found")));
         }
         let permitted = table.permission(user, vhost).is_some();
         let limits = ConnectionLimits::lookup(&table, vhost, user);
         drop(table);
-        let in_use = &self.node.access.usage;
+        let in_use = &self.handles.access.usage;
         self.usage = in_use.open(vhost, user, limits, permitted)?;
         if !permitted {
             let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
@@ -89,31 +89,32 @@ impl Host for Client {
         }
         self.vhost = vhost.to_owned();
         self.user = user.to_owned();
-        self.node.access().usage_changed();
+        self.handles.access.usage_changed();
         Ok(())
     }
 
     fn open_channel(&mut self, open: usize) -> Result<(), Refusal> {
-        let node = &self.node;
+        let handles = &self.handles;
         let bound = {
-            let table = node.metadata().table().read();
+            let table = handles.cluster.metadata().table().read();
             table.effective_user_limit(&self.user, UserLimit::MaxChannels)
         };
         if let Some(used) = &mut self.usage {
             let closed = used.channels().saturating_sub(open as u64);
-            let opened = node.access.usage.open_channel(used, open as u64, bound);
-            node.counters()
+            let opened = handles.access.usage.open_channel(used, open as u64, bound);
+            handles
+                .counters
                 .churn
                 .count(ChurnEvent::ChannelClosed, closed);
             opened?;
-            node.counters().churn.count(ChurnEvent::ChannelOpened, 1);
-            node.access().usage_changed();
+            handles.counters.churn.count(ChurnEvent::ChannelOpened, 1);
+            handles.access.usage_changed();
         }
         Ok(())
     }
 
     fn can_buffer_content(&self) -> bool {
-        !self.node.alarms().is_active()
+        !self.handles.alarms.is_active()
     }
 
     fn may_look_up(&mut self) -> Result<bool, Refusal> {
@@ -121,7 +122,7 @@ impl Host for Client {
             return Ok(true);
         }
         let since = *self.unroutable_since.get_or_insert_with(Instant::now);
-        if since.elapsed() < self.node.settings().unroutable_wait {
+        if since.elapsed() < self.handles.cluster.settings().unroutable_wait {
             return Ok(false);
         }
         Err(Refusal::new(
@@ -144,7 +145,7 @@ impl Host for Client {
 
     fn find_exchange(&self, name: &str) -> Result<(), Refusal> {
         check_not_default(name)?;
-        let table = self.node.metadata().table().read();
+        let table = self.handles.cluster.metadata().table().read();
         self.permissions
             .check_any(&table, &self.user, &self.vhost, "exchange", name)?;
         table.check_passive_exchange(&self.vhost, name)
@@ -152,7 +153,7 @@ impl Host for Client {
 
     fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck {
         let may = {
-            let table = self.node.metadata().table().read();
+            let table = self.handles.cluster.metadata().table().read();
             table.check_server_named(command).and_then(|()| {
                 self.permissions
                     .check_queue(&table, &self.user, &self.vhost, command)?;
@@ -171,14 +172,14 @@ impl Host for Client {
     }
 
     fn queue_declared(&mut self) {
-        self.node
-            .counters()
+        self.handles
+            .counters
             .churn
             .count(ChurnEvent::QueueDeclared, 1);
     }
 
     fn check_any_permission(&self, queue: &str) -> Result<(), Refusal> {
-        let table = self.node.metadata().table().read();
+        let table = self.handles.cluster.metadata().table().read();
         self.permissions
             .check_any(&table, &self.user, &self.vhost, "queue", queue)
     }
@@ -198,7 +199,7 @@ impl Host for Client {
     }
 
     fn find_queue(&self, name: &str) -> Result<QueueRef, Refusal> {
-        let table = self.node.metadata().table().read();
+        let table = self.handles.cluster.metadata().table().read();
         let view = table.check_passive_queue(&self.vhost, name, self.id)?;
         Ok(QueueRef {
             id: view.id,
@@ -211,19 +212,27 @@ impl Host for Client {
     }
 
     fn may_expire(&self, queue: &str) -> bool {
-        let table = self.node.metadata().table().read();
+        let table = self.handles.cluster.metadata().table().read();
         let view = table.queue(&self.vhost, queue);
         view.is_some_and(|view| table.queue_settings(&view).expires_ms.is_some())
     }
 
     fn is_exchange_known_everywhere(&self, exchange: &str) -> bool {
         let record = exchange_record_key(&self.vhost, exchange);
-        self.node.metadata().table().is_known_everywhere(&record)
+        self.handles
+            .cluster
+            .metadata()
+            .table()
+            .is_known_everywhere(&record)
     }
 
     fn is_queue_known_everywhere(&self, queue: &str) -> bool {
         let record = queue_record_key(&self.vhost, queue);
-        self.node.metadata().table().is_known_everywhere(&record)
+        self.handles
+            .cluster
+            .metadata()
+            .table()
+            .is_known_everywhere(&record)
     }
 
     fn check_bind(&self, command: &Binding) -> DeclareCheck {
@@ -255,12 +264,12 @@ impl Host for Client {
     }
 
     fn choose_queue_location(&mut self, queue: &DeclareQueue) -> QueueLocation {
-        let own = QueueLocation::Node(self.node.id(), self.id.incarnation);
-        let table = self.node.metadata().table().read();
+        let own = QueueLocation::Node(self.handles.cluster.id(), self.id.incarnation);
+        let table = self.handles.cluster.metadata().table().read();
         if queue.exclusive && !table.needs_disk(queue) {
             return own;
         }
-        match self.node.locate_new_queue(&table, queue) {
+        match self.handles.cluster.locate_new_queue(&table, queue) {
             Some(place) => place,
             // The routing table refuses a shard location before the cluster is bootstrapped.
             None if queue.durable => QueueLocation::Shard(ShardId(0)),
@@ -269,7 +278,7 @@ impl Host for Client {
     }
 
     fn may_impersonate(&self) -> bool {
-        may_impersonate(&self.node.metadata().table().read(), &self.user)
+        may_impersonate(&self.handles.cluster.metadata().table().read(), &self.user)
     }
 
     #[inline]
@@ -292,14 +301,18 @@ impl Host for Client {
             inbox: self.inbox.clone(),
             waiting_bytes: self.reply_bytes.clone(),
         };
-        let address = ReplyAddress::open(&self.node, recipient)?;
+        let address = ReplyAddress::open(&self.handles.publish, recipient)?;
         let name = address.name.clone();
         self.reply_addresses.insert(consumer, address);
         Ok(name)
     }
 
     fn review_access(&self) -> Result<Vec<u32>, Refusal> {
-        let (table, user, vhost) = (self.node.metadata().table().read(), &self.user, &self.vhost);
+        let (table, user, vhost) = (
+            self.handles.cluster.metadata().table().read(),
+            &self.user,
+            &self.vhost,
+        );
         if table.permission(user, vhost).is_none() {
             let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
             return Err(self.audit_refusal(
@@ -333,7 +346,7 @@ impl Host for Client {
         match request {
             HostRequest::Propose(mut command) => {
                 if command == Command::Barrier {
-                    let level = self.node.metadata().table().level();
+                    let level = self.handles.cluster.metadata().table().level();
                     command = Command::barrier_at(level, &self.vhost, self.id);
                 }
                 if let Command::DeclareQueue(DeclareQueue {
@@ -344,7 +357,10 @@ impl Host for Client {
                 }
                 self.flush();
                 let actor = || self.actor();
-                let proposed = self.node.propose_for(&actor, command, COMMAND_TIMEOUT);
+                let proposed = self
+                    .handles
+                    .proposer
+                    .propose_for(&actor, command, COMMAND_TIMEOUT);
                 let (inbox, in_flight) =
                     (self.inbox.clone(), InFlightCounter::enter(&self.proposals));
                 tokio::spawn(async move {
@@ -579,7 +595,7 @@ impl Host for Client {
 
 impl Client {
     fn is_auto_delete(&self, queue: QueueRef) -> bool {
-        let table = self.node.metadata().table().read();
+        let table = self.handles.cluster.metadata().table().read();
         (table.queue_by_id(queue.id)).is_some_and(|queue| queue.auto_delete)
     }
 
@@ -590,9 +606,10 @@ impl Client {
     }
 
     fn find_reply_address(&self, channel: u16, id: u64, address: String) {
-        let (node, inbox, vhost) = (self.node.clone(), self.inbox.clone(), self.vhost.clone());
+        let (handles, inbox, vhost) =
+            (self.handles.clone(), self.inbox.clone(), self.vhost.clone());
         tokio::spawn(async move {
-            let reply = if replies::address_exists(&node, &vhost, &address).await {
+            let reply = if replies::address_exists(&handles.publish, &vhost, &address).await {
                 HostReply::Counts {
                     messages: 0,
                     consumers: 1,
@@ -607,7 +624,7 @@ impl Client {
 
     fn may(&self, access: Access, kind: &str, name: &str) -> Result<(), Refusal> {
         self.permissions.check(
-            &self.node.metadata().table().read(),
+            &self.handles.cluster.metadata().table().read(),
             &self.user,
             &self.vhost,
             access,
@@ -617,13 +634,13 @@ impl Client {
     }
 
     fn may_declare_exchange(&self, command: &DeclareExchange) -> Result<(), Refusal> {
-        let table = self.node.metadata().table().read();
+        let table = self.handles.cluster.metadata().table().read();
         self.permissions
             .check_exchange(&table, &self.user, &self.vhost, command)
     }
 
     fn may_bind(&self, command: &Binding) -> Result<(), Refusal> {
-        let table = self.node.metadata().table().read();
+        let table = self.handles.cluster.metadata().table().read();
         self.permissions
             .check_binding(&table, &self.user, &self.vhost, command)
     }
@@ -632,7 +649,7 @@ impl Client {
     fn may_request(&self, request: &HostRequest) -> Result<(), Refusal> {
         match request {
             HostRequest::Propose(Command::DeleteExchange { name, .. }) => {
-                let table = self.node.metadata().table().read();
+                let table = self.handles.cluster.metadata().table().read();
                 self.permissions
                     .check_exchange_deletion(&table, &self.user, &self.vhost, name)
                     .map_err(|refusal| self.audit_refusal("exchange.delete", name, refusal))
@@ -661,7 +678,7 @@ impl Client {
         record: impl FnOnce() -> Result<Vec<u8>, Refusal>,
         predict: impl FnOnce(&warren_routing::Table) -> warren_routing::CheckResult,
     ) -> DeclareCheck {
-        let metadata = self.node.metadata();
+        let metadata = self.handles.cluster.metadata();
         let current = metadata.may_route();
         let table = metadata.table().read();
         let is_known_everywhere =

@@ -6,8 +6,8 @@
 //! node shows a sign of life or the queue is deleted.
 
 use super::Client;
-use crate::connection::task::InboxMessage;
-use crate::node::Node;
+use crate::cluster::Cluster;
+use crate::cluster::inbox::InboxMessage;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use warren_model::{NodeId, QueueId};
@@ -21,16 +21,16 @@ impl Client {
     /// Returns the queue's id and its owner's node if it is exclusive to a connection on another
     /// node.
     pub(super) fn remote_lock(&self, name: &str) -> Option<(QueueId, NodeId)> {
-        let table = self.node.metadata().table().read();
+        let table = self.handles.cluster.metadata().table().read();
         let queue = table.queue(&self.vhost, name)?;
         let owner = queue.exclusive?.node;
-        (owner != self.node.id()).then_some((queue.id, owner))
+        (owner != self.handles.cluster.id()).then_some((queue.id, owner))
     }
 
     /// Replies to the session once it is known whether the queue stays locked.
     pub(super) fn await_lock(&self, channel: u16, id: u64, name: &str) {
-        let (node, inbox, lock) = (
-            self.node.clone(),
+        let (cluster, inbox, lock) = (
+            self.handles.cluster.clone(),
             self.inbox.clone(),
             self.remote_lock(name),
         );
@@ -39,7 +39,7 @@ impl Client {
                 // On timeout, the current routing table decides.
                 let _ = timeout(
                     LOCK_WAIT_TIMEOUT,
-                    wait_until_deleted_or_owner_alive(&node, queue, owner),
+                    wait_until_deleted_or_owner_alive(&cluster, queue, owner),
                 )
                 .await;
             }
@@ -49,12 +49,18 @@ impl Client {
     }
 }
 
-async fn wait_until_deleted_or_owner_alive(node: &Node, queue: QueueId, owner: NodeId) {
-    let received = || node.transport()?.datagrams_received(owner);
+async fn wait_until_deleted_or_owner_alive(cluster: &Cluster, queue: QueueId, owner: NodeId) {
+    let received = || cluster.transport()?.datagrams_received(owner);
     // Wait first: datagrams that were already in flight do not prove that the node is alive.
     sleep(POLL_INTERVAL).await;
     let mut before = received();
-    while node.metadata().table().read().queue_by_id(queue).is_some() {
+    while cluster
+        .metadata()
+        .table()
+        .read()
+        .queue_by_id(queue)
+        .is_some()
+    {
         sleep(POLL_INTERVAL).await;
         match (before, received()) {
             (Some(before), Some(now)) if now > before => return,

@@ -18,18 +18,18 @@ use crate::auth::audit::Actor;
 use crate::auth::limits::CountedConnection;
 use crate::auth::permissions::Permissions;
 use crate::cluster::directory::assignment::WorkerAddress;
+use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{
     ConsumerControl, ControlAction, Deliveries, QueueRequestKind, ToQueueLeader,
 };
-use crate::connection::registry::ConsumerInfo;
-use crate::connection::task::InboxMessage;
-use crate::node::{InFlightCounter, Node};
+use crate::connection::ConnectionHandles;
+use crate::connection::exclusives::InFlightCounter;
 use crate::publish::Publisher;
 use crate::publish::replies::ReplyAddress;
 use crate::stats::churn::ChurnEvent;
+use crate::stats::connection::ConsumerInfo;
 use bytes::Bytes;
 use hashbrown::HashMap;
-pub(crate) use requests::into_refusal_result;
 use retries::Retries;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -171,7 +171,7 @@ const INTERNAL_REQUEST: u64 = 1 << 63;
 
 /// The node-side state of one AMQP session.
 pub(crate) struct Client {
-    node: Arc<Node>,
+    handles: Arc<ConnectionHandles>,
     id: SessionId,
     peer: SocketAddr,
     inbox: mpsc::UnboundedSender<InboxMessage>,
@@ -212,14 +212,14 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(
-        node: Arc<Node>,
+        handles: Arc<ConnectionHandles>,
         id: SessionId,
         peer: SocketAddr,
         inbox: mpsc::UnboundedSender<InboxMessage>,
     ) -> Self {
         Self {
-            publisher: Publisher::new(node.clone(), id),
-            node,
+            publisher: Publisher::new(handles.publish.clone(), id),
+            handles,
             id,
             peer,
             inbox,
@@ -266,8 +266,8 @@ impl Client {
 
     /// Refreshes the cached time and lease state at the start of an iteration.
     pub(crate) fn refresh(&mut self) {
-        self.now_ms = self.node.started().elapsed().as_millis() as u64;
-        self.routable = self.node.metadata().may_route();
+        self.now_ms = self.handles.cluster.local.started.elapsed().as_millis() as u64;
+        self.routable = self.handles.cluster.metadata().may_route();
         if self.routable {
             self.unroutable_since = None;
         }
@@ -275,20 +275,20 @@ impl Client {
 
     /// Returns whether publishes are currently accepted.
     pub(crate) fn can_publish(&self) -> bool {
-        self.routable && !self.node.alarms().is_active()
+        self.routable && !self.handles.alarms.is_active()
     }
 
     /// Updates the connection and channel counts. Called before output is written, so that a close
     /// is counted before the client learns of it.
     pub(crate) fn update_usage(&mut self, session: &Session) {
-        let in_use = &self.node.access.usage;
+        let in_use = &self.handles.access.usage;
         let changed = match (&mut self.usage, session.phase()) {
             (None, _) => false,
             (Some(used), Phase::Running) => {
                 let open = session.channel_count() as u64;
                 let closed = used.channels().saturating_sub(open);
-                self.node
-                    .counters()
+                self.handles
+                    .counters
                     .churn
                     .count(ChurnEvent::ChannelClosed, closed);
                 in_use.count_channels(used, open)
@@ -296,7 +296,7 @@ impl Client {
             (Some(_), _) => self.release_usage(),
         };
         if changed {
-            self.node.access().usage_changed();
+            self.handles.access.usage_changed();
         }
     }
 
@@ -305,11 +305,11 @@ impl Client {
             return false;
         };
         let closed = used.channels();
-        self.node
-            .counters()
+        self.handles
+            .counters
             .churn
             .count(ChurnEvent::ChannelClosed, closed);
-        self.node.access.usage.close(used);
+        self.handles.access.usage.close(used);
         true
     }
 
@@ -318,7 +318,7 @@ impl Client {
     pub(crate) fn table_replaced(&mut self, session: &mut Session) {
         let (user, vhost) = (session.user().to_owned(), session.vhost().to_owned());
         let (has_user, has_vhost) = {
-            let table = self.node.metadata().table().read();
+            let table = self.handles.cluster.metadata().table().read();
             (table.user(&user).is_some(), table.vhost_exists(&vhost))
         };
         if !has_user {
@@ -402,7 +402,8 @@ impl Client {
 
     /// Returns whether all nodes support the session messages added in feature level 3.
     fn supports_queue_settings(&self) -> bool {
-        self.node.metadata().table().level() >= warren_model::FeatureLevel::QUEUE_SETTINGS
+        self.handles.cluster.metadata().table().level()
+            >= warren_model::FeatureLevel::QUEUE_SETTINGS
     }
 
     pub(crate) fn set_single_active(&mut self, consumer: u32, active: bool) {
@@ -458,7 +459,7 @@ impl Client {
         };
         let queue = attachment.queue.id;
         let address = match attachment.shard() {
-            Some(shard) => self.node.worker_for_shard(shard),
+            Some(shard) => self.handles.cluster.worker_for_shard(shard),
             None => attachment.address,
         };
         let Some(address) = address else { return };
@@ -472,7 +473,8 @@ impl Client {
         };
         // If the leader is lost, the consumer will be reattached.
         let _ = self
-            .node
+            .handles
+            .messenger
             .send_to_worker(address, ToQueueLeader::Consumer(call));
     }
 
@@ -482,11 +484,11 @@ impl Client {
         self.flush();
         self.send_held_back_purges();
         if self.release_usage() {
-            self.node.access().usage_changed();
+            self.handles.access.usage_changed();
         }
         self.publisher.notify_session_end();
         if self.exclusive {
-            self.node
+            self.handles
                 .clone()
                 .delete_exclusive(self.id, self.proposals.clone());
         }

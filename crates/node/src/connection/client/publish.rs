@@ -24,12 +24,12 @@ impl Client {
     ) -> PublishStatus {
         if !self.routable {
             let since = *self.unroutable_since.get_or_insert_with(Instant::now);
-            if since.elapsed() < self.node.settings().unroutable_wait {
+            if since.elapsed() < self.handles.cluster.settings().unroutable_wait {
                 return PublishStatus::Busy;
             }
             return PublishStatus::Unavailable("this node has lost contact with the majority of the cluster and cannot route; connect to another node".into());
         }
-        if self.node.alarms().is_active() {
+        if self.handles.alarms.is_active() {
             return PublishStatus::Busy;
         }
         let user = PublishingUser {

@@ -5,21 +5,20 @@ use super::{
     ATTACHMENT_SHIFT, Attachment, Client, Fence, INTERNAL_REQUEST, PendingGet, PendingQueueRequest,
     RETRY_DELAY, ResponseAction, Retries,
 };
+use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::auth::proposals::into_refusal_result;
 use crate::cluster::directory::assignment::WorkerAddress;
+use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{
     Deliveries, QueueRequest, QueueRequestKind, QueueResponse, SettlementItem, ToQueueLeader,
     ToSession,
 };
-use crate::connection::task::InboxMessage;
-use crate::node::COMMAND_TIMEOUT;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
-use warren_consensus::{ProposeError, Proposed};
 use warren_model::command::QueueLocation;
 use warren_model::message::Message;
 use warren_model::{
-    Command, CommandOutcome, ConsumerOptions, NodeId, QueueId, QueueRef, Refusal, Settlement,
-    ShardId,
+    Command, ConsumerOptions, NodeId, QueueId, QueueRef, Refusal, Settlement, ShardId,
 };
 use warren_session::{GetDelivery, Host as _, HostReply, Session};
 
@@ -49,7 +48,8 @@ impl Client {
         for &address in self.publisher.contacted_workers() {
             if channel == 0 {
                 let _ = self
-                    .node
+                    .handles
+                    .messenger
                     .send_to_worker(address, ToQueueLeader::SessionGone(self.id));
             }
             self.last_internal_request += 1;
@@ -60,7 +60,8 @@ impl Client {
                 kind: QueueRequestKind::Fence,
             };
             if self
-                .node
+                .handles
+                .messenger
                 .send_to_worker(address, ToQueueLeader::Request(message))
                 .is_ok()
             {
@@ -71,10 +72,10 @@ impl Client {
             self.exclusive = false;
             self.last_internal_request += 1;
             let own = self.last_internal_request;
-            pending.insert(own, self.node.id());
+            pending.insert(own, self.handles.cluster.id());
             let (inbox, deleted) = (
                 self.inbox.clone(),
-                self.node
+                self.handles
                     .clone()
                     .delete_exclusive(self.id, self.proposals.clone()),
             );
@@ -336,7 +337,10 @@ impl Client {
             session: self.id,
         };
         let actor = || self.actor();
-        let proposed = self.node.propose_for(&actor, command, COMMAND_TIMEOUT);
+        let proposed = self
+            .handles
+            .proposer
+            .propose_for(&actor, command, COMMAND_TIMEOUT);
         let inbox = self.inbox.clone();
         tokio::spawn(async move {
             let reply = match into_refusal_result(proposed.await) {
@@ -444,7 +448,7 @@ impl Client {
         {
             return self.schedule_retry(id, request);
         }
-        request.to = self.node.worker_for_queue(request.queue);
+        request.to = self.handles.cluster.worker_for_queue(request.queue);
         let Some(address) = request.to else {
             return self.schedule_retry(id, request);
         };
@@ -454,7 +458,10 @@ impl Client {
             && let Some(attachment) = self.attachments.get_mut(&consumer)
         {
             attachment.address = Some(address);
-            if let Some(leader) = attachment.shard().and_then(|s| self.node.leaders().get(s)) {
+            if let Some(leader) = attachment
+                .shard()
+                .and_then(|s| self.handles.cluster.leaders().get(s))
+            {
                 attachment.term = leader.term;
                 if let (QueueRequestKind::Consume { .. }, Some(first)) =
                     (&request.kind, &mut attachment.cancel_after_term)
@@ -475,7 +482,8 @@ impl Client {
             kind: request.kind.clone(),
         };
         if self
-            .node
+            .handles
+            .messenger
             .send_to_worker(address, ToQueueLeader::Request(message))
             .is_err()
         {
@@ -518,7 +526,8 @@ impl Client {
             kind,
         };
         let _ = self
-            .node
+            .handles
+            .messenger
             .send_to_worker(address, ToQueueLeader::Request(message));
     }
 
@@ -569,14 +578,15 @@ impl Client {
             return;
         };
         let gone = self
-            .node
+            .handles
+            .cluster
             .metadata()
             .table()
             .read()
             .queue_by_id(request.queue.id)
             .is_none();
         let is_unavailable = request.can_time_out()
-            && matches!(request.queue.location, QueueLocation::Shard(shard) if self.node.is_shard_unavailable(shard));
+            && matches!(request.queue.location, QueueLocation::Shard(shard) if self.handles.cluster.is_shard_unavailable(shard));
         if !gone && !is_unavailable && Instant::now() < request.deadline {
             return self.send_request(id, request);
         }
@@ -663,26 +673,4 @@ fn to_reply(response: QueueResponse) -> HostReply {
             "unexpected response from the queue leader",
         )),
     }
-}
-
-/// Reduces the result of a proposal to success or a refusal.
-pub(crate) fn into_refusal_result(result: Result<Proposed, ProposeError>) -> Result<(), Refusal> {
-    match result.map(|proposed| proposed.outcome) {
-        Ok(CommandOutcome::Refused(refusal)) => Err(refusal),
-        Ok(CommandOutcome::Done | CommandOutcome::Queue { .. } | CommandOutcome::Retry) => Ok(()),
-        Err(error) => Err(refusal_for(&error)),
-    }
-}
-
-/// Converts a failed proposal into a refusal. If the outcome is unknown, the connection is closed
-/// (320), as for publishes without an outcome, because a channel error would imply that the command
-/// was rejected.
-pub(super) fn refusal_for(error: &ProposeError) -> Refusal {
-    if error.changed_nothing() {
-        return Refusal::new(
-            506,
-            format!("the cluster could not agree on the change: {error}"),
-        );
-    }
-    Refusal::new(320, format!("{error}; connect to another node to check"))
 }

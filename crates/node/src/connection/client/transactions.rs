@@ -2,7 +2,7 @@
 //!
 //! A commit's messages are sent as the publisher's window allows, however many there are.
 
-use crate::connection::task::InboxMessage;
+use crate::cluster::inbox::InboxMessage;
 use crate::publish::{PublishTag, Publisher, StagedMessage};
 use std::collections::BTreeMap;
 use warren_model::{Refusal, planted};

@@ -4,53 +4,14 @@
 //! While the client is not reading, deliveries wait here. Other messages do not, because a shard's
 //! new leader, admin requests and the session's own timeouts depend on them.
 
-use crate::cluster::directory::leaders::ReattachGuard;
-use crate::cluster::rpc::ConnectionDetail;
+use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::ToSession;
-use crate::connection::registry::ConnectionStatus;
-use crate::publish::replies::DirectReply;
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::task::{Context, Poll};
-use tokio::sync::{mpsc, oneshot};
-use warren_model::NodeId;
-use warren_session::HostReply;
+use tokio::sync::mpsc;
 
 /// Maximum messages taken per iteration.
 const BATCH_MAX: usize = 64;
-
-/// A message to a session from the rest of the broker.
-#[derive(Debug)]
-pub(crate) enum InboxMessage {
-    Queue(ToSession),
-    Reply {
-        channel: u16,
-        id: u64,
-        reply: HostReply,
-    },
-    DirectReply(Box<DirectReply>),
-    RetryRequest(u64),
-    /// The result of verifying the client's login.
-    LoginChecked(Result<(), String>),
-    NodeLost(NodeId),
-    MembersChanged,
-    /// A shard has a leader that waits for consumers to reattach. The session drops the guard once
-    /// it has reattached them.
-    LeaderAnnounced(Arc<ReattachGuard>),
-    /// An alarm was raised with this reason, or all alarms were cleared (`None`).
-    Alarm(Option<String>),
-    /// Close the connection with code 320 and this reason.
-    Close(String),
-    /// An admin request for the connection's status.
-    Describe(ConnectionDetail, oneshot::Sender<ConnectionStatus>),
-    /// Close the connection if it belongs to this user.
-    UserDeleted(String),
-    /// Close the connection if it uses this virtual host.
-    VhostDeleted(String),
-    /// The routing table was replaced by a snapshot. Close the connection if its user or virtual
-    /// host no longer exists.
-    TableReplaced,
-}
 
 /// How a message is handled while the client is not reading.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

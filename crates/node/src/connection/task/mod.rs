@@ -18,19 +18,19 @@ mod output;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use inbox::InboxMessage;
-
 use crate::auth::audit::{self, Actor};
 use crate::auth::login::counts::LoginProtocol;
+use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::cluster::wire::ToSession;
+use crate::connection::ConnectionHandles;
 use crate::connection::client::Client;
 use crate::connection::lingering_close::lingering_close;
-use crate::connection::registry::{ChannelInfo, ConnectionOrigin, ConnectionStatus};
-use crate::node::Node;
+use crate::connection::registry::ConnectionOrigin;
 use crate::publish::replies;
 use crate::spans;
 use crate::stats::churn::ChurnEvent;
+use crate::stats::connection::{ChannelInfo, ConnectionStatus};
 use crate::stats::meter::{self, MessageStats, Meter, count_and_rate};
 use bytes::{Buf, BytesMut};
 use inbox::SessionInbox;
@@ -72,13 +72,13 @@ const BLOCKED_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Serves one accepted connection until it ends.
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
-    node: Arc<Node>,
+    handles: Arc<ConnectionHandles>,
     stream: S,
     origin: ConnectionOrigin,
 ) {
     // The session is fully released before the lingering close, so a slow client delays nothing
     // else.
-    if let Some(stream) = run_session(node, stream, origin).await {
+    if let Some(stream) = run_session(handles, stream, origin).await {
         lingering_close(stream, CLOSE_TIMEOUT).await;
     }
 }
@@ -86,22 +86,26 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
 /// Runs the connection's session. Returns the stream if the client may still need to read the final
 /// output.
 async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
-    node: Arc<Node>,
+    handles: Arc<ConnectionHandles>,
     stream: S,
     origin: ConnectionOrigin,
 ) -> Option<S> {
     let (sender, inbox) = mpsc::unbounded_channel();
-    let id = node.register_session(sender.clone());
-    let mut session = Session::new(id, node.identity(), node.settings().limits);
+    let id = handles.messenger.register_session(sender.clone());
+    let mut session = Session::new(
+        id,
+        handles.cluster.identity(),
+        handles.cluster.settings().limits,
+    );
     if let Some(user) = origin.tls.as_ref().and_then(|tls| tls.user.clone()) {
         session.set_certificate_user(user);
     }
     let peer = origin.peer;
-    let client = Client::new(node.clone(), id, peer, sender.clone());
+    let client = Client::new(handles.clone(), id, peer, sender.clone());
     let now = Instant::now();
     let kill = Arc::new(Notify::new());
     let mut connection = Connection {
-        node: node.clone(),
+        handles: handles.clone(),
         stream,
         session,
         client,
@@ -133,12 +137,15 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
         reason = connection.run() => reason,
     };
     connection.report_counters();
-    node.alarms().account_memory(connection.unfinished, 0);
-    if node.registry().remove(id.number) {
-        node.counters().churn.count(ChurnEvent::ConnectionClosed, 1);
+    handles.alarms.account_memory(connection.unfinished, 0);
+    if handles.registry.remove(id.number) {
+        handles
+            .counters
+            .churn
+            .count(ChurnEvent::ConnectionClosed, 1);
     }
     connection.client.on_disconnect();
-    node.unregister_session(id);
+    handles.messenger.unregister_session(id);
     let user = connection.session.user();
     if connection.registered {
         connection.span.record("reason", &reason);
@@ -151,7 +158,7 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 struct Connection<S> {
-    node: Arc<Node>,
+    handles: Arc<ConnectionHandles>,
     stream: S,
     session: Session,
     client: Client,
@@ -279,13 +286,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn report_counters(&mut self) {
         let new = self.traffic.total - self.reported_traffic;
         if new.received + new.sent > 0 {
-            self.node.registry().count_bytes(new.received, new.sent);
+            self.handles.registry.count_bytes(new.received, new.sent);
             self.reported_traffic = self.traffic.total;
         }
         let unfinished = self.session.unfinished_bytes();
         if unfinished != self.unfinished {
-            self.node
-                .alarms()
+            self.handles
+                .alarms
                 .account_memory(self.unfinished, unfinished);
             self.unfinished = unfinished;
         }
@@ -293,8 +300,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if counts != self.reported {
             let now = Instant::now();
             self.tick(now);
-            self.node
-                .counters()
+            self.handles
+                .counters
                 .count_messages(counts - self.reported, now);
             self.client.publisher().count_traffic(now);
             self.reported = counts;
@@ -373,7 +380,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn check_unfinished_publishes(&self) -> Option<String> {
         let since = self
             .blocked_since
-            .filter(|_| self.node.alarms().is_active())?;
+            .filter(|_| self.handles.alarms.is_active())?;
         let is_overdue = since.elapsed() >= UNFINISHED_TIMEOUT
             && self.session.unfinished_bytes() > UNFINISHED_BYTES_MAX;
         is_overdue.then(|| {
@@ -410,9 +417,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns the limit on unprocessed bytes in the read buffer: a complete single-frame publish
     /// plus a margin.
     fn read_max(&self) -> usize {
-        let frame_max = self.node.settings().limits.frame_max as usize;
+        let frame_max = self.handles.cluster.settings().limits.frame_max as usize;
         READ_MAX.max(if frame_max == 0 {
-            self.node.settings().limits.message_max as usize + READ_MAX
+            self.handles.cluster.settings().limits.message_max as usize + READ_MAX
         } else {
             frame_max * 4
         })
@@ -561,7 +568,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 !self.client.can_publish() && (before > done || self.session.has_backlog());
             self.blocked_since =
                 is_blocked.then(|| self.blocked_since.unwrap_or_else(Instant::now));
-            if is_blocked && let Some(reason) = self.node.alarms().alarm_reason() {
+            if is_blocked && let Some(reason) = self.handles.alarms.alarm_reason() {
                 self.session.set_blocked(Some(reason));
             }
             if before >= self.read_size && self.read_size < READ_MAX {
@@ -656,15 +663,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         if !self.registered && self.session.phase() == Phase::Running {
             self.registered = true;
-            self.node.registry().insert(
+            self.handles.registry.insert(
                 self.client.number(),
                 &self.session,
                 &self.origin,
                 self.sender.clone(),
                 self.kill.clone(),
             );
-            self.node
-                .counters()
+            self.handles
+                .counters
                 .churn
                 .count(ChurnEvent::ConnectionOpened, 1);
             let actor = self.actor();
@@ -686,8 +693,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn report_login(&self, succeeded: bool) {
         // Sessions opened by the HTTP API reuse a login that it has already counted.
         if self.origin.local.is_some() {
-            self.node
-                .access()
+            self.handles
+                .access
                 .count_login(LoginProtocol::Amqp, succeeded);
         }
         if let Some(reason) = self.session.refused_login() {

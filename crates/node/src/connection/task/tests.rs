@@ -4,6 +4,7 @@
 use super::*;
 use crate::cluster::directory::leaders::{AnnouncedLeader, ReattachGuard};
 use crate::cluster::wire::{QueueRequest, QueueRequestKind, ToQueueLeader};
+use crate::node::Node;
 use crate::testing::{TestClient, method_name, start};
 use crate::worker::WorkerMessage;
 use tokio::time::timeout;
@@ -18,14 +19,14 @@ async fn wait_until_stalled(node: &Arc<Node>) {
     let (mut last, mut stable_polls) = ((0, 0), 0);
     while stable_polls < 3 {
         let described = node
-            .registry()
+            .registry
             .describe(0, 9, ConnectionDetail::default(), SHORT_TIMEOUT);
         let described = described.await;
         let live = described[0]
             .live
             .as_ref()
             .expect("the connection should report its status");
-        let queues = node.admin().local_queue_counts().await;
+        let queues = node.admin.local_queue_counts().await;
         let unacked = queues.values().map(|(counts, _)| counts.unacked).sum();
         let now = (live.pending, unacked);
         stable_polls = if now == last && live.pending > WRITE_HIGH as u64 {
@@ -49,16 +50,16 @@ async fn consumer_reattaches_while_client_is_not_reading() {
     for _ in 0..3 {
         wait_until_stalled(&node).await;
         // Simulate a brief loss of the link to the leader.
-        let me = node.id();
-        let (shard, term) = node.leaders().led_by(me)[0];
-        node.broadcast_to_workers(|| WorkerMessage::PeerGone(me, None));
+        let me = node.cluster.id();
+        let (shard, term) = node.cluster.leaders().led_by(me)[0];
+        node.workers.broadcast(|| WorkerMessage::PeerGone(me, None));
         let guard = Arc::new(ReattachGuard {
-            node: Arc::downgrade(&node),
+            cluster: Arc::downgrade(&node.cluster),
             shard,
             leader: AnnouncedLeader { term, node: me },
         });
         let weak_guard = Arc::downgrade(&guard);
-        node.notify_sessions_of_leader(&guard);
+        node.messenger.notify_sessions_of_leader(&guard);
         drop(guard);
         let all_reattached = async {
             while weak_guard.strong_count() > 0 {
@@ -123,7 +124,7 @@ async fn client_that_keeps_writing_receives_close_reason() {
     client.wait_for("connection.close").await;
     assert_eq!(client.frame(method_name).await, None);
     let until = Instant::now() + SHORT_TIMEOUT;
-    while node.session_count() > 0 {
+    while node.messenger.session_count() > 0 {
         assert!(
             Instant::now() < until,
             "the session should end without waiting for the client"
@@ -157,15 +158,15 @@ async fn duplicate_get_response_is_requeued() {
     client.publish("q", 2).await;
     assert!(client.get("q").await);
     let (id, place) = {
-        let table = node.metadata().table().read();
+        let table = node.cluster.metadata().table().read();
         let queue = table.queue("/", "q").unwrap();
         (queue.id, queue.place)
     };
     // Repeat the request of the first session's first getter.
     let request = QueueRequest {
         session: SessionId {
-            node: node.id(),
-            incarnation: node.incarnation(),
+            node: node.cluster.id(),
+            incarnation: node.cluster.incarnation(),
             number: 1,
         },
         id: 1,
@@ -176,13 +177,15 @@ async fn duplicate_get_response_is_requeued() {
         },
     };
     let worker = node
+        .cluster
         .worker_for_queue(QueueRef {
             id,
             location: place,
         })
         .unwrap();
     assert!(
-        node.send_to_worker(worker, ToQueueLeader::Request(request))
+        node.messenger
+            .send_to_worker(worker, ToQueueLeader::Request(request))
             .is_ok()
     );
     let is_back = async { while !client.get("q").await {} };

@@ -11,8 +11,8 @@
 
 use super::snapshot::ShardSnapshot;
 use super::stored_messages::{self, move_to_store};
-use crate::node::Node;
 use crate::worker::ShardReplica;
+use crate::worker::WorkerHandles;
 use crate::worker::store::state_keys;
 use crate::worker::{QueueGroup, Worker};
 use bytes::Bytes;
@@ -36,13 +36,13 @@ type StorageReply = oneshot::Sender<Result<(), StorageError>>;
 
 impl Worker {
     fn store(&self) -> Arc<dyn StateStore> {
-        self.node.storage().state()
+        self.handles.storage.state()
     }
 
     /// Releases log entries for purging once enough have been applied.
     pub(in crate::worker) fn reclaim(&mut self, shard: ShardId) {
-        let node = self.node.clone();
-        let limits = node.settings().logs;
+        let handles = self.handles.clone();
+        let limits = handles.cluster.settings().logs;
         let Some(replica) = self.replicas.get_mut(&shard) else {
             return;
         };
@@ -52,7 +52,7 @@ impl Worker {
         }
         replica.bytes_since_checkpoint = 0;
         if let Some(through) = replica.last_excess_entry(limits.log_bytes_max)
-            && let Err(error) = move_to_store(&node, shard, replica, through)
+            && let Err(error) = move_to_store(&handles, shard, replica, through)
         {
             tracing::error!(shard = shard.0, %error, "{MOVE_FAILED}");
             return;
@@ -63,7 +63,7 @@ impl Worker {
             .filter(|_| !planted!(ReleasedTooEarly))
             .map_or(replica.state.applied(), |oldest| oldest.saturating_sub(1));
         let unused = (self.leaders.get(&QueueGroup::Shard(shard)))
-            .and_then(|_| replica.slowest_match_index(&node, shard, limits.log_bytes_max))
+            .and_then(|_| replica.slowest_match_index(&handles, shard, limits.log_bytes_max))
             .map_or(unused, |matched| unused.min(matched));
         while let Some(&(index, bytes)) = replica.log.front()
             && index <= unused
@@ -71,7 +71,7 @@ impl Worker {
             replica.log.pop_front();
             replica.log_bytes -= u64::from(bytes);
         }
-        node.shards().release(shard, unused);
+        handles.shards.release(shard, unused);
     }
 
     /// Records log bytes that a shard's leader read but did not need, because it wanted only a few
@@ -97,7 +97,7 @@ impl Worker {
         let through = replica
             .entry_after_bytes(oldest, MOVE_BYTES)
             .unwrap_or(oldest);
-        match move_to_store(&self.node, shard, replica, through) {
+        match move_to_store(&self.handles, shard, replica, through) {
             Ok(moved) => replica.bytes_since_checkpoint += moved,
             Err(error) => tracing::error!(shard = shard.0, %error, "{MOVE_FAILED}"),
         }
@@ -118,7 +118,7 @@ impl Worker {
         };
         let (state, messages) = replica.take_checkpoint_writes(shard, position, self.now.level);
         let written = store.write_spaces(vec![(Space::Message, messages), (Space::Queue, state)]);
-        sync_and_complete(&self.node, store, written, done);
+        sync_and_complete(&self.handles, store, written, done);
     }
 
     /// Creates a snapshot of the shard's current state.
@@ -132,7 +132,7 @@ impl Worker {
             let _ = done.send(Err(StorageError::Closed));
             return;
         };
-        let snapshot = ShardSnapshot::new(self.node.clone(), shard, replica);
+        let snapshot = ShardSnapshot::new(self.handles.clone(), shard, replica);
         let _ = done.send(Ok(Box::new(snapshot)));
     }
 
@@ -220,7 +220,7 @@ impl Worker {
             Ok(None) => Err(StorageError::Closed),
             Err(error) => Err(error),
         };
-        sync_and_complete(&self.node, store, written, done);
+        sync_and_complete(&self.handles, store, written, done);
     }
 
     /// Deletes a staged snapshot that log replication has made obsolete.
@@ -241,7 +241,7 @@ impl Worker {
         self.replicas.insert(shard, ShardReplica::default());
         let store = self.store();
         let written = store.write_spaces(state_keys::delete_shard(shard));
-        sync_and_complete(&self.node, store, written, done);
+        sync_and_complete(&self.handles, store, written, done);
     }
 }
 
@@ -258,13 +258,16 @@ fn incomplete_snapshot() -> StorageError {
 
 /// Syncs the store on a blocking thread and sends the result to `done`.
 fn sync_and_complete(
-    node: &Arc<Node>,
+    handles: &Arc<WorkerHandles>,
     store: Arc<dyn StateStore>,
     written: Result<(), StorageError>,
     done: StorageReply,
 ) {
     match written {
-        Ok(()) => node.spawn_blocking(move || drop(done.send(store.sync()))),
+        Ok(()) => handles
+            .cluster
+            .local
+            .spawn_blocking(move || drop(done.send(store.sync()))),
         // The requester either has gone or will stop the Raft group.
         Err(error) => drop(done.send(Err(error))),
     }
@@ -294,9 +297,17 @@ impl ShardReplica {
     /// because more of the log is purged during each transfer. A replica that is very far behind
     /// does not delay purging. Neither does one that is marked down: its storage may have failed
     /// while its link still works.
-    fn slowest_match_index(&self, node: &Node, shard: ShardId, log_bytes_max: u64) -> Option<u64> {
-        let (status, linked) = (node.shards().status(shard)?, node.linked_peers());
-        let table = node.metadata().table().read();
+    fn slowest_match_index(
+        &self,
+        handles: &WorkerHandles,
+        shard: ShardId,
+        log_bytes_max: u64,
+    ) -> Option<u64> {
+        let (status, linked) = (
+            handles.shards.status(shard)?,
+            handles.cluster.linked_peers(),
+        );
+        let table = handles.cluster.metadata().table().read();
         let is_up = |node: &NodeId| table.node(*node).is_some_and(|record| record.up);
         let least = status
             .replicas

@@ -3,8 +3,8 @@
 
 use super::state_keys;
 use super::stored_messages::{read_entry, records_of};
-use crate::node::Node;
 use crate::worker::ShardReplica;
+use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use warren_storage::{Space, StorageError, StorageLocation};
 
 /// An iterator over a shard's state. Message records are read lazily.
 pub(in crate::worker) struct ShardSnapshot {
-    node: Arc<Node>,
+    handles: Arc<WorkerHandles>,
     shard: ShardId,
     generation: u32,
     queues: VecDeque<(QueueId, QueueIndex)>,
@@ -32,7 +32,7 @@ pub(in crate::worker) struct ShardSnapshot {
 impl ShardSnapshot {
     /// Captures the replica's current state.
     pub(in crate::worker) fn new(
-        node: Arc<Node>,
+        handles: Arc<WorkerHandles>,
         shard: ShardId,
         replica: &mut ShardReplica,
     ) -> Self {
@@ -58,7 +58,7 @@ impl ShardSnapshot {
             )));
         }
         Self {
-            node,
+            handles,
             shard,
             generation: replica.generation,
             queues: replica
@@ -85,14 +85,14 @@ impl ShardSnapshot {
         if let ExtentLocation::Entry { index, .. } = extent.location {
             let payload = match self.entry.take() {
                 Some((cached, payload)) if cached == index => payload,
-                Some(_) | None => read_entry(&self.node, self.shard, index)?,
+                Some(_) | None => read_entry(&self.handles, self.shard, index)?,
             };
             self.entry = Some((index, payload.clone()));
             return Ok(records_of(extent, &payload)
                 .map(|(position, record)| self.message(position, record))
                 .collect());
         }
-        let store = self.node.storage().state();
+        let store = self.handles.storage.state();
         let mut records = Vec::new();
         for n in (0..extent.count).filter(|n| extent.is_live(*n)) {
             let position = extent.first + u64::from(n);
@@ -137,7 +137,7 @@ impl Iterator for ShardSnapshot {
             self.queue = queue;
             let mut key = vec![state_keys::QUEUE];
             key.extend_from_slice(&queue.0.to_be_bytes());
-            let level = self.node.metadata().table().level();
+            let level = self.handles.cluster.metadata().table().level();
             let stored = index.all_stored().encode(level);
             self.ready.push_back(Ok((key.into(), stored.into())));
             self.extents = index.extents_from(0).cloned().collect();

@@ -5,8 +5,8 @@
 //! [`SWEEP_FACTOR`] removed ones.
 
 use super::state_keys;
-use crate::node::Node;
 use crate::worker::ShardReplica;
+use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -111,7 +111,7 @@ pub(in crate::worker) fn delete(
 /// Copies the live messages of all entries up to `through` to the state store. Returns the total
 /// size of those entries.
 pub(in crate::worker) fn move_to_store(
-    node: &Node,
+    handles: &WorkerHandles,
     shard: ShardId,
     replica: &mut ShardReplica,
     through: u64,
@@ -122,10 +122,10 @@ pub(in crate::worker) fn move_to_store(
             by_entry.entry(entry).or_default().push((queue, extent));
         }
     }
-    let store = node.storage().state();
+    let store = handles.storage.state();
     let (mut writes, mut gathered, mut entry_bytes) = (Vec::new(), 0, 0);
     for (entry, extents) in by_entry {
-        let payload = read_entry(node, shard, entry)?;
+        let payload = read_entry(handles, shard, entry)?;
         entry_bytes += payload.len() as u64;
         for (queue, extent) in extents {
             let occupied = replica.stored.entry(queue);
@@ -160,11 +160,12 @@ pub(in crate::worker) fn move_to_store(
 }
 
 pub(in crate::worker) fn read_entry(
-    node: &Node,
+    handles: &WorkerHandles,
     shard: ShardId,
     index: u64,
 ) -> Result<Bytes, StorageError> {
-    node.shards()
+    handles
+        .shards
         .read(shard, index)?
         .ok_or_else(|| StorageError::Corrupt {
             detail: "a log entry that holds messages is missing".into(),

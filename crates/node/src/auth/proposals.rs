@@ -1,26 +1,35 @@
 //! Proposes routing table changes on behalf of clients and operators, with auditing and metrics.
 
-use super::Node;
 use crate::auth::audit::{Actor, PendingAudit};
+use crate::cluster::Cluster;
+use crate::stats::Counters;
 use crate::stats::churn::ChurnEvent;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{ProposeError, Proposed};
-use warren_model::{Command, Definition};
+use warren_model::{Command, CommandOutcome, Definition, Refusal};
 
 /// How long to wait for a routing table change to commit.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Node {
+/// Proposes changes to the metadata group, and audits and counts them.
+#[derive(Clone)]
+pub(crate) struct Proposer {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) counters: Arc<Counters>,
+}
+
+impl Proposer {
     /// Proposes a command on behalf of `actor` and records the outcome in the audit log. The
     /// command is submitted during this call, not when the future is first polled.
-    pub fn propose_for(
+    pub(crate) fn propose_for(
         &self,
         actor: &dyn Fn() -> Actor,
         command: Command,
         timeout: Duration,
     ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send + use<> {
-        let (metadata, counters) = (self.metadata(), &self.counters);
+        let (metadata, counters) = (self.cluster.metadata(), &self.counters);
         let audit = PendingAudit::start(actor, &command, metadata.table());
         counters
             .churn
@@ -51,4 +60,26 @@ fn declared_queue_count(command: &Command) -> u64 {
     };
     let queues = definitions.iter();
     queues.filter(|d| matches!(d, Definition::Queue(_))).count() as u64
+}
+
+/// Reduces the result of a proposal to success or a refusal.
+pub(crate) fn into_refusal_result(result: Result<Proposed, ProposeError>) -> Result<(), Refusal> {
+    match result.map(|proposed| proposed.outcome) {
+        Ok(CommandOutcome::Refused(refusal)) => Err(refusal),
+        Ok(CommandOutcome::Done | CommandOutcome::Queue { .. } | CommandOutcome::Retry) => Ok(()),
+        Err(error) => Err(refusal_for(&error)),
+    }
+}
+
+/// Converts a failed proposal into a refusal. If the outcome is unknown, the connection is closed
+/// (320), as for publishes without an outcome, because a channel error would imply that the command
+/// was rejected.
+pub(crate) fn refusal_for(error: &ProposeError) -> Refusal {
+    if error.changed_nothing() {
+        return Refusal::new(
+            506,
+            format!("the cluster could not agree on the change: {error}"),
+        );
+    }
+    Refusal::new(320, format!("{error}; connect to another node to check"))
 }

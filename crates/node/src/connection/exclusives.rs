@@ -1,8 +1,9 @@
 //! Deletes the exclusive queues of ended sessions.
 
-use super::{InFlightCounter, Node};
-use crate::node::COMMAND_TIMEOUT;
+use super::ConnectionHandles;
+use crate::auth::proposals::COMMAND_TIMEOUT;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use warren_consensus::ProposeError;
@@ -15,7 +16,7 @@ const DELETE_BATCH_MAX: usize = 512;
 /// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-impl Node {
+impl ConnectionHandles {
     /// Deletes a session's exclusive queues, retrying until it succeeds. If this node dies first,
     /// the end of its incarnation deletes them.
     ///
@@ -26,7 +27,7 @@ impl Node {
         session: SessionId,
         proposals: Arc<InFlightCounter>,
     ) -> JoinHandle<()> {
-        let runtime = self.runtime.clone();
+        let runtime = self.cluster.local.runtime.clone();
         runtime.spawn(async move {
             if planted!(ExclusivesKept) {
                 return;
@@ -39,7 +40,7 @@ impl Node {
                     Ok(()) => {}
                     Err(error) => tracing::warn!(%session, %error, "failed to delete the exclusive queues of a closed connection; retrying"),
                 }
-                if self.incarnation() != session.incarnation || self.is_stopping() {
+                if self.cluster.incarnation() != session.incarnation || self.cluster.local.is_stopping() {
                     return;
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -55,17 +56,23 @@ impl Node {
             if batch.is_empty() {
                 break;
             }
-            self.metadata().propose_all(batch, COMMAND_TIMEOUT).await?;
+            self.cluster
+                .metadata()
+                .propose_all(batch, COMMAND_TIMEOUT)
+                .await?;
         }
         let end = Command::SessionClosed { session };
-        self.metadata().propose(end, COMMAND_TIMEOUT).await?;
+        self.cluster
+            .metadata()
+            .propose(end, COMMAND_TIMEOUT)
+            .await?;
         Ok(())
     }
 
     /// Returns the next batch of deletions, which is empty if the remaining queues fit in one
     /// entry.
     fn next_deletion_batch(&self, session: SessionId) -> Vec<Command> {
-        let table = self.metadata().table().read();
+        let table = self.cluster.metadata().table().read();
         if table
             .exclusive_queues(session)
             .nth(DELETE_BATCH_MAX)
@@ -83,5 +90,32 @@ impl Node {
                 session,
             })
             .collect()
+    }
+}
+
+/// Counts in-flight operations.
+#[derive(Debug, Default)]
+pub(crate) struct InFlightCounter(AtomicU64);
+
+/// Counts as one in-flight operation until dropped.
+#[derive(Debug)]
+pub(crate) struct InFlightGuard(Arc<InFlightCounter>);
+
+impl InFlightCounter {
+    /// Registers an operation, which ends when the guard is dropped.
+    pub(crate) fn enter(counter: &Arc<Self>) -> InFlightGuard {
+        counter.0.fetch_add(1, Ordering::AcqRel);
+        InFlightGuard(counter.clone())
+    }
+
+    /// Returns whether any operation is in flight.
+    pub(crate) fn any(&self) -> bool {
+        self.0.load(Ordering::Acquire) > 0
+    }
+}
+
+impl Drop for InFlightGuard {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Ordering::AcqRel);
     }
 }

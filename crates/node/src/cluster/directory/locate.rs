@@ -1,17 +1,16 @@
 //! Looks up the node and worker that currently serve a queue or a shard.
 
-use super::Node;
+use crate::cluster::Cluster;
 use crate::cluster::directory::assignment::{
     RingAssignment, WorkerAddress, worker_index_of_queue, worker_index_of_shard,
 };
 use crate::cluster::directory::leader_directory::LeaderDirectory;
 use std::sync::Arc;
-use warren_consensus::ShardStatus;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{NodeId, QueueRef, ShardId};
 use warren_routing::Table;
 
-impl Node {
+impl Cluster {
     /// Returns the ring assignment for this version of `table`.
     pub(crate) fn assignment(&self, table: &Table) -> Arc<RingAssignment> {
         match self.assignment.get() {
@@ -67,7 +66,7 @@ impl Node {
 
     /// Returns the leaders of queues and shards for `table`, which the caller has locked for
     /// reading.
-    pub fn queue_leaders(&self, table: &Table) -> LeaderDirectory {
+    pub(crate) fn queue_leaders(&self, table: &Table) -> LeaderDirectory {
         let assignment = self.assignment(table);
         let leaders = (0..assignment.shards())
             .map(|shard| self.leaders().get(ShardId(shard)).map(|l| l.node))
@@ -80,7 +79,11 @@ impl Node {
 
     /// Returns the location that a queue would get if declared on this node now, unless it is
     /// pinned to its connection's node. Returns `None` while no eligible node is up.
-    pub fn locate_new_queue(&self, table: &Table, queue: &DeclareQueue) -> Option<QueueLocation> {
+    pub(crate) fn locate_new_queue(
+        &self,
+        table: &Table,
+        queue: &DeclareQueue,
+    ) -> Option<QueueLocation> {
         self.assignment(table)
             .locate_new_queue(table, self.id(), queue)
     }
@@ -95,10 +98,5 @@ impl Node {
             QueueLocation::Shard(shard) => self.leaders().get(shard).map(|leader| leader.node),
             QueueLocation::Node(node, incarnation) => assignment.node_if_up(node, incarnation),
         }
-    }
-
-    /// Returns the local status of a shard's Raft group, or `None` if this node has no replica.
-    pub fn shard_status(&self, shard: ShardId) -> Option<ShardStatus> {
-        self.shards().status(shard)
     }
 }

@@ -1,0 +1,79 @@
+//! The messages that the rest of the broker sends to a session.
+
+use super::directory::leaders::ReattachGuard;
+use super::rpc::ConnectionDetail;
+use super::wire::ToSession;
+use crate::stats::connection::ConnectionStatus;
+use rkyv::{Archive, Deserialize, Serialize};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use tokio::sync::oneshot;
+use warren_model::NodeId;
+use warren_session::HostReply;
+
+/// A message to a session from the rest of the broker.
+#[derive(Debug)]
+pub(crate) enum InboxMessage {
+    Queue(ToSession),
+    Reply {
+        channel: u16,
+        id: u64,
+        reply: HostReply,
+    },
+    DirectReply(Box<DirectReply>),
+    RetryRequest(u64),
+    /// The result of verifying the client's login.
+    LoginChecked(Result<(), String>),
+    NodeLost(NodeId),
+    MembersChanged,
+    /// A shard has a leader that waits for consumers to reattach. The session drops the guard once
+    /// it has reattached them.
+    LeaderAnnounced(Arc<ReattachGuard>),
+    /// An alarm was raised with this reason, or all alarms were cleared (`None`).
+    Alarm(Option<String>),
+    /// Close the connection with code 320 and this reason.
+    Close(String),
+    /// An admin request for the connection's status.
+    Describe(ConnectionDetail, oneshot::Sender<ConnectionStatus>),
+    /// Close the connection if it belongs to this user.
+    UserDeleted(String),
+    /// Close the connection if it uses this virtual host.
+    VhostDeleted(String),
+    /// The routing table was replaced by a snapshot. Close the connection if its user or virtual
+    /// host no longer exists.
+    TableReplaced,
+}
+
+/// A reply's destination and properties.
+#[derive(Archive, Serialize, Deserialize, PartialEq, Eq, Debug)]
+pub(crate) struct ReplyHeader {
+    pub(crate) vhost: String,
+    pub(crate) address: String,
+    pub(crate) properties: Vec<u8>,
+}
+
+/// A reply in a session's inbox. It counts towards the memory alarm until dropped.
+#[derive(Debug)]
+pub(crate) struct DirectReply {
+    pub(crate) consumer: u32,
+    pub(crate) head: ReplyHeader,
+    pub(crate) body: Vec<u8>,
+    pub(crate) bytes: u64,
+    pub(crate) waiting_bytes: Arc<AtomicU64>,
+    pub(crate) memory: Weak<dyn MemoryAccount>,
+}
+
+impl Drop for DirectReply {
+    fn drop(&mut self) {
+        self.waiting_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        if let Some(memory) = self.memory.upgrade() {
+            memory.release(self.bytes);
+        }
+    }
+}
+
+/// The count of message bytes on which the memory alarm is based.
+pub(crate) trait MemoryAccount: Send + Sync {
+    /// Subtracts bytes that are no longer held.
+    fn release(&self, bytes: u64);
+}

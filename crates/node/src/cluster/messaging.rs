@@ -1,0 +1,136 @@
+//! Carries messages between sessions and queue workers, either directly or over a peer link.
+
+use super::Cluster;
+use super::directory::assignment::WorkerAddress;
+use super::directory::leaders::ReattachGuard;
+use super::inbox::InboxMessage;
+use super::wire::{ToQueueLeader, ToSession, encode_to_session, encode_to_worker};
+use parking_lot::RwLock;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use tokio::sync::mpsc;
+use warren_model::SessionId;
+use warren_transport::TrafficClass;
+
+/// Close reason for connections that belong to an ended incarnation.
+pub(crate) const CUT_OFF_REASON: &str = "the node was cut off from the cluster; reconnect";
+
+/// The target worker's node is currently unreachable.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Unreachable;
+
+/// The queue workers of this node, as sessions see them.
+pub(crate) trait LocalWorkers: Send + Sync {
+    fn send_from_session(&self, worker: u8, message: ToQueueLeader) -> Result<(), Unreachable>;
+}
+
+/// Holds the inboxes of this node's sessions, and reaches any session or worker in the cluster.
+pub(crate) struct Messenger {
+    pub(crate) cluster: Arc<Cluster>,
+    workers: Box<dyn LocalWorkers>,
+    pub(crate) sessions: RwLock<BTreeMap<u64, mpsc::UnboundedSender<InboxMessage>>>,
+    last_session: AtomicU64,
+    /// Set while the node starts a new incarnation after being marked down.
+    pub(crate) resetting: AtomicBool,
+}
+
+impl Messenger {
+    pub(crate) fn new(cluster: Arc<Cluster>, workers: Box<dyn LocalWorkers>) -> Self {
+        Self {
+            cluster,
+            workers,
+            sessions: RwLock::default(),
+            last_session: AtomicU64::new(0),
+            resetting: AtomicBool::new(false),
+        }
+    }
+
+    /// Sends a message to a local or remote worker. Fails immediately if the worker's node is not
+    /// linked.
+    pub(crate) fn send_to_worker(
+        &self,
+        address: WorkerAddress,
+        message: ToQueueLeader,
+    ) -> Result<(), Unreachable> {
+        if address.node == self.cluster.id() {
+            return self.workers.send_from_session(address.worker, message);
+        }
+        let frame =
+            encode_to_worker(address.worker, &message, self.cluster.level()).map_err(|error| {
+                tracing::error!(%error, "failed to encode a message to a queue leader");
+                Unreachable
+            })?;
+        self.cluster
+            .transport()
+            .ok_or(Unreachable)?
+            .send(address.node, TrafficClass::Publish, frame)
+            .map_err(|_| Unreachable)
+    }
+
+    /// Sends a worker's events to a local or remote session. Events for an ended session are
+    /// dropped; the worker learns of the end from the session or from its node.
+    pub(crate) fn send_to_session(&self, session: SessionId, events: Vec<ToSession>) {
+        if session.node == self.cluster.id() {
+            if session.incarnation == self.cluster.incarnation() {
+                self.send_to_local_session(session.number, events);
+            }
+            return;
+        }
+        match encode_to_session(session, events, self.cluster.level()) {
+            Ok(frame) => {
+                if let Some(transport) = self.cluster.transport() {
+                    let _ = transport.send(session.node, TrafficClass::Delivery, frame);
+                }
+            }
+            Err(error) => {
+                tracing::error!(%error, %session, "failed to encode events for a session")
+            }
+        }
+    }
+
+    pub(crate) fn send_to_local_session(&self, session: u64, events: Vec<ToSession>) {
+        if let Some(inbox) = self.sessions.read().get(&session) {
+            for event in events {
+                // The receiver is dropped when the session ends.
+                let _ = inbox.send(InboxMessage::Queue(event));
+            }
+        }
+    }
+
+    pub(crate) fn broadcast_to_sessions(&self, message: impl Fn() -> InboxMessage) {
+        for inbox in self.sessions.read().values() {
+            let _ = inbox.send(message());
+        }
+    }
+
+    pub(crate) fn register_session(&self, inbox: mpsc::UnboundedSender<InboxMessage>) -> SessionId {
+        let number = self.last_session.fetch_add(1, Ordering::Relaxed) + 1;
+        self.sessions.write().insert(number, inbox.clone());
+        if self.cluster.local.is_stopping() {
+            // The inbox is new, so this is the first message that the session receives.
+            let _ = inbox.send(InboxMessage::Close("the node is shutting down".into()));
+        } else if self.resetting.load(Ordering::Acquire) {
+            // The session belongs to the ended incarnation and would never get a response.
+            let _ = inbox.send(InboxMessage::Close(CUT_OFF_REASON.into()));
+        }
+        SessionId {
+            node: self.cluster.id(),
+            incarnation: self.cluster.incarnation(),
+            number,
+        }
+    }
+
+    pub(crate) fn unregister_session(&self, session: SessionId) {
+        self.sessions.write().remove(&session.number);
+    }
+
+    /// Returns the number of registered sessions.
+    pub(crate) fn session_count(&self) -> usize {
+        self.sessions.read().len()
+    }
+
+    pub(crate) fn notify_sessions_of_leader(&self, guard: &Arc<ReattachGuard>) {
+        self.broadcast_to_sessions(|| InboxMessage::LeaderAnnounced(guard.clone()));
+    }
+}

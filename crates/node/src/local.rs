@@ -1,0 +1,119 @@
+//! [`LocalNode`]: this node's identity, configuration, runtime and source of randomness.
+
+use crate::config::Config;
+use base64::Engine;
+use parking_lot::Mutex;
+use rand::RngCore;
+use rand::rngs::StdRng;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+use warren_model::{Incarnation, NodeId, SessionId};
+use warren_storage::{Space, Storage, StorageError, Write};
+
+/// The facts about this node that do not depend on its peers.
+pub(crate) struct LocalNode {
+    pub(crate) id: NodeId,
+    pub(crate) config: Config,
+    /// The runtime for queue workers and sessions.
+    pub(crate) runtime: Handle,
+    /// The seeded generator. Simulations replay only if the order of draws stays the same.
+    pub(crate) random: Mutex<StdRng>,
+    pub(crate) started: Instant,
+    incarnation: AtomicU64,
+    stopping: AtomicBool,
+}
+
+impl LocalNode {
+    pub(crate) fn new(
+        id: NodeId,
+        incarnation: Incarnation,
+        config: Config,
+        runtime: Handle,
+        random: StdRng,
+    ) -> Self {
+        Self {
+            id,
+            config,
+            runtime,
+            random: Mutex::new(random),
+            started: Instant::now(),
+            incarnation: AtomicU64::new(incarnation.0),
+            stopping: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn incarnation(&self) -> Incarnation {
+        Incarnation(self.incarnation.load(Ordering::Acquire))
+    }
+
+    /// Returns whether shutdown has begun.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
+    /// Returns the session id that represents the node itself in commands.
+    pub(crate) fn own_session(&self) -> SessionId {
+        SessionId {
+            node: self.id,
+            incarnation: self.incarnation(),
+            number: 0,
+        }
+    }
+
+    /// Generates a random, globally unique name of 22 characters.
+    pub(crate) fn unique_name(&self) -> String {
+        base64::engine::general_purpose::URL_SAFE_NO_PAD
+            .encode(random_bytes::<16>(&mut self.random.lock()))
+    }
+
+    /// Runs blocking work, such as disk I/O, off the async worker threads.
+    pub(crate) fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
+        if self.config.seed.is_some() {
+            // A simulation has one thread. The delay lets other tasks interleave, as they would in
+            // production.
+            drop(self.runtime.spawn(async {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                work();
+            }));
+        } else {
+            drop(self.runtime.spawn_blocking(work));
+        }
+    }
+
+    /// Returns the number of tasks waiting for a thread on the runtime of workers and sessions.
+    pub(crate) fn run_queue_depth(&self) -> usize {
+        self.runtime.metrics().global_queue_depth()
+    }
+
+    pub(crate) fn set_incarnation(&self, incarnation: Incarnation) {
+        self.incarnation.store(incarnation.0, Ordering::Release);
+    }
+
+    pub(crate) fn begin_shutdown(&self) {
+        self.stopping.store(true, Ordering::Release);
+    }
+}
+
+/// Persists the incarnation, so that the next start uses a later one.
+pub(crate) fn store_incarnation(
+    storage: &dyn Storage,
+    incarnation: Incarnation,
+) -> Result<(), StorageError> {
+    let state = storage.state();
+    state.write(
+        Space::Node,
+        vec![Write::Put(
+            "incarnation".into(),
+            incarnation.0.to_be_bytes().to_vec().into(),
+        )],
+    )?;
+    state.sync()
+}
+
+pub(crate) fn random_bytes<const N: usize>(random: &mut StdRng) -> [u8; N] {
+    let mut bytes = [0; N];
+    random.fill_bytes(&mut bytes);
+    bytes
+}

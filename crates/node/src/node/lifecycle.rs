@@ -1,0 +1,112 @@
+//! Ends a node's incarnation: at shutdown, or when the cluster has marked the node down.
+
+use super::Node;
+use crate::cluster::inbox::InboxMessage;
+use crate::cluster::messaging::CUT_OFF_REASON;
+use crate::local::store_incarnation;
+use crate::placement::hand_over::transfer_all_shards;
+use crate::worker::WorkerMessage;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_model::Incarnation;
+
+/// How long a shutdown or reset waits for sessions to end.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Node {
+    /// Shuts down gracefully: hands over shard leadership, closes client connections and syncs
+    /// storage.
+    pub fn shutdown(self: &Arc<Self>) -> BoxFuture<'_, ()> {
+        self.unboxed_shutdown().boxed()
+    }
+
+    async fn unboxed_shutdown(self: &Arc<Self>) {
+        self.cluster.local.begin_shutdown();
+        self.placement.inbox.wake();
+        self.access.usage.notify_changed();
+        transfer_all_shards(&self.placement).await;
+        self.messenger.broadcast_to_sessions(|| {
+            InboxMessage::Close("broker forced connection closure with reason 'shutdown'".into())
+        });
+        self.wait_for_sessions().await;
+        // This also marks the node down in the routing table.
+        self.metadata().shutdown().await;
+        self.shards.shutdown().await;
+        if let Some(transport) = self.cluster.transport() {
+            transport.shutdown().await;
+        }
+        if let Err(error) = self.storage.close() {
+            tracing::error!(%error, "failed to close storage cleanly");
+        }
+        tracing::info!(node = %self.id(), "node stopped");
+    }
+
+    pub(super) fn on_members_changed(self: &Arc<Self>) {
+        if let Some(roster) = self.access.roster.get() {
+            self.access.audit_membership(roster);
+        }
+        let table = self.metadata().table().read();
+        let endings = self.incarnations.lock().update(table.nodes());
+        drop(table);
+        for (node, ended) in endings {
+            if node != self.id() {
+                self.workers
+                    .broadcast(|| WorkerMessage::PeerGone(node, Some(ended)));
+            }
+        }
+        self.placement.inbox.wake();
+        self.messenger
+            .broadcast_to_sessions(|| InboxMessage::MembersChanged);
+        if self.metadata().is_marked_down()
+            && !self.is_stopping()
+            && !self.messenger.resetting.swap(true, Ordering::AcqRel)
+        {
+            self.cluster.local.runtime.spawn(self.clone().reset());
+        }
+    }
+
+    /// Starts a new incarnation after the cluster marked this node down while it was unreachable.
+    /// All sessions and in-memory queues of the old incarnation are discarded.
+    async fn reset(self: Arc<Self>) {
+        tracing::warn!(node = %self.id(), "this node was marked down while unreachable; closing its connections and rejoining as a new incarnation");
+        self.messenger
+            .broadcast_to_sessions(|| InboxMessage::Close(CUT_OFF_REASON.into()));
+        self.wait_for_sessions().await;
+        self.workers
+            .broadcast(|| WorkerMessage::Reset(self.cluster.incarnation()));
+        // The routing table may record a later incarnation, if this node's data was rolled back and
+        // no peer was available to detect it.
+        let recorded = {
+            let table = self.metadata().table().read();
+            table.node(self.id()).map(|record| record.incarnation)
+        };
+        let next = Incarnation(
+            self.cluster
+                .incarnation()
+                .max(recorded.unwrap_or(Incarnation(0)))
+                .0
+                + 1,
+        );
+        match store_incarnation(&*self.storage, next) {
+            Ok(()) => {
+                self.cluster.local.set_incarnation(next);
+                self.metadata().renew_incarnation(next);
+            }
+            Err(error) => {
+                tracing::error!(%error, "failed to persist the new incarnation; node stays down; fix the disk and restart")
+            }
+        }
+        self.messenger.resetting.store(false, Ordering::Release);
+    }
+
+    async fn wait_for_sessions(&self) {
+        let until = Instant::now() + SHUTDOWN_TIMEOUT;
+        while self.session_count() > 0 && Instant::now() < until {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The connections between the queue workers and the rest of the node, in both directions.
+
+use super::{ShardMessage, WorkerMessage};
+use crate::alarms::Alarms;
+use crate::auth::proposals::Proposer;
+use crate::cluster::Cluster;
+use crate::cluster::directory::assignment::{WORKER_COUNT, worker_index_of_shard};
+use crate::cluster::directory::leaders::AnnouncedLeader;
+use crate::cluster::messaging::Messenger;
+use crate::cluster::messaging::{LocalWorkers, Unreachable};
+use crate::cluster::wire::ToQueueLeader;
+use crate::publish::PublishHandles;
+use crate::stats::Counters;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use warren_consensus::Shards;
+use warren_model::ShardId;
+use warren_storage::Storage;
+
+/// Learns when this node starts or stops leading a shard.
+pub(crate) trait LeadershipObserver: Send + Sync {
+    fn elected(&self, shard: ShardId);
+    fn resigned(&self, shard: ShardId);
+}
+
+/// What queue workers use of the rest of the node.
+pub(crate) struct WorkerHandles {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) messenger: Arc<Messenger>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) alarms: Arc<Alarms>,
+    pub(crate) proposer: Proposer,
+    pub(crate) publish: Arc<PublishHandles>,
+    pub(crate) storage: Arc<dyn Storage>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) workers: WorkerInboxes,
+    pub(crate) leadership: Arc<dyn LeadershipObserver>,
+}
+
+impl WorkerHandles {
+    /// Called when this node stops leading a shard.
+    pub(super) fn on_resigned(&self, shard: ShardId, term: u64) {
+        let node = self.cluster.id();
+        self.cluster
+            .leaders()
+            .clear(shard, AnnouncedLeader { term, node });
+        self.leadership.resigned(shard);
+    }
+
+    /// Stops a failed shard replica until the process restarts. Its log and votes are kept, because
+    /// the other replicas rely on what it has acknowledged.
+    pub(crate) fn stop_shard(&self, shard: ShardId) {
+        let shards = self.shards.clone();
+        let runtime = &self.cluster.local.runtime;
+        runtime.spawn(async move { shards.halt(shard).await });
+    }
+}
+
+/// The senders of this node's queue workers, by worker index.
+#[derive(Clone)]
+pub(crate) struct WorkerInboxes(Arc<[mpsc::UnboundedSender<WorkerMessage>]>);
+
+impl WorkerInboxes {
+    /// Creates a channel for each worker, and also returns the receivers.
+    pub(crate) fn new() -> (Self, Vec<mpsc::UnboundedReceiver<WorkerMessage>>) {
+        let (senders, receivers): (Vec<_>, Vec<_>) =
+            (0..WORKER_COUNT).map(|_| mpsc::unbounded_channel()).unzip();
+        (Self(senders.into()), receivers)
+    }
+
+    /// Sends a message to the local worker of a shard.
+    pub(crate) fn send_to_shard(&self, shard: ShardId, message: ShardMessage) {
+        // Workers live as long as the node.
+        let _ = self.send(
+            worker_index_of_shard(shard),
+            WorkerMessage::Shard(shard, message),
+        );
+    }
+
+    pub(crate) fn send(&self, worker: u8, message: WorkerMessage) -> Result<(), Unreachable> {
+        self.0
+            .get(usize::from(worker))
+            .ok_or(Unreachable)?
+            .send(message)
+            .map_err(|_| Unreachable)
+    }
+
+    /// Sends a message to every local worker.
+    pub(crate) fn broadcast(&self, mut message: impl FnMut() -> WorkerMessage) {
+        for worker in self.0.iter() {
+            let _ = worker.send(message());
+        }
+    }
+}
+
+impl LocalWorkers for WorkerInboxes {
+    fn send_from_session(&self, worker: u8, message: ToQueueLeader) -> Result<(), Unreachable> {
+        self.send(worker, WorkerMessage::Session(message))
+    }
+}

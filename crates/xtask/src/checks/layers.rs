@@ -1,0 +1,123 @@
+//! Checks the layering of the node crate: each top-level module may import only earlier modules.
+//!
+//! The check is a text search, which the rules step calls. It covers everything that is compiled
+//! into the library. Unit tests are not, and may start a whole node.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+
+/// The top-level modules, from first to last.
+const LAYERS: [&str; 14] = [
+    "config",
+    "spans",
+    "local",
+    "stats",
+    "cluster",
+    "auth",
+    "alarms",
+    "publish",
+    "connection",
+    "worker",
+    "placement",
+    "admin",
+    "recovery",
+    "node",
+];
+
+/// Returns a message for each import of a later layer under `source`, and for each file that
+/// belongs to no layer.
+pub fn violations(source: &Path) -> Result<Vec<String>> {
+    let mut violations = Vec::new();
+    let mut paths = vec![source.to_owned()];
+    while let Some(path) = paths.pop() {
+        let read_error = || format!("failed to read {}", path.display());
+        if path.is_dir() {
+            for entry in fs::read_dir(&path).with_context(read_error)? {
+                paths.push(entry.with_context(read_error)?.path());
+            }
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let text = fs::read_to_string(&path).with_context(read_error)?;
+            let file = path.strip_prefix(source)?.with_extension("");
+            let module: Vec<&str> = file.iter().filter_map(|part| part.to_str()).collect();
+            let found = check_module(&module, &text).into_iter();
+            violations.extend(found.map(|message| format!("{}: {message}", path.display())));
+        }
+    }
+    violations.sort();
+    Ok(violations)
+}
+
+/// Checks one file, given the components of its path without the extension.
+fn check_module(file: &[&str], text: &str) -> Vec<String> {
+    let layer = match file {
+        [] | ["lib" | "testing"] | [.., "tests"] => return Vec::new(),
+        [layer, ..] => layer,
+    };
+    let Some(rank) = LAYERS.iter().position(|name| name == layer) else {
+        return vec![format!(
+            "{layer} is not a layer; add it to LAYERS in layers.rs"
+        )];
+    };
+    let depth = file.len() - usize::from(file.ends_with(&["mod"]));
+    let roots = ["crate::".to_owned(), "super::".repeat(depth)];
+    text.lines()
+        .take_while(|line| !line.ends_with("mod tests {"))
+        .filter(|line| !line.trim_start().starts_with("//"))
+        .flat_map(|line| {
+            roots
+                .iter()
+                .flat_map(|root| line.split(root.as_str()).skip(1))
+        })
+        .filter_map(|path| {
+            path.split(|c: char| !c.is_alphanumeric() && c != '_')
+                .next()
+        })
+        .filter(|name| !LAYERS[..=rank].contains(name))
+        .map(|name| {
+            if LAYERS.contains(&name) {
+                format!("{layer} imports {name}")
+            } else {
+                // A re-export or a group of imports would hide the layer.
+                format!("{layer} imports from the crate root; name the defining module")
+            }
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_imports_of_later_layers_are_violations() -> Result<()> {
+        let source = tempfile::tempdir()?;
+        fs::create_dir_all(source.path().join("connection/deep"))?;
+        let file = source.path().join("connection/deep/a.rs");
+        let text = "use crate::auth::A;\n/// [`crate::admin`]\nuse crate::worker::B;\nmod tests {\nuse crate::admin;";
+        fs::write(&file, text)?;
+        let expected = format!("{}: connection imports worker", file.display());
+        assert_eq!(violations(source.path())?, [expected]);
+        Ok(())
+    }
+
+    #[test]
+    fn node_cannot_be_imported_by_any_path() {
+        for import in [
+            "crate::node::Node",
+            "crate::Node",
+            "crate::{Node}",
+            "super::node::Node",
+        ] {
+            let found = check_module(&["auth", "mod"], &format!("use {import};"));
+            assert_eq!(found.len(), 1, "{import}");
+        }
+        assert!(check_module(&["auth", "limits"], "use super::AccessControl;").is_empty());
+    }
+
+    #[test]
+    fn unlisted_module_is_a_violation() {
+        assert_eq!(check_module(&["shovel"], "").len(), 1);
+    }
+}
