@@ -298,24 +298,31 @@ impl Placer {
                 }
                 continue;
             }
-            let wanders = planted!(ShardsWander);
-            let next = if wanders {
-                placed.last().copied()
-            } else {
-                preferred
-            };
+            if planted!(ShardsWander) {
+                if let Some(&to) = placed.last().filter(|_| is_up) {
+                    self.transfer_if_caught_up(shard, &status, to).await;
+                }
+                continue;
+            }
             // Skip this while the node is briefly marked down, because the preferred leader is then
             // only a stand-in.
-            if let Some(to) = next
+            if let Some(to) = preferred
                 && is_up
-                && to != self.placement.cluster.id()
-                && has_caught_up(&status, to)
-                && (wanders || self.placement.inbox.is_leadership_requested_by(shard, to))
-                && let Err(error) = hand_over::transfer_shard(&self.placement, shard, to).await
+                && self.placement.inbox.is_leadership_requested_by(shard, to)
             {
-                tracing::info!(shard = shard.0, %to, %error, "failed to transfer leadership to the preferred leader; will retry");
-                self.back_off(shard);
+                self.transfer_if_caught_up(shard, &status, to).await;
             }
+        }
+    }
+
+    /// Transfers leadership to the preferred leader `to`, unless that is this node or it lags.
+    async fn transfer_if_caught_up(&mut self, shard: ShardId, status: &ShardStatus, to: NodeId) {
+        if to != self.placement.cluster.id()
+            && has_caught_up(status, to)
+            && let Err(error) = hand_over::transfer_shard(&self.placement, shard, to).await
+        {
+            tracing::info!(shard = shard.0, %to, %error, "failed to transfer leadership to the preferred leader; will retry");
+            self.back_off(shard);
         }
     }
 

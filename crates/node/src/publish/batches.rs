@@ -221,6 +221,10 @@ impl Publisher {
             batch.settled.clear();
         }
         let message = ToQueueLeader::Shard(batch);
+        if planted!(RefusedButSent) {
+            let _ = self.handles.messenger.send_to_worker(address, message);
+            return;
+        }
         in_flight.sent |= self
             .handles
             .messenger
@@ -278,9 +282,10 @@ impl Publisher {
             if first.sent && now >= first.since + OUTCOME_TIMEOUT {
                 return Err(OutcomeUnknown(*shard));
             }
-            let unsent = to.in_flight.iter().find(|(_, b)| {
-                (!b.sent || planted!(RefusedButSent)) && now >= b.since + leader_wait
-            });
+            let unsent = to
+                .in_flight
+                .iter()
+                .find(|(_, b)| !b.sent && now >= b.since + leader_wait);
             let Some((&from, _)) = unsent else { continue };
             // No later batch was sent either, because an available leader would have received them
             // all.
@@ -302,11 +307,7 @@ impl Publisher {
         let first = self
             .to_shards
             .values()
-            .filter_map(|to| {
-                to.in_flight
-                    .values()
-                    .find(|b| !b.sent || planted!(RefusedButSent))
-            })
+            .filter_map(|to| to.in_flight.values().find(|b| !b.sent))
             .map(|b| b.since + leader_wait);
         let oldest = self
             .to_shards

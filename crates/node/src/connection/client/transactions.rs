@@ -33,9 +33,10 @@ impl Transactions {
     }
 
     pub(super) fn roll_back(&mut self, channel: u16) {
-        if !planted!(RollbackIgnored) {
-            self.uncommitted.remove(&channel);
+        if planted!(RollbackIgnored) {
+            return;
         }
+        self.uncommitted.remove(&channel);
     }
 
     pub(super) fn commit(&mut self, channel: u16, id: u64) {

@@ -57,11 +57,11 @@ impl Worker {
             tracing::error!(shard = shard.0, %error, "{MOVE_FAILED}");
             return;
         }
-        let unused = replica
-            .state
-            .oldest_entry()
-            .filter(|_| !planted!(ReleasedTooEarly))
-            .map_or(replica.state.applied(), |oldest| oldest.saturating_sub(1));
+        let mut oldest = replica.state.oldest_entry();
+        if planted!(ReleasedTooEarly) {
+            oldest = None;
+        }
+        let unused = oldest.map_or(replica.state.applied(), |oldest| oldest.saturating_sub(1));
         let unused = (self.leaders.get(&QueueGroup::Shard(shard)))
             .and_then(|_| replica.slowest_match_index(&handles, shard, limits.log_bytes_max))
             .map_or(unused, |matched| unused.min(matched));
@@ -348,7 +348,11 @@ impl ShardReplica {
         }
         let applied = self.state.applied();
         for (id, index) in self.state.queues_mut() {
-            if !index.take_dirty() || planted!(CheckpointBeforeIndexes) {
+            if planted!(CheckpointBeforeIndexes) {
+                index.take_dirty();
+                continue;
+            }
+            if !index.take_dirty() {
                 continue;
             }
             state.push(state_keys::put_queue(

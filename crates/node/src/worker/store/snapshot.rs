@@ -38,8 +38,10 @@ impl ShardSnapshot {
     ) -> Self {
         let pin = Arc::new(());
         replica.snapshot_pins.push(Arc::downgrade(&pin));
-        let sessions = replica.state.sessions();
-        let sessions = state_keys::encode_sessions(sessions.filter(|_| !planted!(DedupLostInView)));
+        let mut sessions = state_keys::encode_sessions(replica.state.sessions());
+        if planted!(DedupLostInView) {
+            sessions = state_keys::encode_sessions(std::iter::empty());
+        }
         let mut first = VecDeque::new();
         let applied = replica.state.applied().to_be_bytes();
         first.push_back(Ok((

@@ -133,11 +133,12 @@ pub(in crate::worker) fn move_to_store(
                 .or_insert_with(StoredRanges::unbounded)
                 .add(extent.span());
             for (position, record) in records_of(extent, &payload) {
+                if planted!(StoredMessagesLost) {
+                    continue;
+                }
                 let key = state_keys::message_key(shard, replica.generation, queue, position);
                 gathered += record.len();
-                if !planted!(StoredMessagesLost) {
-                    writes.push(Write::Put(key.into(), record));
-                }
+                writes.push(Write::Put(key.into(), record));
             }
             if gathered >= WRITE_BYTES {
                 store.write(Space::Message, std::mem::take(&mut writes))?;
