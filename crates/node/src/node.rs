@@ -55,11 +55,11 @@ pub enum NodeError {
     Storage(#[from] StorageError),
     /// The node's stored identity or incarnation is corrupt.
     #[error(
-        "failed to read the node's {what} record: the data directory is corrupt; restore it, or wipe it and let the node rejoin"
+        "failed to read the node's {key} record: the data directory is corrupt; restore it, or wipe it and let the node rejoin"
     )]
     Identity {
         /// Key of the corrupt record.
-        what: &'static str,
+        key: &'static str,
     },
     /// The metadata group failed to open.
     #[error(transparent)]

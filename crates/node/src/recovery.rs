@@ -97,7 +97,7 @@ enum Dependence {
 impl PlacementView {
     async fn query_dependence(&self) -> Dependence {
         let until = Instant::now() + RESPONSE_TIMEOUT;
-        let request = &AdminRequest::Without {
+        let request = &AdminRequest::QuorumWithout {
             node: self.cluster.id().0,
         };
         // Query every linked node, because the local routing table was rolled back too.
@@ -119,7 +119,8 @@ impl PlacementView {
 
     fn dependence_from(&self, reports: &NodeResponses<QuorumReport>) -> Dependence {
         let all_reports = || reports.responses.iter().map(|(_, report)| report);
-        if all_reports().any(|report| report.routes) && self.critical_shards(reports).is_empty() {
+        if all_reports().any(|report| report.may_route) && self.critical_shards(reports).is_empty()
+        {
             Dependence::None
         } else if all_reports().next().is_some()
             && all_reports().all(|report| matches!(report.voters, 1 | 2))

@@ -94,7 +94,7 @@ pub(crate) async fn get(
 }
 
 fn busiest(table: &Table, sample: &HistorySample, is_visible: impl Fn(&str) -> bool) -> Value {
-    let mut all: Vec<_> = sample.queues.kept.iter().collect();
+    let mut all: Vec<_> = sample.queues.busiest.iter().collect();
     all.sort_by(|a, b| b.1.weight().total_cmp(&a.1.weight()));
     let rows = all.into_iter().filter_map(|(id, figures)| {
         let queue = table

@@ -223,7 +223,7 @@ pub(crate) async fn execute_request(
             serde_json::to_vec(&()).ok()
         }
         AdminRequest::Logins => serde_json::to_vec(&admin.access.login_counts.snapshot()).ok(),
-        AdminRequest::ForgetLogins => {
+        AdminRequest::ResetLogins => {
             tracing::info!("resetting login counts at an operator's request");
             admin.access.login_counts.reset();
             serde_json::to_vec(&()).ok()
@@ -231,7 +231,7 @@ pub(crate) async fn execute_request(
         AdminRequest::Ticket { id, revoke } => {
             serde_json::to_vec(&admin.access.tickets.stub(&id, revoke)).ok()
         }
-        AdminRequest::Reading => serde_json::to_vec(&admin.reading().await).ok(),
+        AdminRequest::HistoryReading => serde_json::to_vec(&admin.reading().await).ok(),
         AdminRequest::Lags { shard } => {
             serde_json::to_vec(&admin.placement.local_lags(ShardId(shard))).ok()
         }
@@ -240,16 +240,18 @@ pub(crate) async fn execute_request(
             let digest = table_diff::digest(&admin.cluster.metadata().table().read());
             serde_json::to_vec(&digest).ok()
         }
-        AdminRequest::Sums => serde_json::to_vec(&admin.scan_table(table_diff::sums).await?).ok(),
+        AdminRequest::BucketSums => {
+            serde_json::to_vec(&admin.scan_table(table_diff::sums).await?).ok()
+        }
         AdminRequest::Hashes { buckets } => {
             let visit = move |table: &Table| table_diff::hashes(table, &buckets);
             serde_json::to_vec(&admin.scan_table(visit).await?).ok()
         }
-        AdminRequest::Describe { hashes } => {
+        AdminRequest::DescribeRecords { hashes } => {
             let visit = move |table: &Table| table_diff::describe(table, &hashes);
             serde_json::to_vec(&admin.scan_table(visit).await?).ok()
         }
-        AdminRequest::Without { node: gone } => {
+        AdminRequest::QuorumWithout { node: gone } => {
             serde_json::to_vec(&admin.placement.local_quorum_report(NodeId(gone))).ok()
         }
     }

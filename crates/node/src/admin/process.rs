@@ -45,7 +45,8 @@ pub struct NodeInfo {
     /// Protocol and address of listeners other than those in the routing table.
     pub listeners: Vec<(String, String)>,
     /// Whether the node can route and therefore serves clients.
-    pub serves: bool,
+    #[serde(rename = "serves")]
+    pub is_serving: bool,
     /// The storage failure, if one has occurred.
     pub storage_failure: Option<String>,
     /// Number of shards with a replica on this node; `None` until the stored replicas have been
@@ -164,7 +165,7 @@ impl Admin {
             sent_bytes,
             stats: self.counters.message_stats(),
             listeners: self.cluster.local.config.listeners.clone(),
-            serves: self.cluster.metadata().may_route() && !self.cluster.local.is_stopping(),
+            is_serving: self.cluster.metadata().may_route() && !self.cluster.local.is_stopping(),
             storage_failure: self.storage.failure().map(|error| error.to_string()),
             replicas: unopened.map(|more| (self.shards.shards().len() + more) as u64),
             shards_led: self.cluster.leaders().led_by(self.cluster.id()).len() as u64,

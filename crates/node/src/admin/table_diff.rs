@@ -176,8 +176,9 @@ impl Admin {
     async fn differences(&self, nodes: &[NodeId]) -> (Vec<Difference>, bool) {
         let until = Instant::now() + DIFF_TIMEOUT;
         loop {
-            let sums: ByNode<BucketSums> =
-                self.request_nodes(nodes, &AdminRequest::Sums, until).await;
+            let sums: ByNode<BucketSums> = self
+                .request_nodes(nodes, &AdminRequest::BucketSums, until)
+                .await;
             let (buckets, more) = differing_buckets(&sums);
             let request = AdminRequest::Hashes { buckets };
             let hashes: ByNode<BucketHashes> = self.request_nodes(nodes, &request, until).await;
@@ -211,7 +212,7 @@ impl Admin {
             if hashes.is_empty() {
                 continue;
             }
-            let request = AdminRequest::Describe { hashes };
+            let request = AdminRequest::DescribeRecords { hashes };
             let response: Option<Vec<DiffRecord>> =
                 self.cluster.admin_request(*node, &request, until).await;
             described.extend(

@@ -162,7 +162,7 @@ impl AuditAction {
             Ok(proposed) => match &proposed.outcome {
                 CommandOutcome::Refused(refusal) => ("refused", refusal.text.to_string()),
                 CommandOutcome::Done | CommandOutcome::Queue { .. } => ("ok", String::new()),
-                CommandOutcome::Retry => ("not done", "to be tried again".into()),
+                CommandOutcome::Retry => ("not done", "the command must be retried".into()),
             },
             Err(error) if error.changed_nothing() => ("refused", error.to_string()),
             // The command may still be applied.

@@ -76,7 +76,8 @@ pub enum TicketError {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct TicketStub {
     user: Vec<u8>,
-    sealed_password: Vec<u8>,
+    #[serde(rename = "sealed_password")]
+    encrypted_password: Vec<u8>,
 }
 
 /// The stubs of the tickets that this node has issued, with their expiry times.
@@ -126,7 +127,7 @@ impl AccessControl {
         let ticket = Ticket { issuer, key };
         let stub = TicketStub {
             user: user.to_vec(),
-            sealed_password: ticket.cipher(password),
+            encrypted_password: ticket.cipher(password),
         };
         self.tickets.insert(ticket.id(), stub, lifetime);
         Ok(ticket)
@@ -139,7 +140,7 @@ impl AccessControl {
         timeout: Duration,
     ) -> Result<(Vec<u8>, Vec<u8>), TicketError> {
         let stub = self.request_stub(ticket, false, timeout).await?;
-        Ok((stub.user, ticket.cipher(&stub.sealed_password)))
+        Ok((stub.user, ticket.cipher(&stub.encrypted_password)))
     }
 
     /// Revokes a ticket for the whole cluster.

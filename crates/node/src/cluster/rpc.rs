@@ -52,14 +52,16 @@ pub(crate) enum AdminRequest {
     /// The node's login counts.
     Logins,
     /// Resets the node's login counts.
-    ForgetLogins,
+    #[serde(rename = "forget_logins")]
+    ResetLogins,
     /// The stub of a ticket that the node issued.
     Ticket {
         id: TicketId,
         revoke: bool,
     },
     /// The node's contribution to the next history sample.
-    Reading,
+    #[serde(rename = "reading")]
+    HistoryReading,
     /// The replication lag of a shard that the node leads.
     Lags {
         shard: u16,
@@ -69,17 +71,20 @@ pub(crate) enum AdminRequest {
     /// The routing table's digest.
     Digest,
     /// A checksum for each bucket of routing table records.
-    Sums,
+    #[serde(rename = "sums")]
+    BucketSums,
     /// The record hashes in the given buckets.
     Hashes {
         buckets: BTreeSet<u16>,
     },
     /// Descriptions of the records with the given hashes.
-    Describe {
+    #[serde(rename = "describe")]
+    DescribeRecords {
         hashes: BTreeSet<u64>,
     },
     /// Which Raft groups would keep a quorum without the given node.
-    Without {
+    #[serde(rename = "without")]
+    QuorumWithout {
         node: u64,
     },
 }

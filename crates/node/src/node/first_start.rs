@@ -17,14 +17,14 @@ pub(super) fn load_identity(
     random: &mut StdRng,
 ) -> Result<(NodeId, Incarnation), NodeError> {
     let state = storage.state();
-    let number = |what: &'static str| -> Result<Option<u64>, NodeError> {
-        match state.get(Space::Node, what.as_bytes())? {
+    let number = |key: &'static str| -> Result<Option<u64>, NodeError> {
+        match state.get(Space::Node, key.as_bytes())? {
             None => Ok(None),
             Some(bytes) => bytes
                 .as_ref()
                 .try_into()
                 .map(|b| Some(u64::from_be_bytes(b)))
-                .map_err(|_| NodeError::Identity { what }),
+                .map_err(|_| NodeError::Identity { key }),
         }
     };
     let id = match number("identity")? {

@@ -20,7 +20,8 @@ pub struct ReplicaMove {
     pub node: u64,
     /// True if the node is gaining the replica, and is not yet a voter or has not caught up. False
     /// if it is losing the replica.
-    pub arrives: bool,
+    #[serde(rename = "arrives")]
+    pub is_incoming: bool,
 }
 
 impl PlacementView {
@@ -37,11 +38,11 @@ impl PlacementView {
             };
             let wanted = wanted_replicas(&table, &assignment, shard);
             let pending = moves(&status, self.cluster.id(), &wanted);
-            let moves = pending.filter(|(node, arrives)| !arrives || is_up(node));
-            all.extend(moves.map(|(node, arrives)| ReplicaMove {
+            let moves = pending.filter(|(node, is_incoming)| !is_incoming || is_up(node));
+            all.extend(moves.map(|(node, is_incoming)| ReplicaMove {
                 shard: shard.0,
                 node: node.0,
-                arrives,
+                is_incoming,
             }));
         }
         all
@@ -88,7 +89,8 @@ mod tests {
         };
         let found = |status: &ShardStatus, wanted: &[u64]| {
             let wanted = nodes(wanted);
-            let found = moves(status, NodeId(1), &wanted).map(|(node, arrives)| (node.0, arrives));
+            let found =
+                moves(status, NodeId(1), &wanted).map(|(node, is_incoming)| (node.0, is_incoming));
             found.collect::<Vec<_>>()
         };
         let all: &[u64] = &[1, 2, 3];

@@ -32,11 +32,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[serde(default)]
 pub(crate) struct QuorumReport {
     /// Shards that the reporting node leads and that keep a quorum without the given node.
-    shards: BTreeSet<u16>,
+    #[serde(rename = "shards")]
+    safe_shards: BTreeSet<u16>,
     /// All shards that the reporting node leads.
-    led: BTreeSet<u16>,
+    #[serde(rename = "led")]
+    led_shards: BTreeSet<u16>,
     /// Whether the reporting node can route.
-    pub(crate) routes: bool,
+    #[serde(rename = "routes")]
+    pub(crate) may_route: bool,
     /// Number of metadata group voters known to the reporting node. Older releases omit it, which
     /// reads as 0.
     pub(crate) voters: usize,
@@ -76,7 +79,7 @@ impl PlacementView {
         let voters = members.iter().filter(|member| member.voter);
         let routing = voters.clone().filter(|voter| {
             let report = reports.get(voter.node).filter(|_| voter.node != me);
-            report.is_some_and(|report| report.routes)
+            report.is_some_and(|report| report.may_route)
         });
         critical.is_empty() && routing.count() > voters.count() / 2
     }
@@ -100,7 +103,7 @@ impl PlacementView {
     /// Collects every node's report on whether the cluster can do without `gone`.
     async fn collect_quorum_reports(&self, gone: NodeId) -> NodeResponses<QuorumReport> {
         let until = Instant::now() + RESPONSE_TIMEOUT;
-        let request = &AdminRequest::Without { node: gone.0 };
+        let request = &AdminRequest::QuorumWithout { node: gone.0 };
         self.cluster
             .request_all(|node| async move {
                 self.cluster
@@ -115,7 +118,7 @@ impl PlacementView {
             let responses = reports.responses.iter();
             responses.flat_map(|(_, s)| field(s)).copied().collect()
         };
-        let (safe, led) = (union_of(|s| &s.shards), union_of(|s| &s.led));
+        let (safe, led) = (union_of(|s| &s.safe_shards), union_of(|s| &s.led_shards));
         let table = self.cluster.metadata().table().read();
         let all = table.cluster().map_or(0, |(_, shards)| shards);
         let placed = (0..all).filter(|s| table.placement(ShardId(*s)).is_some());
@@ -146,13 +149,13 @@ impl PlacementView {
         };
         let members = self.cluster.metadata().status().members.into_iter();
         QuorumReport {
-            shards: led
+            safe_shards: led
                 .iter()
                 .filter(keeps_quorum)
                 .map(|shard| shard.0)
                 .collect(),
-            led: led.iter().map(|shard| shard.0).collect(),
-            routes: self.cluster.metadata().may_route() && !self.cluster.local.is_stopping(),
+            led_shards: led.iter().map(|shard| shard.0).collect(),
+            may_route: self.cluster.metadata().may_route() && !self.cluster.local.is_stopping(),
             voters: members.filter(|member| member.voter).count(),
         }
     }

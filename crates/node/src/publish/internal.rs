@@ -96,8 +96,8 @@ impl<T> PublisherTask<T> {
     async fn run(mut self) {
         while let Some(first) = self.messages.recv().await {
             self.waiting.push_back(first);
-            if let Err(why) = self.serve(StandalonePublisher::open(&self.handles)).await {
-                tracing::debug!(%why, "internal publisher session ended");
+            if let Err(reason) = self.serve(StandalonePublisher::open(&self.handles)).await {
+                tracing::debug!(%reason, "internal publisher session ended");
                 let lost = std::mem::take(&mut self.in_flight).into_values();
                 self.results
                     .extend(lost.map(|tag| (tag, PublishResult::Refused)));

@@ -74,7 +74,7 @@ pub(crate) async fn publish(
     match outcome {
         Ok(Ok(true)) => Ok(queues > 0),
         Ok(Ok(false)) => Err(PublishError::Nacked),
-        Ok(Err(why)) => Err(PublishError::Unknown(why.to_string())),
+        Ok(Err(reason)) => Err(PublishError::Unknown(reason.to_string())),
         Err(_) => Err(PublishError::Unknown(format!(
             "no response within {} s: the queue leader may be unreachable",
             timeout.as_secs()

@@ -76,7 +76,7 @@ impl StandalonePublisher {
                 self.publisher
                     .leader_announced(token.shard, token.leader.term);
             }
-            InboxMessage::Close(why) => return Err(SessionInterrupted::Closed(why)),
+            InboxMessage::Close(reason) => return Err(SessionInterrupted::Closed(reason)),
             _ => {}
         }
         Ok(())

@@ -244,7 +244,7 @@ fn process_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value
         "queued_bytes": process.queued_bytes,
         "queued_bytes_limit": process.queued_bytes_limit,
         "connections": process.connections,
-        "serves_clients": process.serves,
+        "serves_clients": process.is_serving,
         "message_stats": stats::message_stats_json(&process.stats),
     });
     if let Some(free) = process.disk_free {

@@ -168,7 +168,7 @@ fn pending_moves(
     let replicas = node_reports.flat_map(|(_, process)| &process.replica_moves);
     let replicas = replicas.map(|replica| {
         let node = Some(NodeId(replica.node));
-        let (from, to) = if replica.arrives {
+        let (from, to) = if replica.is_incoming {
             (None, node)
         } else {
             (node, None)
@@ -218,7 +218,7 @@ pub(crate) async fn cluster(
         let process = reports.get(member.node);
         if let Some((process, critical)) = process.zip(critical.as_ref()) {
             entry["health"] = member_health_json(process, critical.contains(&member.node));
-            if member.node == node.id() && !process.serves && process.storage_failure.is_none() {
+            if member.node == node.id() && !process.is_serving && process.storage_failure.is_none() {
                 entry["health"]["problem"] = json!(not_ready_reason(&node));
             }
         }
@@ -251,7 +251,7 @@ fn member_health_json(process: &NodeInfo, is_critical: bool) -> Value {
         .filter(|(low, _)| *low)
         .map(|(_, resource)| resource);
     json!({
-        "serves": process.serves && process.storage_failure.is_none(),
+        "serves": process.is_serving && process.storage_failure.is_none(),
         "problem": process.storage_failure,
         "alarms": alarms.collect::<Vec<_>>(),
         "linked": process.links.iter().map(|link| &link.peer).collect::<Vec<_>>(),

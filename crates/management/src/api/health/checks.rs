@@ -261,7 +261,7 @@ fn node_health_response(process: Option<&NodeInfo>) -> Response {
         Some(process) if process.alarm || process.low_on_disk => {
             failed("resource alarm(s) in effect", Value::Null)
         }
-        Some(process) => check_response(process.serves, "the node is not serving clients"),
+        Some(process) => check_response(process.is_serving, "the node is not serving clients"),
     }
 }
 

@@ -64,34 +64,39 @@ impl AddAssign for QueueMetrics {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TopObjects<K: Ord> {
     /// The metrics of the retained objects. Idle objects are omitted.
-    pub kept: BTreeMap<K, QueueMetrics>,
+    #[serde(rename = "kept")]
+    pub busiest: BTreeMap<K, QueueMetrics>,
     /// Whether any active object was omitted.
-    cut: bool,
+    #[serde(rename = "cut")]
+    is_truncated: bool,
 }
 
 impl<K: Ord + Clone> TopObjects<K> {
     fn select(mut all: Vec<(K, QueueMetrics)>) -> Self {
-        let cut = all.len() > BUSIEST;
-        if cut {
+        let is_truncated = all.len() > BUSIEST;
+        if is_truncated {
             all.select_nth_unstable_by(BUSIEST, |a, b| b.1.weight().total_cmp(&a.1.weight()));
             all.truncate(BUSIEST);
         }
-        let kept = all.into_iter().collect();
-        Self { kept, cut }
+        let busiest = all.into_iter().collect();
+        Self {
+            busiest,
+            is_truncated,
+        }
     }
 
     fn add(&mut self, more: &Self) {
-        self.cut |= more.cut;
-        for (key, metrics) in &more.kept {
-            let entry = self.kept.entry(key.clone());
+        self.is_truncated |= more.is_truncated;
+        for (key, metrics) in &more.busiest {
+            let entry = self.busiest.entry(key.clone());
             entry.and_modify(|sum| *sum += *metrics).or_insert(*metrics);
         }
     }
 
     /// Returns an object's metrics, or `None` if it may have been omitted despite being active.
     pub fn get(&self, key: &K) -> Option<QueueMetrics> {
-        let idle = (!self.cut).then(QueueMetrics::default);
-        self.kept.get(key).copied().or(idle)
+        let idle = (!self.is_truncated).then(QueueMetrics::default);
+        self.busiest.get(key).copied().or(idle)
     }
 }
 
@@ -100,7 +105,8 @@ impl<K: Ord + Clone> TopObjects<K> {
 #[serde(default)]
 pub struct NodeLoad {
     /// CPU seconds used per second.
-    pub processors_used: f32,
+    #[serde(rename = "processors_used")]
+    pub cpu_usage: f32,
     /// Round-trip time of each peer link, keyed by peer name.
     pub round_trips_ms: BTreeMap<String, f32>,
 }
@@ -163,13 +169,17 @@ impl Admin {
                 return None;
             }
             self.cluster
-                .admin_request::<NodeReading>(node, &AdminRequest::Reading, at + READING_TIMEOUT)
+                .admin_request::<NodeReading>(
+                    node,
+                    &AdminRequest::HistoryReading,
+                    at + READING_TIMEOUT,
+                )
                 .await
         };
         let collected = self.cluster.request_all(request).await;
         let readings = collected.responses.iter();
         let mut led: Vec<u16> = readings
-            .flat_map(|(_, reading)| &reading.led)
+            .flat_map(|(_, reading)| &reading.led_shards)
             .copied()
             .collect();
         led.sort_unstable();
@@ -204,7 +214,7 @@ mod tests {
         let up_to = |last: u64| TopObjects::select((1..=last).map(|n| (n, holding(n))).collect());
         assert_eq!(up_to(100).get(&101), Some(holding(0)));
         let many = up_to(1000);
-        assert_eq!(many.kept.len(), BUSIEST);
+        assert_eq!(many.busiest.len(), BUSIEST);
         assert_eq!((many.get(&900), many.get(&901)), (None, Some(holding(901))));
     }
 }

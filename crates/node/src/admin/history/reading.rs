@@ -27,7 +27,8 @@ pub(crate) struct NodeReading {
     queues: TopObjects<u64>,
     pub(super) load: NodeLoad,
     /// The shards whose queues were counted.
-    pub(super) led: Vec<u16>,
+    #[serde(rename = "led")]
+    pub(super) led_shards: Vec<u16>,
 }
 
 impl NodeReading {
@@ -115,9 +116,9 @@ impl Admin {
                 all,
                 vhosts: TopObjects::select(vhosts.into_iter().collect()),
                 queues: TopObjects::select(queues),
-                led: report.led_shards.iter().map(|shard| shard.0).collect(),
+                led_shards: report.led_shards.iter().map(|shard| shard.0).collect(),
                 load: NodeLoad {
-                    processors_used: ticks as f32 / TICKS_PER_SECOND / seconds,
+                    cpu_usage: ticks as f32 / TICKS_PER_SECOND / seconds,
                     round_trips_ms: round_trips.collect(),
                 },
             },

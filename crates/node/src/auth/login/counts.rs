@@ -93,7 +93,7 @@ impl AccessControl {
     /// Resets a node's login counts. Returns `None` on timeout.
     pub async fn reset_logins_at(&self, node: NodeId, timeout: Duration) -> Option<()> {
         self.cluster
-            .admin_request(node, &AdminRequest::ForgetLogins, Instant::now() + timeout)
+            .admin_request(node, &AdminRequest::ResetLogins, Instant::now() + timeout)
             .await
     }
 }

@@ -33,8 +33,8 @@ use crate::auth::login::failed_logins::{FailedLogins, LoginSource};
 use crate::auth::login::guesses::{GuessTracker, LoginAttempt};
 use crate::auth::login::priority_semaphore::PrioritySemaphore;
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -131,7 +131,7 @@ impl StoredCredential {
     fn refusal(self, user: &str) -> String {
         match self {
             Self::Hash(..) => format!("wrong password for user '{user}'"),
-            Self::Denied(why) => why,
+            Self::Denied(reason) => reason,
         }
     }
 }
@@ -257,8 +257,8 @@ impl AccessControl {
             };
             (record.hashing, record.password_hash.clone())
         };
-        if let Err(why) = self.check_source_address(name, peer) {
-            return StoredCredential::Denied(why);
+        if let Err(reason) = self.check_source_address(name, peer) {
+            return StoredCredential::Denied(reason);
         }
         if hash.is_empty() || password.is_empty() {
             return StoredCredential::Denied(format!(
@@ -337,7 +337,7 @@ impl AccessControl {
         if same {
             Ok(())
         } else {
-            Err(format!("user '{user}' was changed meanwhile"))
+            Err(format!("user '{user}' was modified during the login"))
         }
     }
 

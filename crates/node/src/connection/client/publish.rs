@@ -88,7 +88,7 @@ impl Client {
         self.publisher
             .expire_batches()
             .err()
-            .map(|why| why.to_string())
+            .map(|reason| reason.to_string())
     }
 
     /// Returns the earliest deadline of any pending publish or request.

@@ -133,7 +133,7 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
     };
     let reason = tokio::select! {
         biased;
-        () = kill.notified() => "closed for an operator; its client did not answer".to_owned(),
+        () = kill.notified() => "closed by an operator; the client did not respond".to_owned(),
         reason = connection.run() => reason,
     };
     connection.report_counters();
@@ -619,11 +619,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             // A client that fills the read buffer during login is no longer read from, so its
             // disconnect would go unnoticed.
-            Phase::Login => (!self.wants_input()).then(|| "it did not wait for its login".into()),
+            Phase::Login => (!self.wants_input())
+                .then(|| "the client sent too much data before its login completed".into()),
             Phase::Ending => (now >= self.closing_since() + CLEANUP_TIMEOUT)
-                .then(|| "closed, but its queues did not answer in time".into()),
+                .then(|| "timed out waiting for queues to release the connection".into()),
             Phase::Closing | Phase::Closed => (now >= self.closing_since() + CLOSE_TIMEOUT)
-                .then(|| "the client did not answer connection.close in time".into()),
+                .then(|| "timed out waiting for connection.close-ok".into()),
             Phase::Running if self.session.heartbeat_s() > 0 => {
                 let interval = Duration::from_secs(self.session.heartbeat_s().into());
                 // Missed heartbeats do not count while the server is not reading from the client.

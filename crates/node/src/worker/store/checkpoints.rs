@@ -167,12 +167,13 @@ impl Worker {
             match state_keys::staging_write(shard, generation, &key, value) {
                 Some((space, write)) => batches.push((space, vec![write])),
                 None => {
-                    let what = format!("unknown record {} in a shard snapshot", key.escape_ascii());
+                    let detail =
+                        format!("unknown record {} in a shard snapshot", key.escape_ascii());
                     let place = StorageLocation::State {
                         space: Space::Queue,
                     };
                     let _ = done.send(Err(StorageError::Corrupt {
-                        detail: what,
+                        detail,
                         location: place,
                     }));
                     return;

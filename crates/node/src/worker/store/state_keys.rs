@@ -242,9 +242,9 @@ fn decode_sessions(value: &[u8]) -> Option<Vec<(SessionId, u64)>> {
         .collect()
 }
 
-fn corrupt_record(key: &[u8], what: &str) -> StorageError {
+fn corrupt_record(key: &[u8], problem: &str) -> StorageError {
     StorageError::Corrupt {
-        detail: format!("{what} (key {})", key.escape_ascii()),
+        detail: format!("{problem} (key {})", key.escape_ascii()),
         location: StorageLocation::State {
             space: Space::Queue,
         },
