@@ -85,7 +85,7 @@ pub use recovery::supervisor::{RecoveryEvent, RecoveryHost};
 pub use stats::Counters;
 pub use stats::connection::{ChannelInfo, ConnectionStatus, ConsumerInfo};
 pub use stats::latency::Latency;
-pub use stats::meter::{CountAndRate, MessageStats, add_stats};
+pub use stats::meter::{CountAndRate, MessageStats, RateWindow, add_stats};
 pub use stats::publish_totals::PublishTotals;
 pub use stats::queue_rows::QueueStats;
 pub use warren_consensus::{RollbackStatus, ShardStatus};

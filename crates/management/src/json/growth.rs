@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::QueueId;
+use warren_node::RateWindow;
 
 /// The JSON keys for the rates of all, ready and unacknowledged messages.
 pub(crate) const RATE_FIELDS: [&str; 3] = [
@@ -21,9 +22,12 @@ pub(crate) const RATE_FIELDS: [&str; 3] = [
     "messages_unacknowledged_details",
 ];
 /// Minimum interval between two stored samples.
-const SAMPLE_PERIOD: Duration = Duration::from_secs(5);
+const SAMPLE_PERIOD: Duration = RateWindow::<Lengths>::PERIOD;
 /// Age at which samples are discarded. This also cleans up after deleted objects.
 const SAMPLE_RETENTION: Duration = Duration::from_secs(600);
+
+/// The numbers of ready and of unacknowledged messages.
+type Lengths = [u64; 2];
 
 /// The set of queues that a rate covers.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -46,15 +50,8 @@ pub(crate) struct GrowthTracker(Arc<Mutex<LengthSamples>>);
 
 #[derive(Default)]
 struct LengthSamples {
-    /// The earlier and the later sample of each scope.
-    objects: BTreeMap<RateScope, [LengthSample; 2]>,
+    objects: BTreeMap<RateScope, RateWindow<Lengths>>,
     last_sweep: Option<Instant>,
-}
-
-#[derive(Clone, Copy)]
-struct LengthSample {
-    at: Instant,
-    lengths: [u64; 2],
 }
 
 impl GrowthTracker {
@@ -63,15 +60,15 @@ impl GrowthTracker {
     pub(crate) fn record_and_compute_rates(
         &self,
         scope: RateScope,
-        lengths: [u64; 2],
+        lengths: Lengths,
         at: Instant,
     ) -> impl Iterator<Item = (&'static str, RateDetails)> + use<> {
-        let earlier = self.0.lock().record(scope, LengthSample { at, lengths });
+        let (since, earlier) = self.0.lock().record(scope, lengths, at);
         // Without a minimum interval, one message between two quick requests would give a huge
         // rate.
-        let seconds = (at - earlier.at).max(SAMPLE_PERIOD).as_secs_f64();
+        let seconds = (at - since).max(SAMPLE_PERIOD).as_secs_f64();
         let [ready, unacked] =
-            [0, 1].map(|kind| (lengths[kind] as f64 - earlier.lengths[kind] as f64) / seconds);
+            [0, 1].map(|kind| (lengths[kind] as f64 - earlier[kind] as f64) / seconds);
         RATE_FIELDS
             .into_iter()
             .zip([ready + unacked, ready, unacked].map(|rate| RateDetails { rate }))
@@ -80,20 +77,21 @@ impl GrowthTracker {
 
 impl LengthSamples {
     /// Records a sample and returns the earlier one to compare it with.
-    fn record(&mut self, scope: RateScope, now: LengthSample) -> LengthSample {
+    fn record(&mut self, scope: RateScope, lengths: Lengths, at: Instant) -> (Instant, Lengths) {
         if self
             .last_sweep
-            .is_none_or(|swept| now.at - swept >= SAMPLE_RETENTION)
+            .is_none_or(|swept| at - swept >= SAMPLE_RETENTION)
         {
             self.objects
-                .retain(|_, [_, later]| now.at - later.at < SAMPLE_RETENTION);
-            self.last_sweep = Some(now.at);
+                .retain(|_, window| at - window.last_sampled() < SAMPLE_RETENTION);
+            self.last_sweep = Some(at);
         }
-        let [earlier, later] = self.objects.entry(scope).or_insert([now; 2]);
-        if now.at - later.at >= SAMPLE_PERIOD {
-            *earlier = std::mem::replace(later, now);
-        }
-        *earlier
+        let window = self
+            .objects
+            .entry(scope)
+            .or_insert(RateWindow::new(at, lengths));
+        window.advance(at, &lengths);
+        window.start()
     }
 }
 

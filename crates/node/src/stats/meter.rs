@@ -56,12 +56,52 @@ pub(crate) fn count_and_rate(total: u64, recent: u64, over: Duration) -> CountAn
     CountAndRate { total, rate }
 }
 
+/// The last two samples of a value, at least five seconds apart. A rate compares the current value
+/// with the older sample, so it needs no timer.
+#[derive(Clone, Copy, Debug)]
+pub struct RateWindow<T> {
+    last: (Instant, T),
+    previous: (Instant, T),
+}
+
+impl<T: Copy> RateWindow<T> {
+    /// Minimum time between samples.
+    pub const PERIOD: Duration = PERIOD;
+
+    /// Starts a window with its first sample.
+    pub fn new(at: Instant, value: T) -> Self {
+        Self {
+            last: (at, value),
+            previous: (at, value),
+        }
+    }
+
+    /// Takes a sample if [`Self::PERIOD`] has passed since the last, and returns whether it did.
+    #[inline]
+    pub fn advance(&mut self, at: Instant, value: &T) -> bool {
+        let due = at.saturating_duration_since(self.last.0) >= PERIOD;
+        if due {
+            self.previous = std::mem::replace(&mut self.last, (at, *value));
+        }
+        due
+    }
+
+    /// Returns the older sample and its time.
+    pub fn start(&self) -> (Instant, T) {
+        self.previous
+    }
+
+    /// Returns the time of the newer sample.
+    pub fn last_sampled(&self) -> Instant {
+        self.last.0
+    }
+}
+
 /// Current counts, plus two earlier samples from which rates are computed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Meter<T> {
     pub(crate) total: T,
-    last: (Instant, T),
-    previous: (Instant, T),
+    window: RateWindow<T>,
 }
 
 impl<T: Copy + Default + Sub<Output = T>> Default for Meter<T> {
@@ -73,11 +113,9 @@ impl<T: Copy + Default + Sub<Output = T>> Default for Meter<T> {
 
 impl<T: Copy + Default + Sub<Output = T>> Meter<T> {
     pub(crate) fn new(at: Instant) -> Self {
-        let start = (at, T::default());
         Self {
             total: T::default(),
-            last: start,
-            previous: start,
+            window: RateWindow::new(at, T::default()),
         }
     }
 
@@ -85,17 +123,13 @@ impl<T: Copy + Default + Sub<Output = T>> Meter<T> {
     /// this before updating the counts.
     #[inline]
     pub(crate) fn tick(&mut self, at: Instant) -> bool {
-        let due = at.saturating_duration_since(self.last.0) >= PERIOD;
-        if due {
-            self.previous = std::mem::replace(&mut self.last, (at, self.total));
-        }
-        due
+        self.window.advance(at, &self.total)
     }
 
     /// Returns the recent counts and the duration that they cover.
     pub(crate) fn recent(&mut self, at: Instant) -> (T, Duration) {
         self.tick(at);
-        let (since, counts) = self.previous;
+        let (since, counts) = self.window.start();
         (self.total - counts, at.saturating_duration_since(since))
     }
 }
