@@ -34,7 +34,7 @@ impl FeatureLevel {
     /// The level that every release supports.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// The highest level that this release supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(6);
+    pub const NEWEST: FeatureLevel = FeatureLevel(7);
     /// Enables [`Command::Import`].
     pub const IMPORTS: FeatureLevel = FeatureLevel(2);
     /// Enables the check, before a node comes up, of whether the cluster has run without
@@ -69,6 +69,8 @@ impl FeatureLevel {
     pub const PAGED_DELIVERY_STATES: FeatureLevel = FeatureLevel(5);
     /// Enables requests for a node's position in each Raft group.
     pub const RAFT_POSITIONS: FeatureLevel = FeatureLevel(6);
+    /// Makes login tickets encrypt their passwords with an AEAD.
+    pub const AEAD_TICKETS: FeatureLevel = FeatureLevel(7);
 }
 
 impl Default for FeatureLevel {

@@ -16,11 +16,12 @@ use parking_lot::Mutex;
 use rand::TryRngCore;
 use rand::rand_core::OsError;
 use rand::rngs::OsRng;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::NodeId;
+use warren_model::{FeatureLevel, NodeId};
 
 /// Maximum tickets per user on one node. Issuing another evicts the one that expires first.
 const TICKETS_PER_USER_MAX: usize = 64;
@@ -52,12 +53,62 @@ impl Ticket {
         blake3::keyed_hash(&self.key, b"id").into()
     }
 
-    /// Encrypts or decrypts a password. Each key is used for only one password.
-    fn cipher(&self, bytes: &[u8]) -> Vec<u8> {
+    /// Encrypts a password in the newest format that all nodes can read at `level`.
+    fn seal(&self, user: &[u8], password: &[u8], level: FeatureLevel) -> TicketStub {
+        let mut encrypted_password = password.to_vec();
+        let is_aead = level >= FeatureLevel::AEAD_TICKETS;
+        if is_aead {
+            let (key, nonce) = self.aead_key();
+            let sealed =
+                key.seal_in_place_append_tag(nonce, Aad::from(user), &mut encrypted_password);
+            if sealed.is_err() {
+                unreachable!("a password is shorter than the cipher's limit of 256 GiB");
+            }
+        } else {
+            self.apply_legacy_keystream(&mut encrypted_password);
+        }
+        TicketStub {
+            user: user.to_vec(),
+            encrypted_password,
+            is_aead,
+        }
+    }
+
+    /// Returns the user and password of a stub, or `None` if it fails authentication.
+    fn open(&self, stub: TicketStub) -> Option<(Vec<u8>, Vec<u8>)> {
+        let mut password = stub.encrypted_password;
+        if stub.is_aead {
+            let (key, nonce) = self.aead_key();
+            let opened = key.open_in_place(nonce, Aad::from(&stub.user), &mut password);
+            let length = opened.ok()?.len();
+            password.truncate(length);
+        } else {
+            self.apply_legacy_keystream(&mut password);
+        }
+        Some((stub.user, password))
+    }
+
+    /// Derives the key and nonce. The nonce is fixed because a key encrypts only one password.
+    fn aead_key(&self) -> (LessSafeKey, Nonce) {
+        let derived = blake3::keyed_hash(&self.key, b"aead");
+        let Ok(key) = UnboundKey::new(&CHACHA20_POLY1305, derived.as_bytes()) else {
+            unreachable!("a BLAKE3 hash has the length of a ChaCha20 key");
+        };
+        (
+            LessSafeKey::new(key),
+            Nonce::assume_unique_for_key([0; NONCE_LEN]),
+        )
+    }
+
+    /// Encrypts or decrypts in the format of older releases, which issue and redeem tickets during
+    /// a rolling upgrade.
+    fn apply_legacy_keystream(&self, bytes: &mut [u8]) {
         let mut stream = vec![0; bytes.len()];
         let mut hasher = blake3::Hasher::new_keyed(&self.key);
         hasher.update(b"seal").finalize_xof().fill(&mut stream);
-        bytes.iter().zip(stream).map(|(a, b)| a ^ b).collect()
+        for (byte, mask) in bytes.iter_mut().zip(stream) {
+            *byte ^= mask;
+        }
     }
 }
 
@@ -78,6 +129,9 @@ pub(crate) struct TicketStub {
     user: Vec<u8>,
     #[serde(rename = "sealed_password")]
     encrypted_password: Vec<u8>,
+    /// Whether the cipher is ChaCha20-Poly1305. Older releases omit this field.
+    #[serde(default)]
+    is_aead: bool,
 }
 
 /// The stubs of the tickets that this node has issued, with their expiry times.
@@ -125,10 +179,7 @@ impl AccessControl {
         OsRng.try_fill_bytes(&mut key)?;
         let issuer = self.cluster.id();
         let ticket = Ticket { issuer, key };
-        let stub = TicketStub {
-            user: user.to_vec(),
-            encrypted_password: ticket.cipher(password),
-        };
+        let stub = ticket.seal(user, password, self.cluster.level());
         self.tickets.insert(ticket.id(), stub, lifetime);
         Ok(ticket)
     }
@@ -140,7 +191,7 @@ impl AccessControl {
         timeout: Duration,
     ) -> Result<(Vec<u8>, Vec<u8>), TicketError> {
         let stub = self.request_stub(ticket, false, timeout).await?;
-        Ok((stub.user, ticket.cipher(&stub.encrypted_password)))
+        ticket.open(stub).ok_or(TicketError::Expired)
     }
 
     /// Revokes a ticket for the whole cluster.
@@ -178,5 +229,44 @@ impl AccessControl {
         response
             .ok_or(TicketError::IssuerUnresponsive)?
             .ok_or(TicketError::Expired)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TICKET: Ticket = Ticket {
+        issuer: NodeId(1),
+        key: [7; 32],
+    };
+
+    fn credentials() -> Option<(Vec<u8>, Vec<u8>)> {
+        Some((b"ann".to_vec(), b"secret".to_vec()))
+    }
+
+    #[test]
+    fn modified_stub_is_rejected() {
+        let stub = TICKET.seal(b"ann", b"secret", FeatureLevel::AEAD_TICKETS);
+        assert_eq!(TICKET.open(stub.clone()), credentials());
+        let (mut other_user, mut other_password) = (stub.clone(), stub);
+        other_user.user = b"bob".to_vec();
+        other_password.encrypted_password[0] ^= 1;
+        assert_eq!(TICKET.open(other_user), None);
+        assert_eq!(TICKET.open(other_password), None);
+    }
+
+    #[test]
+    fn stubs_are_exchanged_with_older_releases() {
+        let stream = blake3::keyed_hash(&TICKET.key, b"seal");
+        let pairs = b"secret".iter().zip(stream.as_bytes());
+        let sealed: Vec<u8> = pairs.map(|(byte, mask)| byte ^ mask).collect();
+        let old = serde_json::json!({"user": b"ann", "sealed_password": sealed});
+        let issued = serde_json::json!(TICKET.seal(b"ann", b"secret", FeatureLevel(6)));
+        assert_eq!(issued["sealed_password"], old["sealed_password"]);
+        assert_eq!(
+            TICKET.open(serde_json::from_value(old).unwrap()),
+            credentials()
+        );
     }
 }
