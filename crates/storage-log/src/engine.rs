@@ -116,6 +116,13 @@ impl LogFiles {
         self.shared.counters.entries_moved.load(Ordering::Relaxed)
     }
 
+    /// Requests a compaction pass, which frees sparse segments and unused spares in the background.
+    /// Call this every few seconds: a pass skips segments that have changed since the previous one.
+    pub fn compact(&self) {
+        self.shared.state.lock().compaction_due = true;
+        self.shared.work.notify_one();
+    }
+
     /// Replaces the injected faults.
     #[cfg(test)]
     pub(crate) fn set_faults(&self, faults: crate::disk::Faults) {

@@ -58,6 +58,15 @@ struct GroupIndex {
 pub(crate) struct LiveData {
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
+    /// The offset at which the segment's last frame ends.
+    pub(crate) end: u64,
+}
+
+impl LiveData {
+    /// Whether at least half of the segment is dead.
+    pub(crate) fn is_sparse(self) -> bool {
+        self.bytes * 2 <= self.end
+    }
 }
 
 impl GroupIndex {
@@ -127,7 +136,46 @@ impl LogIndex {
                 }
             }
         }
+        if let Some(live) = self.live.get_mut(&segment) {
+            live.end = offset;
+        }
         Ok(())
+    }
+
+    pub(crate) fn segments(&self) -> &BTreeMap<u32, LiveData> {
+        &self.live
+    }
+
+    /// Returns the total size of a group's entries.
+    pub(crate) fn entry_bytes(&self, group: u64) -> u64 {
+        let entries = self
+            .groups
+            .get(&group)
+            .into_iter()
+            .flat_map(|log| &log.entries);
+        entries.map(|location| u64::from(location.bytes)).sum()
+    }
+
+    /// Returns the group, index and location of a segment's live entries, until they reach
+    /// `bytes_max`.
+    pub(crate) fn entries_in(
+        &self,
+        segment: u32,
+        bytes_max: u64,
+    ) -> Vec<(u64, u64, RecordLocation)> {
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for (group, log) in &self.groups {
+            for (index, location) in (log.purged_through + 1..).zip(&log.entries) {
+                if location.segment == segment {
+                    found.push((*group, index, *location));
+                    bytes += u64::from(location.bytes);
+                    if bytes >= bytes_max {
+                        return found;
+                    }
+                }
+            }
+        }
+        found
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = (u64, LogBounds)> {

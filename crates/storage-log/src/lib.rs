@@ -15,8 +15,8 @@
 //! Segments are written sequentially. Each begins with the bounds of all groups and all named
 //! records, so that neither keeps an old segment alive. When an old segment has few live entries,
 //! they are moved to a new segment, using at most an eighth of it. A segment without live entries
-//! is reused or removed. The `frame` module defines the format, and `recover` describes how a
-//! directory is opened.
+//! is reused or removed, and [`LogFiles::compact`] empties sparse segments while the log is idle.
+//! The `frame` module defines the format, and `recover` describes how a directory is opened.
 //!
 //! # Invariants
 //!

@@ -41,6 +41,8 @@ pub(crate) struct LogState {
     /// The number of the most recent write.
     last_number: u64,
     pub(crate) closing: bool,
+    /// Whether a compaction pass has been requested.
+    pub(crate) compaction_due: bool,
     /// The first failure of a write.
     pub(crate) stopped: Option<StorageError>,
 }
@@ -90,6 +92,7 @@ impl LogState {
             queue: VecDeque::new(),
             last_number: 0,
             closing: false,
+            compaction_due: false,
             stopped: None,
         }
     }
@@ -301,6 +304,10 @@ impl LogStore for SharedLog {
 
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError> {
         Ok(self.lock_if_open()?.bounds(group))
+    }
+
+    fn entry_bytes(&self, group: u64) -> u64 {
+        self.state.lock().index.entry_bytes(group)
     }
 
     fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: WriteCallback) {

@@ -640,3 +640,68 @@ fn headerless_last_segment_is_removed_only_if_never_synced() {
     flip(segment, 20);
     assert_eq!(all(&open(dir.path()).unwrap(), 1), entries(1, 1..=5));
 }
+
+/// Returns the disk space of all segments and spares.
+fn allocated_bytes(dir: &Path) -> u64 {
+    let files = ["segment", "spare"].map(|extension| files_with_extension(dir, extension));
+    let sizes = files
+        .iter()
+        .flatten()
+        .filter_map(|path| path.metadata().ok());
+    sizes.map(|file| file.len()).sum()
+}
+
+/// Requests compaction passes until the log's files take at most `bytes_max`.
+fn compact_to(files: &LogFiles, dir: &Path, bytes_max: u64) {
+    for _ in 0..2000 {
+        files.compact();
+        // An empty append waits for one iteration of the writer.
+        wait(&begin(|done| files.log().append(0, Vec::new(), done))).unwrap();
+        if allocated_bytes(dir) <= bytes_max {
+            return;
+        }
+    }
+    panic!(
+        "{} bytes remain, expected {bytes_max}",
+        allocated_bytes(dir)
+    );
+}
+
+#[test]
+fn compaction_frees_segments_pinned_by_idle_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
+    put(&files, 1, "kept").unwrap();
+    for index in 1..=200 {
+        append(&files, 1, index..=index).unwrap();
+        append(&files, 2, 4 * index - 3..=4 * index).unwrap();
+    }
+    purge(&files, 2, 800).unwrap();
+    let live = files.log().entry_bytes(1);
+    assert!(allocated_bytes(dir.path()) > 4 * live);
+    compact_to(&files, dir.path(), live * 5 / 4 + 2 * SMALL.segment_bytes);
+    assert_eq!(all(&files, 1), entries(1, 1..=200));
+    files.close().unwrap();
+    let files = open(dir.path()).unwrap();
+    assert_eq!(all(&files, 1), entries(1, 1..=200));
+    assert_eq!(files.log().get_record(1, "vote").unwrap().unwrap(), "kept");
+    assert_eq!(files.log().entry_bytes(2), 0);
+}
+
+#[test]
+fn compaction_frees_dead_active_segment_on_low_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
+    append(&files, 1, 1..=40).unwrap();
+    purge(&files, 1, 39).unwrap();
+    let free = Some(SMALL.segment_bytes);
+    faults(
+        &files,
+        Faults {
+            free,
+            ..Faults::default()
+        },
+    );
+    compact_to(&files, dir.path(), SMALL.segment_bytes / 4);
+    assert_eq!(all(&files, 1), entries(1, 40..=40));
+}

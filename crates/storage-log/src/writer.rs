@@ -10,6 +10,8 @@
 //! also carries entries moved from segments with little live data. A segment without live entries
 //! is kept as a spare or removed, once the frame that makes it obsolete is synced.
 
+mod compaction;
+
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,6 +22,7 @@ use bytes::Bytes;
 use warren_storage::record::{self, Address};
 use warren_storage::{LogBounds, LogEntry, StorageError, WriteCallback};
 
+use self::compaction::Compaction;
 use crate::disk::FileKind;
 use crate::engine::{Counters, SharedLog};
 use crate::frame::{
@@ -83,6 +86,7 @@ pub(crate) struct LogWriter {
     spares: Vec<u32>,
     next_segment: u32,
     builder: FrameBuilder,
+    compaction: Compaction,
 }
 
 impl LogWriter {
@@ -104,6 +108,7 @@ impl LogWriter {
             spares: recovered.spares,
             next_segment: recovered.next_segment,
             builder: FrameBuilder::default(),
+            compaction: Compaction::default(),
         }
     }
 
@@ -115,7 +120,9 @@ impl LogWriter {
     }
 
     fn run(&mut self) {
-        while let Some(calls) = next_batch(&self.shared) {
+        while let Some((calls, compaction_due)) =
+            next_batch(&self.shared, self.compaction.is_running())
+        {
             let written = self.write(&calls);
             if let Err(error) = &written {
                 self.shared.stop(error);
@@ -128,47 +135,86 @@ impl LogWriter {
             if removing && written.is_ok() {
                 self.reclaim();
             }
+            if compaction_due || self.compaction.is_running() {
+                self.compact(compaction_due);
+            }
         }
         self.close();
     }
 
+    /// Starts a compaction pass if `begin` is true, and otherwise continues the current one.
+    fn compact(&mut self, begin: bool) {
+        if self.shared.state.lock().stopped.is_some() {
+            self.compaction = Compaction::default();
+            return;
+        }
+        let compacted = if begin {
+            self.begin_compaction()
+        } else {
+            self.continue_compaction()
+        };
+        if let Err(error) = compacted {
+            self.shared.stop(&error);
+        }
+    }
+
     fn write(&mut self, calls: &VecDeque<QueuedWrite>) -> Result<(), StorageError> {
-        let last = calls.back().map_or(0, |call| call.number);
+        let Some(last) = calls.back().map(|call| call.number) else {
+            return Ok(());
+        };
         let bytes: usize = calls.iter().map(|call| call.change.bytes()).sum();
         if bytes > 0 {
             // The log may have stopped since these writes were queued.
             if let Some(cause) = &self.shared.state.lock().stopped {
                 return Err(cause.to_stopped());
             }
-            let (header, started_segment) = self.write_frame(calls, bytes)?;
-            self.commit_frame(&header)?;
-            self.last_number = header.number;
-            if started_segment {
-                self.reclaim();
-            }
+            self.write_and_commit(bytes, false, |builder| {
+                calls.iter().for_each(|call| call.change.add_to(builder));
+            })?;
         }
         self.shared.state.lock().tails.set_written(last);
         Ok(())
     }
 
-    /// Writes and syncs the batch as one frame. Returns its header and whether it started a new
-    /// segment.
+    /// Makes a frame durable and applies it to the index. `fill` adds at most `bytes` bytes to it.
+    /// If `seal` is true, the frame starts a new segment even if it fits into the active one.
+    fn write_and_commit(
+        &mut self,
+        bytes: usize,
+        seal: bool,
+        fill: impl FnOnce(&mut FrameBuilder),
+    ) -> Result<(), StorageError> {
+        let (header, started_segment) = self.write_frame(bytes, seal, fill)?;
+        self.commit_frame(&header)?;
+        self.last_number = header.number;
+        if started_segment {
+            self.reclaim();
+        }
+        Ok(())
+    }
+
+    /// Whether the active segment has room for a frame with `bytes` bytes of items.
+    fn fits(&self, bytes: usize) -> bool {
+        let needed = (FRAME_HEADER_BYTES + bytes) as u64;
+        (self.active.as_ref())
+            .is_some_and(|active| active.segment_index.end + needed <= active.bytes)
+    }
+
+    /// Writes and syncs one frame. Returns its header and whether it started a new segment.
     fn write_frame(
         &mut self,
-        calls: &VecDeque<QueuedWrite>,
         bytes: usize,
+        seal: bool,
+        fill: impl FnOnce(&mut FrameBuilder),
     ) -> Result<(FrameHeader, bool), StorageError> {
         let shared = self.shared.clone();
         let needed = (FRAME_HEADER_BYTES + bytes) as u64;
         self.builder.clear();
-        let fits = |active: &ActiveSegment| active.segment_index.end + needed <= active.bytes;
-        let new_segment = match self.active.as_ref().is_some_and(fits) {
+        let new_segment = match self.fits(bytes) && !seal {
             true => None,
             false => Some(self.begin_segment(needed)?),
         };
-        for call in calls {
-            call.change.add_to(&mut self.builder);
-        }
+        fill(&mut self.builder);
         let Some(active) = new_segment.as_ref().or(self.active.as_ref()) else {
             return Err(shared.disk.corrupt("no segment is open".to_owned()));
         };
@@ -402,13 +448,17 @@ fn write_segment_index(shared: &SharedLog, active: &mut ActiveSegment) {
     }
 }
 
-/// Waits for the next batch of writes. Returns `None` once the log is closing and the queue is
-/// empty.
-fn next_batch(shared: &SharedLog) -> Option<VecDeque<QueuedWrite>> {
+/// Waits for the next batch of writes, and returns it with whether a compaction pass is due. The
+/// batch may be empty if there is compaction to do. Returns `None` once the log is closing and the
+/// queue is empty.
+fn next_batch(shared: &SharedLog, is_compacting: bool) -> Option<(VecDeque<QueuedWrite>, bool)> {
     let mut state = shared.state.lock();
     while state.queue.is_empty() {
         if state.closing {
             return None;
+        }
+        if is_compacting || state.compaction_due {
+            break;
         }
         shared.work.wait(&mut state);
     }
@@ -421,7 +471,8 @@ fn next_batch(shared: &SharedLog) -> Option<VecDeque<QueuedWrite>> {
         count += 1;
     }
     let rest = state.queue.split_off(count);
-    Some(std::mem::replace(&mut state.queue, rest))
+    let batch = std::mem::replace(&mut state.queue, rest);
+    Some((batch, std::mem::take(&mut state.compaction_due)))
 }
 
 fn run_callback(call: QueuedWrite, written: &Result<(), StorageError>) {

@@ -42,6 +42,13 @@ pub(crate) fn family_of(space: Space) -> Family {
 }
 
 impl Family {
+    const ALL: [Family; 4] = [
+        Family::Layout,
+        Family::State,
+        Family::Queue,
+        Family::Message,
+    ];
+
     fn name(self) -> &'static str {
         match self {
             Family::Layout => LAYOUT_FAMILY,
@@ -114,6 +121,36 @@ impl Database {
         self.db
             .flush_wal(true)
             .map_err(|error| to_storage_error(&self.path, operation, &error))
+    }
+
+    /// Flushes all write buffers, which frees the write-ahead log.
+    pub(crate) fn flush(&self) -> Result<(), StorageError> {
+        Family::ALL.into_iter().try_for_each(|family| {
+            let flushed = self.db.flush_cf(self.family(family)?);
+            flushed.map_err(|error| to_storage_error(&self.path, "flush the state", &error))
+        })
+    }
+
+    /// Returns the size of all write buffers.
+    pub(crate) fn buffered_bytes(&self) -> Result<u64, StorageError> {
+        let size = |family| self.property(family, "rocksdb.cur-size-all-mem-tables");
+        Family::ALL.into_iter().map(size).sum()
+    }
+
+    pub(crate) fn property(&self, family: Family, name: &str) -> Result<u64, StorageError> {
+        let value = self.db.property_int_value_cf(self.family(family)?, name);
+        let value =
+            value.map_err(|error| to_storage_error(&self.path, "read a property", &error))?;
+        Ok(value.unwrap_or(0))
+    }
+
+    /// Sets whether compactions copy live message bodies out of their blob files.
+    pub(crate) fn set_blob_collection(&self, enabled: bool) -> Result<(), StorageError> {
+        let option = [("enable_blob_garbage_collection", &*enabled.to_string())];
+        let set = self
+            .db
+            .set_options_cf(self.family(Family::Message)?, &option);
+        set.map_err(|error| to_storage_error(&self.path, "set an option", &error))
     }
 
     pub(crate) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {

@@ -1,16 +1,21 @@
 //! Opens and closes the engine, and implements `Storage` by combining the RocksDB database with the
 //! file-based log.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::RwLock;
-use warren_storage::{LogStore, StateStore, Storage, StorageError, StorageStats};
+use parking_lot::{Mutex, RwLock};
+use warren_storage::{
+    FirstCorruption, LogStore, Space, StateStore, Storage, StorageError, StorageStats,
+};
 use warren_storage_log::LogFiles;
 
 use crate::RocksSettings;
-use crate::database::Database;
+use crate::database::{Database, Family};
+use crate::error::io_error;
+use crate::reclaim::{Garbage, Reclaimer};
+use crate::reserve::{Reserve, free_bytes};
 
 /// The subdirectory of the storage directory that holds the Raft logs.
 const LOG_DIR: &str = "raft-log";
@@ -19,6 +24,7 @@ const LOG_DIR: &str = "raft-log";
 /// state are in use.
 pub struct RocksStorage {
     shared: Arc<SharedEngine>,
+    reclaimer: Mutex<Option<Reclaimer>>,
 }
 
 /// The state that callers and scans share.
@@ -27,19 +33,38 @@ pub(crate) struct SharedEngine {
     database: RwLock<Option<Arc<Database>>>,
     pub(crate) log: LogFiles,
     pub(crate) state_writes: AtomicU64,
+    pub(crate) path: PathBuf,
+    pub(crate) chunk_corruption: FirstCorruption,
+    pub(crate) reserve: Reserve,
+    pub(crate) garbage: Mutex<Garbage>,
 }
 
 impl RocksStorage {
     /// Opens the directory, creating it if necessary. Only one process can have it open.
     pub fn open(path: &Path, settings: &RocksSettings) -> Result<RocksStorage, StorageError> {
+        let reserve = Reserve::open(path, settings.reserve_bytes);
         let database = Database::open(path, settings)?;
         let log = LogFiles::open(&path.join(LOG_DIR), &settings.log)?;
+        reserve.adjust(free_bytes(path).unwrap_or(u64::MAX));
+        // An earlier process may have deleted messages without freeing their space.
+        let mut garbage = Garbage::default();
+        if database.property(Family::Message, "rocksdb.live-sst-files-size")? > 0 {
+            garbage.add_space(Space::Message);
+        }
+        let shared = Arc::new(SharedEngine {
+            database: RwLock::new(Some(Arc::new(database))),
+            log,
+            state_writes: AtomicU64::new(0),
+            path: path.to_owned(),
+            chunk_corruption: FirstCorruption::default(),
+            reserve,
+            garbage: Mutex::new(garbage),
+        });
+        let reclaimer = Reclaimer::start(shared.clone(), settings.reclaim_interval)
+            .map_err(|error| io_error(path, "start a thread", &error))?;
         Ok(RocksStorage {
-            shared: Arc::new(SharedEngine {
-                database: RwLock::new(Some(Arc::new(database))),
-                log,
-                state_writes: AtomicU64::new(0),
-            }),
+            shared,
+            reclaimer: Mutex::new(Some(reclaimer)),
         })
     }
 }
@@ -81,7 +106,12 @@ impl Storage for RocksStorage {
 
     fn corruption(&self) -> Option<StorageError> {
         let state_corruption = || self.shared.database.read().as_ref()?.corruption();
-        self.shared.log.corruption().or_else(state_corruption)
+        let found = self.shared.log.corruption().or_else(state_corruption);
+        found.or_else(|| self.shared.chunk_corruption.first())
+    }
+
+    fn released_reserve_bytes(&self) -> u64 {
+        self.shared.reserve.released_bytes()
     }
 
     fn close(&self) -> Result<(), StorageError> {
@@ -89,7 +119,12 @@ impl Storage for RocksStorage {
         let Some(database) = self.shared.database.write().take() else {
             return Ok(());
         };
-        log.and_then(|()| database.sync("sync the state before closing"))
+        let synced = log.and_then(|()| database.sync("sync the state before closing"));
+        database.raw().cancel_all_background_work(false);
+        if let Some(reclaimer) = self.reclaimer.lock().take() {
+            reclaimer.stop();
+        }
+        synced
     }
 }
 

@@ -14,6 +14,15 @@ pub(crate) fn to_storage_error(
     from_parts(path, operation, error.kind(), error.to_string())
 }
 
+/// Converts an error of the operating system that occurred during `operation`.
+pub(crate) fn io_error(
+    path: &Path,
+    operation: &'static str,
+    error: &std::io::Error,
+) -> StorageError {
+    from_parts(path, operation, ErrorKind::IOError, error.to_string())
+}
+
 fn from_parts(
     path: &Path,
     operation: &'static str,

@@ -12,6 +12,7 @@
 //! The logs are in the subdirectory `raft-log`. The state is in the column families `state` (small,
 //! long-lived data), `queue` and `message`, with keys as defined in [`warren_storage::key`]. Warren
 //! adds no checksum to the state, because RocksDB verifies every block and write-ahead log record.
+//! Chunks are files in the subdirectory `chunks`, and the file `reserve` holds the disk reserve.
 //!
 //! # Invariants
 //!
@@ -25,9 +26,12 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod chunks;
 mod database;
 mod engine;
 mod error;
+mod reclaim;
+mod reserve;
 mod scan;
 mod settings;
 mod state;

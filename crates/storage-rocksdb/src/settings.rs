@@ -1,5 +1,7 @@
 //! The engine's memory limits, and their translation to RocksDB options.
 
+use std::time::Duration;
+
 use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel, Options};
 
 /// Size in keys of the sliding window in which RocksDB counts deletions in a file.
@@ -25,6 +27,10 @@ pub struct RocksSettings {
     pub wal_bytes: u64,
     /// Maximum number of files that RocksDB keeps open.
     pub open_files: i32,
+    /// Size of the [disk reserve](warren_storage::reserve) in bytes; 0 disables it.
+    pub reserve_bytes: u64,
+    /// The interval between passes that return the disk space of deleted data.
+    pub reclaim_interval: Duration,
 }
 
 impl Default for RocksSettings {
@@ -35,6 +41,8 @@ impl Default for RocksSettings {
             write_buffers_bytes: 24 << 20,
             wal_bytes: 64 << 20,
             open_files: 256,
+            reserve_bytes: 0,
+            reclaim_interval: Duration::from_secs(4),
         }
     }
 }
@@ -42,7 +50,10 @@ impl Default for RocksSettings {
 impl RocksSettings {
     /// The database's options.
     pub(crate) fn database(&self) -> Options {
-        let mut options = Options::default();
+        // RocksDB would preallocate tens of MiB per file, and so use up the disk reserve. The
+        // option has no setter.
+        let options = Options::default().get_options_from_string("allow_fallocate=false");
+        let mut options = options.unwrap_or_default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         // Stop replay at the first bad record. A power loss can leave garbage after the last sync,
@@ -93,16 +104,14 @@ impl RocksSettings {
             options.set_level_compaction_dynamic_level_bytes(true);
             options
         };
-        // Store message bodies in blob files, so that compaction moves only keys. Most bodies are
-        // deleted in arrival order, so the oldest files have the least live data and are collected
-        // first.
+        // Store message bodies in blob files, so that compaction moves only keys. Blob garbage
+        // collection copies live bodies, so `reclaim` enables it only when that is worthwhile.
         let mut message = short_lived(self.write_buffers_bytes / 3);
         message.set_enable_blob_files(true);
         message.set_min_blob_size(BLOB_BYTES_MIN);
         message.set_blob_file_size(BLOB_FILE_BYTES);
         message.set_blob_compression_type(DBCompressionType::Lz4);
-        message.set_enable_blob_gc(true);
-        message.set_blob_gc_age_cutoff(0.5);
+        message.set_blob_gc_age_cutoff(1.0);
         [
             family(self.write_buffers_bytes / 6),
             short_lived(self.write_buffers_bytes / 3),

@@ -20,9 +20,11 @@ impl StateStore for SharedEngine {
                 add_to(&database, &mut batch, *space, write)?;
             }
         }
+        let bytes = batch.size_in_bytes();
         database
             .write(batch, "write the state")
             .inspect_err(|error| self.log.stop(error))?;
+        self.garbage.lock().record(&batches, bytes);
         self.state_writes.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }

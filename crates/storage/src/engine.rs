@@ -27,6 +27,12 @@ pub trait Storage: Send + Sync + 'static {
         None
     }
 
+    /// Returns the size of the [disk reserve](crate::reserve) if it has been released, and
+    /// otherwise 0. These bytes count as free on the disk, but are not available to publishers.
+    fn released_reserve_bytes(&self) -> u64 {
+        0
+    }
+
     /// Waits for all pending writes, syncs, and releases the directory. Later calls fail with
     /// [`StorageError::Closed`].
     ///

@@ -5,7 +5,8 @@
 //! - [`LogStore`]: the logs of all Raft groups on the node. Every write is synced, and concurrent
 //!   writes share one sync.
 //! - [`StateStore`]: the applied state, as sorted keys. Writes are not synced individually, because
-//!   they can be replayed from the log.
+//!   they can be replayed from the log. It includes a [`ChunkStore`] of immutable files for message
+//!   bodies.
 //!
 //! There are two engines: `warren-storage-rocksdb` for production, and [`memory`], whose
 //! [`memory::Disk`] outlives simulated processes and loses unsynced writes in a simulated crash.
@@ -31,6 +32,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod chunk;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod corruption;
@@ -40,8 +42,10 @@ pub mod key;
 mod log;
 pub mod memory;
 pub mod record;
+pub mod reserve;
 mod state;
 
+pub use chunk::{ChunkId, ChunkStore};
 pub use corruption::FirstCorruption;
 pub use engine::{Storage, StorageStats};
 pub use error::{StorageError, StorageLocation};

@@ -93,6 +93,9 @@ pub trait LogStore: Send + Sync + 'static {
     /// returned. An unknown group has an empty log.
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError>;
 
+    /// Returns the total size of the group's stored entries. Recent writes may not be counted yet.
+    fn entry_bytes(&self, group: u64) -> u64;
+
     /// Replaces a small named record of the group (vote, membership, last purged log id). The write
     /// is durable and ordered with the group's other writes.
     fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: WriteCallback);

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::StorageError;
+use crate::{ChunkStore, StorageError};
 
 /// A key space of the applied state. The discriminant is the first byte of each stored key, so it
 /// must never change or be reused.
@@ -16,7 +16,7 @@ pub enum Space {
     Node = 2,
     /// The queues' indexes. Key: shard, queue, then the index's own order.
     Queue = 3,
-    /// Messages that outlive their log segment. Key: shard, queue, message.
+    /// Messages that left the log before feature level 7. Key: shard, queue, message.
     Message = 4,
 }
 
@@ -53,7 +53,7 @@ pub type Scan = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StorageError>> + 
 /// Writes are visible immediately but durable only after [`StateStore::sync`]. After a crash, a
 /// prefix of the unsynced writes may survive, each atomically, and the rest is replayed from the
 /// log.
-pub trait StateStore: Send + Sync + 'static {
+pub trait StateStore: ChunkStore {
     /// Applies the writes atomically and in order.
     fn write(&self, space: Space, batch: Vec<Write>) -> Result<(), StorageError> {
         self.write_spaces(vec![(space, batch)])

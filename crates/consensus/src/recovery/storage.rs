@@ -85,6 +85,10 @@ impl Storage for TrackedStorage {
         self.inner.corruption()
     }
 
+    fn released_reserve_bytes(&self) -> u64 {
+        self.inner.released_reserve_bytes()
+    }
+
     fn close(&self) -> Result<(), StorageError> {
         self.inner.close()
     }
@@ -122,6 +126,10 @@ impl LogStore for TrackedLog {
 
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError> {
         self.inner.bounds(group)
+    }
+
+    fn entry_bytes(&self, group: u64) -> u64 {
+        self.inner.entry_bytes(group)
     }
 
     fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: WriteCallback) {

@@ -76,6 +76,7 @@ macro_rules! conformance_tests {
             state_writes_are_in_order
             scan_reads_snapshot
             synced_state_survives
+            chunks_are_durable_and_read_by_range
             random_calls_agree_with_a_model
         );
     };

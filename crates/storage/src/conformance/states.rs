@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Harness, reopen};
-use crate::{Space, StateStore, Write};
+use crate::{ChunkId, Space, StateStore, StorageError, Write};
 
 fn key(key: &str) -> Bytes {
     Bytes::copy_from_slice(key.as_bytes())
@@ -189,4 +189,45 @@ pub fn synced_state_survives(harness: &dyn Harness) {
         Some(key("4")),
         "closing syncs"
     );
+}
+
+/// A written chunk survives a crash, serves any range within it, and is gone once removed.
+pub fn chunks_are_durable_and_read_by_range(harness: &dyn Harness) {
+    let id = |shard: u16, number: u64| ChunkId {
+        shard,
+        generation: 3,
+        number,
+    };
+    let contents: Bytes = (0..5000u32).flat_map(u32::to_le_bytes).collect();
+    let storage = harness.open();
+    for id in [id(1, 10), id(1, 9), id(2, 9)] {
+        storage.state().put_chunk(id, contents.clone()).unwrap();
+    }
+    storage.state().put_chunk(id(1, 10), key("short")).unwrap();
+    let storage = harness.interrupt(storage);
+    let state = storage.state();
+    assert_eq!(state.list_chunks(1).unwrap(), [id(1, 9), id(1, 10)]);
+    assert_eq!(state.list_chunks(3).unwrap(), []);
+    let edges = [0, 1, 4091, 4092, 4093, 4096, 8184, 19_999, 20_000];
+    for (from, until) in edges
+        .iter()
+        .flat_map(|from| edges.map(|until| (*from, until)))
+    {
+        if from <= until {
+            let read = state.read_chunk(id(1, 9), from as u64..until as u64);
+            assert_eq!(read.unwrap(), Some(contents.slice(from..until)));
+        }
+    }
+    for range in [0..6, 10_000..10_001] {
+        let beyond = state.read_chunk(id(1, 10), range);
+        assert!(
+            matches!(beyond, Err(StorageError::Corrupt { .. })),
+            "{beyond:?}"
+        );
+    }
+    for _ in 0..2 {
+        state.remove_chunk(id(1, 9)).unwrap();
+    }
+    assert_eq!(state.read_chunk(id(1, 9), 0..1).unwrap(), None);
+    assert_eq!(state.list_chunks(2).unwrap(), [id(2, 9)]);
 }

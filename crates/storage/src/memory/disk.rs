@@ -5,16 +5,17 @@
 //! are waiting when it starts. When it ends, their changes are applied to `logs_synced` and their
 //! callbacks run in call order.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::logs::{Change, Logs};
 use super::spaces::{Batch, Spaces};
 use super::{Completion, MemoryStorage};
-use crate::{StorageError, StorageStats, WriteCallback};
+use crate::{ChunkId, StorageError, StorageStats, WriteCallback, reserve};
 
 /// A simulated disk. Clones share their contents.
 #[derive(Clone, Default)]
@@ -36,6 +37,9 @@ pub(super) struct DiskState {
     pub(super) state: Spaces,
     pub(super) state_synced: Spaces,
     pub(super) state_unsynced: VecDeque<Batch>,
+    /// Chunks are durable as soon as they are written.
+    pub(super) chunks: BTreeMap<ChunkId, Bytes>,
+    pub(super) chunk_bytes: u64,
     pub(super) stats: StorageStats,
     /// Set by the first failed write or sync of this process.
     pub(super) stopped: Option<StorageError>,
@@ -47,6 +51,9 @@ pub(super) struct DiskState {
     /// The number of upcoming syncs that will fail.
     pub(super) syncs_to_fail: u64,
     pub(super) capacity_bytes: Option<u64>,
+    /// The size of the disk reserve, which is part of the capacity.
+    pub(super) reserve_bytes: u64,
+    pub(super) is_reserve_released: bool,
     /// The group whose next read returns no entries.
     pub(super) read_to_miss: Option<u64>,
 }
@@ -169,14 +176,37 @@ impl DiskState {
         if let Some(cause) = &self.stopped {
             return Err(cause.to_stopped());
         }
-        let used = self.logs.bytes + self.state.bytes;
+        self.adjust_reserve(bytes);
         if self
             .capacity_bytes
-            .is_some_and(|capacity| used + bytes > capacity)
+            .is_some_and(|capacity| self.allocated_bytes() + bytes > capacity)
         {
             return Err(self.stop(StorageError::Full { path: path() }));
         }
         Ok(())
+    }
+
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.logs.bytes + self.state.bytes + self.chunk_bytes
+    }
+
+    /// Returns the used bytes plus the reserve, if it is held.
+    fn allocated_bytes(&self) -> u64 {
+        self.used_bytes() + self.reserve_bytes * u64::from(!self.is_reserve_released)
+    }
+
+    pub(super) fn free_bytes(&self) -> u64 {
+        let capacity = self.capacity_bytes.unwrap_or(u64::MAX);
+        capacity.saturating_sub(self.allocated_bytes())
+    }
+
+    /// Releases or retakes the reserve, for a disk that is about to receive `incoming` bytes.
+    pub(super) fn adjust_reserve(&mut self, incoming: u64) {
+        let (free, is_held) = (
+            self.free_bytes().saturating_sub(incoming),
+            !self.is_reserve_released,
+        );
+        self.is_reserve_released = !reserve::should_hold(self.reserve_bytes, is_held, free);
     }
 
     /// Performs one sync that covers the first `count` pending log writes.
@@ -213,7 +243,7 @@ impl DiskState {
         Ok(())
     }
 
-    fn sync(&mut self, operation: &'static str) -> Result<(), StorageError> {
+    pub(super) fn sync(&mut self, operation: &'static str) -> Result<(), StorageError> {
         if let Some(cause) = &self.stopped {
             return Err(cause.to_stopped());
         }
@@ -238,6 +268,6 @@ impl DiskState {
     }
 }
 
-fn path() -> std::path::PathBuf {
+pub(super) fn path() -> std::path::PathBuf {
     "memory".into()
 }

@@ -54,11 +54,24 @@ impl Disk {
         self.inner.lock().capacity_bytes = bytes;
     }
 
-    /// Returns the total size of all records, keys and values in bytes.
+    /// Sets aside `bytes` of the capacity as the [disk reserve](crate::reserve).
+    pub fn set_reserve(&self, bytes: u64) {
+        let mut inner = self.inner.lock();
+        (inner.reserve_bytes, inner.is_reserve_released) = (bytes, false);
+    }
+
+    /// Returns the capacity that is neither used nor held in reserve.
+    #[must_use]
+    pub fn free_bytes(&self) -> u64 {
+        let mut inner = self.inner.lock();
+        inner.adjust_reserve(0);
+        inner.free_bytes()
+    }
+
+    /// Returns the total size of all records, keys, values and chunks in bytes.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
-        let inner = self.inner.lock();
-        inner.logs.bytes + inner.state.bytes
+        self.inner.lock().used_bytes()
     }
 
     /// Simulates a power loss, which kills the process.
@@ -108,6 +121,8 @@ impl Disk {
             logs_synced: inner.logs_synced.clone(),
             state: inner.state_synced.clone(),
             state_synced: inner.state_synced.clone(),
+            chunks: inner.chunks.clone(),
+            chunk_bytes: inner.chunk_bytes,
             completion: inner.completion.clone(),
             sync_delay: inner.sync_delay,
             ..DiskState::default()

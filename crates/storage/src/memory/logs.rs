@@ -112,6 +112,11 @@ impl Logs {
         }
     }
 
+    pub(super) fn entry_bytes(&self, group: u64) -> u64 {
+        let group = self.groups.get(&group);
+        group.map_or(0, |group| group.entries.values().map(size).sum())
+    }
+
     pub(super) fn read(
         &self,
         group: u64,

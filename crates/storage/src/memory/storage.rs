@@ -1,5 +1,6 @@
 //! Implements the storage traits for one simulated process's handle to a [`Disk`].
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,8 +11,8 @@ use super::logs::Change;
 use super::{Completion, Disk, spaces};
 use crate::record::{self, Address};
 use crate::{
-    FirstCorruption, LogBounds, LogEntry, LogStore, Scan, Space, StateStore, Storage, StorageError,
-    StorageStats, Write, WriteCallback,
+    ChunkId, ChunkStore, FirstCorruption, LogBounds, LogEntry, LogStore, Scan, Space, StateStore,
+    Storage, StorageError, StorageLocation, StorageStats, Write, WriteCallback,
 };
 
 /// A [`Disk`] opened by a simulated process. Clones refer to that one process.
@@ -58,6 +59,11 @@ impl Storage for MemoryStorage {
 
     fn corruption(&self) -> Option<StorageError> {
         self.process.corruption.first()
+    }
+
+    fn released_reserve_bytes(&self) -> u64 {
+        let inner = self.process.disk.inner.lock();
+        inner.reserve_bytes * u64::from(inner.is_reserve_released)
     }
 
     fn close(&self) -> Result<(), StorageError> {
@@ -192,6 +198,11 @@ impl LogStore for Process {
         Ok(self.lock_disk()?.logs.bounds(group))
     }
 
+    fn entry_bytes(&self, group: u64) -> u64 {
+        self.lock_disk()
+            .map_or(0, |inner| inner.logs.entry_bytes(group))
+    }
+
     fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: WriteCallback) {
         self.submit(done, |_| {
             let address = Address::Record { group, name };
@@ -237,5 +248,53 @@ impl StateStore for Process {
 
     fn sync(&self) -> Result<(), StorageError> {
         self.lock_disk()?.sync_state()
+    }
+}
+
+impl ChunkStore for Process {
+    fn put_chunk(&self, id: ChunkId, contents: Bytes) -> Result<(), StorageError> {
+        let mut inner = self.lock_disk()?;
+        inner.check_write(contents.len() as u64)?;
+        inner.sync("sync a chunk")?;
+        inner.chunk_bytes += contents.len() as u64;
+        let replaced = inner.chunks.insert(id, contents);
+        inner.chunk_bytes -= replaced.map_or(0, |old| old.len() as u64);
+        Ok(())
+    }
+
+    fn read_chunk(&self, id: ChunkId, range: Range<u64>) -> Result<Option<Bytes>, StorageError> {
+        let Some(chunk) = self.lock_disk()?.chunks.get(&id).cloned() else {
+            return Ok(None);
+        };
+        if range.end > chunk.len() as u64 {
+            let error = StorageError::Corrupt {
+                detail: format!("{id} ends before byte {}", range.end),
+                location: StorageLocation::Files {
+                    path: super::disk::path(),
+                },
+            };
+            self.corruption.record(&error);
+            return Err(error);
+        }
+        Ok(Some(chunk.slice(
+            range.start.min(range.end) as usize..range.end as usize,
+        )))
+    }
+
+    fn remove_chunk(&self, id: ChunkId) -> Result<(), StorageError> {
+        let mut inner = self.lock_disk()?;
+        let removed = inner.chunks.remove(&id);
+        inner.chunk_bytes -= removed.map_or(0, |old| old.len() as u64);
+        Ok(())
+    }
+
+    fn list_chunks(&self, shard: u16) -> Result<Vec<ChunkId>, StorageError> {
+        let inner = self.lock_disk()?;
+        Ok(inner
+            .chunks
+            .keys()
+            .filter(|id| id.shard == shard)
+            .copied()
+            .collect())
     }
 }

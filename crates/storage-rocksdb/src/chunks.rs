@@ -1,0 +1,152 @@
+//! The `ChunkStore` implementation: one file per chunk, at `chunks/SHARD/GENERATION-NUMBER.chunk`.
+//!
+//! A file is a sequence of 4 KiB blocks, of which the last may be shorter. Each block ends with a
+//! CRC-32C of the chunk's id, the block's number and its contents. A read therefore verifies only
+//! the blocks that it touches, and detects a block that belongs elsewhere.
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter, ErrorKind, Write as _};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use warren_storage::{ChunkId, ChunkStore, StorageError, StorageLocation};
+
+use crate::engine::SharedEngine;
+use crate::error::io_error;
+
+const CHUNKS_DIR: &str = "chunks";
+const BLOCK_BYTES: usize = 4096;
+const CHECKSUM_BYTES: usize = 4;
+const CONTENTS_BYTES: usize = BLOCK_BYTES - CHECKSUM_BYTES;
+const WRITE_BUFFER_BYTES: usize = 256 << 10;
+
+impl ChunkStore for SharedEngine {
+    fn put_chunk(&self, id: ChunkId, contents: Bytes) -> Result<(), StorageError> {
+        self.writable()?;
+        write(&self.path, id, &contents).map_err(|error| {
+            // Free the space now. If this fails too, the next start removes the partial file.
+            let _ = fs::remove_file(file_path(&self.path, id));
+            let error = io_error(&self.path, "write a chunk file", &error);
+            self.log.stop(&error);
+            error
+        })
+    }
+
+    fn read_chunk(&self, id: ChunkId, range: Range<u64>) -> Result<Option<Bytes>, StorageError> {
+        self.database()?;
+        let path = file_path(&self.path, id);
+        match read(&path, id, range) {
+            Ok(contents) => Ok(Some(contents)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                let error = StorageError::Corrupt {
+                    detail: error.to_string(),
+                    location: StorageLocation::Files { path },
+                };
+                self.chunk_corruption.record(&error);
+                Err(error)
+            }
+            Err(error) => Err(io_error(&self.path, "read a chunk file", &error)),
+        }
+    }
+
+    fn remove_chunk(&self, id: ChunkId) -> Result<(), StorageError> {
+        self.database()?;
+        match fs::remove_file(file_path(&self.path, id)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(io_error(&self.path, "remove a chunk file", &error))
+            }
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    fn list_chunks(&self, shard: u16) -> Result<Vec<ChunkId>, StorageError> {
+        self.database()?;
+        let failed = |error: io::Error| io_error(&self.path, "list the chunk files", &error);
+        let entries = match fs::read_dir(shard_dir(&self.path, shard)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries.map_err(failed)?,
+        };
+        let mut ids = Vec::new();
+        for entry in entries {
+            let name = entry.map_err(failed)?.file_name();
+            ids.extend(name.to_str().and_then(|name| parse_name(shard, name)));
+        }
+        ids.sort_unstable();
+        Ok(ids)
+    }
+}
+
+fn write(root: &Path, id: ChunkId, contents: &[u8]) -> io::Result<()> {
+    let dir = shard_dir(root, id.shard);
+    fs::create_dir_all(&dir)?;
+    let file = File::create(file_path(root, id))?;
+    let mut out = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &file);
+    for (number, block) in (0..).zip(contents.chunks(CONTENTS_BYTES)) {
+        out.write_all(block)?;
+        out.write_all(&checksum(id, number, block))?;
+    }
+    out.flush()?;
+    file.sync_data()?;
+    // The parents may have been created by a process that ended before it synced them. Syncing an
+    // unchanged directory is cheap.
+    (dir.ancestors().take(3)).try_for_each(|dir| File::open(dir.join("."))?.sync_all())
+}
+
+fn read(path: &Path, id: ChunkId, range: Range<u64>) -> io::Result<Bytes> {
+    let invalid = |detail: String| io::Error::new(ErrorKind::InvalidData, detail);
+    let too_short = || invalid(format!("{id} ends before byte {}", range.end));
+    let file = File::open(path)?;
+    if range.is_empty() {
+        return Ok(Bytes::new());
+    }
+    let (per_block, block_bytes) = (CONTENTS_BYTES as u64, BLOCK_BYTES as u64);
+    let first = range.start / per_block;
+    let end = range.end.div_ceil(per_block).saturating_mul(block_bytes);
+    let start = first.saturating_mul(block_bytes);
+    let stored = end.min(file.metadata()?.len()).checked_sub(start);
+    let mut buffer = vec![0; stored.ok_or_else(too_short)? as usize];
+    file.read_exact_at(&mut buffer, start)?;
+    let mut filled = 0;
+    for (number, at) in (first..).zip((0..buffer.len()).step_by(BLOCK_BYTES)) {
+        let block = &buffer[at..buffer.len().min(at + BLOCK_BYTES)];
+        let (contents, stored) = block.split_last_chunk().ok_or_else(too_short)?;
+        if checksum(id, number, contents) != *stored {
+            return Err(invalid(format!(
+                "checksum mismatch in block {number} of {id}"
+            )));
+        }
+        let len = contents.len();
+        buffer.copy_within(at..at + len, filled);
+        filled += len;
+    }
+    let (from, until) = (range.start % per_block, range.end - first * per_block);
+    if until > filled as u64 {
+        return Err(too_short());
+    }
+    Ok(Bytes::from(buffer).slice(from as usize..until as usize))
+}
+
+fn checksum(id: ChunkId, block: u64, contents: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    let address = [id.shard.into(), id.generation.into(), id.number, block].map(u64::to_le_bytes);
+    crc32c::crc32c_append(crc32c::crc32c(address.as_flattened()), contents).to_le_bytes()
+}
+
+fn shard_dir(root: &Path, shard: u16) -> PathBuf {
+    root.join(CHUNKS_DIR).join(shard.to_string())
+}
+
+fn file_path(root: &Path, id: ChunkId) -> PathBuf {
+    shard_dir(root, id.shard).join(format!("{}-{}.chunk", id.generation, id.number))
+}
+
+fn parse_name(shard: u16, name: &str) -> Option<ChunkId> {
+    let (generation, number) = name.strip_suffix(".chunk")?.split_once('-')?;
+    Some(ChunkId {
+        shard,
+        generation: generation.parse().ok()?,
+        number: number.parse().ok()?,
+    })
+}

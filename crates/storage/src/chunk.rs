@@ -1,0 +1,52 @@
+//! The [`ChunkStore`] trait: immutable files for bulk data that outlives the Raft log.
+//!
+//! Removing a chunk frees its space immediately and needs none, unlike deleting keys from a
+//! log-structured store.
+
+use std::fmt;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::StorageError;
+
+/// Identifies a chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ChunkId {
+    /// The shard that owns the chunk.
+    pub shard: u16,
+    /// The generation of the shard's state.
+    pub generation: u32,
+    /// The chunk's number within the generation.
+    pub number: u64,
+}
+
+/// The chunks of one node. All calls block on the disk.
+pub trait ChunkStore: Send + Sync + 'static {
+    /// Writes a chunk, replacing any with this id, and returns once it is durable.
+    ///
+    /// A crash during the call can leave a partial chunk. Callers therefore refer to a chunk only
+    /// after this call returns, and remove unreferenced chunks at startup.
+    fn put_chunk(&self, id: ChunkId, contents: Bytes) -> Result<(), StorageError>;
+
+    /// Reads and verifies a range of a chunk, or returns `None` if the chunk does not exist. A
+    /// range that extends beyond the chunk's end is reported as corruption.
+    fn read_chunk(&self, id: ChunkId, range: Range<u64>) -> Result<Option<Bytes>, StorageError>;
+
+    /// Removes a chunk if it exists. The chunk may reappear after a power loss.
+    fn remove_chunk(&self, id: ChunkId) -> Result<(), StorageError>;
+
+    /// Returns the ids of a shard's chunks in ascending order.
+    fn list_chunks(&self, shard: u16) -> Result<Vec<ChunkId>, StorageError>;
+}
+
+impl fmt::Display for ChunkId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            shard,
+            generation,
+            number,
+        } = self;
+        write!(f, "chunk {generation}-{number} of shard {shard}")
+    }
+}
