@@ -19,6 +19,7 @@
 //!    a leader change; PCRE semantics for policy patterns.
 //! 5. Paged storage of delivery states in a queue's index.
 //! 6. A node whose data may be a restored copy queries its peers' positions in each Raft group.
+//! 7. Authenticated encryption in login tickets; chunk files for stored messages and in snapshots.
 //!
 //! A new command or request gets the next level, in the release that introduces it. Released
 //! formats are immutable, which the golden tests enforce.
@@ -71,6 +72,8 @@ impl FeatureLevel {
     pub const RAFT_POSITIONS: FeatureLevel = FeatureLevel(6);
     /// Makes login tickets encrypt their passwords with an AEAD.
     pub const AEAD_TICKETS: FeatureLevel = FeatureLevel(7);
+    /// Stores messages that leave the log in chunks, and sends chunks in shard snapshots.
+    pub const CHUNKS: FeatureLevel = FeatureLevel(7);
 }
 
 impl Default for FeatureLevel {

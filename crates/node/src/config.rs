@@ -127,6 +127,11 @@ impl ShardLogLimits {
             log_bytes_max: defaults.log_bytes_max.min(share / 5),
         }
     }
+
+    /// Returns the target size of a chunk file, which is also the amount moved at a time.
+    pub(crate) fn chunk_bytes(self) -> u64 {
+        self.checkpoint_bytes / 4
+    }
 }
 
 impl Default for ShardLogLimits {

@@ -1,10 +1,12 @@
 //! Resource alarms. While any node is low on memory or disk, publishers are blocked on every node.
 //!
-//! A node detects its own alarms ([`watermarks`]) and reports them to its sessions, to all linked
-//! peers, and to each peer that links later. A peer's report is valid only while its link is up.
+//! A node detects its own alarms ([`watermarks`], [`disk`]) and reports them to its sessions, to
+//! all linked peers, and to each peer that links later. A peer's report is valid only while its
+//! link is up.
 //!
 //! Cost: checking for an alarm is one atomic load.
 
+pub(crate) mod disk;
 pub(crate) mod watermarks;
 
 use crate::cluster::Cluster;
@@ -17,6 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use warren_model::NodeId;
+use warren_storage::Storage;
 use watermarks::Watermarks;
 
 /// The resources that a node is low on.
@@ -82,6 +85,7 @@ impl AlarmState {
 pub struct Alarms {
     cluster: Arc<Cluster>,
     messenger: Arc<Messenger>,
+    storage: Arc<dyn Storage>,
     raised: AlarmState,
     pub(crate) watermarks: Watermarks,
 }
@@ -93,12 +97,17 @@ impl MemoryAccount for Alarms {
 }
 
 impl Alarms {
-    pub(crate) fn new(cluster: Arc<Cluster>, messenger: Arc<Messenger>) -> Self {
+    pub(crate) fn new(
+        cluster: Arc<Cluster>,
+        messenger: Arc<Messenger>,
+        storage: Arc<dyn Storage>,
+    ) -> Self {
         Self {
             watermarks: Watermarks::new(cluster.settings()),
             raised: AlarmState::default(),
             cluster,
             messenger,
+            storage,
         }
     }
 

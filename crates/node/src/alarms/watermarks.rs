@@ -1,21 +1,18 @@
-//! Compares this node's memory use and free disk space with their watermarks, and raises or clears
-//! its alarms. Operators can change the watermarks at runtime.
+//! A node's watermarks, which operators can change at runtime, and its memory alarm.
 //!
 //! Cost: accounting for a change in memory is one atomic addition and two loads.
 
 use crate::alarms::Alarms;
+use crate::alarms::disk::{PendingWrites, check_disk};
 use crate::auth::audit::{self, Actor};
 use crate::cluster::rpc::{AdminRequest, WatermarkAmount, WatermarkUpdate};
 use crate::config::Settings;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
 
-/// How often free disk space is checked.
-const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum size of a node's process. RabbitMQ's watermark covers the whole process, so
 /// operators set a tiny one to block publishers. A watermark below this size is therefore treated
 /// as 0.
@@ -27,6 +24,7 @@ pub(crate) struct Watermarks {
     is_low_on_memory: AtomicBool,
     memory_limit: AtomicU64,
     disk_free_limit: AtomicU64,
+    pub(super) pending_writes: PendingWrites,
 }
 
 impl Watermarks {
@@ -36,6 +34,7 @@ impl Watermarks {
             is_low_on_memory: AtomicBool::new(false),
             memory_limit: settings.memory_limit_bytes.into(),
             disk_free_limit: settings.disk_free_limit_bytes.into(),
+            pending_writes: PendingWrites::default(),
         }
     }
 
@@ -136,37 +135,5 @@ fn check_memory(alarms: &Alarms) {
                 tracing::info!(bytes, limit, "memory alarm cleared");
             }
         });
-    }
-}
-
-fn check_disk(alarms: &Alarms) {
-    let Some(free) = alarms
-        .cluster
-        .local
-        .config
-        .free_disk
-        .as_ref()
-        .and_then(|disk| disk.free_bytes())
-    else {
-        return;
-    };
-    alarms.set_low(|low| {
-        let limit = alarms.watermarks.disk_free_limit();
-        if std::mem::replace(&mut low.disk, free < limit) != low.disk {
-            tracing::warn!(
-                free,
-                limit,
-                low = low.disk,
-                "disk alarm changed: free space crossed the disk watermark"
-            );
-        }
-    });
-}
-
-/// Checks free disk space periodically until the node stops.
-pub(crate) async fn watch_disk(alarms: Arc<Alarms>) {
-    while alarms.cluster.local.config.free_disk.is_some() && !alarms.cluster.local.is_stopping() {
-        check_disk(&alarms);
-        tokio::time::sleep(DISK_CHECK_INTERVAL).await;
     }
 }

@@ -7,7 +7,7 @@ use super::{Node, NodeError};
 use crate::admin::Admin;
 use crate::admin::history::History;
 use crate::alarms::Alarms;
-use crate::alarms::watermarks::watch_disk;
+use crate::alarms::disk::watch_disk;
 use crate::auth::AccessControl;
 use crate::auth::limits::broadcast_usage;
 use crate::auth::proposals::Proposer;
@@ -198,7 +198,11 @@ impl Node {
             proposer.clone(),
             login_key,
         ));
-        let alarms = Arc::new(Alarms::new(cluster.clone(), messenger.clone()));
+        let alarms = Arc::new(Alarms::new(
+            cluster.clone(),
+            messenger.clone(),
+            storage.clone(),
+        ));
         let publish = Arc::new(PublishHandles {
             cluster: cluster.clone(),
             messenger: messenger.clone(),

@@ -171,7 +171,6 @@ impl Placer {
         }
         for (shard, bootstrap) in to_open {
             if let Err(error) = open_replica(
-                &*self.placement.storage,
                 &self.placement.shards,
                 &self.placement.workers,
                 shard,

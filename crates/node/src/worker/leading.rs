@@ -21,10 +21,8 @@ impl Worker {
     pub(super) fn handle_shard_message(&mut self, shard: ShardId, message: ShardMessage) {
         let group = QueueGroup::Shard(shard);
         match message {
-            ShardMessage::Opened(replica) => {
-                self.step_down(shard);
-                self.replicas.insert(shard, *replica);
-            }
+            ShardMessage::Load(done) => self.load_replica(shard, done),
+            ShardMessage::Opened(replica) => self.set_replica(shard, Some(*replica)),
             ShardMessage::Apply(entries) => self.apply(shard, entries),
             ShardMessage::Leadership(Leadership::Leading { term }) => self.begin_term(shard, term),
             ShardMessage::Leadership(Leadership::Following { .. }) => self.step_down(shard),
@@ -47,14 +45,9 @@ impl Worker {
             ShardMessage::HandOverFailed { term } => {
                 self.with_leader_in_term(group, term, QueueLeader::resume)
             }
-            ShardMessage::DeleteReplica(done) => {
-                self.step_down(shard);
-                self.delete_replica(shard, done);
-            }
-            ShardMessage::Closed => {
-                self.step_down(shard);
-                self.replicas.remove(&shard);
-            }
+            ShardMessage::DeleteReplica(done) => self.delete_replica(shard, done),
+            ShardMessage::Closed => self.set_replica(shard, None),
+            ShardMessage::JobCompleted(store, result) => self.complete_job(shard, &store, *result),
             ShardMessage::Checkpoint(position, done) => self.checkpoint(shard, &position, done),
             ShardMessage::CreateSnapshot(done) => self.create_snapshot(shard, done),
             ShardMessage::StageSnapshot {
@@ -63,8 +56,13 @@ impl Worker {
                 done,
             } => self.stage_snapshot(shard, records, first, done),
             ShardMessage::InstallSnapshot(position, done) => {
-                self.install_snapshot(shard, &position, done)
+                self.install_snapshot(shard, position, done)
             }
+            ShardMessage::Installed {
+                replaces,
+                replica,
+                done,
+            } => self.complete_install(shard, (replaces, *replica), done),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The messages that a queue worker receives from sessions, Raft groups and the rest of the node.
 
+use super::store::{JobResult, StoreId};
 use super::{QueueGroup, ShardReplica};
 use crate::cluster::wire::ToQueueLeader;
 use crate::stats::queue_rows::QueueStatsReport;
@@ -49,7 +50,10 @@ pub(crate) enum WorkerMessage {
 
 /// A message to a worker about one shard.
 pub(crate) enum ShardMessage {
-    /// The shard's Raft group is starting on this node with this stored state.
+    /// Load the stored state, because the shard's Raft group is starting on this node. The response
+    /// is the state's log position.
+    Load(oneshot::Sender<Result<Option<Bytes>, StorageError>>),
+    /// The stored state has been loaded.
     Opened(Box<ShardReplica>),
     Apply(Vec<Committed>),
     Leadership(Leadership),
@@ -63,6 +67,8 @@ pub(crate) enum ShardMessage {
         term: u64,
         contents: DiskReadResult,
     },
+    /// A background job of this store has completed.
+    JobCompleted(StoreId, Box<Result<JobResult, StorageError>>),
     /// Persist the state at this log position.
     Checkpoint(Bytes, oneshot::Sender<Result<(), StorageError>>),
     /// Create a snapshot for another node.
@@ -75,6 +81,12 @@ pub(crate) enum ShardMessage {
     },
     /// Replace the state with the staged snapshot.
     InstallSnapshot(Bytes, oneshot::Sender<Result<(), StorageError>>),
+    /// The staged snapshot is durable and has been loaded.
+    Installed {
+        replaces: StoreId,
+        replica: Box<ShardReplica>,
+        done: oneshot::Sender<Result<(), StorageError>>,
+    },
     /// Delete the state, because this node's replica was removed.
     DeleteReplica(oneshot::Sender<Result<(), StorageError>>),
     /// The shard's Raft group has stopped on this node.

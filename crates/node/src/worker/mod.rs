@@ -7,9 +7,8 @@
 //! output. It then sleeps until the next message or the earliest leader deadline.
 //!
 //! Invariants:
-//! - An iteration never waits for another task or node. It reads message records from disk only to
-//!   move them to the state store; [`reads`] runs all other reads in the background. Its writes,
-//!   such as checkpoints, are not synced.
+//! - An iteration never waits for another task, another node or the disk. [`reads`] and
+//!   [`persistence`] run all disk I/O on blocking threads.
 //! - A message for a queue that the routing table does not have yet is deferred ([`deferred`]). Any
 //!   other queue that is missing from the table has been deleted.
 
@@ -20,9 +19,11 @@ mod environment;
 mod handles;
 mod leading;
 mod message;
+mod persistence;
 mod raft_adapter;
 mod reads;
 mod replica;
+mod snapshots;
 pub(crate) mod store;
 
 pub(crate) use handles::{LeadershipObserver, WorkerHandles, WorkerInboxes};
@@ -37,6 +38,7 @@ use crate::stats::queue_rows::QueueStatsReport;
 use dead_letters::DeadLetterForwarder;
 use deferred::DeferredMessages;
 use environment::WorkerEnvironment;
+use persistence::Persistence;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,6 +85,7 @@ pub(crate) struct Worker {
     now: StepTime,
     out: LeaderOutput,
     deferred: DeferredMessages,
+    persistence: Persistence,
     /// Message bytes that this worker last reported for the memory alarm.
     reported_bytes: u64,
     /// In-flight deletions of unused queues, keyed by the session whose release triggered them.
@@ -112,6 +115,7 @@ impl Worker {
             now: StepTime::default(),
             out: LeaderOutput::default(),
             deferred: DeferredMessages::default(),
+            persistence: Persistence::default(),
             reported_bytes: 0,
             deletions: BTreeMap::new(),
         };
@@ -419,7 +423,7 @@ impl Worker {
                 .alarms
                 .account_memory(std::mem::replace(&mut self.reported_bytes, bytes), bytes);
         }
-        next
+        self.tick_replicas().into_iter().chain(next).min()
     }
 
     fn send_events(&mut self) {

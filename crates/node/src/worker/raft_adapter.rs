@@ -1,9 +1,7 @@
 //! Connects a shard's Raft group to its queue worker. Committed entries, leadership changes, and
 //! checkpoint and snapshot requests are forwarded as worker messages.
 
-use super::WorkerInboxes;
-use super::store::state_keys;
-use super::{ShardMessage, ShardReplica};
+use super::{ShardMessage, WorkerInboxes};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -12,30 +10,20 @@ use tokio::sync::oneshot;
 use warren_consensus::Shards;
 use warren_consensus::{Committed, Leadership, Replica, ShardOpenError};
 use warren_model::{NodeId, ShardId};
-use warren_storage::Storage;
 use warren_storage::{Scan, StorageError};
 
 /// Loads a shard's stored state into its worker and starts its Raft group. `bootstrap` lists the
 /// initial members if this node is one of them.
 pub(crate) async fn open_replica(
-    storage: &dyn Storage,
     shards: &Shards,
     workers: &WorkerInboxes,
     shard: ShardId,
     bootstrap: Option<Vec<NodeId>>,
 ) -> Result<(), ShardOpenError> {
-    let of_storage = |source| ShardOpenError::Storage { shard, source };
-    let store = storage.state();
-    let stored = state_keys::load(&*store, shard).map_err(of_storage)?;
-    let (loaded, position) = match stored {
-        Some((loaded, position)) => (loaded, Some(position)),
-        None => (ShardReplica::default(), None),
-    };
-    // Delete any partial snapshot that a previous process staged but did not install.
-    store
-        .write_spaces(state_keys::delete_generation(shard, loaded.generation + 1))
-        .map_err(of_storage)?;
-    workers.send_to_shard(shard, ShardMessage::Opened(Box::new(loaded)));
+    let (done, loaded) = oneshot::channel();
+    workers.send_to_shard(shard, ShardMessage::Load(done));
+    let loaded = loaded.await.unwrap_or(Err(StorageError::Closed));
+    let position = loaded.map_err(|source| ShardOpenError::Storage { shard, source })?;
     let replica = Arc::new(WorkerReplicaHandle {
         workers: workers.clone(),
         shard,

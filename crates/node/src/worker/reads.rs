@@ -1,25 +1,25 @@
 //! Reads message records for leaders on blocking threads, so that disk I/O does not stall the
 //! worker.
 
-use super::store::state_keys;
+use super::persistence::generation_of;
+use super::store::MessageReader;
 use super::{ShardMessage, Worker};
 use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use warren_model::ShardId;
 use warren_queue::leader::{DiskRead, RecordSource};
-use warren_storage::Space;
 
 impl Worker {
     /// Starts a background read. The leader of `term` receives the result in a later iteration.
     pub(super) fn begin_read(&self, shard: ShardId, term: u64, read: DiskRead) {
-        let generation = self
-            .replicas
-            .get(&shard)
-            .map_or(0, |replica| replica.generation);
+        let replica = self.replicas.get(&shard).unwrap_or(&self.no_replica);
+        let mut stored = replica
+            .store
+            .reader(generation_of(&self.handles, shard, replica));
         let handles = self.handles.clone();
         self.handles.cluster.local.spawn_blocking(move || {
             let contents =
-                read.perform(|source| read_from_disk(&handles, (shard, generation), source));
+                read.perform(|source| read_from_disk(&handles, shard, &mut stored, source));
             handles
                 .workers
                 .send_to_shard(shard, ShardMessage::ReadCompleted { term, contents });
@@ -31,15 +31,13 @@ impl Worker {
 /// messages in the meantime; the leader decides whether that is an error.
 fn read_from_disk(
     handles: &WorkerHandles,
-    (shard, generation): (ShardId, u32),
+    shard: ShardId,
+    stored: &mut MessageReader,
     source: RecordSource,
 ) -> Option<Bytes> {
     let read = match source {
         RecordSource::Entry(index) => handles.shards.read(shard, index),
-        RecordSource::Stored(queue, position) => {
-            let key = state_keys::message_key(shard, generation, queue, position);
-            handles.storage.state().get(Space::Message, &key)
-        }
+        RecordSource::Stored(queue, position) => stored.get(queue, position),
     };
     read.unwrap_or_else(|error| {
         tracing::error!(shard = shard.0, ?source, %error, "failed to read messages from disk");

@@ -1,10 +1,9 @@
 //! A worker's local replica of a shard: the replicated state, plus bookkeeping about which messages
 //! are in the log and which are in the state store.
 
-use super::store::stored_messages::StoredRanges;
+use super::store::ShardStore;
 use bytes::Bytes;
-use std::collections::{BTreeMap, VecDeque};
-use warren_model::QueueId;
+use std::collections::VecDeque;
 use warren_queue::shard::ShardState;
 
 /// Overhead per entry for its framing and the indexes that refer to it, so that a log of small
@@ -26,10 +25,7 @@ pub(crate) struct ShardReplica {
     pub(crate) log_bytes: u64,
     /// The generation under which the state is stored. Installing a snapshot increments it.
     pub(crate) generation: u32,
-    /// The queues that have messages in the state store.
-    pub(crate) stored: BTreeMap<QueueId, StoredRanges>,
-    /// Bytes that the leader read unnecessarily since messages were last moved for that reason.
-    pub(crate) wasted_bytes: u64,
+    pub(crate) store: ShardStore,
     /// Pins held by snapshots in transfer. While any is alive, nothing that a snapshot may refer to
     /// is deleted.
     pub(crate) snapshot_pins: Vec<std::sync::Weak<()>>,
@@ -51,6 +47,53 @@ impl ShardReplica {
         let bytes = bytes.saturating_add(ENTRY_OVERHEAD);
         self.log_bytes += u64::from(bytes);
         self.log.push_back((index, bytes));
+    }
+
+    /// Stops accounting for the entries up to `through`, which are about to be purged.
+    pub(super) fn forget_entries(&mut self, through: u64) {
+        let count = self.log.partition_point(|(index, _)| *index <= through);
+        for (_, bytes) in self.log.drain(..count) {
+            self.log_bytes -= u64::from(bytes);
+        }
+    }
+
+    /// Returns an entry's size, unless it was applied before the last startup.
+    pub(super) fn entry_bytes(&self, index: u64) -> Option<u64> {
+        let at = index.checked_sub(self.log.front()?.0)?;
+        self.log
+            .get(at as usize)
+            .map(|(_, bytes)| u64::from(*bytes))
+    }
+
+    /// Returns the total size of the entries from `first` on that were applied since startup.
+    pub(super) fn log_bytes_from(&self, first: u64) -> u64 {
+        let entries = self
+            .log
+            .iter()
+            .rev()
+            .take_while(|(index, _)| *index >= first);
+        entries.map(|(_, bytes)| u64::from(*bytes)).sum()
+    }
+
+    /// Returns the size of the log from its oldest live message on, or `u64::MAX` if that message
+    /// predates the last startup.
+    pub(super) fn needed_log_bytes(&self) -> u64 {
+        match self.state.oldest_entry() {
+            None => 0,
+            Some(oldest) if self.entry_bytes(oldest).is_none() => u64::MAX,
+            Some(oldest) => self.log_bytes_from(oldest),
+        }
+    }
+
+    /// Returns the entry at which the total size of the entries from `first` reaches `left` bytes.
+    pub(super) fn entry_after_bytes(&self, first: u64, mut left: u64) -> Option<u64> {
+        for &(index, bytes) in self.log.iter().skip_while(|(index, _)| *index < first) {
+            left = left.saturating_sub(u64::from(bytes));
+            if left == 0 {
+                return Some(index);
+            }
+        }
+        None
     }
 
     /// Clears the staged snapshot and returns true if the applied index has reached it.

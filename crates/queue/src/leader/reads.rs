@@ -82,7 +82,7 @@ impl ReadScheduler {
 
 impl DiskRead {
     /// Performs the lookups by calling `disk`, which may block.
-    pub fn perform(self, disk: impl Fn(RecordSource) -> Option<Bytes>) -> DiskReadResult {
+    pub fn perform(self, mut disk: impl FnMut(RecordSource) -> Option<Bytes>) -> DiskReadResult {
         let (mut result, mut cost) = (DiskReadResult::default(), 0);
         for part in self.queues {
             // Queues behind a fanout need the same entries, which are read only once.

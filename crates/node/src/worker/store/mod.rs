@@ -1,6 +1,143 @@
-//! Persistence of a worker's shards: checkpoints, snapshots and stored messages.
+//! The persistent state of a shard replica: checkpoints, and the messages that have left the log.
+//!
+//! A message stays in its log entry until that part of the log is reclaimed. It then moves to an
+//! immutable [chunk] file, which the [catalog] tracks. Below feature level 7 it moves to a key of
+//! its own instead ([keyed]). [reclaim] decides when, and [jobs] do the work.
+//!
+//! Nothing here knows the node or the worker. Functions that take a [`Generation`] or a store block
+//! on the disk. The worker runs those that write on the shard's serial queue, in order.
+//!
+//! Invariants, which together ensure that no crash loses a message:
+//! - A chunk is durable before the catalog or an index refers to it.
+//! - A checkpoint writes the indexes and the catalog atomically.
+//! - Files and log entries are deleted only after a checkpoint that does not need them is durable.
 
-pub(crate) mod checkpoints;
+mod catalog;
+pub(crate) mod checkpoint;
+mod chunk;
+mod jobs;
+mod keyed;
+mod reader;
+mod reclaim;
+mod rewrite;
 pub(crate) mod snapshot;
 pub(crate) mod state_keys;
-pub(crate) mod stored_messages;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use jobs::JobResult;
+pub(crate) use reader::MessageReader;
+
+use bytes::Bytes;
+use catalog::Catalog;
+use keyed::StoredRanges;
+use parking_lot::RwLock;
+use reclaim::ReclaimPlan;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use warren_model::{FeatureLevel, QueueId, ShardId};
+use warren_queue::shard::ShardState;
+use warren_storage::{ChunkId, Space, StateStore, StorageError, StorageLocation};
+
+/// Reads the payload of one of the shard's log entries. Returns `None` if it has been purged.
+pub(crate) type LogReader = Box<dyn Fn(u64) -> Result<Option<Bytes>, StorageError> + Send>;
+
+/// The in-memory bookkeeping of a replica's stored messages.
+#[derive(Debug, Default)]
+pub(crate) struct ShardStore {
+    /// Shared with readers on blocking threads.
+    catalog: Arc<RwLock<Catalog>>,
+    next_chunk: u64,
+    /// The queues that have messages under keys of their own.
+    keyed: BTreeMap<QueueId, StoredRanges>,
+    /// The keyed messages that the next checkpoint deletes.
+    keyed_deletes: Vec<(QueueId, Range<u64>)>,
+    plan: ReclaimPlan,
+    /// Set while a snapshot is being installed. No further job starts.
+    pub(crate) is_being_replaced: bool,
+}
+
+/// Identifies a [`ShardStore`], so that a late result is not applied to its successor.
+pub(crate) struct StoreId(Arc<RwLock<Catalog>>);
+
+/// One generation of a shard's data in the state store.
+#[derive(Clone)]
+pub(crate) struct Generation {
+    pub(crate) store: Arc<dyn StateStore>,
+    pub(crate) shard: ShardId,
+    pub(crate) number: u32,
+}
+
+/// Returns the shard's group in the node's log store.
+pub(crate) fn log_group(shard: ShardId) -> u64 {
+    u64::from(shard.0) + 1
+}
+
+impl ShardStore {
+    pub(crate) fn id(&self) -> StoreId {
+        StoreId(self.catalog.clone())
+    }
+
+    pub(crate) fn has_id(&self, id: &StoreId) -> bool {
+        Arc::ptr_eq(&self.catalog, &id.0)
+    }
+
+    pub(crate) fn reader(&self, generation: Generation) -> MessageReader {
+        MessageReader::new(generation, self.catalog.clone())
+    }
+
+    /// Whether messages move to chunks. Existing chunks prove that the cluster has reached their
+    /// feature level, even if this node's routing table does not say so yet.
+    fn uses_chunks(&self, level: FeatureLevel) -> bool {
+        level >= FeatureLevel::CHUNKS || self.catalog.read().bytes() > 0
+    }
+
+    /// Finds the chunks and keys whose messages have been removed.
+    fn sweep(&mut self, state: &ShardState) {
+        let mut catalog = self.catalog.write();
+        catalog.sweep(state);
+        self.keyed.retain(|id, ranges| {
+            let deletable = ranges.take_deletable(state.queue(*id), catalog.first_position(*id));
+            (self.keyed_deletes).extend(deletable.into_iter().map(|run| (*id, run)));
+            !ranges.is_empty()
+        });
+    }
+}
+
+impl Generation {
+    /// Returns the generation in which a received snapshot is staged.
+    pub(crate) fn next(&self) -> Self {
+        Self {
+            number: self.number + 1,
+            ..self.clone()
+        }
+    }
+
+    fn chunk_id(&self, number: u64) -> ChunkId {
+        ChunkId {
+            shard: self.shard.0,
+            generation: self.number,
+            number,
+        }
+    }
+
+    fn read_chunk(&self, number: u64, range: Range<u64>) -> Result<Option<Bytes>, StorageError> {
+        self.store.read_chunk(self.chunk_id(number), range)
+    }
+
+    fn missing_chunk(&self, number: u64) -> StorageError {
+        corrupt_messages(format!("{} is missing", self.chunk_id(number)))
+    }
+
+    fn malformed_chunk(&self, number: u64) -> StorageError {
+        corrupt_messages(format!("{} is malformed", self.chunk_id(number)))
+    }
+}
+
+fn corrupt_messages(detail: String) -> StorageError {
+    let location = StorageLocation::State {
+        space: Space::Message,
+    };
+    StorageError::Corrupt { detail, location }
+}

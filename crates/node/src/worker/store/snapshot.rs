@@ -1,148 +1,303 @@
-//! A snapshot of a shard's state, for a replica that needs entries that the log no longer has. The
-//! Raft group iterates over its key-value records while sending them.
+//! Snapshots, for a replica that needs entries that the log no longer has: reading one from the
+//! current state, and staging and installing a received one. Everything here blocks on the disk,
+//! except [`SnapshotReader::new`].
+//!
+//! A snapshot is a sequence of key-value records, which [`state_keys`] describes. From feature
+//! level 7, messages travel as whole chunks, so a body is sent and stored once.
 
-use super::state_keys;
-use super::stored_messages::{read_entry, records_of};
+use super::checkpoint::{self, remove_chunks};
+use super::chunk::{ChunkBuilder, ChunkSummary};
+use super::jobs::{ExtentsByEntry, add_entry, extents_by_entry, read_entry, records_of, value_of};
+use super::rewrite::LiveChunk;
+use super::{Generation, LogReader, corrupt_messages, state_keys};
+use crate::config::ShardLogLimits;
 use crate::worker::ShardReplica;
-use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use warren_model::{QueueId, ShardId, planted};
-use warren_queue::index::{Extent, ExtentLocation, QueueIndex};
+use warren_model::{FeatureLevel, QueueId, planted};
+use warren_queue::index::ExtentLocation;
+use warren_queue::shard::ShardState;
 use warren_storage::{Space, StorageError, StorageLocation};
 
-/// An iterator over a shard's state. Message records are read lazily.
-pub(in crate::worker) struct ShardSnapshot {
-    handles: Arc<WorkerHandles>,
-    shard: ShardId,
-    generation: u32,
-    queues: VecDeque<(QueueId, QueueIndex)>,
-    /// The remaining extents of the current queue.
-    extents: VecDeque<Extent>,
-    queue: QueueId,
-    ready: VecDeque<Result<(Bytes, Bytes), StorageError>>,
-    /// The log entry read last, cached because a fanout can put many extents of a queue in one
-    /// entry.
+type Record = (Bytes, Bytes);
+
+/// An iterator over a snapshot's records. Each call reads at most one chunk's worth of messages.
+pub(crate) struct SnapshotReader {
+    generation: Generation,
+    log: LogReader,
+    level: FeatureLevel,
+    /// The size of the chunks into which log entries are packed, or `None` if the receiver cannot
+    /// read chunks.
+    chunk_bytes: Option<u64>,
+    state: ShardState,
+    steps: VecDeque<Step>,
+    ready: VecDeque<Record>,
+    next_chunk: u64,
+    /// The log entry read last, cached because it can hold many extents of a queue.
     entry: Option<(u64, Bytes)>,
     /// Prevents deletion of the log entries and stored messages that the snapshot refers to.
     _pin: Arc<()>,
 }
 
-impl ShardSnapshot {
+enum Step {
+    Index(QueueId),
+    /// Sends the messages of a queue in `from..until` one by one.
+    Messages {
+        queue: QueueId,
+        from: u64,
+        until: u64,
+    },
+    Chunk(Arc<ChunkSummary>),
+    /// Packs the messages in the log into chunks. The entries are listed when the step starts.
+    Log(Option<ExtentsByEntry>),
+}
+
+impl SnapshotReader {
     /// Captures the replica's current state.
-    pub(in crate::worker) fn new(
-        handles: Arc<WorkerHandles>,
-        shard: ShardId,
+    pub(crate) fn new(
         replica: &mut ShardReplica,
+        generation: Generation,
+        log: LogReader,
+        (limits, level): (ShardLogLimits, FeatureLevel),
     ) -> Self {
         let pin = Arc::new(());
         replica.snapshot_pins.push(Arc::downgrade(&pin));
-        let mut sessions = state_keys::encode_sessions(replica.state.sessions());
-        if planted!(DedupLostInView) {
-            sessions = state_keys::encode_sessions(std::iter::empty());
+        let uses_chunks = replica.store.uses_chunks(level);
+        let (state, catalog) = (replica.state.clone(), replica.store.catalog.read());
+        let mut steps = VecDeque::new();
+        for (queue, _) in state.queues() {
+            let (from, until) = (0, catalog.first_position(queue));
+            steps.extend([Step::Index(queue), Step::Messages { queue, from, until }]);
         }
-        let mut first = VecDeque::new();
-        let applied = replica.state.applied().to_be_bytes();
-        first.push_back(Ok((
-            Bytes::from_static(&[state_keys::APPLIED]),
-            Bytes::copy_from_slice(&applied),
-        )));
-        first.push_back(Ok((
-            Bytes::from_static(&[state_keys::SESSIONS]),
-            sessions.into(),
-        )));
-        if !replica.state.refusals().is_empty() {
-            let refusals = replica.state.refusals().encode();
-            first.push_back(Ok((
-                Bytes::from_static(&[state_keys::REFUSALS]),
-                refusals.into(),
-            )));
-        }
+        steps.extend(catalog.summaries().cloned().map(Step::Chunk));
+        steps.extend(uses_chunks.then_some(Step::Log(None)));
         Self {
-            handles,
-            shard,
-            generation: replica.generation,
-            queues: replica
-                .state
-                .queues()
-                .map(|(id, index)| (id, index.clone()))
-                .collect(),
-            extents: VecDeque::new(),
-            queue: QueueId::default(),
-            ready: first,
+            generation,
+            log,
+            level,
+            chunk_bytes: uses_chunks.then(|| limits.chunk_bytes()),
+            ready: first_records(&state),
+            state,
+            steps,
+            next_chunk: 0,
             entry: None,
             _pin: pin,
         }
     }
 
-    fn message(&self, position: u64, record: Bytes) -> (Bytes, Bytes) {
-        let mut key = vec![state_keys::MESSAGE];
-        key.extend_from_slice(&self.queue.0.to_be_bytes());
-        key.extend_from_slice(&position.to_be_bytes());
-        (key.into(), record)
+    fn run(&mut self, step: Step) -> Result<(), StorageError> {
+        let mut builder = ChunkBuilder::default();
+        match step {
+            Step::Index(queue) => {
+                let index = self
+                    .state
+                    .queue(queue)
+                    .map(|index| index.all_stored().encode(self.level));
+                (self.ready)
+                    .extend(index.map(|index| record(state_keys::QUEUE, &[queue.0], index)));
+            }
+            Step::Messages { queue, from, until } => {
+                if let Some(from) = self.read_messages(queue, from, until)? {
+                    self.steps.push_front(Step::Messages { queue, from, until });
+                }
+            }
+            Step::Chunk(summary) => {
+                let chunk = LiveChunk::new(summary, &self.state);
+                let messages = chunk.live_messages(&self.generation)?;
+                chunk.copy_to(&mut builder, &self.generation, &messages)?;
+            }
+            Step::Log(entries) => {
+                let mut entries =
+                    entries.unwrap_or_else(|| extents_by_entry(&self.state, u64::MAX));
+                while let Some((entry, extents)) = entries.pop_first() {
+                    add_entry(
+                        &mut builder,
+                        &read_entry(&self.generation, &self.log, entry)?,
+                        &extents,
+                    );
+                    if Some(builder.bytes()) >= self.chunk_bytes {
+                        self.steps.push_front(Step::Log(Some(entries)));
+                        break;
+                    }
+                }
+            }
+        }
+        if let Some((_, chunk)) = builder.finish(self.next_chunk) {
+            self.ready
+                .push_back(record(state_keys::CHUNK, &[self.next_chunk], chunk));
+            self.next_chunk += 1;
+        }
+        Ok(())
     }
 
-    fn read(&mut self, extent: &Extent) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
+    /// Reads the next keyed message, or the next extent in the log unless chunks will carry it.
+    /// Returns the position at which to continue.
+    fn read_messages(
+        &mut self,
+        queue: QueueId,
+        from: u64,
+        until: u64,
+    ) -> Result<Option<u64>, StorageError> {
+        let extent = self
+            .state
+            .queue(queue)
+            .and_then(|index| index.extents_from(from).next());
+        let Some(extent) = extent else {
+            return Ok(None);
+        };
+        let message = |position, value| record(state_keys::MESSAGE, &[queue.0, position], value);
         if let ExtentLocation::Entry { index, .. } = extent.location {
+            if self.chunk_bytes.is_some() {
+                return Ok(None);
+            }
             let payload = match self.entry.take() {
                 Some((cached, payload)) if cached == index => payload,
-                Some(_) | None => read_entry(&self.handles, self.shard, index)?,
+                Some(_) | None => read_entry(&self.generation, &self.log, index)?,
             };
-            self.entry = Some((index, payload.clone()));
-            return Ok(records_of(extent, &payload)
-                .map(|(position, record)| self.message(position, record))
-                .collect());
+            for (position, range) in records_of(extent, &payload) {
+                self.ready
+                    .push_back(message(position, value_of(extent, &payload, range)));
+            }
+            self.entry = Some((index, payload));
+            return Ok(Some(extent.end()));
         }
-        let store = self.handles.storage.state();
-        let mut records = Vec::new();
-        for n in (0..extent.count).filter(|n| extent.is_live(*n)) {
-            let position = extent.first + u64::from(n);
-            let key = state_keys::message_key(self.shard, self.generation, self.queue, position);
-            let record = store
-                .get(Space::Message, &key)?
-                .ok_or_else(|| StorageError::Corrupt {
-                    detail: format!(
-                        "message {position} of queue {} of shard {} is missing",
-                        self.queue.0, self.shard.0
-                    ),
-                    location: StorageLocation::State {
-                        space: Space::Message,
-                    },
-                })?;
-            records.push(self.message(position, record));
-        }
-        Ok(records)
+        let is_live = |position: &u64| extent.is_live((position - extent.first) as u32);
+        let Some(position) = (from.max(extent.first)..extent.end().min(until)).find(is_live) else {
+            return Ok(Some(extent.end()).filter(|end| *end < until));
+        };
+        let Generation {
+            store,
+            shard,
+            number,
+        } = &self.generation;
+        let key = state_keys::message_key(*shard, *number, queue, position);
+        let value = store.get(Space::Message, &key)?.ok_or_else(|| {
+            let (queue, shard) = (queue.0, shard.0);
+            corrupt_messages(format!(
+                "message {position} of queue {queue} of shard {shard} is missing"
+            ))
+        })?;
+        self.ready.push_back(message(position, value));
+        Ok(Some(position + 1))
     }
 }
 
-impl Iterator for ShardSnapshot {
-    type Item = Result<(Bytes, Bytes), StorageError>;
+impl Iterator for SnapshotReader {
+    type Item = Result<Record, StorageError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             if let Some(record) = self.ready.pop_front() {
-                return Some(record);
+                return Some(Ok(record));
             }
-            if let Some(extent) = self.extents.pop_front() {
-                match self.read(&extent) {
-                    Ok(records) => self.ready.extend(records.into_iter().map(Ok)),
-                    Err(error) => {
-                        self.queues.clear();
-                        self.extents.clear();
-                        return Some(Err(error));
-                    }
-                }
-                continue;
+            let step = self.steps.pop_front()?;
+            if let Err(error) = self.run(step) {
+                self.steps.clear();
+                return Some(Err(error));
             }
-            let (queue, index) = self.queues.pop_front()?;
-            self.queue = queue;
-            let mut key = vec![state_keys::QUEUE];
-            key.extend_from_slice(&queue.0.to_be_bytes());
-            let level = self.handles.cluster.metadata().table().level();
-            let stored = index.all_stored().encode(level);
-            self.ready.push_back(Ok((key.into(), stored.into())));
-            self.extents = index.extents_from(0).cloned().collect();
         }
+    }
+}
+
+fn first_records(state: &ShardState) -> VecDeque<Record> {
+    let mut sessions = state_keys::encode_sessions(state.sessions());
+    if planted!(DedupLostInView) {
+        sessions = state_keys::encode_sessions(std::iter::empty());
+    }
+    let mut records = VecDeque::from([
+        record(
+            state_keys::APPLIED,
+            &[],
+            state.applied().to_be_bytes().to_vec(),
+        ),
+        record(state_keys::SESSIONS, &[], sessions),
+    ]);
+    if !state.refusals().is_empty() {
+        records.push_back(record(state_keys::REFUSALS, &[], state.refusals().encode()));
+    }
+    records
+}
+
+fn record(kind: u8, numbers: &[u64], value: impl Into<Bytes>) -> Record {
+    let numbers = numbers.iter().flat_map(|number| number.to_be_bytes());
+    (std::iter::once(kind).chain(numbers).collect(), value.into())
+}
+
+/// Returns the applied index of a snapshot, given its first records.
+pub(crate) fn applied_index(records: &[Record]) -> Option<u64> {
+    let (_, index) = records
+        .iter()
+        .find(|(key, _)| key[..] == [state_keys::APPLIED])?;
+    Some(u64::from_be_bytes(*index.first_chunk()?))
+}
+
+/// Deletes whatever is staged in a generation that is not current.
+pub(crate) fn discard_staged(staged: &Generation) -> Result<(), StorageError> {
+    let Generation {
+        store,
+        shard,
+        number,
+    } = staged;
+    store.write_spaces(state_keys::delete_generation(*shard, *number))?;
+    let chunks = store.list_chunks(shard.0)?.into_iter();
+    remove_chunks(&**store, chunks.filter(|chunk| chunk.generation == *number));
+    Ok(())
+}
+
+/// Writes records of a received snapshot to a generation that is not current. Staging a record
+/// again has no effect.
+pub(crate) fn stage(staged: &Generation, records: Vec<Record>) -> Result<(), StorageError> {
+    let Generation {
+        store,
+        shard,
+        number,
+    } = staged;
+    let mut batches = Vec::new();
+    for (key, value) in records {
+        let (space, write) = match key.split_first() {
+            Some((&state_keys::CHUNK, order)) => {
+                let order = order.try_into().map(u64::from_be_bytes).ok();
+                let summary = (order.filter(|order| *order < u64::MAX))
+                    .and_then(|order| ChunkSummary::decode(order, &value))
+                    .filter(|summary| summary.bytes == value.len() as u64)
+                    .ok_or_else(|| invalid_record(&key))?;
+                store.put_chunk(staged.chunk_id(summary.number), value)?;
+                let write = state_keys::set_chunk(*shard, *number, summary.number, Some(&summary));
+                (Space::Queue, write)
+            }
+            Some(_) | None => state_keys::staging_write(*shard, *number, &key, value)
+                .ok_or_else(|| invalid_record(&key))?,
+        };
+        batches.push((space, vec![write]));
+    }
+    store.write_spaces(batches)
+}
+
+/// Atomically and durably makes a staged snapshot current, deletes the previous generation, and
+/// returns the new replica.
+pub(crate) fn install(staged: &Generation, position: &[u8]) -> Result<ShardReplica, StorageError> {
+    let Generation {
+        store,
+        shard,
+        number,
+    } = staged;
+    let applied = state_keys::staged_applied(&**store, *shard, *number)?;
+    let mut batches = state_keys::delete_generation(*shard, number - 1);
+    batches.push((
+        Space::Queue,
+        state_keys::put_position(*shard, *number, applied, position),
+    ));
+    store.write_spaces(batches)?;
+    store.sync()?;
+    Ok(checkpoint::load(store, *shard)?.0)
+}
+
+fn invalid_record(key: &[u8]) -> StorageError {
+    StorageError::Corrupt {
+        detail: format!("invalid record {} in a shard snapshot", key.escape_ascii()),
+        location: StorageLocation::State {
+            space: Space::Queue,
+        },
     }
 }

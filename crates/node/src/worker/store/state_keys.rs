@@ -9,22 +9,22 @@
 //! shard (2) 'g' generation (4) 's' -> version (1) { node (8) incarnation (8) number (8) batch (8) }*
 //! shard (2) 'g' generation (4) 'r' -> refusals, if any (from feature level 3)
 //! shard (2) 'g' generation (4) 'q' queue (8) -> queue index
+//! shard (2) 'g' generation (4) 'k' order (8) -> chunk number (8) chunk summary (from feature level 7)
 //! ```
 //!
-//! Keys in [`Space::Message`]:
+//! Keys in [`Space::Message`], for messages that left the log before feature level 7:
 //!
 //! ```text
 //! shard (2) generation (4) queue (8) position (8) -> record [arrival]
 //! ```
 //!
 //! A snapshot has the same records without shard and generation: `'a' -> applied`, `'s'`, `'r'`,
-//! `'q' queue` and `'m' queue position`.
+//! `'q' queue` and `'m' queue position`. Its `'k' order` records hold whole chunks.
 //!
 //! Invariant: the write that completes a state also switches the current generation, so data from
 //! an interrupted transfer is never read.
 
-use crate::worker::ShardReplica;
-use crate::worker::store::stored_messages::StoredRanges;
+use super::chunk::ChunkSummary;
 use bytes::Bytes;
 use warren_model::planted;
 use warren_model::{Incarnation, NodeId, QueueId, SessionId, ShardId};
@@ -45,6 +45,8 @@ pub(crate) const REFUSALS: u8 = b'r';
 pub(crate) const QUEUE: u8 = b'q';
 /// Key tag for a message in a snapshot.
 pub(crate) const MESSAGE: u8 = b'm';
+/// Key tag for a chunk. Also used in snapshots.
+pub(crate) const CHUNK: u8 = b'k';
 /// Key tag for a snapshot's applied index.
 pub(crate) const APPLIED: u8 = b'a';
 
@@ -170,6 +172,52 @@ pub(crate) fn delete_queue(shard: ShardId, generation: u32, queue: QueueId) -> W
     Write::Delete(queue_key(shard, generation, queue))
 }
 
+/// Returns the write that stores the catalog's record for `order`, or deletes it if `summary` is
+/// `None`.
+pub(super) fn set_chunk(
+    shard: ShardId,
+    generation: u32,
+    order: u64,
+    summary: Option<&ChunkSummary>,
+) -> Write {
+    let mut key = record_key(shard, generation, CHUNK);
+    key.extend_from_slice(&order.to_be_bytes());
+    let Some(summary) = summary else {
+        return Write::Delete(key.into());
+    };
+    let mut value = summary.number.to_be_bytes().to_vec();
+    summary.encode(&mut value);
+    Write::Put(key.into(), value.into())
+}
+
+fn decode_chunk(order: &[u8], value: &[u8]) -> Option<(u64, ChunkSummary)> {
+    let (number, summary) = value.split_first_chunk()?;
+    let summary = ChunkSummary::decode(u64::from_be_bytes(*number), summary)?;
+    Some((u64::from_be_bytes(order.try_into().ok()?), summary))
+}
+
+/// Returns the queues that have keys in [`Space::Message`]. Seeks once per queue.
+pub(super) fn queues_with_keyed_messages(
+    store: &dyn StateStore,
+    shard: ShardId,
+    generation: u32,
+) -> Result<Vec<QueueId>, StorageError> {
+    let prefix = messages_key(shard, generation);
+    let (mut from, until) = (Bytes::from(prefix.clone()), prefix_end(prefix.clone()));
+    let mut queues = Vec::new();
+    while let Some(record) = store
+        .scan_range(Space::Message, &from, Some(&until))?
+        .next()
+    {
+        let (key, _) = record?;
+        let id = key[prefix.len()..].first_chunk::<8>();
+        let id = id.ok_or_else(|| corrupt_record(&key, "invalid message key"))?;
+        queues.push(QueueId(u64::from_be_bytes(*id)));
+        from = prefix_end([&prefix[..], id].concat());
+    }
+    Ok(queues)
+}
+
 /// Converts a snapshot record into a write to `generation`. Returns `None` if the key is invalid.
 pub(crate) fn staging_write(
     shard: ShardId,
@@ -257,11 +305,20 @@ pub(crate) fn has_checkpoint(store: &dyn StateStore, shard: ShardId) -> Result<b
     Ok(current.is_some())
 }
 
-/// Loads the shard's checkpoint and its log position, or returns `None` if there is none.
-pub(crate) fn load(
+/// A decoded checkpoint.
+pub(super) struct StoredCheckpoint {
+    pub(super) generation: u32,
+    pub(super) state: ShardState,
+    /// The catalog's records, each with its order.
+    pub(super) chunks: Vec<(u64, ChunkSummary)>,
+    pub(super) position: Bytes,
+}
+
+/// Reads the shard's checkpoint, or returns `None` if there is none.
+pub(super) fn read_checkpoint(
     store: &dyn StateStore,
     shard: ShardId,
-) -> Result<Option<(ShardReplica, Bytes)>, StorageError> {
+) -> Result<Option<StoredCheckpoint>, StorageError> {
     let key = shard_key(shard, CURRENT);
     let Some(current) = store.get(Space::Queue, &key)? else {
         return Ok(None);
@@ -271,7 +328,7 @@ pub(crate) fn load(
         .map(u32::from_be_bytes)
         .map_err(|_| corrupt_record(&key, "invalid generation"))?;
     let (mut queues, mut sessions, mut position) = (Vec::new(), Vec::new(), None);
-    let mut refusals = Refusals::default();
+    let (mut refusals, mut chunks) = (Refusals::default(), Vec::new());
     let prefix = generation_key(shard, generation);
     let until = prefix_end(prefix.clone());
     for record in store.scan_range(Space::Queue, &prefix, Some(&until))? {
@@ -285,6 +342,10 @@ pub(crate) fn load(
                 let index = QueueIndex::decode(&value)
                     .ok_or_else(|| corrupt_record(&key, "invalid queue index"))?;
                 queues.push((QueueId(id), index));
+            }
+            Some((&CHUNK, order)) => {
+                let chunk = decode_chunk(order, &value);
+                chunks.push(chunk.ok_or_else(|| corrupt_record(&key, "invalid chunk summary"))?);
             }
             Some((&SESSIONS, [])) => {
                 sessions = decode_sessions(&value)
@@ -306,21 +367,15 @@ pub(crate) fn load(
     }
     let (applied, position) =
         position.ok_or_else(|| corrupt_record(&prefix, "missing log position"))?;
-    let stored = queues
-        .iter()
-        .filter(|(_, index)| index.has_stored())
-        .map(|(id, _)| (*id, StoredRanges::unbounded()))
-        .collect();
     if planted!(IndexesNotRestored) {
         queues.clear();
     }
-    let replica = ShardReplica {
-        state: ShardState::restore(queues, sessions, refusals, applied),
+    Ok(Some(StoredCheckpoint {
         generation,
-        stored,
-        ..ShardReplica::default()
-    };
-    Ok(Some((replica, position)))
+        state: ShardState::restore(queues, sessions, refusals, applied),
+        chunks,
+        position,
+    }))
 }
 
 #[cfg(test)]
@@ -363,7 +418,7 @@ mod tests {
             queue_key(shard, 2, queue),
             [&generation(b"q")[..], &number(3)].concat()
         );
-        assert_eq!([SESSIONS, REFUSALS, MESSAGE, APPLIED], *b"srma");
+        assert_eq!([SESSIONS, REFUSALS, MESSAGE, APPLIED, CHUNK], *b"srmak");
         let put = |key: &[u8], value: &[u8]| Write::Put(key.to_vec().into(), value.to_vec().into());
         assert_eq!(
             put_position(shard, 2, 5, &[9]),

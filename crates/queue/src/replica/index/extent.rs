@@ -139,6 +139,11 @@ impl Extent {
         self.live
     }
 
+    /// Returns the record bytes of the live messages. This is an estimate if some were removed.
+    pub fn live_bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Whether the `n`th message is live.
     #[inline]
     pub fn is_live(&self, n: u32) -> bool {

@@ -1,0 +1,277 @@
+//! Executes the disk work that a worker's replicas plan ([`super::store`]): loading, checkpoints,
+//! background jobs and log purges.
+//!
+//! Each shard has a serial queue on the blocking threads. Its tasks run one at a time and in order,
+//! also across a replacement of the replica, so they need no further synchronisation.
+
+use super::store::checkpoint::{self, Checkpoint};
+use super::store::{Generation, JobResult, LogReader, StoreId, log_group};
+use super::{QueueGroup, ShardMessage, ShardReplica, Worker};
+use crate::alarms::disk;
+use crate::worker::WorkerHandles;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_storage::StorageError;
+
+/// How often a shard that has changed is checked for garbage.
+const TICK_INTERVAL: Duration = Duration::from_secs(5);
+/// A lagging replica may delay purging until it is behind by this multiple of the log size limit.
+const LAG_FACTOR_MAX: u64 = 16;
+
+pub(super) type StorageReply = oneshot::Sender<Result<(), StorageError>>;
+/// Receives the log position of a loaded checkpoint.
+pub(super) type LoadReply = oneshot::Sender<Result<Option<Bytes>, StorageError>>;
+
+/// The waiting tasks of a serial queue, or `None` if no thread is running it.
+type SerialQueue = Arc<Mutex<Option<VecDeque<Box<dyn FnOnce() + Send>>>>>;
+
+/// A worker's state for disk work.
+#[derive(Default)]
+pub(super) struct Persistence {
+    queues: BTreeMap<ShardId, SerialQueue>,
+    /// The shards that the next tick checks.
+    unchecked: BTreeSet<ShardId>,
+    /// The time of the next tick, measured from the node's start.
+    tick_at: Option<Duration>,
+    /// Unwritten bytes that this worker last reported for the disk alarm.
+    reported_bytes: u64,
+}
+
+impl Worker {
+    /// Runs `task` on a blocking thread, after the shard's earlier tasks.
+    pub(super) fn run_in_order(&mut self, shard: ShardId, task: impl FnOnce() + Send + 'static) {
+        let queue = self.persistence.queues.entry(shard).or_default().clone();
+        let mut waiting = queue.lock();
+        let is_running = waiting.is_some();
+        waiting.get_or_insert_default().push_back(Box::new(task));
+        drop(waiting);
+        if !is_running {
+            self.handles.cluster.local.spawn_blocking(move || {
+                while let Some(task) = next_task(&queue) {
+                    task();
+                }
+            });
+        }
+    }
+
+    /// Loads a shard's stored state, which replaces any that the worker has.
+    pub(super) fn load_replica(&mut self, shard: ShardId, done: LoadReply) {
+        self.set_replica(shard, None);
+        let handles = self.handles.clone();
+        self.run_in_order(shard, move || {
+            let loaded = checkpoint::load(&handles.storage.state(), shard);
+            let _ = done.send(loaded.map(|(replica, position)| {
+                handles
+                    .workers
+                    .send_to_shard(shard, ShardMessage::Opened(Box::new(replica)));
+                position
+            }));
+        });
+    }
+
+    /// Replaces or removes a shard's replica.
+    pub(super) fn set_replica(&mut self, shard: ShardId, replica: Option<ShardReplica>) {
+        self.step_down(shard);
+        match replica {
+            Some(replica) => self.replicas.insert(shard, replica),
+            None => self.replicas.remove(&shard),
+        };
+        self.schedule_tick(shard);
+        self.report_unwritten_bytes();
+    }
+
+    /// Deletes a shard's state after this node's replica was removed. A future replica starts
+    /// empty.
+    pub(super) fn delete_replica(&mut self, shard: ShardId, done: StorageReply) {
+        self.set_replica(shard, Some(ShardReplica::default()));
+        let store = self.handles.storage.state();
+        self.run_in_order(shard, move || {
+            drop(done.send(checkpoint::delete_shard(&*store, shard)))
+        });
+    }
+
+    /// Persists the shard's state together with its log position.
+    pub(super) fn checkpoint(&mut self, shard: ShardId, position: &[u8], done: StorageReply) {
+        let is_intact =
+            |replica: &&mut ShardReplica| !replica.failed && !replica.store.is_being_replaced;
+        let Some(replica) = self.replicas.get_mut(&shard).filter(is_intact) else {
+            let _ = done.send(Err(StorageError::Closed));
+            return;
+        };
+        let generation = generation_of(&self.handles, shard, replica);
+        let checkpoint = Checkpoint::new(replica, generation, position, self.now.level);
+        self.run_in_order(shard, move || drop(done.send(checkpoint.write())));
+    }
+
+    /// Called after entries have been applied. Reclaims the log once there are enough of them.
+    pub(super) fn reclaim(&mut self, shard: ShardId) {
+        self.schedule_tick(shard);
+        if let Some(replica) = self.replicas.get_mut(&shard)
+            && replica.plan_after_apply(self.handles.cluster.settings().logs, self.now.level)
+        {
+            self.execute_plan(shard);
+        }
+    }
+
+    /// See [`ShardReplica::record_wasted_reads`].
+    pub(super) fn record_wasted_reads(&mut self, shard: ShardId, bytes: u64) {
+        if let Some(replica) = self.replicas.get_mut(&shard) {
+            replica.record_wasted_reads(
+                bytes,
+                self.handles.cluster.settings().logs,
+                self.now.level,
+            );
+            self.execute_plan(shard);
+        }
+    }
+
+    pub(super) fn complete_job(
+        &mut self,
+        shard: ShardId,
+        store: &StoreId,
+        result: Result<JobResult, StorageError>,
+    ) {
+        let is_current = |replica: &&mut ShardReplica| replica.store.has_id(store);
+        let Some(replica) = self.replicas.get_mut(&shard).filter(is_current) else {
+            return;
+        };
+        // Installing a snapshot purges the entries that a job may be reading.
+        if let Err(error) = &result
+            && *error != StorageError::Closed
+            && !replica.store.is_being_replaced
+        {
+            tracing::error!(shard = shard.0, %error, "failed to copy messages to the store; they remain where they are");
+        }
+        replica.finish_job(result.ok());
+        self.schedule_tick(shard);
+        self.execute_plan(shard);
+    }
+
+    /// Runs the tick if it is due. Returns the delay until the next one.
+    pub(super) fn tick_replicas(&mut self) -> Option<Duration> {
+        if self.persistence.tick_at? <= self.now.monotonic {
+            self.persistence.tick_at = None;
+            let (log, limits) = (
+                self.handles.storage.log(),
+                self.handles.cluster.settings().logs,
+            );
+            for shard in std::mem::take(&mut self.persistence.unchecked) {
+                if let Some(replica) = self.replicas.get_mut(&shard)
+                    && replica.tick(log.entry_bytes(log_group(shard)), limits, self.now.level)
+                {
+                    self.schedule_tick(shard);
+                    self.execute_plan(shard);
+                }
+            }
+            self.report_unwritten_bytes();
+        }
+        Some(self.persistence.tick_at? - self.now.monotonic)
+    }
+
+    fn schedule_tick(&mut self, shard: ShardId) {
+        self.persistence.unchecked.insert(shard);
+        self.persistence
+            .tick_at
+            .get_or_insert(self.now.monotonic + TICK_INTERVAL);
+    }
+
+    /// Starts the shard's next job, and lets its Raft group checkpoint and purge if that is due.
+    fn execute_plan(&mut self, shard: ShardId) {
+        let (handles, level) = (self.handles.clone(), self.now.level);
+        let Some(replica) = self.replicas.get_mut(&shard) else {
+            return;
+        };
+        let job = replica.next_job(level, |space| {
+            disk::claim(&handles.alarms, space.bytes, space.may_grow)
+        });
+        let leads = self.leaders.contains_key(&QueueGroup::Shard(shard));
+        let slowest = |replica: &ShardReplica| {
+            leads.then(|| slowest_match_index(&handles, shard, replica, level))?
+        };
+        if let Some(through) = replica.take_release(handles.cluster.settings().logs, slowest) {
+            handles.shards.release(shard, through);
+        }
+        if let Some((job, claim)) = job {
+            let (generation, store) = (generation_of(&handles, shard, replica), replica.store.id());
+            self.run_in_order(shard, move || {
+                let result = job.run(&generation, &log_reader(&handles, shard));
+                drop(claim);
+                handles
+                    .workers
+                    .send_to_shard(shard, ShardMessage::JobCompleted(store, Box::new(result)));
+            });
+        }
+        self.report_unwritten_bytes();
+    }
+
+    fn report_unwritten_bytes(&mut self) {
+        let bytes = self
+            .replicas
+            .values()
+            .map(ShardReplica::unwritten_bytes)
+            .sum();
+        let before = std::mem::replace(&mut self.persistence.reported_bytes, bytes);
+        disk::account_unwritten(&self.handles.alarms, before, bytes);
+    }
+}
+
+fn next_task(queue: &SerialQueue) -> Option<Box<dyn FnOnce() + Send>> {
+    let mut waiting = queue.lock();
+    let task = waiting.as_mut()?.pop_front();
+    if task.is_none() {
+        *waiting = None;
+    }
+    task
+}
+
+pub(super) fn generation_of(
+    handles: &WorkerHandles,
+    shard: ShardId,
+    replica: &ShardReplica,
+) -> Generation {
+    Generation {
+        store: handles.storage.state(),
+        shard,
+        number: replica.generation,
+    }
+}
+
+pub(super) fn log_reader(handles: &Arc<WorkerHandles>, shard: ShardId) -> LogReader {
+    let handles = handles.clone();
+    Box::new(move |index| handles.shards.read(shard, index))
+}
+
+/// Returns the match index of the slowest linked replica of a shard that this node leads.
+///
+/// Later entries are retained. Otherwise the replica could need one snapshot after another, because
+/// more of the log is purged during each transfer. A replica that is very far behind does not delay
+/// purging. Neither does one that is marked down: its storage may have failed while its link still
+/// works.
+fn slowest_match_index(
+    handles: &WorkerHandles,
+    shard: ShardId,
+    replica: &ShardReplica,
+    level: FeatureLevel,
+) -> Option<u64> {
+    let (status, linked) = (
+        handles.shards.status(shard)?,
+        handles.cluster.linked_peers(),
+    );
+    let table = handles.cluster.metadata().table().read();
+    let is_up = |node: &NodeId| table.node(*node).is_some_and(|record| record.up);
+    let least = (status.replicas.iter())
+        .filter(|replica| linked.contains(&replica.node) && is_up(&replica.node))
+        .map(|replica| replica.matched.unwrap_or(0))
+        .min()?;
+    drop(table);
+    // Sending a snapshot instead pays off only if it is smaller than the missing entries.
+    let limits = handles.cluster.settings().logs;
+    let bytes_max = limits.log_bytes_max.saturating_mul(LAG_FACTOR_MAX);
+    let bytes_max = bytes_max.max(replica.snapshot_bytes(limits, level));
+    (replica.log_bytes_from(least + 1) <= bytes_max).then_some(least)
+}

@@ -1,0 +1,269 @@
+//! The catalog of a shard's chunks: which chunk holds a queue position, and how many messages of
+//! each chunk are still live.
+//!
+//! Applying an entry never touches the catalog. [`Catalog::sweep`] derives the live counts from the
+//! queue indexes later, so a count may be too high but is never too low.
+//!
+//! Invariant: chunks are keyed by their *order*, and each queue's positions ascend with it. A
+//! queue's sections therefore do not overlap. A rewritten chunk keeps the order of its first input.
+//!
+//! Cost: about 100 bytes of memory per chunk and queue. A sweep visits only queues that have lost
+//! messages, and stops at the last section that has lost one.
+
+use super::chunk::ChunkSummary;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use warren_model::QueueId;
+use warren_queue::index::QueueIndex;
+use warren_queue::shard::ShardState;
+
+/// Chunks below the target size divided by this number are merged with small neighbours.
+const SMALL_DIVISOR: u64 = 4;
+/// Maximum messages in a merged chunk, which bounds the memory that merging takes.
+const MERGED_MESSAGES_MAX: u64 = 1 << 19;
+
+#[derive(Debug, Default)]
+pub(super) struct Catalog {
+    chunks: BTreeMap<u64, Chunk>,
+    queues: BTreeMap<QueueId, QueueSections>,
+    bytes: u64,
+    /// The orders whose stored records are out of date.
+    changed: BTreeSet<u64>,
+    /// The numbers of the files that the next checkpoint will no longer refer to.
+    obsolete: Vec<u64>,
+}
+
+#[derive(Debug)]
+struct Chunk {
+    summary: Arc<ChunkSummary>,
+    /// The live messages, counting each once per queue.
+    live: u64,
+    /// The value of `live` when the chunk was last found to be not worth rewriting.
+    live_when_checked: u64,
+}
+
+#[derive(Debug, Default)]
+struct QueueSections {
+    /// The sections with live messages, keyed by their end position.
+    sections: BTreeMap<u64, LiveSection>,
+    /// The sum of the sections' live counts.
+    live: u64,
+    /// The number of messages that had left the queue at the last sweep.
+    removed: Option<u64>,
+}
+
+#[derive(Debug)]
+struct LiveSection {
+    first: u64,
+    order: u64,
+    live: u64,
+}
+
+impl Catalog {
+    /// Rebuilds the catalog from its stored records.
+    pub(super) fn restore(chunks: Vec<(u64, ChunkSummary)>) -> Self {
+        let mut catalog = Self::default();
+        for (order, summary) in chunks {
+            catalog.insert(order, summary);
+        }
+        catalog.changed.clear();
+        catalog
+    }
+
+    /// Returns the total size of the chunks.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn get(&self, order: u64) -> Option<&Arc<ChunkSummary>> {
+        self.chunks.get(&order).map(|chunk| &chunk.summary)
+    }
+
+    /// Returns all chunks in order.
+    pub(super) fn summaries(&self) -> impl Iterator<Item = &Arc<ChunkSummary>> {
+        self.chunks.values().map(|chunk| &chunk.summary)
+    }
+
+    /// Returns the chunk that holds a position, if any does.
+    pub(super) fn find(&self, queue: QueueId, position: u64) -> Option<&Arc<ChunkSummary>> {
+        let (_, section) = self
+            .queues
+            .get(&queue)?
+            .sections
+            .range(position + 1..)
+            .next()?;
+        self.get(section.order)
+            .filter(|_| section.first <= position)
+    }
+
+    /// Returns the position at which a queue's chunks begin. Stored messages before it have keys of
+    /// their own.
+    pub(super) fn first_position(&self, queue: QueueId) -> u64 {
+        let first = (self.queues.get(&queue)).and_then(|queue| queue.sections.values().next());
+        first.map_or(u64::MAX, |section| section.first)
+    }
+
+    /// Adds a chunk. All its messages count as live until the next sweep.
+    pub(super) fn insert(&mut self, order: u64, summary: ChunkSummary) {
+        let mut total = 0;
+        for section in &summary.sections {
+            let queue = self.queues.entry(section.queue).or_default();
+            let (first, live) = (section.positions.start, section.messages.into());
+            // Positions repeat only if a leader with a stale routing table has recreated the index
+            // of a deleted queue. Those messages are never read, so keep the earlier section.
+            if let Entry::Vacant(entry) = queue.sections.entry(section.positions.end) {
+                entry.insert(LiveSection { first, order, live });
+                (queue.live, queue.removed) = (queue.live + live, None);
+                total += live;
+            }
+        }
+        self.bytes += summary.bytes;
+        self.changed.insert(order);
+        let chunk = Chunk {
+            live: total,
+            live_when_checked: summary.messages(),
+            summary: Arc::new(summary),
+        };
+        self.chunks.insert(order, chunk);
+    }
+
+    /// Removes a chunk, if it is still in the catalog.
+    pub(super) fn remove(&mut self, order: u64) {
+        let Some(Chunk { summary, .. }) = self.chunks.remove(&order) else {
+            return;
+        };
+        for section in &summary.sections {
+            if let Some(queue) = self.queues.get_mut(&section.queue)
+                && let Entry::Occupied(entry) = queue.sections.entry(section.positions.end)
+                && entry.get().order == order
+            {
+                queue.live -= entry.remove().live;
+            }
+        }
+        self.bytes -= summary.bytes;
+        self.changed.insert(order);
+        self.obsolete.push(summary.number);
+    }
+
+    /// Updates the live counts and removes the chunks without live messages.
+    pub(super) fn sweep(&mut self, state: &ShardState) {
+        let (mut dead, dropped) = (Vec::new(), QueueIndex::default());
+        self.queues.retain(|id, queue| {
+            let index = state.queue(*id);
+            let removed = index.map(|index| index.next() - index.live());
+            if removed.is_none() || std::mem::replace(&mut queue.removed, removed) != removed {
+                queue.sweep(index.unwrap_or(&dropped), |order, lost| {
+                    if let Some(chunk) = self.chunks.get_mut(&order) {
+                        chunk.live -= lost;
+                        dead.extend((chunk.live == 0).then_some(order));
+                    }
+                });
+            }
+            !queue.sections.is_empty()
+        });
+        dead.into_iter().for_each(|order| self.remove(order));
+    }
+
+    /// Returns the groups of chunks that may be worth rewriting as one chunk: neighbours that are
+    /// far below `target_bytes`, and single chunks of which half may be dead.
+    pub(super) fn rewrite_candidates(&self, target_bytes: u64) -> Vec<Vec<u64>> {
+        let mut groups: Vec<Vec<u64>> = Vec::new();
+        // The bytes and messages of the last group, if it consists of small chunks.
+        let mut open: Option<(u64, u64)> = None;
+        for (order, chunk) in &self.chunks {
+            let size = (chunk.summary.bytes, chunk.live);
+            let is_small = size.0 < target_bytes / SMALL_DIVISOR;
+            let merged = open
+                .map(|(bytes, messages)| (bytes + size.0, messages + size.1))
+                .filter(|merged| is_small && merged.0 <= target_bytes)
+                .filter(|merged| merged.1 <= MERGED_MESSAGES_MAX);
+            match groups.last_mut().filter(|_| merged.is_some()) {
+                Some(group) => group.push(*order),
+                None => groups.push(vec![*order]),
+            }
+            open = merged.or(is_small.then_some(size));
+        }
+        groups.retain(|group| group.len() > 1 || self.chunks[&group[0]].may_be_sparse());
+        groups
+    }
+
+    /// Records that a chunk was not worth rewriting when it had `live` live messages.
+    pub(super) fn record_checked(&mut self, order: u64, live: u64) {
+        if let Some(chunk) = self.chunks.get_mut(&order) {
+            chunk.live_when_checked = live;
+        }
+    }
+
+    /// Whether a checkpoint would free files.
+    pub(super) fn has_obsolete(&self) -> bool {
+        !self.obsolete.is_empty()
+    }
+
+    pub(super) fn take_changed(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.changed)
+    }
+
+    pub(super) fn take_obsolete(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.obsolete)
+    }
+}
+
+impl Chunk {
+    fn may_be_sparse(&self) -> bool {
+        if self.live >= self.live_when_checked {
+            return false;
+        }
+        let messages = self.summary.messages();
+        let dead_bytes_max = (messages - self.live) * u64::from(self.summary.largest_value);
+        self.live * 2 <= messages || dead_bytes_max * 2 >= self.summary.bytes
+    }
+}
+
+impl QueueSections {
+    /// Recounts the sections, and calls `on_lost` with the order and loss of each that has changed.
+    fn sweep(&mut self, index: &QueueIndex, mut on_lost: impl FnMut(u64, u64)) {
+        let first = self.sections.values().next().map_or(0, |first| first.first);
+        let end = self.sections.keys().next_back().copied().unwrap_or(0);
+        let live = count_live(index, first..end);
+        let mut emptied = Vec::new();
+        for (end, section) in &mut self.sections {
+            if self.live <= live {
+                break;
+            }
+            let lost = section
+                .live
+                .saturating_sub(count_live(index, section.first..*end));
+            if lost > 0 {
+                section.live -= lost;
+                self.live -= lost;
+                on_lost(section.order, lost);
+                emptied.extend((section.live == 0).then_some(*end));
+            }
+        }
+        for end in emptied {
+            self.sections.remove(&end);
+        }
+    }
+}
+
+fn count_live(index: &QueueIndex, positions: Range<u64>) -> u64 {
+    let extents = index.extents_from(positions.start);
+    let counts = extents
+        .take_while(|extent| extent.first < positions.end)
+        .map(|extent| {
+            let span = extent.span();
+            let overlap = span.start.max(positions.start)..span.end.min(positions.end);
+            if overlap == span {
+                extent.live().into()
+            } else if u64::from(extent.live()) == span.end - span.start {
+                overlap.end.saturating_sub(overlap.start)
+            } else {
+                overlap
+                    .filter(|at| extent.is_live((at - extent.first) as u32))
+                    .count() as u64
+            }
+        });
+    counts.sum()
+}

@@ -1,0 +1,175 @@
+//! Writes, loads and deletes a shard's checkpoint. A checkpoint writes only the changes since the
+//! previous one.
+
+use super::catalog::Catalog;
+use super::keyed::{self, StoredRanges};
+use super::{Generation, state_keys};
+use crate::worker::ShardReplica;
+use bytes::Bytes;
+use parking_lot::RwLock;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use warren_model::{FeatureLevel, ShardId, planted};
+use warren_storage::{ChunkId, Space, StateStore, StorageError, Write};
+
+/// An encoded checkpoint that has yet to be written.
+pub(crate) struct Checkpoint {
+    generation: Generation,
+    state: Vec<Write>,
+    messages: Vec<Write>,
+    obsolete_chunks: Vec<u64>,
+}
+
+impl Checkpoint {
+    /// Takes the replica's changes since its last checkpoint.
+    pub(crate) fn new(
+        replica: &mut ShardReplica,
+        generation: Generation,
+        position: &[u8],
+        level: FeatureLevel,
+    ) -> Self {
+        let (shard, number) = (generation.shard, generation.number);
+        let (mut state, mut messages, mut obsolete_chunks) = (Vec::new(), Vec::new(), Vec::new());
+        // A snapshot in transfer may still refer to removed messages.
+        if !replica.is_sending_snapshot() {
+            replica.store.sweep(&replica.state);
+            for (queue, run) in replica.store.keyed_deletes.drain(..) {
+                keyed::delete((shard, number, queue), run, &mut messages);
+            }
+            obsolete_chunks = replica.store.catalog.write().take_obsolete();
+        }
+        let mut catalog = replica.store.catalog.write();
+        for order in catalog.take_changed() {
+            let summary = catalog.get(order).map(|summary| &**summary);
+            state.push(state_keys::set_chunk(shard, number, order, summary));
+        }
+        drop(catalog);
+        for id in replica.state.take_dropped() {
+            state.push(state_keys::delete_queue(shard, number, id));
+        }
+        for (id, index) in replica.state.queues_mut() {
+            let is_dirty = index.take_dirty();
+            if planted!(CheckpointBeforeIndexes) {
+                continue;
+            }
+            if is_dirty {
+                state.push(state_keys::put_queue(
+                    shard,
+                    number,
+                    id,
+                    index.encode(level).into(),
+                ));
+            }
+        }
+        let sessions = state_keys::encode_sessions(replica.state.sessions());
+        state.push(state_keys::put_sessions(shard, number, sessions.into()));
+        state.push(state_keys::put_refusals(
+            shard,
+            number,
+            replica.state.refusals(),
+        ));
+        state.extend(state_keys::put_position(
+            shard,
+            number,
+            replica.state.applied(),
+            position,
+        ));
+        Self {
+            generation,
+            state,
+            messages,
+            obsolete_chunks,
+        }
+    }
+
+    /// Makes the checkpoint durable, and then removes the chunks that it no longer refers to.
+    pub(crate) fn write(self) -> Result<(), StorageError> {
+        let store = &self.generation.store;
+        store.write_spaces(vec![
+            (Space::Message, self.messages),
+            (Space::Queue, self.state),
+        ])?;
+        store.sync()?;
+        let obsolete = self.obsolete_chunks.into_iter();
+        remove_chunks(
+            &**store,
+            obsolete.map(|number| self.generation.chunk_id(number)),
+        );
+        Ok(())
+    }
+}
+
+/// Loads a shard's checkpoint and its log position, or an empty replica if there is none. Deletes
+/// the data that the checkpoint does not refer to: a staged snapshot, and messages that were moved
+/// after the checkpoint or removed before it.
+pub(crate) fn load(
+    store: &Arc<dyn StateStore>,
+    shard: ShardId,
+) -> Result<(ShardReplica, Option<Bytes>), StorageError> {
+    let mut replica = ShardReplica::default();
+    let mut position = None;
+    if let Some(stored) = state_keys::read_checkpoint(&**store, shard)? {
+        let numbers = stored.chunks.iter().map(|(_, summary)| summary.number);
+        replica.store.next_chunk = numbers.max().map_or(0, |last| last + 1);
+        replica.store.catalog = Arc::new(RwLock::new(Catalog::restore(stored.chunks)));
+        (replica.state, replica.generation) = (stored.state, stored.generation);
+        position = Some(stored.position);
+    }
+    let generation = Generation {
+        store: store.clone(),
+        shard,
+        number: replica.generation,
+    };
+    let orphans = orphaned_chunks(&generation, &replica.store.catalog.read())?;
+    for queue in state_keys::queues_with_keyed_messages(&**store, shard, generation.number)? {
+        replica.store.keyed.insert(queue, StoredRanges::unbounded());
+    }
+    // Delete now. Later, the unbounded ranges would also cover messages that a job is writing.
+    replica.store.sweep(&replica.state);
+    let mut deletes = Vec::new();
+    for (queue, run) in replica.store.keyed_deletes.drain(..) {
+        keyed::delete((shard, generation.number, queue), run, &mut deletes);
+    }
+    let mut batches = state_keys::delete_generation(shard, generation.number + 1);
+    batches.push((Space::Message, deletes));
+    store.write_spaces(batches)?;
+    if !orphans.is_empty() {
+        // The checkpoint that was just read may have been written by this process without a sync.
+        store.sync()?;
+        remove_chunks(&**store, orphans);
+    }
+    Ok((replica, position))
+}
+
+/// Returns the shard's chunk files that are not in the catalog. Fails if one that is in the catalog
+/// is missing.
+fn orphaned_chunks(
+    generation: &Generation,
+    catalog: &Catalog,
+) -> Result<BTreeSet<ChunkId>, StorageError> {
+    let mut files = BTreeSet::from_iter(generation.store.list_chunks(generation.shard.0)?);
+    for summary in catalog.summaries() {
+        if !files.remove(&generation.chunk_id(summary.number)) {
+            return Err(generation.missing_chunk(summary.number));
+        }
+    }
+    Ok(files)
+}
+
+/// Durably deletes all data of a shard.
+pub(crate) fn delete_shard(store: &dyn StateStore, shard: ShardId) -> Result<(), StorageError> {
+    store.write_spaces(state_keys::delete_shard(shard))?;
+    store.sync()?;
+    remove_chunks(store, store.list_chunks(shard.0)?);
+    Ok(())
+}
+
+/// Removes chunk files. A failure only wastes space until the shard is next loaded.
+pub(super) fn remove_chunks(store: &dyn StateStore, chunks: impl IntoIterator<Item = ChunkId>) {
+    for chunk in chunks {
+        match store.remove_chunk(chunk) {
+            Ok(()) | Err(StorageError::Closed) => {}
+            Err(error) => tracing::warn!(%chunk, %error, "failed to remove an unused chunk"),
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Background jobs that write messages: moving them out of the log, and rewriting chunks.
+//!
+//! The worker creates a [`StoreJob`] from a copy of the relevant index entries, a blocking thread
+//! runs it, and the worker applies its [`JobResult`]. Messages may be removed meanwhile. That is
+//! harmless: they are written nevertheless, and a later sweep frees them.
+
+use super::chunk::{ChunkBuilder, ChunkSummary};
+use super::rewrite::LiveChunk;
+use super::{Generation, LogReader, state_keys};
+use crate::worker::ShardReplica;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use warren_model::{QueueId, planted};
+use warren_queue::entry::record_at;
+use warren_queue::index::{Extent, ExtentLocation};
+use warren_queue::shard::ShardState;
+use warren_queue::stored;
+use warren_storage::{Space, StorageError, StorageLocation, Write};
+
+/// Bytes to accumulate per write batch of keyed messages.
+const WRITE_BYTES: usize = 4 << 20;
+
+/// The live extents of log entries, keyed by entry index.
+pub(super) type ExtentsByEntry = BTreeMap<u64, Vec<(QueueId, Extent)>>;
+
+/// A bounded amount of blocking work for one shard.
+pub(crate) struct StoreJob {
+    pub(super) kind: JobKind,
+    /// The number of the chunk that the job may write.
+    pub(super) number: u64,
+}
+
+pub(super) enum JobKind {
+    /// Copies the live messages of log entries to a chunk.
+    MoveToChunk(ExtentsByEntry),
+    /// Copies them to one key per queue and position, as feature levels below 7 require.
+    MoveToKeys(ExtentsByEntry),
+    /// Replaces chunks, given with their orders, by one that holds their live messages.
+    Rewrite(Vec<(u64, LiveChunk)>),
+}
+
+/// The outcome of a successful [`StoreJob`].
+pub(crate) struct JobResult(Outcome);
+
+enum Outcome {
+    Moved {
+        through: u64,
+        chunk: Option<ChunkSummary>,
+        keyed: Vec<(QueueId, Range<u64>)>,
+    },
+    Rewritten {
+        orders: Vec<u64>,
+        chunk: Option<ChunkSummary>,
+    },
+    /// Most of the chunk is still live.
+    Kept { order: u64, live: u64 },
+}
+
+impl StoreJob {
+    /// Runs the job. Blocks on the disk.
+    pub(crate) fn run(
+        self,
+        generation: &Generation,
+        log: &LogReader,
+    ) -> Result<JobResult, StorageError> {
+        let outcome = match self.kind {
+            JobKind::MoveToChunk(entries) => {
+                let mut builder = ChunkBuilder::default();
+                for (entry, extents) in &entries {
+                    add_entry(&mut builder, &read_entry(generation, log, *entry)?, extents);
+                }
+                if planted!(StoredMessagesLost) {
+                    builder = ChunkBuilder::default();
+                }
+                Outcome::Moved {
+                    through: last_entry(&entries),
+                    chunk: write_chunk(generation, self.number, builder)?,
+                    keyed: Vec::new(),
+                }
+            }
+            JobKind::MoveToKeys(entries) => move_to_keys(generation, log, &entries)?,
+            JobKind::Rewrite(chunks) => rewrite(generation, self.number, &chunks)?,
+        };
+        Ok(JobResult(outcome))
+    }
+}
+
+impl JobResult {
+    /// Points the replica to the new locations. Returns whether a checkpoint would now free chunks.
+    pub(super) fn apply(self, replica: &mut ShardReplica) -> bool {
+        let mut catalog = replica.store.catalog.write();
+        match self.0 {
+            Outcome::Moved {
+                through,
+                chunk,
+                keyed,
+            } => {
+                if let Some(chunk) = chunk {
+                    catalog.insert(chunk.number, chunk);
+                }
+                for (queue, positions) in keyed {
+                    replica.store.keyed.entry(queue).or_default().add(positions);
+                }
+                for (_, index) in replica.state.queues_mut() {
+                    index.moved_to_store(through);
+                }
+                false
+            }
+            Outcome::Rewritten { orders, chunk } => {
+                orders.iter().for_each(|order| catalog.remove(*order));
+                if let Some((order, chunk)) = orders.first().zip(chunk) {
+                    catalog.insert(*order, chunk);
+                }
+                true
+            }
+            Outcome::Kept { order, live } => {
+                catalog.record_checked(order, live);
+                false
+            }
+        }
+    }
+}
+
+fn move_to_keys(
+    generation: &Generation,
+    log: &LogReader,
+    entries: &ExtentsByEntry,
+) -> Result<Outcome, StorageError> {
+    let Generation {
+        store,
+        shard,
+        number,
+    } = generation;
+    let (mut writes, mut bytes, mut keyed) = (Vec::new(), 0, Vec::new());
+    for (entry, extents) in entries {
+        let payload = read_entry(generation, log, *entry)?;
+        for (queue, extent) in extents {
+            keyed.push((*queue, extent.span()));
+            for (position, record) in records_of(extent, &payload) {
+                let key = state_keys::message_key(*shard, *number, *queue, position);
+                bytes += record.len();
+                writes.push(Write::Put(key.into(), value_of(extent, &payload, record)));
+                if planted!(StoredMessagesLost) {
+                    writes.clear();
+                }
+                if bytes >= WRITE_BYTES {
+                    store.write(Space::Message, std::mem::take(&mut writes))?;
+                    bytes = 0;
+                }
+            }
+        }
+    }
+    store.write(Space::Message, writes)?;
+    Ok(Outcome::Moved {
+        through: last_entry(entries),
+        chunk: None,
+        keyed,
+    })
+}
+
+fn rewrite(
+    generation: &Generation,
+    number: u64,
+    chunks: &[(u64, LiveChunk)],
+) -> Result<Outcome, StorageError> {
+    let mut builder = ChunkBuilder::default();
+    for (order, chunk) in chunks {
+        let messages = chunk.live_messages(generation)?;
+        if chunks.len() == 1 && chunk.live_bytes(&messages) * 2 > chunk.summary.bytes {
+            let (order, live) = (*order, messages.len() as u64);
+            return Ok(Outcome::Kept { order, live });
+        }
+        chunk.copy_to(&mut builder, generation, &messages)?;
+    }
+    Ok(Outcome::Rewritten {
+        orders: chunks.iter().map(|(order, _)| *order).collect(),
+        chunk: write_chunk(generation, number, builder)?,
+    })
+}
+
+fn write_chunk(
+    generation: &Generation,
+    number: u64,
+    builder: ChunkBuilder,
+) -> Result<Option<ChunkSummary>, StorageError> {
+    let Some((summary, contents)) = builder.finish(number) else {
+        return Ok(None);
+    };
+    generation
+        .store
+        .put_chunk(generation.chunk_id(number), contents)?;
+    Ok(Some(summary))
+}
+
+/// Copies the extents that are in log entries up to `through`.
+pub(super) fn extents_by_entry(state: &ShardState, through: u64) -> ExtentsByEntry {
+    let mut entries = ExtentsByEntry::new();
+    for (queue, index) in state.queues() {
+        for (entry, extent) in index.in_log(through) {
+            entries
+                .entry(entry)
+                .or_default()
+                .push((queue, extent.clone()));
+        }
+    }
+    entries
+}
+
+fn last_entry(entries: &ExtentsByEntry) -> u64 {
+    entries.keys().next_back().copied().unwrap_or(0)
+}
+
+/// Adds the live messages of one log entry to a chunk. Queues that share a record in the entry also
+/// share its value in the chunk.
+pub(super) fn add_entry(
+    builder: &mut ChunkBuilder,
+    payload: &Bytes,
+    extents: &[(QueueId, Extent)],
+) {
+    let mut handles = BTreeMap::new();
+    for (queue, extent) in extents {
+        for (position, record) in records_of(extent, payload) {
+            let handle = *handles
+                .entry((record.start, record.end))
+                .or_insert_with(|| builder.add_value(value_of(extent, payload, record)));
+            builder.add_message(*queue, position, handle);
+        }
+    }
+}
+
+pub(super) fn read_entry(
+    generation: &Generation,
+    log: &LogReader,
+    index: u64,
+) -> Result<Bytes, StorageError> {
+    log(index)?.ok_or_else(|| StorageError::Corrupt {
+        detail: "a log entry that holds messages is missing".into(),
+        location: StorageLocation::LogEntry {
+            group: super::log_group(generation.shard),
+            index,
+        },
+    })
+}
+
+/// Returns the position of each live message in an extent, and its record's range in the entry.
+pub(super) fn records_of(
+    extent: &Extent,
+    payload: &Bytes,
+) -> impl Iterator<Item = (u64, Range<usize>)> {
+    let live = (0..extent.count).filter(|n| extent.is_live(*n));
+    live.filter_map(|n| {
+        let ExtentLocation::Entry {
+            items_at, block_at, ..
+        } = extent.location
+        else {
+            return None;
+        };
+        let (start, len) = record_at(payload, items_at, block_at, n)?;
+        Some((
+            extent.first + u64::from(n),
+            start as usize..(start + len) as usize,
+        ))
+    })
+}
+
+/// Returns the stored value of a record in an entry.
+pub(super) fn value_of(extent: &Extent, payload: &Bytes, record: Range<usize>) -> Bytes {
+    stored::value(payload.slice(record), extent.summary.arrived_ms)
+}

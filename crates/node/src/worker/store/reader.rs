@@ -1,0 +1,136 @@
+//! Reads stored messages, wherever they are: in a chunk, or under a key of their own.
+//!
+//! A reader serves one batch of lookups on a blocking thread. It reads ahead while the lookups are
+//! sequential, so draining a queue takes few reads and random lookups read little.
+
+use super::catalog::Catalog;
+use super::chunk::{ChunkSummary, Run};
+use super::{Generation, state_keys};
+use bytes::Bytes;
+use parking_lot::RwLock;
+use std::ops::Range;
+use std::sync::Arc;
+use warren_model::QueueId;
+use warren_storage::{Space, StorageError};
+
+/// The most that is read beyond the requested bytes.
+const READ_AHEAD_BYTES_MAX: u64 = 256 << 10;
+/// A lookup this close after the previous read still counts as sequential.
+const GAP_BYTES_MAX: u64 = 4096;
+
+pub(crate) struct MessageReader {
+    generation: Generation,
+    catalog: Arc<RwLock<Catalog>>,
+    /// The runs that were read last, with their chunk number and queue.
+    runs: Option<((u64, QueueId), Vec<Run>)>,
+    offsets: Window,
+    values: Window,
+}
+
+/// The bytes that were read last from one part of a chunk.
+#[derive(Default)]
+struct Window {
+    chunk: Option<u64>,
+    start: u64,
+    bytes: Bytes,
+}
+
+impl MessageReader {
+    pub(super) fn new(generation: Generation, catalog: Arc<RwLock<Catalog>>) -> Self {
+        Self {
+            generation,
+            catalog,
+            runs: None,
+            offsets: Window::default(),
+            values: Window::default(),
+        }
+    }
+
+    /// Returns a message's stored value, or `None` if it has been deleted.
+    pub(crate) fn get(
+        &mut self,
+        queue: QueueId,
+        position: u64,
+    ) -> Result<Option<Bytes>, StorageError> {
+        let mut tried = None;
+        loop {
+            let chunk = self.catalog.read().find(queue, position).cloned();
+            let Some(chunk) = chunk else {
+                let Generation {
+                    store,
+                    shard,
+                    number,
+                } = &self.generation;
+                let key = state_keys::message_key(*shard, *number, queue, position);
+                return store.get(Space::Message, &key);
+            };
+            if tried.replace(chunk.number) == Some(chunk.number) {
+                return Ok(None);
+            }
+            // If the file is gone, a rewritten chunk may have replaced it since the lookup.
+            if let Some(value) = self.read_value(&chunk, queue, position)? {
+                return Ok(Some(value));
+            }
+        }
+    }
+
+    fn read_value(
+        &mut self,
+        chunk: &ChunkSummary,
+        queue: QueueId,
+        position: u64,
+    ) -> Result<Option<Bytes>, StorageError> {
+        let Some(value) = self.find_value(chunk, queue, position)? else {
+            return Ok(None);
+        };
+        let malformed = || self.generation.malformed_chunk(chunk.number);
+        let offsets = chunk.offsets_of(value).ok_or_else(malformed)?;
+        let Some(offsets) = self.offsets.read(&self.generation, chunk, offsets)? else {
+            return Ok(None);
+        };
+        let value = chunk.value_range(&offsets).ok_or_else(malformed)?;
+        self.values.read(&self.generation, chunk, value)
+    }
+
+    fn find_value(
+        &mut self,
+        chunk: &ChunkSummary,
+        queue: QueueId,
+        position: u64,
+    ) -> Result<Option<u32>, StorageError> {
+        let key = (chunk.number, queue);
+        if self.runs.as_ref().is_none_or(|(cached, _)| *cached != key) {
+            let Some(section) = chunk.section(queue) else {
+                return Ok(None);
+            };
+            let runs = self
+                .generation
+                .read_chunk(chunk.number, chunk.runs_of(section))?;
+            self.runs = runs.map(|runs| (key, Run::decode_all(&runs)));
+        }
+        Ok((self.runs.as_ref()).and_then(|(_, runs)| Run::find(runs, position)))
+    }
+}
+
+impl Window {
+    fn read(
+        &mut self,
+        generation: &Generation,
+        chunk: &ChunkSummary,
+        range: Range<u64>,
+    ) -> Result<Option<Bytes>, StorageError> {
+        let end = self.start + self.bytes.len() as u64;
+        let is_ahead = self.chunk == Some(chunk.number) && range.start >= self.start;
+        if !is_ahead || range.end > end {
+            let is_sequential = is_ahead && range.start <= end + GAP_BYTES_MAX;
+            let ahead = u64::from(is_sequential) * READ_AHEAD_BYTES_MAX.min(4 * (end - self.start));
+            let wanted = range.start..chunk.bytes.min(range.end + ahead);
+            let Some(bytes) = generation.read_chunk(chunk.number, wanted)? else {
+                return Ok(None);
+            };
+            (self.chunk, self.start, self.bytes) = (Some(chunk.number), range.start, bytes);
+        }
+        let within = (range.start - self.start) as usize..(range.end - self.start) as usize;
+        Ok(Some(self.bytes.slice(within)))
+    }
+}

@@ -1,0 +1,339 @@
+//! Decides when a shard moves messages out of its log, rewrites chunks, checkpoints and purges. It
+//! does no I/O and reads no clock.
+//!
+//! Two things trigger work. Under load, each `checkpoint_bytes` of applied entries lead to a
+//! checkpoint, after the part of the log beyond `log_bytes_max` has moved to the store. A periodic
+//! [tick](ShardReplica::tick) finds the remaining garbage, so that space returns on an idle shard.
+//!
+//! Invariants:
+//! - At most one job per shard is in flight, and the entries that it reads are not released.
+//! - A job starts only if the disk has room for it. Messages can always stay where they are.
+//! - Nothing is released or deleted while a snapshot is being sent.
+//!
+//! Cost: a short-lived message is never written to the store. Apart from the first move, data is
+//! copied only to free at least as many bytes, or to merge small chunks.
+
+use super::jobs::{JobKind, JobResult, StoreJob, extents_by_entry};
+use super::rewrite::LiveChunk;
+use crate::config::ShardLogLimits;
+use crate::worker::ShardReplica;
+use std::collections::VecDeque;
+use warren_model::{FeatureLevel, planted};
+
+/// Moving one byte to the store costs about as much as reading this many bytes from the log.
+const MOVE_COST: u64 = 16;
+/// Log bytes moved at a time to speed up out-of-order reads.
+const MOVE_BYTES: u64 = 1 << 20;
+/// The approximate cost of an extent, beyond its records.
+const EXTENT_BYTES: u64 = 32;
+/// A tick tolerates `checkpoint_bytes` divided by this number of garbage in the log.
+const SLACK_DIVISOR: u64 = 16;
+/// It also tolerates the stored bytes divided by this number, up to `checkpoint_bytes`. A replica
+/// that was briefly down then catches up from the log instead of needing a large snapshot.
+const STORED_SLACK_DIVISOR: u64 = 8;
+
+/// The outstanding work of one shard.
+#[derive(Debug, Default)]
+pub(super) struct ReclaimPlan {
+    /// For each planned move, its last entry and the bytes that it will write.
+    moves: VecDeque<(u64, u64)>,
+    /// Groups of chunks to rewrite, by order.
+    rewrites: VecDeque<Vec<u64>>,
+    running: Option<RunningJob>,
+    /// Whether to checkpoint once no job is running.
+    wants_checkpoint: bool,
+    /// Whether that checkpoint has waited for jobs long enough.
+    is_overdue: bool,
+    /// Bytes that jobs have written since the last checkpoint request.
+    written_bytes: u64,
+    applied_at_tick: u64,
+    /// Bytes that the leader read unnecessarily since messages were last moved for that reason.
+    wasted_bytes: u64,
+}
+
+#[derive(Debug)]
+struct RunningJob {
+    /// The first log entry that the job reads.
+    first_entry: Option<u64>,
+    bytes: u64,
+}
+
+/// The disk space that a job needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SpaceRequest {
+    pub(crate) bytes: u64,
+    /// Whether the job may write more than it frees, because it copies a body once per queue.
+    pub(crate) may_grow: bool,
+}
+
+impl ReclaimPlan {
+    fn request_checkpoint(&mut self) {
+        self.is_overdue = self.wants_checkpoint;
+        self.wants_checkpoint = true;
+    }
+}
+
+impl ShardReplica {
+    /// Plans a checkpoint if enough entries have been applied. Returns whether it did.
+    pub(crate) fn plan_after_apply(&mut self, limits: ShardLogLimits, level: FeatureLevel) -> bool {
+        if self.bytes_since_checkpoint < limits.checkpoint_bytes || self.is_paused() {
+            return false;
+        }
+        self.bytes_since_checkpoint = 0;
+        let excess = self.log_bytes.checked_sub(limits.log_bytes_max);
+        if let Some(through) = excess.and_then(|excess| self.entry_after_bytes(0, excess)) {
+            self.plan_moves(through, limits, level);
+        }
+        self.store.plan.request_checkpoint();
+        true
+    }
+
+    /// Records log bytes that the leader read but did not need, because it wanted only a few of the
+    /// messages in those entries.
+    ///
+    /// When the waste equals the cost of moving the oldest entries' messages to the store, where
+    /// each can be read individually, they are moved. This keeps the cost of any read order within
+    /// a constant factor of the message bytes.
+    pub(crate) fn record_wasted_reads(
+        &mut self,
+        bytes: u64,
+        limits: ShardLogLimits,
+        level: FeatureLevel,
+    ) {
+        let plan = &mut self.store.plan;
+        plan.wasted_bytes += bytes;
+        if plan.wasted_bytes < MOVE_COST * MOVE_BYTES || plan.running.is_some() {
+            return;
+        }
+        // Reads continue while a move runs, so the next move makes up for all that they wasted.
+        let bytes = std::mem::take(&mut plan.wasted_bytes) / MOVE_COST;
+        // Recent entries are cached in memory, so moving them gains nothing.
+        let oldest = self.state.oldest_entry();
+        if let Some(oldest) = oldest.filter(|oldest| self.recent.get(*oldest).is_none()) {
+            let through = self.entry_after_bytes(oldest, bytes).unwrap_or(oldest);
+            self.plan_moves(through, limits, level);
+            self.bytes_since_checkpoint += bytes;
+        }
+    }
+
+    /// Looks for garbage in the log, which holds `log_bytes` on disk, and in the store. Returns
+    /// whether another tick is needed even if no entry is applied.
+    pub(crate) fn tick(
+        &mut self,
+        log_bytes: u64,
+        limits: ShardLogLimits,
+        level: FeatureLevel,
+    ) -> bool {
+        if self.is_paused() {
+            return !self.failed;
+        }
+        self.store.sweep(&self.state);
+        let catalog = self.store.catalog.read();
+        let frees_stored = catalog.has_obsolete() || !self.store.keyed_deletes.is_empty();
+        let slack = (catalog.bytes() / STORED_SLACK_DIVISOR).clamp(
+            limits.checkpoint_bytes / SLACK_DIVISOR,
+            limits.checkpoint_bytes,
+        );
+        self.store.plan.rewrites = catalog.rewrite_candidates(limits.chunk_bytes()).into();
+        drop(catalog);
+
+        let needed = self.needed_log_bytes().min(log_bytes);
+        let live: u64 = self
+            .move_sizes(u64::MAX, level)
+            .map(|(_, bytes)| bytes)
+            .sum();
+        let is_sparse = needed > 2 * live + slack;
+        // Messages that arrived since the last tick will probably be consumed soon.
+        let old = std::mem::replace(&mut self.store.plan.applied_at_tick, self.state.applied());
+        self.plan_moves(if is_sparse { old } else { 0 }, limits, level);
+        let plan = &mut self.store.plan;
+        let frees_space = frees_stored || is_sparse || log_bytes - needed > slack;
+        if frees_space {
+            plan.request_checkpoint();
+        }
+        frees_space || plan.running.is_some() || !plan.moves.is_empty() || !plan.rewrites.is_empty()
+    }
+
+    /// Returns the next job, if one is planned and `claim` finds disk space for it, together with
+    /// that claim.
+    pub(crate) fn next_job<C>(
+        &mut self,
+        level: FeatureLevel,
+        mut claim: impl FnMut(SpaceRequest) -> Option<C>,
+    ) -> Option<(StoreJob, C)> {
+        if self.store.plan.running.is_some() || self.is_paused() {
+            return None;
+        }
+        let (kind, running, claim) =
+            (self.next_move(level, &mut claim)).or_else(|| self.next_rewrite(&mut claim))?;
+        self.store.plan.running = Some(running);
+        let number = self.store.next_chunk;
+        self.store.next_chunk += 1;
+        Some((StoreJob { kind, number }, claim))
+    }
+
+    /// Applies the result of the running job. After a failure (`None`), the remaining jobs wait for
+    /// the next trigger.
+    pub(crate) fn finish_job(&mut self, result: Option<JobResult>) {
+        let plan = &mut self.store.plan;
+        plan.written_bytes += plan.running.take().map_or(0, |job| job.bytes);
+        match result {
+            Some(result) => {
+                let frees_chunks = result.apply(self);
+                self.store.plan.wants_checkpoint |= frees_chunks;
+            }
+            None => (plan.moves, plan.rewrites) = Default::default(),
+        }
+    }
+
+    /// If a checkpoint is due, returns the last entry that may be purged after it. `needed_by_peers`
+    /// returns the entry after which other replicas still need the log.
+    pub(crate) fn take_release(
+        &mut self,
+        limits: ShardLogLimits,
+        needed_by_peers: impl FnOnce(&Self) -> Option<u64>,
+    ) -> Option<u64> {
+        let plan = &self.store.plan;
+        let has_waited = plan.is_overdue || plan.written_bytes >= limits.checkpoint_bytes;
+        let is_due = plan.wants_checkpoint && (plan.running.is_none() || has_waited);
+        let being_read = plan.running.as_ref().and_then(|job| job.first_entry);
+        if !is_due || self.is_paused() {
+            return None;
+        }
+        let plan = &mut self.store.plan;
+        (plan.wants_checkpoint, plan.is_overdue, plan.written_bytes) = (false, false, 0);
+        let mut oldest = self
+            .state
+            .oldest_entry()
+            .into_iter()
+            .chain(being_read)
+            .min();
+        if planted!(ReleasedTooEarly) {
+            oldest = None;
+        }
+        let unused = oldest.map_or(self.state.applied(), |oldest| oldest.saturating_sub(1));
+        let unused = needed_by_peers(self).map_or(unused, |matched| unused.min(matched));
+        self.forget_entries(unused);
+        Some(unused)
+    }
+
+    /// Returns the bytes that planned and running moves have yet to write.
+    pub(crate) fn unwritten_bytes(&self) -> u64 {
+        let plan = &self.store.plan;
+        let running = plan.running.iter().filter(|job| job.first_entry.is_some());
+        let planned = plan.moves.iter().map(|(_, bytes)| *bytes);
+        running.map(|job| job.bytes).chain(planned).sum()
+    }
+
+    /// Estimates the size of a snapshot of the current state.
+    pub(crate) fn snapshot_bytes(&self, limits: ShardLogLimits, level: FeatureLevel) -> u64 {
+        let per_queue = self.state.queues().map(|(_, index)| index.bytes()).sum();
+        if self.store.uses_chunks(level) && self.store.keyed.is_empty() {
+            (self.store.catalog.read().bytes() + limits.log_bytes_max).min(per_queue)
+        } else {
+            per_queue
+        }
+    }
+
+    fn is_paused(&mut self) -> bool {
+        self.failed || self.store.is_being_replaced || self.is_sending_snapshot()
+    }
+
+    /// Replans the moves so that they reach at least `through`, in steps of about one chunk.
+    fn plan_moves(&mut self, through: u64, limits: ShardLogLimits, level: FeatureLevel) {
+        let planned = self.store.plan.moves.back().map_or(0, |(last, _)| *last);
+        let mut moves: VecDeque<(u64, u64)> = VecDeque::new();
+        for (entry, bytes) in self.move_sizes(through.max(planned), level) {
+            match moves
+                .back_mut()
+                .filter(|step| step.1 < limits.chunk_bytes())
+            {
+                Some(step) => *step = (entry, step.1 + bytes),
+                None => moves.push_back((entry, bytes)),
+            }
+        }
+        self.store.plan.moves = moves;
+    }
+
+    /// Returns each entry up to `through` that holds live messages, with an estimate of the bytes
+    /// that moving them writes.
+    fn move_sizes(&self, through: u64, level: FeatureLevel) -> impl Iterator<Item = (u64, u64)> {
+        let oldest = self.state.oldest_entry().unwrap_or(u64::MAX);
+        let entries = (through.min(self.state.applied()) + 1).saturating_sub(oldest);
+        let mut sizes = vec![0; entries as usize];
+        for (_, index) in self.state.queues() {
+            for (entry, extent) in index.in_log(through) {
+                sizes[(entry - oldest) as usize] += extent.live_bytes() + EXTENT_BYTES;
+            }
+        }
+        // A chunk stores a body once, so it needs no more than the entry did.
+        let is_shared = self.store.uses_chunks(level);
+        let live = sizes
+            .into_iter()
+            .enumerate()
+            .filter(|(_, bytes)| *bytes > 0);
+        live.map(move |(n, bytes)| {
+            let entry = oldest + n as u64;
+            let bytes_max = self.entry_bytes(entry).filter(|_| is_shared);
+            (
+                entry,
+                bytes_max.map_or(bytes, |bytes_max| bytes.min(bytes_max)),
+            )
+        })
+    }
+
+    fn next_move<C>(
+        &mut self,
+        level: FeatureLevel,
+        claim: &mut impl FnMut(SpaceRequest) -> Option<C>,
+    ) -> Option<(JobKind, RunningJob, C)> {
+        loop {
+            let &(through, bytes) = self.store.plan.moves.front()?;
+            let may_grow = !self.store.uses_chunks(level);
+            let claim = claim(SpaceRequest { bytes, may_grow })?;
+            self.store.plan.moves.pop_front();
+            let entries = extents_by_entry(&self.state, through);
+            let first_entry = entries.keys().next().copied();
+            if first_entry.is_some() {
+                let kind = if may_grow {
+                    JobKind::MoveToKeys(entries)
+                } else {
+                    JobKind::MoveToChunk(entries)
+                };
+                return Some((kind, RunningJob { first_entry, bytes }, claim));
+            }
+        }
+    }
+
+    fn next_rewrite<C>(
+        &mut self,
+        claim: &mut impl FnMut(SpaceRequest) -> Option<C>,
+    ) -> Option<(JobKind, RunningJob, C)> {
+        let catalog = self.store.catalog.read();
+        // A group that does not fit is skipped. The next tick finds it again.
+        while let Some(orders) = self.store.plan.rewrites.pop_front() {
+            let present = orders
+                .into_iter()
+                .filter_map(|order| Some((order, catalog.get(order)?)));
+            let chunks: Vec<_> = present.collect();
+            let total: u64 = chunks.iter().map(|(_, summary)| summary.bytes).sum();
+            // A single chunk is rewritten only if that halves it.
+            let bytes = if chunks.len() == 1 { total / 2 } else { total };
+            let request = SpaceRequest {
+                bytes,
+                may_grow: false,
+            };
+            if let Some(claim) = chunks.first().and_then(|_| claim(request)) {
+                let live = chunks
+                    .into_iter()
+                    .map(|(order, summary)| (order, LiveChunk::new(summary.clone(), &self.state)));
+                let running = RunningJob {
+                    first_entry: None,
+                    bytes,
+                };
+                return Some((JobKind::Rewrite(live.collect()), running, claim));
+            }
+        }
+        None
+    }
+}
