@@ -22,7 +22,9 @@ use turmoil::net::TcpListener;
 use warren_consensus::OpenError;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Command, FeatureLevel, NodeId, ShardId};
-use warren_node::{Config, Node, NodeError, RecoveryAction, RollbackStatus, Settings};
+use warren_node::{
+    Config, FreeDiskProbe, Node, NodeError, RecoveryAction, RollbackStatus, Settings,
+};
 use warren_protocol::OwnedTable;
 use warren_storage::memory::{Completion, Disk, InjectedCorruption, Job};
 use warren_storage::{Storage, StorageError};
@@ -442,6 +444,9 @@ impl Cluster {
             wall_clock_ms: crate::wall_clock::now_ms,
             ..Settings::default()
         };
+        // Without a reserve, a full disk goes unnoticed until a write fails.
+        let disk = self.disk(number);
+        let free_bytes = move || (disk.reserve_bytes() > 0).then(|| disk.free_bytes());
         Config {
             name: node_name(number),
             cluster_name: "simulated".into(),
@@ -462,7 +467,7 @@ impl Cluster {
                     ^ start << 56,
             ),
             settings,
-            free_disk: None,
+            free_disk: Some(FreeDiskProbe::new(free_bytes)),
             max_feature_level: self.inner.supported_levels.borrow()[number],
             first_user: Some(("guest".into(), "guest".into())),
         }

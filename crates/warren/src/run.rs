@@ -5,18 +5,18 @@ use crate::data_dir::{copy_marker, permissions, quarantine};
 use crate::listen::listener::{self, ListenerKind};
 use crate::listen::local;
 use crate::listen::tls::ClientTls;
-use crate::setup::{free_disk, node_config, tls_listeners};
+use crate::setup::{free_disk, node_config, reserve_bytes, tls_listeners};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use warren_node::{Certificate, Node, NodeError, ProcessFiles, RecoveryEvent, RecoveryHost};
 use warren_storage::{Storage as _, StorageError};
-use warren_storage_rocksdb::RocksStorage;
+use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 use warren_transport::{Tls, TokioNetwork};
 
-/// The minimum free disk space for a restart after a storage failure, regardless of the
-/// configuration. It is enough to open the storage.
-const RESTART_FREE_BYTES_MIN: u64 = 32 << 20;
+/// The free disk space that a restart after a storage failure needs. It is enough to open the
+/// storage.
+const RESTART_FREE_BYTES: u64 = 32 << 20;
 /// How long shutdown may take when the node cannot rely on its storage.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -39,10 +39,11 @@ pub(crate) async fn run(
     let https = file.http.tls_listen.map(listener::bind).transpose()?;
     permissions::restrict(&file.node.data_dir);
     quarantine::finish_interrupted(&file.node.data_dir)?;
-    let storage = RocksStorage::open(
-        &file.node.data_dir,
-        &warren_storage_rocksdb::RocksSettings::default(),
-    );
+    let storage_settings = RocksSettings {
+        reserve_bytes: reserve_bytes(&file),
+        ..RocksSettings::default()
+    };
+    let storage = RocksStorage::open(&file.node.data_dir, &storage_settings);
     let storage = match storage {
         Err(corruption @ StorageError::Corrupt { .. }) => {
             return Err(quarantine_and_restart(&file, corruption));
@@ -154,7 +155,11 @@ impl RecoveryHost for ConfigFile {
     }
 
     fn has_space_to_restart(&self) -> bool {
-        let needed = self.limits.disk_free_bytes_min.max(RESTART_FREE_BYTES_MIN);
+        // The released reserve must suffice. The disk alarm then keeps publishers from using it up.
+        let needed = match reserve_bytes(self) {
+            0 => RESTART_FREE_BYTES,
+            reserve => RESTART_FREE_BYTES.min(reserve / 2),
+        };
         let free = free_disk(self.node.data_dir.clone()).free_bytes();
         free.is_none_or(|free| free >= needed)
     }

@@ -186,6 +186,18 @@ fn self_signed_tls(name: &str) -> anyhow::Result<Tls> {
     )?)
 }
 
+/// Returns the size of the disk reserve. Without the disk alarm there is none, because publishers
+/// would fill it as soon as it was released.
+pub(crate) fn reserve_bytes(file: &ConfigFile) -> u64 {
+    const BYTES_MAX: u64 = 64 << 20;
+    if file.limits.disk_free_bytes_min == 0 {
+        return 0;
+    }
+    // The data directory does not exist before the first start.
+    let disk = (file.node.data_dir.ancestors()).find_map(|dir| disk_bytes(&dir.join(".")));
+    disk.map_or(BYTES_MAX, |bytes| BYTES_MAX.min(bytes / 8))
+}
+
 /// Returns the size of the file system that contains `dir`.
 fn disk_bytes(dir: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(dir).ok()?;

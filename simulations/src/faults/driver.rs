@@ -103,8 +103,9 @@ impl FaultDriver {
         if fault.kind == FaultKind::SlowDisks {
             oracle.state().moves.disks_are_slow(until);
         }
+        // A disk alarm blocks publishers on all nodes.
         (0..cluster.hosts())
-            .filter(|node| fault.affects(*node))
+            .filter(|node| fault.affects(*node) || fault.reserve_bytes() > 0)
             .for_each(|node| oracle.node_faulted(node, until));
         let node = fault.node;
         match fault.kind {
@@ -291,7 +292,9 @@ impl FaultDriver {
             None => cluster.reset_disk(node),
         }
         let full = self.active_fault(node, FaultKind::FullDisk);
-        disk.set_capacity(full.map(|fault| disk.used_bytes() + fault.parameter % 20_000));
+        let reserve = full.map_or(0, Fault::reserve_bytes);
+        disk.set_reserve(reserve);
+        disk.set_capacity(full.map(|fault| disk.used_bytes() + reserve + fault.parameter % 20_000));
     }
 
     fn set_packets(&self, node: usize, cluster: &Cluster) {

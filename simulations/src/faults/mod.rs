@@ -29,6 +29,8 @@ const JUMP_MIN: Duration = Duration::from_millis(10);
 /// A jump exceeds the minimum by less than this. During a lease, a leader's clock may gain at most
 /// 95 ms on the lease holder's, including drift.
 const JUMP_SPREAD_MS: u64 = 61;
+/// The size of the disk reserve during a full-disk fault that has one.
+const RESERVE_BYTES: u64 = 1 << 20;
 /// Minimum sync time of a slow disk.
 const SLOW_SYNC_MIN: Duration = Duration::from_millis(80);
 /// While all disks are slow, the sync time exceeds the minimum by less than this.
@@ -298,6 +300,13 @@ impl Fault {
     /// Returns the sync time while all disks are slow.
     fn slow_sync(&self) -> Duration {
         SLOW_SYNC_MIN + Duration::from_millis(self.parameter % SLOW_SYNC_SPREAD_MS)
+    }
+
+    /// Returns the size of a full disk's reserve. Half of the full disks have one, so their node
+    /// raises the disk alarm and keeps running. The others fail at the next write.
+    fn reserve_bytes(&self) -> u64 {
+        let has_reserve = self.kind == FaultKind::FullDisk && self.parameter % 2 == 1;
+        if has_reserve { RESERVE_BYTES } else { 0 }
     }
 
     /// Returns whether the fault affects any node or link.

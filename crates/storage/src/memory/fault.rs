@@ -60,6 +60,12 @@ impl Disk {
         (inner.reserve_bytes, inner.is_reserve_released) = (bytes, false);
     }
 
+    /// Returns the size of the reserve, whether or not it has been released.
+    #[must_use]
+    pub fn reserve_bytes(&self) -> u64 {
+        self.inner.lock().reserve_bytes
+    }
+
     /// Returns the capacity that is neither used nor held in reserve.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {

@@ -119,12 +119,14 @@ impl Restrictor {
 
 /// Whether the storage engine or the quarantine creates files or directories with this name.
 fn is_storage_file(name: &str) -> bool {
-    const NAMES: [&str; 7] = [
+    const NAMES: [&str; 9] = [
         "CURRENT",
         "IDENTITY",
         "LOCK",
         "LOG",
         "raft-log",
+        "chunks",
+        "reserve",
         "damaged",
         "damaged.part",
     ];
