@@ -32,6 +32,7 @@ SUITES: dict[str, list[str]] = {
     "rabbitmq": ["test_differential.py::*", "admin/test_moving.py::*"],
     "browser": ["page/*"],
     "packages": ["admin/test_package.py::*"],
+    "soak": ["test_soak.py::*"],
     # These assert that something happens within a few seconds or less.
     "timed": [
         "admin/test_commands_complete.py::test_a_node_that_is_down_does_not_delay_a_command*",

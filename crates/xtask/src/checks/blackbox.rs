@@ -31,6 +31,7 @@ pub enum Suite {
     Rabbitmq,
     Browser,
     Packages,
+    Soak,
     Timed,
 }
 
@@ -58,7 +59,7 @@ fn prepare_programs(repository: &Repository, suite: Suite) -> Result<Vec<(&'stat
     let directory = repository.target().join("packages");
     let mut variables = vec![("WARREN_PACKAGES", directory.clone())];
     match suite {
-        Suite::Standard | Suite::Frameworks | Suite::Browser | Suite::Timed => {}
+        Suite::Standard | Suite::Frameworks | Suite::Browser | Suite::Soak | Suite::Timed => {}
         Suite::Clients => variables.extend([
             ("WARREN_CLIENT_LAPIN", build_lapin_client(repository)?),
             ("WARREN_RUST_EXAMPLES", repository.build_examples()?),
@@ -171,7 +172,7 @@ fn requirements(suite: Suite) -> Vec<Requirement> {
             Requirement::package("golang-github-rabbitmq-amqp091-go-dev", "the Go client"),
             Requirement::package("amqp-tools", "the C client"),
         ]),
-        Suite::Frameworks | Suite::Rabbitmq => {}
+        Suite::Frameworks | Suite::Rabbitmq | Suite::Soak => {}
         Suite::Tools => required.push(Requirement::program(
             "dpkg-deb",
             "dpkg",

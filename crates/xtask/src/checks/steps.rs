@@ -90,6 +90,9 @@ pub enum Step {
     Fresh,
     /// Simulator: verify that every mutant is detected.
     Mutants,
+    /// A large backlog on small disks, with a restart midway: no loss, no needless election, and
+    /// the space returns. WARREN_SOAK_SCALE multiplies its size.
+    Soak,
     /// Black-box tests that assert on latency or response time.
     Timed,
 }
@@ -126,7 +129,7 @@ const MOSTLY_IDLE: [Step; 5] = [
 
 /// The steps that the full tier adds. They run one at a time, because even idle-priority work
 /// triples the latencies that some of them check.
-pub const FULL_ONLY: [Step; 17] = [
+pub const FULL_ONLY: [Step; 18] = [
     Step::Deny,
     Step::Programs,
     Step::Clients,
@@ -143,6 +146,7 @@ pub const FULL_ONLY: [Step; 17] = [
     Step::CrashFinds,
     Step::Fresh,
     Step::Mutants,
+    Step::Soak,
     Step::Timed,
 ];
 
@@ -194,6 +198,7 @@ impl Step {
                 simulations::run_fresh_seeds(repository, limit)
             }
             Self::Mutants => simulations::run_all_mutants(repository),
+            Self::Soak => suite(Suite::Soak),
             Self::Timed => suite(Suite::Timed),
         }
     }
