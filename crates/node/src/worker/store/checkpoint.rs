@@ -130,8 +130,11 @@ pub(crate) fn load(
     for (queue, run) in replica.store.keyed_deletes.drain(..) {
         keyed::delete((shard, generation.number, queue), run, &mut deletes);
     }
-    let mut batches = state_keys::delete_generation(shard, generation.number + 1);
-    batches.push((Space::Message, deletes));
+    let mut batches = vec![(Space::Message, deletes)];
+    // Even the deletion of an empty range would cause a flush and a compaction.
+    if state_keys::has_generation(&**store, shard, generation.number + 1)? {
+        batches.extend(state_keys::delete_generation(shard, generation.number + 1));
+    }
     store.write_spaces(batches)?;
     if !orphans.is_empty() {
         // The checkpoint that was just read may have been written by this process without a sync.

@@ -305,6 +305,18 @@ pub(crate) fn has_checkpoint(store: &dyn StateStore, shard: ShardId) -> Result<b
     Ok(current.is_some())
 }
 
+/// Returns whether a generation exists, complete or partial. A snapshot's first record is its
+/// applied index, so a generation never consists of messages alone.
+pub(super) fn has_generation(
+    store: &dyn StateStore,
+    shard: ShardId,
+    generation: u32,
+) -> Result<bool, StorageError> {
+    let prefix = generation_key(shard, generation);
+    let mut records = store.scan_range(Space::Queue, &prefix, Some(&prefix_end(prefix.clone())))?;
+    Ok(records.next().transpose()?.is_some())
+}
+
 /// A decoded checkpoint.
 pub(super) struct StoredCheckpoint {
     pub(super) generation: u32,
