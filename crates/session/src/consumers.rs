@@ -13,6 +13,7 @@
 use crate::basic::short;
 use crate::channel::{Channel, ChannelState};
 use crate::connection::{Session, SessionCore};
+use crate::header_fit::fit_properties;
 use crate::requests::Continuation;
 use crate::unacked::{LOST_POSITION, Unacked};
 use crate::{Host, HostReply, ProtocolError, host::GetDelivery};
@@ -273,7 +274,7 @@ impl Session {
             d.redelivered,
             m.exchange,
             m.routing_key,
-            m.properties,
+            &fit_properties(m.properties, core.frame_max),
             m.body,
         );
         entry.credit_due += m.record_len() as u32 + Credit::OVERHEAD;
@@ -334,7 +335,7 @@ impl Session {
             channel,
             core.frame_max,
             CLASS_BASIC,
-            m.properties,
+            &fit_properties(m.properties, core.frame_max),
             m.body,
         );
         self.reply(channel, id, HostReply::Done, host);

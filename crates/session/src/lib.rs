@@ -37,6 +37,7 @@ mod confirms;
 mod connection;
 mod consumers;
 mod handshake;
+mod header_fit;
 mod host;
 mod publish;
 mod reply_to;

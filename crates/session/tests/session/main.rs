@@ -9,6 +9,7 @@ mod declares;
 mod delivery;
 mod fragmentation;
 mod handshake;
+mod header_fit;
 mod host;
 mod hostile;
 mod peer;
