@@ -67,15 +67,18 @@ impl Client {
             let mut unacked =
                 self.unacked_of(session, |c| self.attachments.get(&c).is_some_and(of_shard));
             consumers.sort_unstable();
+            let pending = self.pending_consumers();
             for consumer in consumers {
                 session.return_permits(consumer, u32::MAX, self);
-                let own = unacked.remove(&consumer);
-                if self.is_cancelled_by_term(consumer, term) {
-                    self.cancel_for_failover(session, consumer, own.unwrap_or_default());
+                if pending.contains(&consumer) {
                     continue;
                 }
-                let unacked = own.map(|positions| (consumer, positions));
-                self.reattach(consumer, unacked.into_iter().collect());
+                let own = unacked.remove(&consumer).unwrap_or_default();
+                if self.is_cancelled_by_term(consumer, term) {
+                    self.cancel_for_failover(session, consumer, own);
+                } else {
+                    self.reattach_if_in_use(consumer, own);
+                }
             }
         }
         // Resend requests that went to an earlier leader or were waiting for one.
@@ -91,7 +94,7 @@ impl Client {
     fn is_cancelled_by_term(&self, consumer: u32, term: u64) -> bool {
         let ends =
             |a: &Attachment| a.is_consuming && a.cancel_after_term.is_some_and(|last| last < term);
-        self.attachments.get(&consumer).is_some_and(ends) && !self.is_pending(consumer)
+        self.attachments.get(&consumer).is_some_and(ends)
     }
 
     /// Cancels a consumer. The new leader is informed only of its unacked messages.
@@ -108,25 +111,27 @@ impl Client {
         session.cancel_consumer(consumer, self);
     }
 
-    /// Returns whether the consumer's initial request still awaits a response.
-    fn is_pending(&self, consumer: u32) -> bool {
-        let mut requests = self.pending.values();
-        requests.any(
-            |a| matches!(a.kind, QueueRequestKind::Consume { consumer: c, .. } if c == consumer),
-        )
+    /// Returns the consumers whose initial request still awaits a response. This visits all pending
+    /// requests, and a failover adds one for each consumer, so call it once for all consumers.
+    fn pending_consumers(&self) -> BTreeSet<u32> {
+        let consumes =
+            |a: &&PendingQueueRequest| matches!(a.kind, QueueRequestKind::Consume { .. });
+        let requests = self.pending.values().filter(consumes);
+        requests.filter_map(|a| a.kind.consumer()).collect()
     }
 
     /// Reattaches a consumer of a replicated queue to the shard leader, with its unacked messages.
     pub(super) fn reattach(&mut self, consumer: u32, mut unacked: BTreeMap<u32, Vec<UnackedAge>>) {
-        let Some(attachment) = self.attachments.get(&consumer) else {
-            return;
-        };
-        let pending = self.is_pending(consumer);
-        let holds = unacked.remove(&consumer).unwrap_or_default();
-        if pending || (!attachment.is_consuming && holds.is_empty()) {
-            return;
+        if !self.pending_consumers().contains(&consumer) {
+            self.reattach_if_in_use(consumer, unacked.remove(&consumer).unwrap_or_default());
         }
-        self.send_reattach(consumer, holds);
+    }
+
+    fn reattach_if_in_use(&mut self, consumer: u32, unacked: Vec<UnackedAge>) {
+        let is_in_use = |a: &Attachment| a.is_consuming || !unacked.is_empty();
+        if self.attachments.get(&consumer).is_some_and(is_in_use) {
+            self.send_reattach(consumer, unacked);
+        }
     }
 
     /// Sends a consumer's current subscription and unacked messages to the shard leader, even if it
@@ -143,15 +148,19 @@ impl Client {
             return;
         };
         self.last_internal_request += 1;
-        attachment.reattach_request = self.last_internal_request;
+        let earlier =
+            std::mem::replace(&mut attachment.reattach_request, self.last_internal_request);
         let kind = QueueRequestKind::Reattach {
             consumer,
             subscription: attachment.is_consuming.then_some(attachment.subscription),
             unacked: ages.iter().map(|age| age.position).collect(),
         };
         let queue = attachment.queue;
-        self.pending
-            .retain(|_, a| !matches!(a.kind, QueueRequestKind::Reattach { consumer: c, .. } if c == consumer));
+        let is_reattach =
+            |a: &PendingQueueRequest| matches!(a.kind, QueueRequestKind::Reattach { .. });
+        if self.pending.get(&earlier).is_some_and(is_reattach) {
+            self.pending.remove(&earlier);
+        }
         self.start_request(
             0,
             self.last_internal_request,
@@ -217,10 +226,11 @@ impl Client {
             // Cancelling would delete an auto-delete queue along with its messages.
             (table.queue_by_id(a.queue.id)).is_some_and(|q| q.kind != QUORUM && !q.auto_delete)
         };
+        let pending = self.pending_consumers();
         let unavailable: BTreeSet<u32> = (self.attachments.iter())
             .filter(|(_, a)| a.is_consuming && is_unavailable(a) && is_cancellable(a))
             .map(|(consumer, _)| *consumer)
-            .filter(|consumer| !self.is_pending(*consumer))
+            .filter(|consumer| !pending.contains(consumer))
             .collect();
         if unavailable.is_empty() {
             return;
@@ -241,16 +251,16 @@ impl Client {
             .map(|(c, _)| *c)
             .collect();
         consumers.sort_unstable();
+        let pending = self.pending_consumers();
         for consumer in consumers {
             // Prefetch permits in flight to the former leader are lost.
             session.return_permits(consumer, u32::MAX, self);
-            let pending = self.is_pending(consumer);
             let Some(attachment) = self.attachments.get_mut(&consumer) else {
                 continue;
             };
             attachment.address = None;
             attachment.epoch += 1;
-            if !attachment.is_consuming || pending {
+            if !attachment.is_consuming || pending.contains(&consumer) {
                 continue;
             }
             let kind = QueueRequestKind::Consume {
