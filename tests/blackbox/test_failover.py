@@ -86,8 +86,9 @@ def test_a31_leader_goes_under_two_consumers(nodes, target, how, queue_type):
     ready(nodes, queue, 0, [2, 3])
     everything = [int(event.body) for event in (*held[0], *held[1], *got)]
     assert sorted(everything) == list(range(1, 1001)), "each message once"
-    if how != "kill":  # after a death, the next leader must take everything for possibly delivered
-        flagged = [int(event.body) for event in got if event.redelivered]
+    flagged = [int(event.body) for event in got if event.redelivered]
+    assert len(flagged) < 300, "after a crash, only the front of the backlog may have been delivered"
+    if how != "kill":
         assert not flagged, f"{len(flagged)} messages that were never delivered are flagged, {flagged[0]} to {flagged[-1]}; {queue}, led by node {leader(nodes, queue, 2)}"
     assert [int(e.body) for e in got] == sorted(int(e.body) for e in got), "in order"
     # Both consumers are there still, and nothing comes back with the leader.

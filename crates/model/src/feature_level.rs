@@ -19,7 +19,8 @@
 //!    a leader change; PCRE semantics for policy patterns.
 //! 5. Paged storage of delivery states in a queue's index.
 //! 6. A node whose data may be a restored copy queries its peers' positions in each Raft group.
-//! 7. Authenticated encryption in login tickets; chunk files for stored messages and in snapshots.
+//! 7. Authenticated encryption in login tickets; chunk files for stored messages and in snapshots;
+//!    delivery horizons in shard log entries and queue indexes.
 //!
 //! A new command or request gets the next level, in the release that introduces it. Released
 //! formats are immutable, which the golden tests enforce.
@@ -70,6 +71,8 @@ impl FeatureLevel {
     pub const PAGED_DELIVERY_STATES: FeatureLevel = FeatureLevel(5);
     /// Enables requests for a node's position in each Raft group.
     pub const RAFT_POSITIONS: FeatureLevel = FeatureLevel(6);
+    /// Makes shard leaders log how far into a backlog they may deliver.
+    pub const DELIVERY_HORIZONS: FeatureLevel = FeatureLevel(7);
     /// Makes login tickets encrypt their passwords with an AEAD.
     pub const AEAD_TICKETS: FeatureLevel = FeatureLevel(7);
     /// Stores messages that leave the log in chunks, and sends chunks in shard snapshots.

@@ -37,6 +37,9 @@ pub struct QueueSettings {
     pub consumer_timeout_ms: Option<u64>,
     /// How long a consumer's messages are delayed after its node becomes unreachable.
     pub disconnected_timeout_ms: Option<u64>,
+    /// The prefetch count of a consumer that acknowledges its messages and has no prefetch limit.
+    /// It comes from the configuration of the leader's node.
+    pub default_prefetch: Option<u32>,
     /// Whether only one consumer at a time receives messages.
     pub single_active_consumer: bool,
 }

@@ -74,6 +74,8 @@ pub struct Settings {
     /// How long a publish waits on a node that cannot route before it is nacked or its connection
     /// is closed.
     pub unroutable_wait: Duration,
+    /// The prefetch count of a quorum queue's consumers that set no limit. 0 means unlimited.
+    pub quorum_default_prefetch: u32,
     /// Memory available to the process, in bytes.
     pub memory_bytes: u64,
     /// Message bytes that this node's queues may hold in memory before publishers are blocked.
@@ -148,6 +150,7 @@ impl Default for Settings {
         Self {
             limits: Limits::default(),
             unroutable_wait: Duration::from_secs(5),
+            quorum_default_prefetch: 2000,
             memory_bytes: 2 << 30,
             memory_limit_bytes: 1 << 30,
             disk_free_limit_bytes: 50_000_000,

@@ -206,8 +206,8 @@ impl QueueRequestKind {
         if planted!(UsesForgotten) {
             return false;
         }
-        // Unparking counts as use. Otherwise a queue that survived only because of its parked
-        // messages would expire at once and delete them.
+        // Unparking counts as use. Otherwise the queue could expire before a consumer has had a
+        // chance to take the messages.
         if let QueueRequestKind::Admin(operation) = self {
             return matches!(**operation, QueueOperation::Unpark { .. });
         }

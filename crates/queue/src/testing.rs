@@ -1,5 +1,6 @@
-//! A builder for the message records of tests.
+//! Test support: a builder for message records, and a counter of steps.
 
+use std::cell::Cell;
 use warren_model::message::Message;
 use warren_model::metadata::{RecordFlags, RecordMetadata};
 use warren_protocol::{OwnedTable, OwnedValue, Properties, ShortStr, Table};
@@ -84,4 +85,20 @@ pub(crate) fn number_of(record: &[u8]) -> u64 {
 pub(crate) fn headers_of(record: &[u8]) -> Table<'_> {
     let properties = Properties::parse(Message::read(record, 0).unwrap().properties);
     properties.unwrap().headers.unwrap_or_default()
+}
+
+thread_local! {
+    static STEPS: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Counts one visit to a consumer or a waiting request.
+pub(crate) fn count_step() {
+    STEPS.set(STEPS.get() + 1);
+}
+
+/// Returns the steps that `work` counts.
+pub(crate) fn steps_of(work: impl FnOnce()) -> u64 {
+    let before = STEPS.get();
+    work();
+    STEPS.get() - before
 }

@@ -286,7 +286,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     put("/api/queues/{vhost}/{queue}", Vhost, "Declare a queue", "NewQueue"),
     delete("/api/queues/{vhost}/{queue}", Vhost, "Delete a queue"),
     get("/api/queues/{vhost}/{queue}/bindings", Vhost, "List bindings to a queue", List("Binding")),
-    delete("/api/queues/{vhost}/{queue}/contents", Vhost, "Purge a queue's ready messages"),
+    delete("/api/queues/{vhost}/{queue}/contents", Vhost, "Purge a queue's ready, delayed and parked messages"),
     post("/api/queues/{vhost}/{queue}/get", Vhost, "Get messages from a queue (for testing)", Some("NewGet"), Array("Message")),
     Operation { method: "put", ..delete("/api/queues/{vhost}/{queue}/pause", Vhost, "Pause a queue's deliveries; publishing continues") },
     delete("/api/queues/{vhost}/{queue}/pause", Vhost, "Resume a paused queue"),

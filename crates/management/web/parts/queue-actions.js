@@ -45,7 +45,7 @@ export function queueActions(queue, allowed) {
  */
 export function messageActions(queue, allowed) {
   const publishes = allowed.write.includes("amq.default");
-  const consequence = `Its ready messages (${number(queue.messages_ready)}) will be permanently deleted. Unacked messages are not affected.`;
+  const consequence = `Its ready messages (${number(queue.messages_ready)}) will be permanently deleted, as will delayed and parked ones. Unacked messages are not affected.`;
   return [
     publishes && button("Move messages", () => move(queue, "/move")),
     publishes && button("Return dead letters", () => returnDeadLetters(queue)),

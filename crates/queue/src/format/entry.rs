@@ -30,6 +30,9 @@
 //! from feature level 4:
 //! cause     13 cause (1)                             applies to later `removed` and `state` ops
 //! unused    14 queue (8) milliseconds (8)            lower bound of the queue's idle time
+//!
+//! from feature level 7:
+//! horizon   15 queue (8) horizon                     see `DeliveryHorizon`
 //! ```
 //!
 //! Runs are in arrival order. A record is written once, however many queues of the shard receive
@@ -42,6 +45,7 @@
 use crate::format::codec::{ByteReader, put_consumer, put_session, put_u32, put_u64};
 use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::DeliveryState;
+use crate::replica::index::DeliveryHorizon;
 use crate::replica::refusals::RefusedItems;
 use bytes::Bytes;
 use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId};
@@ -62,6 +66,7 @@ const PAUSED: u8 = 11;
 const ACTIVE: u8 = 12;
 const CAUSE: u8 = 13;
 const UNUSED: u8 = 14;
+const HORIZON: u8 = 15;
 /// Size of a batch header, excluding the op code.
 const BATCH_HEADER_BYTES: usize = 24 + 8 + 4 * 4;
 const RUN_BYTES: usize = 12;
@@ -123,6 +128,8 @@ pub enum EntryOp<'a> {
     Cause(ChangeCause),
     /// The queue has been unused for at least this many milliseconds.
     Unused(QueueId, u64),
+    /// No message beyond this horizon has been delivered.
+    Horizon(QueueId, DeliveryHorizon),
 }
 
 /// A borrowed view of a batch within an entry.
@@ -339,6 +346,13 @@ impl EntryBuilder {
         put_u64(bytes, unused_ms);
     }
 
+    /// Records a queue's new delivery horizon.
+    pub fn horizon(&mut self, queue: QueueId, horizon: &DeliveryHorizon) {
+        let bytes = self.op(HORIZON);
+        put_u64(bytes, queue.0);
+        horizon.encode(bytes);
+    }
+
     /// Returns the encoded entry and resets the builder.
     pub fn take(&mut self) -> Bytes {
         std::mem::take(self).bytes.into()
@@ -477,6 +491,10 @@ impl<'a> EntryReader<'a> {
             [UNUSED] => EntryOp::Unused(
                 QueueId(self.read(ByteReader::u64)?),
                 self.read(ByteReader::u64)?,
+            ),
+            [HORIZON] => EntryOp::Horizon(
+                QueueId(self.read(ByteReader::u64)?),
+                self.read(DeliveryHorizon::decode)?,
             ),
             _ => return Err(bad),
         })

@@ -21,6 +21,12 @@ impl QueueLeader {
         step: &mut StepContext<'_>,
     ) -> Option<Duration> {
         let mut receivers: Vec<QueueId> = Vec::new();
+        // A new horizon already applies to the messages that arrive in the same entry.
+        for effect in effects {
+            if let ApplyEffect::HorizonSet(queue) = *effect {
+                self.with_queue(queue, step, |served, _| served.queue.horizon_applied());
+            }
+        }
         for effect in effects {
             match *effect {
                 ApplyEffect::Arrived {
@@ -42,7 +48,7 @@ impl QueueLeader {
                     });
                 }
                 ApplyEffect::Applied(session, number) => self.confirm(session, number, step),
-                ApplyEffect::Caused(..) => {}
+                ApplyEffect::Caused(..) | ApplyEffect::HorizonSet(_) => {}
                 ApplyEffect::SessionEnded(session) => self.session_end_applied(session),
                 ApplyEffect::DeliveredTo(queue, _) => self.update_service_mode(queue, step),
             }

@@ -190,7 +190,7 @@ impl QueueLeader {
 
     fn accept_batch(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) {
         self.settle(batch.session, &batch.settled, step);
-        let mut admitted = self.admit(batch);
+        let mut admitted = self.admit(batch, step.now.wall_ms);
         let Some(term) = &mut self.term else { return };
         let (session, number) = (batch.session, batch.number);
         let is_awaited = !batch.items.is_empty()
@@ -236,7 +236,7 @@ impl QueueLeader {
         }
     }
 
-    fn admit(&mut self, batch: &ShardBatch) -> BatchAdmission {
+    fn admit(&mut self, batch: &ShardBatch, now_ms: u64) -> BatchAdmission {
         let mut admitted = BatchAdmission::default();
         for (id, run) in runs(&batch.items) {
             let Some(served) = self.queues.get_mut(&id).filter(|s| s.deletions == 0) else {
@@ -245,9 +245,10 @@ impl QueueLeader {
                 continue;
             };
             for (n, item) in run {
-                let admission = served
-                    .queue
-                    .admit(&batch.block[item.offset as usize..][..item.len as usize]);
+                let admission = served.queue.admit(
+                    &batch.block[item.offset as usize..][..item.len as usize],
+                    now_ms,
+                );
                 if !admission.is_confirmed() {
                     admitted.hit_length_limit = true;
                     admitted.refused.push(n);

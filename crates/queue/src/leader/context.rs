@@ -17,7 +17,7 @@ use crate::replica::shard::ShardState;
 use bytes::Bytes;
 use std::ops::Range;
 use warren_model::metadata::RecordMetadata;
-use warren_model::{ConsumerId, QueueId};
+use warren_model::{ConsumerId, FeatureLevel, QueueId};
 
 /// A queue's access to the time, its records and the leader's output.
 pub(super) struct QueueContext<'a> {
@@ -70,6 +70,10 @@ impl<'a> QueueContext<'a> {
         }
     }
 
+    pub(super) fn level(&self) -> FeatureLevel {
+        self.now.level
+    }
+
     pub(super) fn outbox(&mut self) -> &mut Outbox {
         &mut self.out.outbox
     }
@@ -98,7 +102,7 @@ impl<'a> QueueContext<'a> {
         records: &mut RecordBuffer,
     ) -> bool {
         let (mut block, mut found, mut has_more) = (Vec::new(), Vec::new(), true);
-        for (position, _) in live_positions(extent, &want.positions) {
+        for (position, _) in wanted_positions(extent, want) {
             let source = RecordSource::Stored(self.queue, position);
             let value = self
                 .read_result
@@ -137,7 +141,7 @@ fn read_entry(
     want: &WantedRecords,
     records: &mut RecordBuffer,
 ) -> bool {
-    live_positions(extent, &want.positions).all(|(position, n)| {
+    wanted_positions(extent, want).all(|(position, n)| {
         record_at(block, items_at, block_at, n).is_some_and(|(offset, len)| {
             let record = Record {
                 block,
@@ -151,14 +155,21 @@ fn read_entry(
     })
 }
 
-/// Returns the position and offset of each live message of `extent` within `positions`.
-pub(super) fn live_positions(
+/// Returns the position and offset of each live message of `extent` that is wanted. The priority
+/// matters only in the state store, because a log entry is read whole.
+pub(super) fn wanted_positions(
     extent: &Extent,
-    positions: &Range<u64>,
+    want: &WantedRecords,
 ) -> impl Iterator<Item = (u64, u32)> {
-    (positions.start.max(extent.first)..positions.end.min(extent.end()))
+    let priority = (want.priority.as_ref()).filter(|_| extent.location == ExtentLocation::Stored);
+    let has_priority = move |n| {
+        priority.is_none_or(|(wanted, settings)| {
+            settings.priority(extent.summary.priority(n)) == *wanted
+        })
+    };
+    (want.positions.start.max(extent.first)..want.positions.end.min(extent.end()))
         .map(|position| (position, (position - extent.first) as u32))
-        .filter(|(_, n)| extent.is_live(*n))
+        .filter(move |(_, n)| extent.is_live(*n) && has_priority(*n))
 }
 
 impl QueueEnv for QueueContext<'_> {

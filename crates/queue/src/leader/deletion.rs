@@ -61,7 +61,7 @@ impl QueueLeader {
         if let Some(wake_ms) = served.wake_ms {
             self.timers.remove(&(wake_ms, id));
         }
-        for (_, request) in served.waiting.drain(..) {
+        for (_, request) in served.waiting.take() {
             let response = request.kind.response_for_deleted_queue();
             (step.out.outbox).respond(request.session, request.id, response);
         }

@@ -75,8 +75,8 @@ impl QueueLeader {
         self.with_queue(id, step, |served, _| served.idle.is_resetting = false);
     }
 
-    /// Deletes a queue whose idle time has reached `x-expires`, once its dead letters are confirmed
-    /// and no message is parked. Returns the time of the next check.
+    /// Deletes a queue whose idle time has reached `x-expires`, once its dead letters are
+    /// confirmed. Returns the time of the next check.
     pub(super) fn delete_if_expired(
         &mut self,
         id: QueueId,
@@ -90,10 +90,7 @@ impl QueueLeader {
         let expires_ms = served.queue.settings().expires_ms?;
         let end_ms = deadline_after(served.idle.since_ms, expires_ms);
         let queue = &served.queue;
-        let has_work = queue.dead_lettering() > 0
-            || queue.has_parked()
-            || queue.is_busy()
-            || queue.is_behind();
+        let has_work = queue.dead_lettering() > 0 || queue.is_busy() || queue.is_behind();
         let is_used =
             served.has_consumers() || served.idle.is_resetting || !served.waiting.is_empty();
         if !delivers || has_work || is_used || served.deletions > 0 {

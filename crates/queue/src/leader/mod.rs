@@ -15,8 +15,9 @@
 //! Invariants:
 //!
 //! - Only an applied entry removes a message from an index.
-//! - A queue delivers only after an applied entry has recorded that it is in use. A later leader
-//!   therefore knows which messages may have been delivered, and flags them as redelivered.
+//! - A queue delivers only after an applied entry has recorded that it is in use, and only up to
+//!   its logged horizon. A later leader therefore knows which messages may have been delivered, and
+//!   flags them as redelivered.
 
 mod apply;
 mod batches;
@@ -34,6 +35,7 @@ mod step;
 mod term;
 #[cfg(test)]
 mod tests;
+mod waiting;
 
 pub use consumer_recovery::ConsumerRecovery;
 pub use deletion::{DeletionReason, QueueDeletion};

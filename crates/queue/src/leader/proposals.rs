@@ -91,6 +91,7 @@ impl EntryPipeline {
             }
             QueueChange::Paused(paused) => self.urgently().paused(queue, paused),
             QueueChange::Active(consumer) => self.urgently().active(queue, consumer),
+            QueueChange::Horizon(horizon) => self.urgently().horizon(queue, &horizon),
         }
     }
 

@@ -8,7 +8,7 @@
 //! Messages may be removed or moved to the state store during a read, so each is looked up again
 //! when the result arrives.
 
-use super::context::{QueueContext, live_positions};
+use super::context::{QueueContext, wanted_positions};
 use super::{QueueLeader, ServedQueue, StepContext};
 use crate::queue::WantedRecords;
 use crate::replica::index::{ExtentLocation, QueueIndex};
@@ -211,7 +211,7 @@ fn locate(
     let mut cost = 0;
     let extents = index.extents_from(want.positions.start);
     for extent in extents.take_while(|extent| extent.first < want.positions.end) {
-        let mut positions = live_positions(extent, &want.positions).map(|(position, _)| position);
+        let mut positions = wanted_positions(extent, want).map(|(position, _)| position);
         match extent.location {
             ExtentLocation::Entry { index, .. } if positions.next().is_some() => {
                 sources.push(RecordSource::Entry(index));

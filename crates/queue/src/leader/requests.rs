@@ -87,7 +87,9 @@ impl QueueLeader {
         }
         self.with_queue(id, step, |served, _| {
             served.was_consumed_from |= delivered_to > 0;
-            served.waiting.retain(|(_, q)| !supersedes(&request, q));
+            served
+                .waiting
+                .discard(session, |earlier| supersedes(&request, earlier));
         });
         self.process_request(step.now.monotonic, request, step);
     }
@@ -110,7 +112,7 @@ impl QueueLeader {
         let Some(served) = self.queues.get_mut(&id).filter(is_served) else {
             return;
         };
-        for (since, request) in std::mem::take(&mut served.waiting) {
+        for (since, request) in served.waiting.take() {
             // The session has failed a timed-out request or is about to, so it must not take
             // effect.
             if !request.kind.can_time_out() || step.now.monotonic < since + REQUEST_TIMEOUT {
@@ -131,7 +133,7 @@ impl QueueLeader {
             let can_respond = served.can_respond(&request, waited, context);
             match can_respond.then(|| served.execute(&request, context)) {
                 None | Some(Disposition::Later) => {
-                    served.waiting.push((since, request.clone()));
+                    served.waiting.push(since, request.clone());
                     Disposition::Later
                 }
                 Some(disposition) => disposition,
@@ -152,7 +154,7 @@ impl QueueLeader {
     }
 }
 
-/// Whether `request` makes the waiting request `earlier` obsolete.
+/// Whether `request` makes `earlier`, a waiting request of the same session, obsolete.
 ///
 /// A session resends a request if it cannot be sure that it arrived. Also, a getter's next get
 /// shows that another leader served the previous one. Serving that again would take a message that
@@ -162,8 +164,7 @@ fn supersedes(request: &QueueRequest, earlier: &QueueRequest) -> bool {
         (&request.kind, &earlier.kind),
         (QueueRequestKind::Get { consumer: now, .. }, QueueRequestKind::Get { consumer: before, .. }) if now == before
     );
-    request.session == earlier.session
-        && (request.id == earlier.id || is_next_get && request.id > earlier.id)
+    request.id == earlier.id || is_next_get && request.id > earlier.id
 }
 
 impl ServedQueue {
@@ -399,26 +400,26 @@ impl ServedQueue {
         })
     }
 
-    /// Discards the waiting requests and per-consumer state of consumers and getters that have gone
-    /// or will send their requests again.
+    /// Discards the waiting requests and per-consumer state of one session's consumers and getters
+    /// that have gone or will send their requests again.
     pub(super) fn discard_requests(&mut self, consumers: RangeInclusive<ConsumerId>) {
-        self.consumer_options
-            .retain(|id, _| !consumers.contains(id));
+        let options = self
+            .consumer_options
+            .extract_if(consumers.clone(), |_, _| true);
+        options.for_each(drop);
         let last_gets = self.last_gets.extract_if(consumers.clone(), |_, _| true);
         last_gets.for_each(drop);
-        self.waiting
-            .retain(|(_, QueueRequest { session, kind, .. })| {
-                let session = *session;
-                !kind
-                    .consumer()
-                    .is_some_and(|number| consumers.contains(&ConsumerId { session, number }))
-            });
+        let session = consumers.start().session;
+        self.waiting.discard(session, |request| {
+            (request.kind.consumer())
+                .is_some_and(|number| consumers.contains(&ConsumerId { session, number }))
+        });
     }
 
     /// Whether the session has a consumer, getter or waiting request in this queue.
     pub(super) fn has_session(&self, session: SessionId) -> bool {
         self.queue.has_session(session)
-            || self.waiting.iter().any(|(_, q)| q.session == session)
+            || self.waiting.has_session(session)
             || self.last_gets.range(consumers_of(session)).next().is_some()
     }
 }

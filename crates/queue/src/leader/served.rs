@@ -4,15 +4,16 @@ use super::context::QueueContext;
 use super::idle::IdleTimer;
 use super::requests::CATCH_UP_TIMEOUT;
 use super::term::ShardTerm;
+use super::waiting::WaitingRequests;
 use super::{QueueDefinition, StepContext};
-use crate::protocol::{QueueRequest, QueueResponse};
-use crate::queue::{Queue, QueueEnv};
+use crate::protocol::QueueResponse;
+use crate::queue::{Queue, QueueEnv, ServiceMode};
 use crate::replica::index::{ExtentLocation, QueueIndex};
 use crate::stats::{FlowMeter, FlowStats, MessageCounts, QueueGauges};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::{ConsumerId, ConsumerOptions, QueueId, QueueSettings};
+use warren_model::{ConsumerId, ConsumerOptions, FeatureLevel, QueueId, QueueSettings};
 
 #[derive(Debug)]
 pub(super) struct ServedQueue {
@@ -20,8 +21,8 @@ pub(super) struct ServedQueue {
     pub(super) definition: QueueDefinition,
     /// Deletions in flight. The queue is closed to publishes while there are any.
     pub(super) deletions: u32,
-    /// Requests that wait until the queue can respond, each with its arrival time.
-    pub(super) waiting: Vec<(Duration, QueueRequest)>,
+    /// Requests that wait until the queue can respond.
+    pub(super) waiting: WaitingRequests,
     /// Options of consumers that are about to be attached.
     pub(super) consumer_options: BTreeMap<ConsumerId, ConsumerOptions>,
     /// The id of each consumer's reattach request, kept while claims are unresolved.
@@ -51,7 +52,7 @@ impl ServedQueue {
         step: &mut StepContext<'_>,
     ) -> Self {
         let (settings, now) = (definition.settings.clone(), step.now);
-        let queue = match term {
+        let mut queue = match term {
             None => Queue::new(settings),
             Some(term) => {
                 let (index, empty) = (step.state.queue(id), QueueIndex::default());
@@ -64,11 +65,12 @@ impl ServedQueue {
                 )
             }
         };
+        queue.name = definition.name.clone();
         Self {
             queue,
             definition,
             deletions: 0,
-            waiting: Vec::new(),
+            waiting: WaitingRequests::default(),
             consumer_options: BTreeMap::new(),
             reattaches: BTreeMap::new(),
             last_gets: BTreeMap::new(),
@@ -101,6 +103,9 @@ impl ServedQueue {
         let (now_ms, had_consumers) = (context.now_ms(), self.has_consumers());
         let was_busy = self.queue.is_busy() && !self.waiting.is_empty();
         let wake_ms = self.queue.tick(context);
+        let is_in_use = self.was_consumed_from || self.queue.mode() == ServiceMode::Full;
+        let may_begin = is_in_use && context.level() >= FeatureLevel::DELIVERY_HORIZONS;
+        let review_ms = self.queue.review_horizon(may_begin, now_ms);
         let has_consumers = self.has_consumers();
         if std::mem::replace(&mut self.had_consumers, has_consumers) || had_consumers {
             self.idle.since_ms = now_ms;
@@ -114,7 +119,7 @@ impl ServedQueue {
         // Wake up in time to respond to waiting requests even if the disk is slow.
         let is_awaited = self.queue.is_behind() && !self.waiting.is_empty();
         let timeout_ms = is_awaited.then(|| now_ms + CATCH_UP_TIMEOUT.as_millis() as u64);
-        let wake_ms = wake_ms.into_iter().chain(timeout_ms).min();
+        let wake_ms = wake_ms.into_iter().chain(timeout_ms).chain(review_ms).min();
         (
             can_respond.then_some(now_ms).or(wake_ms),
             had_consumers && !has_consumers,

@@ -224,6 +224,18 @@ impl<'a> DeathOrigin<'a> {
     }
 }
 
+/// Whether `record` is a dead letter that `queue` has dead-lettered before.
+pub(crate) fn has_died_in(record: &[u8], queue: &str) -> bool {
+    let headers = || {
+        Properties::parse(Message::read(record, 0).ok()?.properties)
+            .ok()?
+            .headers
+    };
+    RecordFlags::of(record).has(RecordFlags::DEAD_LETTER)
+        && entries(headers().unwrap_or_default())
+            .any(|entry| text(entry, "queue") == queue.as_bytes())
+}
+
 fn increment_count(entry: &Table<'_>) -> TableBuilder {
     let mut counted = TableBuilder::with_capacity(entry.as_bytes().len());
     for (name, mut value) in entry.iter() {

@@ -5,6 +5,7 @@
 
 use super::lookup::LookupMiss;
 use super::{MessageInfo, Queue, QueueEnv, Record, ServiceMode};
+use crate::message::death::has_died_in;
 use crate::replica::delivery_state::{DeathReason, DeliveryState};
 use bytes::Bytes;
 use warren_model::metadata::{RecordFlags, RecordMetadata};
@@ -38,7 +39,11 @@ impl Queue {
     /// Decides whether to accept a publish. Unless they are `Refused`, messages must be passed to
     /// [`Queue::enqueue`] in the order of their admission.
     #[inline]
-    pub(crate) fn admit(&mut self, record: &[u8]) -> Admission {
+    pub(crate) fn admit(&mut self, record: &[u8], now_ms: u64) -> Admission {
+        // A returning dead letter is accepted, or two queues could wait for each other forever.
+        if self.is_full_of_dead_letters(now_ms) && !has_died_in(record, &self.name) {
+            return Admission::Refused;
+        }
         if !self.settings.rejects_publishes() {
             self.reserve(0, false);
             return Admission::Accepted;
@@ -110,7 +115,7 @@ impl Queue {
         };
         // Messages that consumers take on arrival never become ready, but delayed ones always stay.
         let delayed = u64::from(is_delayed) + in_flight.map_or(0, |r| r.in_flight_delayed);
-        let staying = || incoming.saturating_sub(self.consumers.capacity(record_bytes));
+        let staying = || incoming - self.consumers.capacity(record_bytes, incoming);
         fits(incoming) || (self.can_deliver() && fits(staying().max(delayed)))
     }
 
@@ -130,7 +135,7 @@ impl Queue {
             len,
             arrived_ms,
         };
-        let (position, admission) = (self.next, self.admit(record.bytes()));
+        let (position, admission) = (self.next, self.admit(record.bytes(), arrived_ms));
         match admission {
             Admission::Accepted => self.enqueue(position, &record, context),
             Admission::Refused => {}
@@ -235,6 +240,7 @@ impl Queue {
             && self.mode != ServiceMode::Suspended
             && context.settings_are_current()
             && !self.is_recounting()
+            && !self.awaits_horizon()
             && let Some(head) = self.ready.first()
             && self.spend_budget()
         {

@@ -85,7 +85,7 @@ impl Queue {
         since_ms
     }
 
-    pub(crate) fn has_parked(&self) -> bool {
+    fn has_parked(&self) -> bool {
         (self.dead_letters.as_ref()).is_some_and(|dead| !dead.parked.is_empty())
     }
 
@@ -100,7 +100,8 @@ impl Queue {
         self.log(QueueChange::Paused(paused));
     }
 
-    /// Removes all ready and delayed messages and returns their number.
+    /// Removes all ready, delayed and parked messages. The returned count excludes the parked ones,
+    /// as all message counts do.
     pub(crate) fn purge(&mut self) -> u64 {
         let (ready, delayed): (ReadyMessages, _) = (
             std::mem::take(&mut self.ready),
@@ -116,6 +117,12 @@ impl Queue {
         delayed.sort_unstable();
         for position in &delayed {
             self.remove(*position, ChangeCause::Purged);
+        }
+        while let Some(dead) = &mut self.dead_letters
+            && let Some((&position, _)) = dead.parked.first_key_value()
+        {
+            dead.unpark(position);
+            self.remove(position, ChangeCause::Purged);
         }
         ready.len() + delayed.len() as u64
     }
@@ -180,7 +187,7 @@ impl Queue {
         let since_ms = parked.map_or_else(|| self.waiting_since_ms(info), |parked| parked.since_ms);
         Some(BrowsedMessage {
             cursor,
-            redelivered: self.is_redelivery(info.position),
+            redelivered: self.is_redelivery(info),
             age_ms: context.now_ms().saturating_sub(since_ms),
             reason: parked.map(|parked| parked.reason),
             record: self.records.get(info.position)?.bytes().to_vec(),

@@ -11,19 +11,39 @@
 use super::unacked::UnackedMessage;
 use super::{Queue, QueueEnv, ServiceMode};
 use crate::protocol::UnackedAge;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use warren_model::{ConsumerId, ConsumerOptions};
 
-/// Unresolved claims, by position.
-pub(super) type Claims = BTreeMap<u64, Claim>;
+/// The unresolved claims of a queue. There is one for each unacked message, so they are small, and
+/// the rare conflicts are kept separately.
+#[derive(Debug, Default)]
+pub(super) struct Claims {
+    by_position: BTreeMap<u64, Claim>,
+    /// Position and claimant of each claim that is currently losing.
+    rivals: BTreeSet<(u64, Claimant)>,
+    claimants: Vec<(ConsumerId, ConsumerOptions)>,
+    claimant_of: BTreeMap<ConsumerId, Claimant>,
+}
+
+/// An index into `Claims::claimants`.
+type Claimant = u32;
 
 #[derive(Debug)]
-pub(super) struct Claim {
-    holder: ConsumerId,
-    /// All consumers that claim the message.
-    claimants: BTreeMap<ConsumerId, ConsumerOptions>,
-    /// The most recent delivery time that any claimant has reported.
-    since_ms: Option<u64>,
+struct Claim {
+    holder: Claimant,
+    /// The most recent delivery time that any claimant has reported, or 0.
+    since_ms: u64,
+}
+
+impl Claims {
+    fn claimant(&mut self, id: ConsumerId, options: ConsumerOptions) -> Claimant {
+        let claimant = *self.claimant_of.entry(id).or_insert_with(|| {
+            self.claimants.push((id, options));
+            self.claimants.len() as Claimant - 1
+        });
+        self.claimants[claimant as usize].1 = options;
+        claimant
+    }
 }
 
 impl Queue {
@@ -37,18 +57,28 @@ impl Queue {
     ) -> bool {
         let is_granted = self.claim(holder, position, context);
         if is_granted && self.mode == ServiceMode::Suspended {
-            let first = Claim {
-                holder: id,
-                claimants: BTreeMap::new(),
-                since_ms: None,
-            };
-            self.claims.insert(position, first);
+            let claims = self.claims.get_or_insert_default();
+            let holder = claims.claimant(id, options);
+            claims.by_position.insert(
+                position,
+                Claim {
+                    holder,
+                    since_ms: 0,
+                },
+            );
+            // The message was released, which ended any earlier conflict.
+            let rivals = (position, 0)..=(position, Claimant::MAX);
+            claims.rivals.extract_if(rivals, |_| true).for_each(drop);
+        } else if let Some(claims) = &mut self.claims
+            && let Some(&Claim { holder, .. }) = claims.by_position.get(&position)
+        {
+            let claimant = claims.claimant(id, options);
+            if claimant != holder {
+                claims.rivals.insert((position, claimant));
+            }
+            return true;
         }
-        let Some(claim) = self.claims.get_mut(&position) else {
-            return is_granted;
-        };
-        claim.claimants.insert(id, options);
-        true
+        is_granted
     }
 
     /// Transfers to a consumer the messages that were delivered to it more recently than to the
@@ -59,20 +89,32 @@ impl Queue {
         ages: &[UnackedAge],
         context: &mut impl QueueEnv,
     ) {
+        let known = self.claims.as_ref().and_then(|c| c.claimant_of.get(&id));
+        let Some(&claimant) = known else { return };
         for &UnackedAge {
             position,
             unacked_ms,
         } in ages
         {
-            let since_ms = Some(context.now_ms().saturating_sub(unacked_ms));
-            let wins =
-                |claim: &&mut Claim| claim.claimants.contains_key(&id) && claim.since_ms < since_ms;
-            let Some(claim) = self.claims.get_mut(&position).filter(wins) else {
+            let Some(claims) = &mut self.claims else {
+                return;
+            };
+            let since_ms = context.now_ms().saturating_sub(unacked_ms);
+            let claim = claims.by_position.get_mut(&position);
+            let Some(claim) = claim.filter(|claim| claim.since_ms < since_ms) else {
                 continue;
             };
-            claim.since_ms = since_ms;
-            if let Some(&options) = claim.claimants.get(&id).filter(|_| claim.holder != id) {
-                self.transfer_claim((id, options), position, context);
+            if claim.holder == claimant {
+                claim.since_ms = since_ms;
+            } else if claims.rivals.remove(&(position, claimant)) {
+                let winning = Claim {
+                    holder: claimant,
+                    since_ms,
+                };
+                let loser = std::mem::replace(claim, winning).holder;
+                claims.rivals.insert((position, loser));
+                let [(from, _), to] = [loser, claimant].map(|n| claims.claimants[n as usize]);
+                self.transfer_claim(from, to, position, context);
             }
         }
     }
@@ -80,9 +122,10 @@ impl Queue {
     /// Ends claim resolution when the queue resumes. Returns each consumer's rejected positions.
     pub(crate) fn close_claims(&mut self) -> BTreeMap<ConsumerId, Vec<u64>> {
         let mut lost: BTreeMap<ConsumerId, Vec<u64>> = BTreeMap::new();
-        for (position, claim) in std::mem::take(&mut self.claims) {
-            for loser in claim.claimants.into_keys().filter(|id| *id != claim.holder) {
-                lost.entry(loser).or_default().push(position);
+        if let Some(claims) = self.claims.take() {
+            for &(position, loser) in &claims.rivals {
+                let (id, _) = claims.claimants[loser as usize];
+                lost.entry(id).or_default().push(position);
             }
         }
         lost
@@ -90,14 +133,18 @@ impl Queue {
 
     /// Whether any claims are unresolved.
     pub(crate) fn has_claims(&self) -> bool {
-        !self.claims.is_empty()
+        self.claims.is_some()
     }
 
     /// Detaches a message from the consumer that currently holds it through a claim.
     pub(super) fn take_claimed(&mut self, position: u64) -> Option<UnackedMessage> {
-        let holder = self
-            .consumers
-            .index_of(self.claims.get(&position)?.holder)?;
+        let claims = self.claims.as_ref()?;
+        let (id, _) = claims.claimants[claims.by_position.get(&position)?.holder as usize];
+        self.take_from(id, position)
+    }
+
+    fn take_from(&mut self, id: ConsumerId, position: u64) -> Option<UnackedMessage> {
+        let holder = self.consumers.index_of(id)?;
         let unacked = self.take_unacked(holder, position)?;
         self.consumers.refresh(holder);
         Some(unacked)
@@ -105,11 +152,12 @@ impl Queue {
 
     fn transfer_claim(
         &mut self,
+        from: ConsumerId,
         (to, options): (ConsumerId, ConsumerOptions),
         position: u64,
         context: &mut impl QueueEnv,
     ) {
-        let taken = self.take_claimed(position);
+        let taken = self.take_from(from, position);
         // A getter or cancelled consumer without other unacked messages has been removed, so
         // re-create it.
         let holder = self.consumers.index_or_insert(to);
@@ -130,8 +178,5 @@ impl Queue {
             None => drop(self.claim(holder, position, context)),
         }
         self.consumers.refresh(holder);
-        if let Some(claim) = self.claims.get_mut(&position) {
-            claim.holder = to;
-        }
     }
 }

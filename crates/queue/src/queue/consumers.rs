@@ -7,19 +7,26 @@
 //! `basic.get`.
 //!
 //! Invariant: `Consumer::in_rotation` is true exactly if the consumer is in `rotation`.
+//!
+//! Cost: adding, removing or electing a consumer takes O(log consumers), amortised.
 
 use super::unacked::UnackedSet;
 use super::{ConsumeError, EventSink};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
-use warren_model::{ConsumerId, ConsumerOptions, Credit, SessionId, Subscription, planted};
+use warren_model::{
+    ConsumerId, ConsumerOptions, Credit, QueueSettings, SessionId, Subscription, planted,
+};
 
 /// Returns the range of all possible consumer and getter ids of a session.
 pub(crate) fn consumers_of(session: SessionId) -> RangeInclusive<ConsumerId> {
     let id = |number| ConsumerId { session, number };
     id(0)..=id(u32::MAX)
 }
+
+/// A consumer's priority and attach order. The greatest is the next single active consumer.
+type Seniority = (i32, Reverse<u64>);
 
 /// A consumer or getter, with its flow-control state.
 #[derive(Debug)]
@@ -28,8 +35,9 @@ pub(super) struct Consumer {
     pub(super) subscription: Subscription,
     pub(super) options: ConsumerOptions,
     pub(super) unacked: UnackedSet,
-    /// Attach order: lower values were attached earlier.
-    arrival: u64,
+    seniority: Seniority,
+    /// The prefetch count that applies if the consumer has no limit; 0 means unlimited.
+    default_prefetch: u32,
     /// Whether the consumer is waiting to become the single active consumer.
     standby: bool,
     /// The single-active-consumer status that was last sent to the session.
@@ -50,6 +58,8 @@ pub(super) struct Consumer {
 
 impl Consumer {
     fn can_receive(&self) -> bool {
+        #[cfg(test)]
+        crate::testing::count_step();
         self.subscribed
             && !self.disconnected
             && !self.standby
@@ -58,13 +68,30 @@ impl Consumer {
             && self.below_prefetch()
     }
 
+    /// Returns the maximum number of unacked messages, if there is one.
+    fn prefetch(&self) -> Option<u32> {
+        let Subscription {
+            no_ack,
+            needs_permits,
+            prefetch,
+            ..
+        } = self.subscription;
+        let has_no_limit = prefetch == 0 && !needs_permits && !self.options.no_ack;
+        let prefetch = if has_no_limit {
+            self.default_prefetch
+        } else {
+            prefetch
+        };
+        (prefetch > 0 && !no_ack).then_some(prefetch)
+    }
+
     fn below_prefetch(&self) -> bool {
-        self.subscription.no_ack
-            || self.subscription.prefetch == 0
-            || self.unacked.len() < self.subscription.prefetch
+        self.prefetch().is_none_or(|max| self.unacked.len() < max)
     }
 
     fn should_request_permits(&self) -> bool {
+        #[cfg(test)]
+        crate::testing::count_step();
         self.subscribed
             && !self.disconnected
             && !self.standby
@@ -84,7 +111,15 @@ pub(super) struct Consumers {
     index: BTreeMap<ConsumerId, u32>,
     /// Priority and index of the consumers that may be able to receive, highest priority first.
     rotation: VecDeque<(i32, u32)>,
-    subscribed: u32,
+    /// Indexes of removed consumers that are still in `rotation`, and therefore not yet free.
+    departed: BTreeSet<u32>,
+    /// The subscribed consumers.
+    by_seniority: BTreeMap<Seniority, u32>,
+    /// The subscribed consumers that the next election must visit, besides the most senior one: new
+    /// ones, the active one, and those with unacked messages.
+    contenders: BTreeSet<u32>,
+    /// Consumers that may have to request permits.
+    permit_seekers: BTreeSet<u32>,
     /// The number of subscribed consumers that need permits.
     permit_consumers: u32,
     exclusive: bool,
@@ -99,7 +134,7 @@ pub(super) struct Consumers {
 impl Consumers {
     /// Returns the number of subscribed consumers.
     pub(super) fn len(&self) -> u32 {
-        self.subscribed
+        self.by_seniority.len() as u32
     }
 
     pub(super) fn get(&self, index: u32) -> &Consumer {
@@ -133,9 +168,10 @@ impl Consumers {
         id: ConsumerId,
         subscription: Subscription,
         options: ConsumerOptions,
-        single_active: bool,
+        settings: &QueueSettings,
     ) -> Result<(), ConsumeError> {
-        if self.exclusive || (subscription.exclusive && (self.subscribed > 0 || single_active)) {
+        let single_active = settings.single_active_consumer;
+        if self.exclusive || (subscription.exclusive && (self.len() > 0 || single_active)) {
             return Err(ConsumeError::ExclusiveUse);
         }
         if self.index.contains_key(&id) {
@@ -144,9 +180,12 @@ impl Consumers {
         let index = self.insert(id, subscription, true);
         if let Some(consumer) = self.get_mut(index) {
             (consumer.options, consumer.standby) = (options, single_active);
+            consumer.default_prefetch = settings.default_prefetch.unwrap_or(0);
+            consumer.seniority.0 = options.priority;
         }
+        self.by_seniority.insert(self.get(index).seniority, index);
+        self.contenders.insert(index);
         self.election_due = true;
-        self.subscribed += 1;
         self.permit_consumers += u32::from(subscription.needs_permits);
         self.exclusive = subscription.exclusive;
         self.join_rotation(index);
@@ -158,20 +197,21 @@ impl Consumers {
         self.list.iter_mut().flatten()
     }
 
-    /// Returns how many messages of `len` record bytes the consumers could take immediately.
-    pub(super) fn capacity(&self, len: u32) -> u64 {
-        let candidates = self.rotation.iter().map(|(_, index)| self.get(*index));
-        let capacity = |consumer: &Consumer| {
+    /// Returns how many messages of `len` record bytes the consumers could take immediately, up to
+    /// `max`.
+    pub(super) fn capacity(&self, len: u32, max: u64) -> u64 {
+        let candidates =
+            (self.rotation.iter()).filter_map(|(_, i)| self.list[*i as usize].as_ref());
+        let mut sum = 0;
+        for consumer in candidates.filter(|consumer| consumer.can_receive()) {
             let by_credit = (consumer.credit as u64).div_ceil(Credit::cost(len) as u64);
-            match consumer.subscription.prefetch {
-                0 => by_credit,
-                prefetch => by_credit.min(prefetch.saturating_sub(consumer.unacked.len()).into()),
+            let by_prefetch = consumer.prefetch().map(|max| max - consumer.unacked.len());
+            sum += by_credit.min(by_prefetch.map_or(u64::MAX, u64::from));
+            if sum >= max {
+                return max;
             }
-        };
-        candidates
-            .filter(|consumer| consumer.can_receive())
-            .map(capacity)
-            .sum()
+        }
+        sum
     }
 
     /// Elects the single active consumer and returns it if it has changed. If `preemptive`, a
@@ -184,16 +224,15 @@ impl Consumers {
         if !self.election_due {
             return None;
         }
-        let best = self
-            .iter()
-            .max_by_key(|c| (c.options.priority, Reverse(c.arrival)))?;
+        let (_, &senior) = self.by_seniority.last_key_value()?;
+        self.contenders.insert(senior);
+        let best = self.get(senior);
         // Prefer a consumer with unacked messages: a leader may have delivered to it and failed
         // before logging its election.
-        let incumbent = (self
-            .iter()
-            .filter(|c| c.unacked.len() > 0 || Some(c.id) == self.active))
-        .max_by_key(|c| (c.unacked.len() > 0, Some(c.id) == self.active))
-        .unwrap_or(best);
+        let incumbent = (self.contenders.iter().map(|index| self.get(*index)))
+            .filter(|c| c.unacked.len() > 0 || Some(c.id) == self.active)
+            .max_by_key(|c| (c.unacked.len() > 0, Some(c.id) == self.active, c.id))
+            .unwrap_or(best);
         let yields = preemptive && best.options.priority > incumbent.options.priority;
         let drains = yields && incumbent.unacked.len() > 0;
         let chosen = if yields && !drains {
@@ -202,8 +241,8 @@ impl Consumers {
             incumbent.id
         };
         self.election_due = drains;
-        for index in 0..self.list.len() as u32 {
-            let Some(consumer) = self.get_mut(index).filter(|c| c.subscribed) else {
+        for index in std::mem::take(&mut self.contenders) {
+            let Some(consumer) = self.get_mut(index) else {
                 continue;
             };
             let is_active = consumer.id == chosen;
@@ -213,6 +252,9 @@ impl Consumers {
             }
             if consumer.reported_active.replace(is_active) != Some(is_active) {
                 sink.activity(consumer.id, is_active);
+            }
+            if is_active || consumer.unacked.len() > 0 {
+                self.contenders.insert(index);
             }
             self.join_rotation(index);
         }
@@ -243,7 +285,8 @@ impl Consumers {
             subscription,
             options: ConsumerOptions::default(),
             unacked: UnackedSet::default(),
-            arrival: self.arrivals,
+            seniority: (0, Reverse(self.arrivals)),
+            default_prefetch: 0,
             standby: false,
             reported_active: None,
             credit: i64::from(Credit::WINDOW.bytes),
@@ -279,8 +322,9 @@ impl Consumers {
             return false;
         }
         consumer.subscribed = false;
-        let subscription = consumer.subscription;
-        self.subscribed -= 1;
+        let (subscription, seniority) = (consumer.subscription, consumer.seniority);
+        self.by_seniority.remove(&seniority);
+        self.contenders.remove(&index);
         self.election_due = true;
         self.permit_consumers -= u32::from(subscription.needs_permits);
         if subscription.exclusive {
@@ -298,12 +342,21 @@ impl Consumers {
             return;
         }
         let (id, in_rotation) = (consumer.id, consumer.in_rotation);
-        if in_rotation {
-            self.rotation.retain(|&(_, i)| i != index);
-        }
         self.index.remove(&id);
         self.list[index as usize] = None;
-        self.free.push(index);
+        if !in_rotation {
+            return self.free.push(index);
+        }
+        // Searching the rotation for each consumer would make a mass departure quadratic.
+        self.departed.insert(index);
+        if 2 * self.departed.len() > self.rotation.len() {
+            self.rotation.retain(|(_, index)| {
+                #[cfg(test)]
+                crate::testing::count_step();
+                self.list[*index as usize].is_some()
+            });
+            self.free.extend(std::mem::take(&mut self.departed));
+        }
     }
 
     /// See [`super::Queue::session_disconnected`].
@@ -350,6 +403,8 @@ impl Consumers {
                     return Some(index);
                 }
                 consumer.in_rotation = false;
+            } else if self.departed.remove(&index) {
+                self.free.push(index);
             }
             self.rotation.pop_front();
         }
@@ -370,7 +425,14 @@ impl Consumers {
         }
     }
 
+    /// Lets a consumer receive messages or request permits, if a change has made that possible.
     fn join_rotation(&mut self, index: u32) {
+        if self
+            .get_mut(index)
+            .is_some_and(|c| c.should_request_permits())
+        {
+            self.permit_seekers.insert(index);
+        }
         if let Some(consumer) = self.get_mut(index)
             && !consumer.in_rotation
             && consumer.can_receive()
@@ -434,11 +496,14 @@ impl Consumers {
     /// Returns permits that could not be used immediately, so that other consumers of the channel
     /// can have them.
     pub(super) fn return_unused_permits(&mut self, id: ConsumerId, sink: &mut impl EventSink) {
-        if let Some(consumer) = self.index_of(id).and_then(|i| self.get_mut(i)) {
+        if let Some(index) = self.index_of(id)
+            && let Some(consumer) = self.get_mut(index)
+        {
             let unused = std::mem::take(&mut consumer.permits);
             if unused > 0 {
                 sink.return_permits(id, unused);
             }
+            self.join_rotation(index);
         }
     }
 
@@ -448,8 +513,8 @@ impl Consumers {
 
     /// Requests permits for each consumer that could use them and has no request pending.
     pub(super) fn request_permits(&mut self, sink: &mut impl EventSink) {
-        for consumer in self.list.iter_mut().flatten() {
-            if consumer.should_request_permits() {
+        while let Some(index) = self.permit_seekers.pop_first() {
+            if let Some(consumer) = self.get_mut(index).filter(|c| c.should_request_permits()) {
                 consumer.permits_requested = true;
                 sink.request_permits(consumer.id);
             }

@@ -4,6 +4,7 @@
 use super::{DeadLetter, RecordBuffer, WantedRecords};
 use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::DeliveryState;
+use crate::replica::index::DeliveryHorizon;
 use bytes::Bytes;
 use std::ops::Range;
 use warren_model::ConsumerId;
@@ -68,4 +69,5 @@ pub(crate) enum QueueChange {
     StateSet(Range<u64>, DeliveryState, ChangeCause),
     Paused(bool),
     Active(ConsumerId),
+    Horizon(DeliveryHorizon),
 }

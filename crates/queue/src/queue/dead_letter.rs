@@ -28,6 +28,11 @@ const FINAL_WINDOW_BYTES: u64 = 64 << 20;
 /// Bytes charged to the window for each dead letter, in addition to its record.
 const DEAD_LETTER_OVERHEAD: u32 = 256;
 
+/// How long a dead letter may be in flight before its target counts as not accepting it.
+const STUCK_MS: u64 = 1000;
+/// The number of stuck dead letters that a queue holds even if its length limit is lower.
+const STUCK_LETTERS_MIN: u64 = 1000;
+
 /// A message to publish to the dead-letter exchange, as it was stored in its queue.
 #[derive(Clone, Debug)]
 pub struct DeadLetter {
@@ -70,8 +75,8 @@ pub(super) struct DeadLetterState {
     unlogged: VecDeque<(u64, u64, DeathReason)>,
     /// Runs waiting to be sent. Maps sequence number and end position to start position and reason.
     unsent: BTreeMap<(u64, u64), (u64, DeathReason)>,
-    /// Reason and window cost of each in-flight dead letter, by position.
-    in_flight: BTreeMap<u64, (DeathReason, u32)>,
+    /// Reason, window cost and send time of each in-flight dead letter, by position.
+    in_flight: BTreeMap<u64, (DeathReason, u32, u64)>,
     in_flight_bytes: u64,
     pub(super) parked: BTreeMap<u64, ParkedMessage>,
     parked_bytes: u64,
@@ -140,6 +145,25 @@ impl Queue {
         self.dead_letters
             .as_ref()
             .map_or(0, |dead| dead.dead_lettering)
+    }
+
+    /// Whether a target is not accepting dead letters, and as many are waiting as the queue's
+    /// length limits allow. Dropping them would break the at-least-once guarantee, so the queue
+    /// must refuse publishes instead.
+    #[inline]
+    pub(super) fn is_full_of_dead_letters(&self, now_ms: u64) -> bool {
+        let Some(dead) = &self.dead_letters else {
+            return false;
+        };
+        let Some((_, (.., sent_ms))) = dead.in_flight.first_key_value() else {
+            return false;
+        };
+        let (count, settings) = (dead.dead_lettering, &self.settings);
+        let bytes = || count * (dead.in_flight_bytes / dead.in_flight.len() as u64);
+        now_ms >= sent_ms + STUCK_MS
+            && settings.strategy() != Some(DeadLetterStrategy::AtMostOnce)
+            && ((settings.length_max).is_some_and(|max| count >= max.max(STUCK_LETTERS_MIN))
+                || (settings.bytes_max).is_some_and(|max| bytes() >= max.max(WINDOW_BYTES)))
     }
 
     /// Dead-letters a detached message, or drops it if the queue has no dead-letter exchange. If
@@ -221,7 +245,8 @@ impl Queue {
             let record = record.block.slice_ref(record.bytes());
             let dead = self.dead_letter_state();
             dead.pop_unsent();
-            dead.in_flight.insert(position, (reason, cost));
+            dead.in_flight
+                .insert(position, (reason, cost, context.now_ms()));
             dead.in_flight_bytes += u64::from(cost);
             self.evict_record(position);
             context.dead_letter(DeadLetter {
@@ -244,7 +269,7 @@ impl Queue {
         now_ms: u64,
     ) {
         let dead = self.dead_letter_state();
-        let Some((reason, cost)) = dead.in_flight.remove(&position) else {
+        let Some((reason, cost, _)) = dead.in_flight.remove(&position) else {
             return;
         };
         dead.in_flight_bytes -= u64::from(cost);

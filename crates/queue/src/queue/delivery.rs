@@ -49,9 +49,8 @@ impl Queue {
         context: &mut impl QueueEnv,
     ) -> Result<(), ConsumeError> {
         self.reset_if_disconnected(id, context);
-        let single_active = self.settings.single_active_consumer;
         self.consumers
-            .add(id, subscription, options, single_active)?;
+            .add(id, subscription, options, &self.settings)?;
         self.dispatch(context);
         Ok(())
     }
@@ -129,7 +128,7 @@ impl Queue {
         };
         self.flow.get += u64::from(!no_ack);
         self.flow.get_no_ack += u64::from(no_ack);
-        self.send_detached(id, info.position, context);
+        self.send_detached(id, &info, context);
         if no_ack && self.replicated.is_none() {
             self.remove(info.position, ChangeCause::Taken);
         } else {
@@ -139,14 +138,12 @@ impl Queue {
         true
     }
 
-    /// Whether a get must wait for the next message's record to be read.
+    /// Whether a get must wait for the next message's record to be read, or for the log.
     pub(crate) fn awaits_head(&mut self, context: &mut impl QueueEnv) -> bool {
         let head = self.ready.first().filter(|_| self.can_deliver());
-        head.is_some_and(|head| {
-            matches!(
-                self.lookup_in_order(head, context),
-                Err(LookupMiss::Awaited)
-            )
+        head.is_some_and(|head| match self.lookup_in_order(head, context) {
+            Ok(info) => !self.reach(&info),
+            Err(miss) => miss == LookupMiss::Awaited,
         })
     }
 
@@ -173,9 +170,10 @@ impl Queue {
             self.records.preload_after(info.position);
             self.deliver_detached(index, &info, context);
         }
-        // Do not request permits for a message that is still on disk, since they would only be
-        // returned.
+        // Do not request permits for a message that waits for the disk or the log, since they would
+        // only be returned.
         if self.consumers.any_needs_permits()
+            && !self.awaits_horizon()
             && (self.ready.first()).is_some_and(|head| !self.awaited().contains(&head))
         {
             self.consumers.request_permits(context);
@@ -190,7 +188,7 @@ impl Queue {
         info: &MessageInfo,
         context: &mut impl QueueEnv,
     ) {
-        let len = self.send_detached(self.consumers.get(index).id, info.position, context);
+        let len = self.send_detached(self.consumers.get(index).id, info, context);
         if !self.record_delivery(index, info, len, context.now_ms()) {
             self.remove(info.position, ChangeCause::Taken);
         }
@@ -211,9 +209,11 @@ impl Queue {
             .can_deliver()
             .then(|| self.consumers.next_receiver())
             .flatten()
+            .filter(|_| self.reach(info))
         else {
             return false;
         };
+        self.count_taken(info);
         let to = self.consumers.get(index).id;
         let len = send(to, (info.position, record), (false, None), context);
         if !self.record_delivery(index, info, len, context.now_ms()) {
@@ -236,6 +236,9 @@ impl Queue {
             if is_expired && !(context.settings_are_current() && self.spend_budget()) {
                 return None;
             }
+            if !is_expired && !self.reach(&info) {
+                return None;
+            }
             self.take_ready(&info);
             if !is_expired {
                 return Some(info);
@@ -244,16 +247,14 @@ impl Queue {
         }
     }
 
-    /// Whether a message may have been delivered before.
     #[inline]
-    pub(super) fn is_redelivery(&self, position: u64) -> bool {
-        let inherited = self.replicated.as_ref().map_or(0, |r| r.inherited);
-        position < inherited || self.states.get(position).is_some_and(|m| m.returns > 0)
-    }
-
-    #[inline]
-    fn send_detached(&mut self, to: ConsumerId, position: u64, sink: &mut impl EventSink) -> u32 {
-        let redelivered = self.is_redelivery(position);
+    fn send_detached(
+        &mut self,
+        to: ConsumerId,
+        info: &MessageInfo,
+        sink: &mut impl EventSink,
+    ) -> u32 {
+        let (position, redelivered) = (info.position, self.is_redelivery(info));
         self.flow.redeliver += u64::from(redelivered);
         let counts = self.states.get(position).filter(|_| self.settings.quorum);
         let record = self.records.get(position);

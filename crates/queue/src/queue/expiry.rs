@@ -306,7 +306,7 @@ impl Queue {
             && self.spend_budget()
         {
             let state = self.states.get(position).unwrap_or_default();
-            let info = match self.lookup(position, context) {
+            let info = match self.lookup_due(position, context) {
                 Ok(info) => info,
                 Err(LookupMiss::Unavailable) => {
                     self.delayed.pop_first();
@@ -329,6 +329,7 @@ impl Queue {
                 && self.ready.len() == 0
                 && self.can_deliver()
                 && let Some(index) = self.consumers.next_receiver()
+                && self.reach(&info)
             {
                 self.deliver_detached(index, &info, context);
                 continue;
@@ -339,6 +340,27 @@ impl Queue {
         }
     }
 
+    /// Looks up a message whose delay has ended. Its record is read only if a TTL or a byte limit
+    /// depends on it: messages can become due much faster than they are consumed, so the record
+    /// would often be evicted and read again.
+    fn lookup_due(
+        &mut self,
+        position: u64,
+        context: &mut impl QueueEnv,
+    ) -> Result<MessageInfo, LookupMiss> {
+        if self.replicated.is_none()
+            || self.settings.message_ttl_ms.is_some()
+            || self.settings.bytes_max.is_some()
+            || position < self.expiry.message_ttl_end
+        {
+            return self.lookup(position, context);
+        }
+        let mut info = (self.lookup_in_index(position, context)).ok_or(LookupMiss::Unavailable)?;
+        // The average keeps the total exact once all delays have ended.
+        info.metadata.body_bytes = (self.delayed_bytes / self.delayed.len() as u64) as u32;
+        Ok(info)
+    }
+
     /// Applies the unacked ages that a reattached consumer reports, so that its timeout continues
     /// across a leader change.
     pub(crate) fn backdate(&mut self, id: ConsumerId, ages: &[UnackedAge], now_ms: u64) {
@@ -347,9 +369,8 @@ impl Queue {
             return;
         };
         for age in ages {
-            if let Some(mut unacked) = consumer.unacked.remove(age.position) {
+            if let Some(unacked) = consumer.unacked.get_mut(age.position) {
                 unacked.since_ms = unacked.since_ms.min(now_ms.saturating_sub(age.unacked_ms));
-                consumer.unacked.insert(unacked);
                 self.expiry.schedule_consumer_timeout(
                     &consumer.options,
                     &self.settings,

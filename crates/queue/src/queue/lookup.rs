@@ -10,6 +10,8 @@ use super::read_ahead::ReadAhead;
 use super::{MessageInfo, Queue, QueueEnv, Record, RecordBuffer};
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
+use warren_model::QueueSettings;
 use warren_model::metadata::RecordMetadata;
 
 /// Record bytes that a queue keeps in memory for consumers that cannot take them yet.
@@ -19,7 +21,9 @@ const CACHE_IDLE_MS: u64 = 1000;
 /// The delay before an unreadable message is tried again.
 pub(super) const UNREADABLE_RETRY_MS: u64 = 1000;
 /// Maximum non-sequential records read together with an awaited one.
-const HINTS_MAX: usize = 256;
+const HINTS_MAX: usize = 2048;
+/// Maximum positions that a read searches for messages of one priority.
+const PRIORITY_SCAN_MAX: u64 = 1 << 17;
 
 /// Why a message lookup failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,6 +39,9 @@ pub(super) enum LookupMiss {
 pub(crate) struct WantedRecords {
     pub(crate) positions: Range<u64>,
     pub(crate) bytes: usize,
+    /// The only priority that is needed soon, with the settings that define it. Without this, a
+    /// queue would read all of its stored messages once for each priority.
+    pub(crate) priority: Option<(i16, Arc<QueueSettings>)>,
 }
 
 /// The state of a queue's disk reads.
@@ -43,6 +50,8 @@ pub(super) struct ReadState {
     ahead: ReadAhead,
     /// Positions at which work is waiting for a record.
     awaited: Vec<u64>,
+    /// Position and priority of the last miss in delivery order, if the queue has priorities.
+    in_order: Option<(u64, i16)>,
     /// Non-sequential positions that the waiting work will need next.
     hints: Vec<u64>,
     /// The current limit of `hints`. It grows with each read that continues no stream.
@@ -106,6 +115,13 @@ impl Queue {
         position: u64,
         context: &mut impl QueueEnv,
     ) -> Result<MessageInfo, LookupMiss> {
+        if self.has_priorities
+            && let Some((metadata, _)) = context.estimate_from_index(position)
+            && let priority = self.settings.priority(metadata.priority)
+            && let Some(reading) = self.read_state_mut()
+        {
+            reading.in_order = Some((position, priority));
+        }
         self.lookup(position, context).inspect_err(|_| {
             self.hint_next(position, |queue, count| {
                 let next = queue.ready.iter_after(None, u64::MAX).take(count);
@@ -205,8 +221,12 @@ impl Queue {
 
     fn want_at(&self, position: u64) -> Option<WantedRecords> {
         self.replicated.as_ref()?;
+        let in_order = self.read_state().and_then(|reading| reading.in_order);
+        let in_order = in_order.filter(|(at, _)| *at == position);
+        let end = in_order.map_or(self.next, |_| self.next.min(position + PRIORITY_SCAN_MAX));
         Some(WantedRecords {
-            positions: position..self.records.next_chunk(position).min(self.next),
+            positions: position..self.records.next_chunk(position).min(end),
+            priority: in_order.map(|(_, priority)| (priority, self.settings.clone())),
             bytes: self.read_state().map_or(0, |r| r.ahead.bytes_at(position)),
         })
     }
@@ -336,6 +356,7 @@ impl WantedRecords {
         Self {
             positions: position..position + 1,
             bytes: 0,
+            priority: None,
         }
     }
 }

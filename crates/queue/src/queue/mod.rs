@@ -23,6 +23,7 @@ mod context;
 mod dead_letter;
 mod delivery;
 mod expiry;
+mod horizon;
 mod lookup;
 mod read_ahead;
 mod ready;
@@ -99,6 +100,8 @@ struct MessageInfo {
 
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
+    /// The name under which the queue appears in `x-death` headers.
+    pub(crate) name: Arc<str>,
     settings: Arc<QueueSettings>,
     mode: ServiceMode,
     /// Whether an operator has paused deliveries.
@@ -110,7 +113,7 @@ pub(crate) struct Queue {
     consumers: Consumers,
     unacked: u64,
     unacked_bytes: u64,
-    claims: Claims,
+    claims: Option<Box<Claims>>,
     /// Delivery states of ready, unacked and delayed messages.
     states: DeliveryStateMap,
     /// Delayed messages, as due time and position.
@@ -304,6 +307,7 @@ impl Queue {
     /// Detaches a ready message. Returns false if it is not ready.
     #[inline]
     fn take_ready(&mut self, info: &MessageInfo) -> bool {
+        self.count_taken(info);
         let due_ms = self.due_ms(info.position);
         self.ready
             .remove(info.position, due_ms, info.metadata.body_bytes)

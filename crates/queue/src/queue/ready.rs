@@ -40,6 +40,16 @@ impl RankQueue {
         [self.due.first().copied(), undelayed]
     }
 
+    /// Returns the messages whose delay has ended, as due time and position.
+    pub(super) fn due(&self) -> &BTreeSet<(u64, u64)> {
+        &self.due
+    }
+
+    /// Returns the positions of the undelayed messages from `position` onwards.
+    pub(super) fn positions_from(&self, position: u64) -> impl Iterator<Item = u64> + use<'_> {
+        self.runs.starting_at(position).flatten()
+    }
+
     /// Returns the keys from `from` onwards. A key is the due time (`u64::MAX` if undelayed) and
     /// the position.
     fn starting_at(&self, from: (u64, u64)) -> impl Iterator<Item = (u64, u64)> {
@@ -68,6 +78,13 @@ impl ReadyMessages {
     #[inline]
     pub(super) fn first(&self) -> Option<u64> {
         self.ranks.iter().find_map(RankQueue::first)
+    }
+
+    /// Returns the ranks that are priorities.
+    pub(super) fn priorities(&self) -> impl Iterator<Item = &RankQueue> {
+        self.ranks
+            .iter()
+            .filter(|queue| queue.rank != REQUEUED_RANK)
     }
 
     #[inline]

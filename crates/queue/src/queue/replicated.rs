@@ -1,6 +1,7 @@
 //! The parts of a queue that are specific to replication: restoring it from its index when a leader
 //! opens it, and collecting the changes to write to the shard's log.
 
+use super::horizon::HorizonState;
 use super::lookup::{CACHE_BYTES, ReadState};
 use super::{Queue, QueueChange, QueueEnv, ServiceMode};
 use crate::message::cause::ChangeCause;
@@ -12,8 +13,10 @@ use warren_model::{QueueSettings, planted};
 
 #[derive(Debug, Default)]
 pub(super) struct ReplicatedState {
-    /// Messages before this position may have been delivered by an earlier leader.
+    /// Messages before this position may have been delivered by an earlier leader, unless
+    /// they are beyond its horizon.
     pub(super) inherited: u64,
+    pub(super) horizon: HorizonState,
     /// This leader has not delivered any message at or after this position.
     pub(super) delivered_to: u64,
     /// The assumed arrival time of messages that arrived before feature level 3.
@@ -42,6 +45,7 @@ impl Queue {
     ) -> Self {
         let replicated = ReplicatedState {
             inherited,
+            horizon: HorizonState::restore(index, inherited),
             since_ms: context.now_ms(),
             ..ReplicatedState::default()
         };

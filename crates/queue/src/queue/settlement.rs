@@ -268,9 +268,8 @@ impl Queue {
         context: &mut impl QueueEnv,
     ) -> Result<Vec<u64>, ConsumeError> {
         let mut before = self.consumers.remove(id).unwrap_or_default();
-        let single_active = self.settings.single_active_consumer;
         let added = subscription.map_or(Ok(()), |s| {
-            self.consumers.add(id, s, options, single_active)
+            self.consumers.add(id, s, options, &self.settings)
         });
         let (holder, mut lost) = (self.consumers.index_or_insert(id), Vec::new());
         if let Some(consumer) = self.consumers.get_mut(holder) {

@@ -61,6 +61,14 @@ impl UnackedSet {
         Some(message)
     }
 
+    pub(super) fn get_mut(&mut self, position: u64) -> Option<&mut UnackedMessage> {
+        let at = (self.ordered).binary_search_by_key(&position, |(message, _)| message.position);
+        match at.ok().and_then(|at| self.ordered.get_mut(at)) {
+            Some((message, true)) => Some(message),
+            Some((_, false)) | None => self.out_of_order.get_mut(&position),
+        }
+    }
+
     #[inline]
     fn trim(&mut self) {
         while self

@@ -45,6 +45,8 @@ pub enum ApplyEffect {
     SessionEnded(SessionId),
     /// Messages of a queue before this position may have been delivered.
     DeliveredTo(QueueId, u64),
+    /// A queue's delivery horizon was set.
+    HorizonSet(QueueId),
 }
 
 /// The replicated state of one shard.
@@ -198,6 +200,12 @@ impl ShardState {
                         .set_delivered_to(position);
                     effects(ApplyEffect::DeliveredTo(queue, position));
                 }
+                EntryOp::Horizon(queue, horizon) => {
+                    if let Some(index) = self.queues.get_mut(&queue) {
+                        index.set_horizon(horizon);
+                    }
+                    effects(ApplyEffect::HorizonSet(queue));
+                }
                 EntryOp::Cause(next) => cause = Some(next),
                 EntryOp::Unused(queue, ms) => {
                     self.queues.entry(queue).or_default().set_unused_ms(ms)
@@ -305,6 +313,7 @@ mod tests {
                     | ApplyEffect::Removed(_)
                     | ApplyEffect::StateSet(..)
                     | ApplyEffect::Caused(..)
+                    | ApplyEffect::HorizonSet(_)
                     | ApplyEffect::DeliveredTo(..) => format!("{effect:?}"),
                 });
             }

@@ -175,6 +175,7 @@ impl<'a> SettingInputs<'a> {
             retry: self.retry(),
             consumer_timeout_ms: self.number("consumer-timeout"),
             disconnected_timeout_ms: self.number("consumer-disconnected-timeout"),
+            default_prefetch: None,
             single_active_consumer: self.value("single-active-consumer") == Some(Value::Bool(true)),
         }
     }

@@ -280,6 +280,8 @@ pub struct LimitsSection {
     /// How long a publish waits on a node without contact to a quorum before it is refused, in
     /// milliseconds.
     pub unroutable_wait_ms: u64,
+    /// The prefetch count of a quorum queue's consumers that set no limit; 0 means unlimited.
+    pub quorum_default_prefetch: u32,
     /// Users that may connect from loopback addresses only.
     pub loopback_users: Vec<String>,
     /// Failed logins per minute, per address or user, after which responses are delayed; 0 means
@@ -299,6 +301,7 @@ impl Default for LimitsSection {
             memory_watermark: 0.6,
             disk_free_bytes_min: 50_000_000,
             unroutable_wait_ms: 5_000,
+            quorum_default_prefetch: 2000,
             loopback_users: vec!["guest".into()],
             login_failures_per_minute: 60,
         }

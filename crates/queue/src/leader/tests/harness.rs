@@ -15,7 +15,7 @@ use crate::stats::{MessageCounts, QueueGauges};
 use crate::testing::{TestMessage, number_of};
 use crate::{DeadLetter, DeadLetterOutcome, stored};
 use bytes::Bytes;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use warren_model::{
     ConsumerId, ConsumerOptions, FeatureLevel, Incarnation, NodeId, QueueId, QueueSettings,
@@ -249,6 +249,13 @@ impl Rig {
         self.step(|leader, step| leader.handle_applied((leader.term(), &entry), &effects, step));
     }
 
+    /// Applies all in-flight entries, and those that are proposed as a result.
+    pub(super) fn commit_all(&mut self) {
+        while !self.proposed.is_empty() {
+            self.commit();
+        }
+    }
+
     /// Performs the pending read.
     pub(super) fn read(&mut self) {
         self.read_while(|_| ());
@@ -384,6 +391,26 @@ impl Rig {
         self.batch(Vec::new(), Bytes::new(), vec![settled]);
     }
 
+    /// Acknowledges all received messages in one batch, and returns their byte credit.
+    pub(super) fn accept_received(&mut self) {
+        let received = std::mem::take(&mut self.received);
+        let accept = |got: &Received| SettlementItem {
+            queue: QUEUE,
+            consumer: got.consumer,
+            position: got.position,
+            settlement: Settlement::Accept,
+        };
+        let consumers: BTreeSet<u32> = received.iter().map(|got| got.consumer).collect();
+        for number in consumers {
+            self.control(number, ControlAction::Credit(u32::MAX));
+        }
+        self.batch(
+            Vec::new(),
+            Bytes::new(),
+            received.iter().map(accept).collect(),
+        );
+    }
+
     fn batch(
         &mut self,
         items: Vec<PublishItem>,
@@ -517,6 +544,10 @@ impl Rig {
     }
 
     pub(super) fn release(&mut self, number: u32) {
+        self.control(number, ControlAction::Release);
+    }
+
+    fn control(&mut self, number: u32, action: ControlAction) {
         let consumer = ConsumerId {
             session: SESSION,
             number,
@@ -526,7 +557,7 @@ impl Rig {
                 &ConsumerControl {
                     consumer,
                     queue: QUEUE,
-                    action: ControlAction::Release,
+                    action,
                 },
                 step,
             )

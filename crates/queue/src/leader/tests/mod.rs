@@ -3,11 +3,13 @@
 mod causes;
 mod clocks;
 mod failover;
+mod growth;
 mod harness;
 #[cfg(feature = "planted-bugs")]
 mod mutants;
 mod naive;
 mod reading;
+mod redelivery;
 mod settings;
 mod settings_combined;
 mod slow_disk;

@@ -23,6 +23,11 @@ fn jittered(message: TestMessage) -> TestMessage {
     message.with_header("x-delay", delay_ms as i64)
 }
 
+/// Also adds a TTL, so that the record is read as soon as the message is due.
+fn jittered_with_ttl(message: TestMessage) -> TestMessage {
+    jittered(message).with_ttl(3_600_000)
+}
+
 #[test]
 fn sequential_reads_waste_few_bytes() {
     let mut rig = filled(|message| message);
@@ -34,17 +39,18 @@ fn sequential_reads_waste_few_bytes() {
 
 #[test]
 fn out_of_order_stored_messages_are_read_individually() {
-    let mut rig = filled(jittered);
+    let mut rig = filled(jittered_with_ttl);
     rig.move_to_store();
     rig.advance(7000);
     assert_eq!(rig.stats().0.ready, COUNT);
+    assert!(rig.reads > 10);
     let read = rig.env.read_bytes.get();
     assert!(read < 2 * BYTES, "{read}");
 }
 
 #[test]
 fn out_of_order_entry_reads_are_bounded_and_report_waste() {
-    let mut rig = filled(jittered);
+    let mut rig = filled(jittered_with_ttl);
     rig.now.wall_ms += 7000;
     rig.step(|_, _| ());
     assert_eq!(rig.env.read_bytes.get(), 0);

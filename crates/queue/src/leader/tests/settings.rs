@@ -212,7 +212,6 @@ fn unroutable_dead_letter_is_parked_and_unparking_restarts_ttl() {
         rig.publish([1, 2].map(|n| plain(n).with_ttl(50)));
         rig.advance(51);
         rig.forward(DeadLetterOutcome::Unroutable);
-        rig.request(QueueRequestKind::Purge);
         assert_eq!(rig.stats().1.parked, 2);
         rig.operate(QueueOperation::Remove {
             set: MessageSet::Parked,

@@ -2,33 +2,117 @@
 
 use super::harness::Rig;
 use crate::DeadLetterOutcome;
-use crate::protocol::QueueOperation;
+use crate::protocol::{QueueOperation, QueueRequestKind, QueueResponse};
 use crate::testing::{TestMessage, plain};
+use warren_model::metadata::RecordFlags;
 use warren_model::queue_settings::{DeadLetterTarget, Overflow};
-use warren_model::{QueueSettings, Settlement};
+use warren_model::{ConsumerOptions, QueueSettings, Settlement};
+use warren_protocol::{OwnedTable, OwnedValue};
 
-#[test]
-fn parked_messages_and_unparking_postpone_queue_expiry() {
-    for mut rig in Rig::both(&QueueSettings {
-        expires_ms: Some(100),
+fn with_dead_letter_exchange() -> QueueSettings {
+    QueueSettings {
         dead_letters: Some(DeadLetterTarget::default()),
         ..QueueSettings::default()
+    }
+}
+
+fn park_one(rig: &mut Rig) {
+    rig.publish([plain(1).with_ttl(5)]);
+    rig.advance(50);
+    assert_eq!(rig.forward(DeadLetterOutcome::Unroutable).len(), 1);
+}
+
+#[test]
+fn unparking_postpones_queue_expiry_but_parked_messages_do_not() {
+    for mut rig in Rig::both(&QueueSettings {
+        expires_ms: Some(100),
+        ..with_dead_letter_exchange()
     }) {
-        rig.publish([plain(1).with_ttl(5)]);
-        rig.advance(50);
-        assert_eq!(rig.forward(DeadLetterOutcome::Unroutable).len(), 1);
-        rig.advance(500);
+        park_one(&mut rig);
+        rig.advance(40);
         rig.operate(QueueOperation::Unpark { positions: vec![1] });
         rig.advance(50);
-        assert_eq!(
-            (
-                rig.forward(DeadLetterOutcome::Confirmed).len(),
-                rig.out.deletions.len()
-            ),
-            (1, 0)
-        );
+        assert_eq!(rig.forward(DeadLetterOutcome::Unroutable).len(), 1);
+        assert!(rig.out.deletions.is_empty());
         rig.advance(60);
-        assert_eq!(rig.out.deletions.len(), 1);
+        assert_eq!((rig.stats().1.parked, rig.out.deletions.len()), (1, 1));
+    }
+}
+
+#[test]
+fn purge_removes_parked_messages_so_that_queue_is_empty() {
+    let if_empty = || QueueRequestKind::Delete {
+        if_unused: false,
+        if_empty: true,
+        user: String::new(),
+        peer: String::new(),
+    };
+    for mut rig in Rig::both(&with_dead_letter_exchange()) {
+        park_one(&mut rig);
+        rig.request(if_empty());
+        assert!(rig.out.deletions.is_empty());
+        let purged = rig.request(QueueRequestKind::Purge);
+        assert!(matches!(purged, Some(QueueResponse::MessageCount(0))));
+        rig.fail_over();
+        rig.request(if_empty());
+        assert_eq!((rig.out.deletions.len(), rig.leader.memory_bytes()), (1, 0));
+    }
+}
+
+#[test]
+fn limited_queue_refuses_publishes_while_its_dead_letters_are_stuck() {
+    for overflow in [Overflow::DropHead, Overflow::RejectPublishDlx] {
+        for mut rig in Rig::both(&QueueSettings {
+            length_max: Some(10),
+            overflow,
+            ..with_dead_letter_exchange()
+        }) {
+            for _ in 0..20 {
+                rig.publish((0..500).map(plain));
+                rig.advance(500);
+            }
+            let stuck = rig.stats().1.dead_lettering as usize;
+            assert!((1000..1500).contains(&stuck), "{stuck}");
+            assert_eq!(rig.publish([plain(1)]), Some(vec![0]));
+            assert_eq!(rig.publish([dead_letter_from("other")]), Some(vec![0]));
+            // Two queues that dead-letter to each other must not block each other forever.
+            assert_eq!(rig.publish([dead_letter_from("q")]), Some(vec![]));
+            assert_eq!(rig.forward(DeadLetterOutcome::Confirmed).len(), stuck + 1);
+            rig.publish((0..5000).map(plain));
+            assert_eq!(rig.stats().1.dead_lettering, 5000);
+        }
+    }
+}
+
+fn dead_letter_from(queue: &str) -> TestMessage {
+    let mut death = OwnedTable::default();
+    death.put("queue", queue);
+    TestMessage {
+        flags: RecordFlags::DEAD_LETTER,
+        ..plain(1).with_header("x-death", vec![OwnedValue::Table(death)])
+    }
+}
+
+#[test]
+fn default_prefetch_limits_only_consumers_without_a_limit() {
+    for (limit, no_ack, expected) in [(0, false, 20), (30, false, 30), (0, true, 50)] {
+        let mut rig = Rig::replicated(QueueSettings {
+            default_prefetch: Some(20),
+            ..QueueSettings::default()
+        });
+        rig.publish((0..50).map(plain));
+        let options = ConsumerOptions {
+            no_ack,
+            ..ConsumerOptions::default()
+        };
+        rig.request(QueueRequestKind::ConsumerOptions {
+            consumer: 1,
+            options,
+        });
+        rig.reattach(1, Some(limit), &[]);
+        assert_eq!(rig.received.len(), expected);
+        rig.accept_received();
+        assert_eq!(rig.received.len(), expected.min(50 - expected));
     }
 }
 

@@ -8,6 +8,8 @@
 //! version 3   3 unused (8), then as version 2 from `next` on; used only if `unused` is not 0
 //! version 4   4, then as version 3, with the state count and list replaced by the pages of a
 //!               `DeliveryStateMap`; used from feature level 5 if there are delivery states
+//! version 5   5 horizon, then an index of an earlier version; used only if the delivery horizon
+//!               has a bound, which requires feature level 7
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
 //!               has gaps (1) [bitmap of removed messages]
 //! summary     arrived (8) body bytes (8) priorities (4) { is set (1) priority (1) }*
@@ -16,7 +18,7 @@
 //! An index stays at version 1 until an operation of feature level 3 changes it. Until then, a node
 //! of an earlier release may receive it or be started on it.
 
-use super::{Extent, ExtentLocation, ExtentSummary, QueueIndex};
+use super::{DeliveryHorizon, Extent, ExtentLocation, ExtentSummary, QueueIndex};
 use crate::format::codec::{ByteReader, put_consumer, put_u32, put_u64};
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::delivery_state::DeliveryStateMap;
@@ -24,6 +26,8 @@ use warren_model::FeatureLevel;
 
 /// The entry index that denotes an extent in the state store. No real entry has this index.
 const STORED: u64 = u64::MAX;
+/// The version that prefixes an index with its delivery horizon.
+const WITH_HORIZON: u8 = 5;
 
 impl QueueIndex {
     /// Encodes the index in a format that a cluster at `level` can read.
@@ -31,11 +35,16 @@ impl QueueIndex {
         let is_paged = level >= FeatureLevel::PAGED_DELIVERY_STATES
             && self.needs_v2
             && !self.states.is_empty();
-        let mut out = match self.unused_ms {
+        let mut out = Vec::new();
+        if !self.horizon.is_unbounded() {
+            out.push(WITH_HORIZON);
+            self.horizon.encode(&mut out);
+        }
+        out.extend(match self.unused_ms {
             unused_ms if is_paged => [&[4][..], &unused_ms.to_le_bytes()].concat(),
             0 => vec![1 + u8::from(self.needs_v2)],
             unused_ms => [&[3][..], &unused_ms.to_le_bytes()].concat(),
-        };
+        });
         put_u64(&mut out, self.next);
         put_u64(&mut out, self.delivered_to);
         if is_paged {
@@ -62,7 +71,10 @@ impl QueueIndex {
     /// Decodes the output of [`QueueIndex::encode`]. Returns `None` if it is corrupt.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut read = ByteReader(bytes);
-        let [version] = read.take()?;
+        let (horizon, [version]) = match read.take()? {
+            [WITH_HORIZON] => (DeliveryHorizon::decode(&mut read)?, read.take()?),
+            version => (DeliveryHorizon::default(), version),
+        };
         let (is_v2, unused_ms) = match version {
             1 => (false, 0),
             2 => (true, 0),
@@ -72,6 +84,7 @@ impl QueueIndex {
         let mut index = Self {
             next: read.u64()?,
             delivered_to: read.u64()?,
+            horizon,
             needs_v2: is_v2,
             unused_ms,
             dirty: false,

@@ -13,8 +13,11 @@
 
 mod extent;
 mod format;
+mod horizon;
 
 pub use extent::{Extent, ExtentLocation, ExtentSummary};
+pub use horizon::DeliveryHorizon;
+pub(crate) use horizon::Sequence;
 
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::delivery_state::DeliveryStateMap;
@@ -41,6 +44,7 @@ pub struct QueueIndex {
     empty_extents: usize,
     states: DeliveryStateMap,
     delivered_to: u64,
+    horizon: DeliveryHorizon,
     expiring_to: u64,
     paused: bool,
     active: Option<ConsumerId>,
@@ -62,6 +66,7 @@ impl Default for QueueIndex {
             empty_extents: 0,
             states: DeliveryStateMap::default(),
             delivered_to: 0,
+            horizon: DeliveryHorizon::default(),
             expiring_to: 0,
             paused: false,
             active: None,
@@ -98,6 +103,11 @@ impl QueueIndex {
     /// and [`USED_BY_GETS`] cover all messages.
     pub fn delivered_to(&self) -> u64 {
         self.delivered_to
+    }
+
+    /// Returns the bounds that further limit which messages may have been delivered.
+    pub fn horizon(&self) -> &DeliveryHorizon {
+        &self.horizon
     }
 
     /// Whether the log already records that any message may have been delivered, so that the leader
@@ -254,6 +264,11 @@ impl QueueIndex {
     pub fn set_delivered_to(&mut self, position: u64) {
         self.dirty |= self.delivered_to != position;
         self.delivered_to = position;
+    }
+
+    /// Records a new delivery horizon.
+    pub fn set_horizon(&mut self, horizon: DeliveryHorizon) {
+        (self.dirty, self.horizon) = (true, horizon);
     }
 
     /// Returns the extent of a live message and the message's offset within it.

@@ -112,7 +112,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Return(options) => browse::return_dead_letters(context, options),
         Verb::Purge(queue) => {
             context.confirm(&format!(
-                "Purge all ready messages from queue '{}' in vhost '{}'",
+                "Purge all ready, delayed and parked messages from queue '{}' in vhost '{}'",
                 queue.name, queue.vhost
             ))?;
             queue::purge(context, queue)

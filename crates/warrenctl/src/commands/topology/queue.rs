@@ -247,7 +247,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Parked(options) => browse::parked(context, options),
         Verb::Purge(queue) => {
             context.confirm(&format!(
-                "Purge all ready messages from queue '{}' in vhost '{}'",
+                "Purge all ready, delayed and parked messages from queue '{}' in vhost '{}'",
                 queue.name, queue.vhost
             ))?;
             purge(context, queue)
