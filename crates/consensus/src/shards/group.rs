@@ -352,19 +352,23 @@ impl ShardGroup {
         loop {
             self.release.notified().await;
             let below = self.released_below.load(Ordering::Acquire);
-            // The released entries are redundant only in a state that includes everything applied
-            // up to the release, so the checkpoint must cover that much.
+            // The released entries are redundant only in the state as of the release. An earlier
+            // checkpoint does not do, even at the same index: the replica may have moved data out
+            // of the log since.
             let (applied, _) = self.feed.progress();
             let Some(applied) = applied else { continue };
+            let earlier = self.feed.checkpoints_started();
             loop {
-                let covers = |last: &Option<LogId>| last.is_some_and(|last| last.index >= applied);
-                if covers(&snapshots.get()) {
-                    break;
-                }
                 if self.raft.trigger().snapshot().await.is_err() {
                     return;
                 }
-                let covered = snapshots.wait_until(covers);
+                let covered = async {
+                    self.feed.wait_for_checkpoint_after(earlier).await;
+                    // openraft purges only what it knows to be covered.
+                    let covers =
+                        |last: &Option<LogId>| last.is_some_and(|last| last.index >= applied);
+                    snapshots.wait_until(covers).await
+                };
                 match tokio::time::timeout(CHECKPOINT_RETRY_INTERVAL, covered).await {
                     Ok(Ok(_)) => break,
                     Ok(Err(_)) => return,

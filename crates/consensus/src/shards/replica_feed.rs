@@ -16,10 +16,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
 use parking_lot::Mutex;
 use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use warren_model::NodeId;
 use warren_storage::{Scan, StorageError};
 
@@ -39,6 +40,8 @@ pub(crate) struct ReplicaFeed {
     fenced: AtomicU64,
     /// Notified when a term is fenced in which openraft may still lead.
     pub(super) deposed: Notify,
+    /// The number of the last durable checkpoint, counting from 1 since the group was opened.
+    durable_checkpoint: watch::Sender<u64>,
     state: Mutex<FeedState>,
 }
 
@@ -47,6 +50,7 @@ struct FeedState {
     position: ShardPosition,
     /// The last index covered by a durable checkpoint.
     checkpointed: Option<u64>,
+    checkpoints_started: u64,
     /// The newest term in which an entry written by this node as leader was applied.
     own_term: u64,
     /// The term in which this node is the leader, according to openraft.
@@ -121,7 +125,9 @@ impl ReplicaFeed {
             leading: AtomicU64::new(0),
             fenced: AtomicU64::new(0),
             deposed: Notify::new(),
+            durable_checkpoint: watch::Sender::new(0),
             state: Mutex::new(FeedState {
+                checkpoints_started: 0,
                 checkpointed: position.applied.map(|id| id.index),
                 position,
                 own_term: 0,
@@ -235,9 +241,26 @@ impl ReplicaFeed {
     pub(crate) fn checkpoint(
         &self,
     ) -> Result<(SnapshotMeta, BoxFuture<'static, Result<(), StorageError>>), Malformed> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
         let position = state.position.encode()?;
-        Ok((state.position.meta(), self.replica.checkpoint(position)))
+        state.checkpoints_started += 1;
+        let (number, durable) = (state.checkpoints_started, self.durable_checkpoint.clone());
+        let written = self.replica.checkpoint(position).inspect_ok(move |()| {
+            durable.send_replace(number);
+        });
+        Ok((state.position.meta(), written.boxed()))
+    }
+
+    /// Returns the number of checkpoints started since the group was opened.
+    pub(crate) fn checkpoints_started(&self) -> u64 {
+        self.state.lock().checkpoints_started
+    }
+
+    /// Waits until a checkpoint that started after the first `earlier` ones is durable.
+    pub(crate) async fn wait_for_checkpoint_after(&self, earlier: u64) {
+        let mut durable = self.durable_checkpoint.subscribe();
+        // `self` holds the sender, so this cannot fail.
+        let _ = durable.wait_for(|number| *number > earlier).await;
     }
 
     /// Records that a checkpoint covering `last` is durable.
@@ -285,8 +308,6 @@ impl ReplicaFeed {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-
-    use futures::FutureExt;
 
     use super::*;
     use crate::raft::{LeaderId, Member, Membership};

@@ -45,6 +45,23 @@ async fn restart_resumes_from_checkpoint() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn every_purge_follows_new_checkpoint_even_without_new_entries() {
+    let world = ShardCluster::bootstrapped(&[1]).await;
+    for n in 0..10 {
+        world.propose(&format!("m{n}")).await;
+    }
+    for (through, checkpoints) in [(3, 1), (6, 2)] {
+        world.at(1).release(SHARD, through);
+        eventually("the log is purged", || {
+            let status = world.at(1).status(SHARD).unwrap();
+            (status.purged == Some(through)).then_some(())
+        })
+        .await;
+        assert_eq!(world.seen(1).checkpoints, checkpoints);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn single_replica_keeps_applied_entries_after_power_loss() {
     let mut world = ShardCluster::bootstrapped(&[1]).await;
     for round in 0..5 {
