@@ -6,7 +6,8 @@
 //! [tick](ShardReplica::tick) finds the remaining garbage, so that space returns on an idle shard.
 //!
 //! Invariants:
-//! - At most one job per shard is in flight, and the entries that it reads are not released.
+//! - At most one job per shard is in flight. The entries that it reads are not purged meanwhile,
+//!   because a purge waits for a new checkpoint, which queues behind the job.
 //! - A job starts only if the disk has room for it. Messages can always stay where they are.
 //! - Nothing is released or deleted while a snapshot is being sent.
 //!
@@ -53,8 +54,7 @@ pub(super) struct ReclaimPlan {
 
 #[derive(Debug)]
 struct RunningJob {
-    /// The first log entry that the job reads.
-    first_entry: Option<u64>,
+    is_move: bool,
     bytes: u64,
 }
 
@@ -196,18 +196,12 @@ impl ShardReplica {
         let plan = &self.store.plan;
         let has_waited = plan.is_overdue || plan.written_bytes >= limits.checkpoint_bytes;
         let is_due = plan.wants_checkpoint && (plan.running.is_none() || has_waited);
-        let being_read = plan.running.as_ref().and_then(|job| job.first_entry);
         if !is_due || self.is_paused() {
             return None;
         }
         let plan = &mut self.store.plan;
         (plan.wants_checkpoint, plan.is_overdue, plan.written_bytes) = (false, false, 0);
-        let mut oldest = self
-            .state
-            .oldest_entry()
-            .into_iter()
-            .chain(being_read)
-            .min();
+        let mut oldest = self.state.oldest_entry();
         if planted!(ReleasedTooEarly) {
             oldest = None;
         }
@@ -220,7 +214,7 @@ impl ShardReplica {
     /// Returns the bytes that planned and running moves have yet to write.
     pub(crate) fn unwritten_bytes(&self) -> u64 {
         let plan = &self.store.plan;
-        let running = plan.running.iter().filter(|job| job.first_entry.is_some());
+        let running = plan.running.iter().filter(|job| job.is_move);
         let planned = plan.moves.iter().map(|(_, bytes)| *bytes);
         running.map(|job| job.bytes).chain(planned).sum()
     }
@@ -293,14 +287,20 @@ impl ShardReplica {
             let claim = claim(SpaceRequest { bytes, may_grow })?;
             self.store.plan.moves.pop_front();
             let entries = extents_by_entry(&self.state, through);
-            let first_entry = entries.keys().next().copied();
-            if first_entry.is_some() {
+            if !entries.is_empty() {
                 let kind = if may_grow {
                     JobKind::MoveToKeys(entries)
                 } else {
                     JobKind::MoveToChunk(entries)
                 };
-                return Some((kind, RunningJob { first_entry, bytes }, claim));
+                return Some((
+                    kind,
+                    RunningJob {
+                        is_move: true,
+                        bytes,
+                    },
+                    claim,
+                ));
             }
         }
     }
@@ -328,7 +328,7 @@ impl ShardReplica {
                     .into_iter()
                     .map(|(order, summary)| (order, LiveChunk::new(summary.clone(), &self.state)));
                 let running = RunningJob {
-                    first_entry: None,
+                    is_move: false,
                     bytes,
                 };
                 return Some((JobKind::Rewrite(live.collect()), running, claim));
