@@ -39,6 +39,8 @@ pub(crate) struct Faults {
     /// Writes fail after writing this number of bytes.
     pub(crate) write: Option<(usize, i32)>,
     pub(crate) sync: Option<i32>,
+    pub(crate) sync_dir: Option<i32>,
+    pub(crate) panic_in_sync: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -210,6 +212,8 @@ impl LogDirectory {
     }
 
     pub(crate) fn sync(&self, file: &File) -> Result<(), StorageError> {
+        #[cfg(test)]
+        assert!(!self.faults.lock().panic_in_sync, "injected panic");
         let synced = || {
             #[cfg(test)]
             if let Some(code) = self.faults.lock().sync {
@@ -226,6 +230,11 @@ impl LogDirectory {
 
     /// Makes creations, renames and removals of files durable.
     pub(crate) fn sync_dir(&self) -> Result<(), StorageError> {
+        #[cfg(test)]
+        if let Some(code) = self.faults.lock().sync_dir {
+            let error = std::io::Error::from_raw_os_error(code);
+            return Err(failed(&self.dir, "sync the log directory", &error));
+        }
         File::open(&self.dir)
             .and_then(|dir| dir.sync_all())
             .map_err(|error| failed(&self.dir, "sync the log directory", &error))

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
-use warren_storage::{FirstCorruption, LogStore, StorageError, StorageLocation, StorageStats};
+use warren_storage::{FirstCorruption, LogStore, StorageError, StorageStats};
 
 use crate::LogSettings;
 use crate::disk::LogDirectory;
@@ -164,12 +164,9 @@ impl LogFiles {
         };
         self.shared.state.lock().closing = true;
         self.shared.work.notify_all();
-        thread.join().map_err(|_| StorageError::Corrupt {
-            detail: "the log writer thread panicked (see its panic message)".to_owned(),
-            location: StorageLocation::Files {
-                path: self.shared.disk.dir().to_owned(),
-            },
-        })?;
+        if thread.join().is_err() {
+            self.shared.stop(&self.shared.writer_panicked());
+        }
         self.shared.disk.unlock();
         self.stopped()
             .map_or(Ok(()), |cause| Err(cause.to_stopped()))
@@ -177,6 +174,17 @@ impl LogFiles {
 }
 
 impl SharedLog {
+    /// Returns the error for a panic of the writer thread. A panic is a bug, and says nothing about
+    /// the stored data.
+    pub(crate) fn writer_panicked(&self) -> StorageError {
+        StorageError::Io {
+            path: self.disk.dir().to_owned(),
+            operation: "write the log",
+            detail: "the log writer thread panicked".to_owned(),
+            remedy: "restart the node, and report the panic message as a bug",
+        }
+    }
+
     /// Records the first failure, after which all writes are refused.
     pub(crate) fn stop(&self, error: &StorageError) {
         let mut state = self.state.lock();

@@ -279,7 +279,8 @@ impl LogStore for SharedLog {
         let cached = state.tails.first(group).unwrap_or(until).clamp(from, until);
         if cached > from {
             Counters::add(&self.counters.log_reads_from_disk, 1);
-            self.plan_reads(&mut state, group, from..cached, &mut budget, &mut runs)?;
+            self.plan_reads(&mut state, group, from..cached, &mut budget, &mut runs)
+                .inspect_err(|error| self.corruption.record(error))?;
             next = runs.last().map_or(from, ReadRun::next);
         }
         let mut cached_entries = Vec::new();

@@ -705,3 +705,53 @@ fn compaction_frees_dead_active_segment_on_low_disk() {
     compact_to(&files, dir.path(), SMALL.segment_bytes / 4);
     assert_eq!(all(&files, 1), entries(1, 40..=40));
 }
+
+#[test]
+fn spare_is_not_overwritten_before_its_rename_is_durable() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
+    (1..=100).for_each(|index| append(&files, 1, index..=index).unwrap());
+    purge(&files, 1, 100).unwrap();
+    files.close().unwrap();
+    // The link stands for the old name, which a power loss would bring back.
+    let old_name = dir.path().join("old-name");
+    std::fs::hard_link(&files_with_extension(dir.path(), "spare")[0], &old_name).unwrap();
+    let before = std::fs::read(&old_name).unwrap();
+    let files = open(dir.path()).unwrap();
+    files.set_faults(Faults {
+        sync_dir: Some(EIO),
+        ..Faults::default()
+    });
+    append(&files, 1, 101..=200).unwrap_err();
+    assert!(files_with_extension(dir.path(), "spare").is_empty());
+    assert!(std::fs::read(&old_name).unwrap() == before);
+}
+
+#[test]
+fn writer_panic_stops_log_and_is_not_corruption() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
+    append(&files, 1, 1..=1).unwrap();
+    files.set_faults(Faults {
+        panic_in_sync: true,
+        ..Faults::default()
+    });
+    let written = begin(|done| files.log().append(1, entries(1, 2..=2), done));
+    let error = files.close().unwrap_err();
+    assert!(matches!(error.root(), StorageError::Io { .. }), "{error}");
+    assert_eq!(wait(&written).unwrap_err().root(), error.root());
+    assert_eq!(all(&open(dir.path()).unwrap(), 1)[..1], entries(1, 1..=1));
+}
+
+#[test]
+fn missing_entry_is_recorded_as_corruption() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
+    (1..=200).for_each(|index| append(&files, 1, index..=index).unwrap());
+    drop(files);
+    std::fs::remove_file(&files_with_extension(dir.path(), "segment")[0]).unwrap();
+    let files = open(dir.path()).unwrap();
+    let error = files.log().read(1, 1, 2, usize::MAX).unwrap_err();
+    assert!(error.to_string().contains("is missing"), "{error}");
+    assert_eq!(files.corruption(), Some(error));
+}

@@ -123,38 +123,47 @@ impl LogWriter {
         while let Some((calls, compaction_due)) =
             next_batch(&self.shared, self.compaction.is_running())
         {
-            let written = self.write(&calls);
-            if let Err(error) = &written {
-                self.shared.stop(error);
-            }
+            let written = self.stop_on_failure(|writer| writer.write(&calls));
             Counters::add(&self.shared.counters.log_calls, calls.len());
             let removing = calls.iter().any(|call| call.change.removes());
             for call in calls {
                 run_callback(call, &written);
             }
-            if removing && written.is_ok() {
-                self.reclaim();
-            }
-            if compaction_due || self.compaction.is_running() {
-                self.compact(compaction_due);
-            }
+            // The log has recorded any failure, and no caller waits for this work.
+            let _ = self.stop_on_failure(|writer| {
+                if removing && written.is_ok() {
+                    writer.reclaim();
+                }
+                if compaction_due || writer.compaction.is_running() {
+                    writer.compact(compaction_due)?;
+                }
+                Ok(())
+            });
         }
         self.close();
     }
 
+    /// Runs `step` and stops the log if it fails or panics. The thread survives a panic, so that
+    /// the callbacks of all writes still run.
+    fn stop_on_failure(
+        &mut self,
+        step: impl FnOnce(&mut LogWriter) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        catch_unwind(AssertUnwindSafe(|| step(self)))
+            .unwrap_or_else(|_| Err(self.shared.writer_panicked()))
+            .inspect_err(|error| self.shared.stop(error))
+    }
+
     /// Starts a compaction pass if `begin` is true, and otherwise continues the current one.
-    fn compact(&mut self, begin: bool) {
+    fn compact(&mut self, begin: bool) -> Result<(), StorageError> {
         if self.shared.state.lock().stopped.is_some() {
             self.compaction = Compaction::default();
-            return;
+            return Ok(());
         }
-        let compacted = if begin {
+        if begin {
             self.begin_compaction()
         } else {
             self.continue_compaction()
-        };
-        if let Err(error) = compacted {
-            self.shared.stop(&error);
         }
     }
 
@@ -291,6 +300,9 @@ impl LogWriter {
         let disk = &self.shared.disk;
         if let Some(spare) = self.spares.pop() {
             disk.rename(spare, FileKind::Spare, (segment, FileKind::Segment))?;
+            // After a power loss, the old name could otherwise hold the new header, which recovery
+            // would report as corruption.
+            disk.sync_dir()?;
         }
         let file = disk.open_for_writing(segment)?;
         if disk.size(&file)? > bytes {
