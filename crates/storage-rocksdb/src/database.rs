@@ -4,22 +4,36 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, WriteBatch};
 use warren_storage::{FirstCorruption, Space, StorageError, StorageLocation, key};
 
-use crate::RocksSettings;
-use crate::error::to_storage_error;
+use crate::error::{io_error, to_storage_error};
+use crate::watermark::SyncWatermark;
+use crate::{RocksSettings, record_types};
 
 /// The column family that RocksDB requires. It holds the layout version.
 const LAYOUT_FAMILY: &str = "default";
 /// The version of the layout of keys and column families, stored under [`key::LAYOUT`].
 const LAYOUT: u8 = 1;
+/// The key of the last sync's number, in the layout's column family.
+const SYNC_NUMBER_KEY: &[u8] = b"sync";
 
 pub(crate) struct Database {
     db: DB,
     path: PathBuf,
     /// The first corruption that a read has detected.
     corruption: FirstCorruption,
+    watermark: SyncWatermark,
+    /// Held during a sync, so that the numbers reach the watermark in order.
+    last_sync: Mutex<LastSync>,
+}
+
+#[derive(Default)]
+struct LastSync {
+    number: u64,
+    /// RocksDB's sequence number for as long as nothing else is written.
+    idle_sequence: Option<u64>,
 }
 
 /// Identifies a column family.
@@ -67,6 +81,8 @@ impl Database {
             detail: error.to_string(),
             remedy: "check that the parent directory exists and is writable",
         })?;
+        record_types::normalize(path)
+            .map_err(|error| io_error(path, "check the write-ahead log", &error))?;
         let [state, queue, message] = settings.families();
         let families = [
             (Family::Layout, rocksdb::Options::default()),
@@ -78,11 +94,16 @@ impl Database {
             families.map(|(family, options)| ColumnFamilyDescriptor::new(family.name(), options));
         let db = DB::open_cf_descriptors(&settings.database(), path, families)
             .map_err(|error| to_storage_error(path, "open the database", &error))?;
+        let watermark = SyncWatermark::open(path)
+            .map_err(|error| io_error(path, "open the sync watermark file", &error))?;
         let database = Database {
             db,
+            watermark,
+            last_sync: Mutex::default(),
             corruption: FirstCorruption::default(),
             path: path.to_owned(),
         };
+        database.check_watermark()?;
         database.check_layout()?;
         // RocksDB has flushed the replayed writes to synced files, so all data served from now on
         // is durable, even after a kill.
@@ -118,9 +139,27 @@ impl Database {
 
     /// Syncs the write-ahead log, and with it everything written before.
     pub(crate) fn sync(&self, operation: &'static str) -> Result<(), StorageError> {
+        let mut last = self.last_sync.lock();
+        let sequence = self.db.latest_sequence_number();
+        if last.idle_sequence == Some(sequence) {
+            return Ok(());
+        }
+        last.number += 1;
+        let mut batch = WriteBatch::default();
+        let family = self.family(Family::Layout)?;
+        batch.put_cf(family, SYNC_NUMBER_KEY, last.number.to_le_bytes());
+        self.write(batch, operation)?;
         self.db
             .flush_wal(true)
-            .map_err(|error| to_storage_error(&self.path, operation, &error))
+            .map_err(|error| to_storage_error(&self.path, operation, &error))?;
+        self.set_watermark(last.number)?;
+        last.idle_sequence = Some(sequence + 1);
+        Ok(())
+    }
+
+    fn set_watermark(&self, number: u64) -> Result<(), StorageError> {
+        let set = self.watermark.set(number);
+        set.map_err(|error| io_error(&self.path, "write the sync watermark file", &error))
     }
 
     /// Flushes all write buffers, which frees the write-ahead log.
@@ -173,6 +212,28 @@ impl Database {
     /// Returns the first corruption that a read has detected, if any.
     pub(crate) fn corruption(&self) -> Option<StorageError> {
         self.corruption.first()
+    }
+
+    /// Fails if RocksDB's recovery has dropped synced writes.
+    fn check_watermark(&self) -> Result<(), StorageError> {
+        let synced = (self.watermark.get())
+            .map_err(|error| io_error(&self.path, "read the sync watermark file", &error))?;
+        let stored = self.get(Family::Layout, SYNC_NUMBER_KEY)?;
+        let stored = stored.and_then(|stored| <[u8; 8]>::try_from(&stored[..]).ok());
+        let recovered = stored.map_or(0, u64::from_le_bytes);
+        if recovered < synced {
+            return Err(StorageError::Corrupt {
+                detail: format!(
+                    "sync {synced} of the state completed, but the write-ahead log is readable only up to sync {recovered}"
+                ),
+                location: StorageLocation::Files {
+                    path: self.path.clone(),
+                },
+            });
+        }
+        self.last_sync.lock().number = recovered;
+        // This write allocates the file's space before the disk can fill up.
+        self.set_watermark(synced)
     }
 
     fn check_layout(&self) -> Result<(), StorageError> {

@@ -13,6 +13,7 @@
 //! long-lived data), `queue` and `message`, with keys as defined in [`warren_storage::key`]. Warren
 //! adds no checksum to the state, because RocksDB verifies every block and write-ahead log record.
 //! Chunks are files in the subdirectory `chunks`, and the file `reserve` holds the disk reserve.
+//! The file `state-synced-mark` proves how much of the write-ahead log was synced.
 //!
 //! # Invariants
 //!
@@ -31,10 +32,12 @@ mod database;
 mod engine;
 mod error;
 mod reclaim;
+mod record_types;
 mod reserve;
 mod scan;
 mod settings;
 mod state;
+mod watermark;
 
 pub use engine::RocksStorage;
 pub use settings::RocksSettings;

@@ -58,7 +58,7 @@ impl RocksSettings {
         options.create_missing_column_families(true);
         // Stop replay at the first bad record. A power loss can leave garbage after the last sync,
         // which must not prevent the node from starting. Lost writes are replayed from the Raft
-        // logs.
+        // logs. The sync watermark detects a bad record before the last sync.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         options.set_max_total_wal_size(self.wal_bytes);
         options.set_db_write_buffer_size(self.write_buffers_bytes);

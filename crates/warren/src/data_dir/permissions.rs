@@ -118,8 +118,8 @@ impl Restrictor {
 }
 
 /// Whether the storage engine or the quarantine creates files or directories with this name.
-fn is_storage_file(name: &str) -> bool {
-    const NAMES: [&str; 9] = [
+pub(super) fn is_storage_file(name: &str) -> bool {
+    const NAMES: [&str; 10] = [
         "CURRENT",
         "IDENTITY",
         "LOCK",
@@ -127,6 +127,7 @@ fn is_storage_file(name: &str) -> bool {
         "raft-log",
         "chunks",
         "reserve",
+        "state-synced-mark",
         "damaged",
         "damaged.part",
     ];
