@@ -24,6 +24,10 @@ use quinn::{Connection, Incoming, RecvStream, SendStream};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
+/// The time allowed for a name lookup, in addition to the handshake timeout. The system resolver
+/// waits 5 s for each name server that does not respond before it tries the next.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The reason for opening a connection.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
 pub(crate) enum Purpose {
@@ -57,8 +61,9 @@ pub(crate) async fn dial(
     address: &str,
     purpose: Purpose,
 ) -> Result<(), Disconnect> {
+    let target = resolve(inner, address).await?;
     let handshake = async {
-        let connection = connect(inner, address).await?;
+        let connection = connect(inner, target).await?;
         let result = dialler_handshake(inner, &connection, name, purpose).await;
         match result {
             Ok((hello, streams)) => inner.establish(connection, hello, streams, true).await,
@@ -84,20 +89,22 @@ pub(crate) async fn dial(
     }
 }
 
-async fn connect(inner: &TransportState, address: &str) -> Result<Connection, Disconnect> {
-    let resolved = inner
-        .network
-        .resolve(address)
+async fn resolve(inner: &TransportState, address: &str) -> Result<SocketAddr, Disconnect> {
+    let resolved = timeout(RESOLVE_TIMEOUT, inner.network.resolve(address))
         .await
+        .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
         .map_err(|e| Disconnect::Lost(format!("failed to resolve {address:?}: {e}")))?;
-    let target: SocketAddr = resolved
+    resolved
         .iter()
         .copied()
         .find(|a| a.is_ipv4() == inner.local.is_ipv4())
         .or(resolved.first().copied())
         .ok_or_else(|| {
             Disconnect::Lost(format!("failed to resolve {address:?}: no addresses found"))
-        })?;
+        })
+}
+
+async fn connect(inner: &TransportState, target: SocketAddr) -> Result<Connection, Disconnect> {
     let connecting = inner
         .endpoint
         .connect(target, SERVER_NAME)

@@ -44,25 +44,41 @@ impl TokioNetwork {
         if address.is_ipv6() {
             socket.set_only_v6(false)?;
         }
-        // Failure is not fatal: small buffers only drop packets under load.
-        for (direction, result) in [
-            (
-                "receive",
-                socket.set_recv_buffer_size(self.socket_buffer_bytes),
-            ),
-            (
-                "send",
-                socket.set_send_buffer_size(self.socket_buffer_bytes),
-            ),
-        ] {
-            if let Err(error) = result {
-                tracing::debug!(%error, "failed to resize the {direction} buffer of UDP socket {address}");
+        // Small buffers are not fatal: they only drop packets under load.
+        let requested_bytes = self.socket_buffer_bytes;
+        for (sysctl, granted_bytes) in resize_buffers(&socket, requested_bytes)? {
+            if address.ip().is_loopback() {
+                // The socket serves a standalone node or a development cluster.
+                tracing::debug!(sysctl, granted_bytes, "kernel limited a UDP buffer");
+            } else {
+                tracing::warn!(
+                    sysctl,
+                    granted_bytes,
+                    requested_bytes,
+                    "kernel limited a UDP buffer; peer links may drop packets under load; raise the sysctl to the requested size"
+                );
             }
         }
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;
         TokioRuntime.wrap_udp_socket(socket.into())
     }
+}
+
+/// Resizes both buffers of a socket. For each that stays smaller than `bytes`, returns the sysctl
+/// that limits it and its size.
+fn resize_buffers(socket: &Socket, bytes: usize) -> io::Result<Vec<(&'static str, usize)>> {
+    // Linux clamps the size without an error, so only reading it back shows the result.
+    let _ = socket.set_recv_buffer_size(bytes);
+    let _ = socket.set_send_buffer_size(bytes);
+    // Linux reports twice the granted size, to account for its bookkeeping.
+    let factor = if cfg!(target_os = "linux") { 2 } else { 1 };
+    let sizes = [
+        ("net.core.rmem_max", socket.recv_buffer_size()? / factor),
+        ("net.core.wmem_max", socket.send_buffer_size()? / factor),
+    ];
+    let clamped = sizes.into_iter().filter(|(_, granted)| *granted < bytes);
+    Ok(clamped.collect())
 }
 
 impl Network for TokioNetwork {
@@ -76,5 +92,25 @@ impl Network for TokioNetwork {
 
     fn resolve<'a>(&'a self, host_port: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
         async move { Ok(tokio::net::lookup_host(host_port).await?.collect()) }.boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clamped_buffers_are_reported() {
+        let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP)).unwrap();
+        assert_eq!(resize_buffers(&socket, 16 << 10).unwrap(), []);
+        let clamped = resize_buffers(&socket, 1 << 30).unwrap();
+        assert_eq!(clamped.len(), 2);
+        for (sysctl, limit) in clamped {
+            assert!(
+                resize_buffers(&socket, limit + 1)
+                    .unwrap()
+                    .contains(&(sysctl, limit))
+            );
+        }
     }
 }
