@@ -5,6 +5,7 @@
 //! that directory exists, the node does not quarantine again, because a disk that fails twice needs
 //! attention. It also does not bootstrap a cluster, because it already belonged to one.
 
+use super::permissions::is_storage_file;
 use anyhow::Context;
 use std::fmt::Display;
 use std::fs;
@@ -14,6 +15,8 @@ use std::path::Path;
 const QUARANTINE_DIR: &str = "damaged";
 /// The quarantine directory's name until all data has been moved.
 const PARTIAL_DIR: &str = "damaged.part";
+/// The directory that `fsck` needs at the root of a volume. It belongs to root.
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// Whether the data directory contains quarantined data.
 pub(crate) fn has_quarantined_data(data_dir: &Path) -> bool {
@@ -29,8 +32,8 @@ pub(crate) fn finish_interrupted(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Moves the entire contents of the data directory into quarantine. Fails if it already contains
-/// quarantined data.
+/// Moves the contents of the data directory into quarantine, except for entries that belong to the
+/// volume. Fails if it already contains quarantined data.
 pub(crate) fn quarantine(data_dir: &Path, reason: &dyn Display) -> anyhow::Result<()> {
     let quarantine_dir = data_dir.join(QUARANTINE_DIR);
     if quarantine_dir.exists() {
@@ -57,8 +60,17 @@ fn move_all(data_dir: &Path) -> std::io::Result<()> {
     sync(data_dir)?;
     for entry in fs::read_dir(data_dir)? {
         let entry = entry?;
-        if entry.path() != partial {
-            fs::rename(entry.path(), partial.join(entry.file_name()))?;
+        let (path, name) = (entry.path(), entry.file_name());
+        if name == PARTIAL_DIR || name == LOST_AND_FOUND {
+            continue;
+        }
+        match fs::rename(&path, partial.join(&name)) {
+            // A volume may have other entries that cannot be moved, such as `.snapshot` or a mount
+            // point. Storage never reads them.
+            Err(error) if !name.to_str().is_some_and(is_storage_file) => {
+                tracing::warn!(path = %path.display(), %error, "failed to quarantine a file that is not part of the storage; leaving it in place");
+            }
+            moved => moved?,
         }
     }
     sync(&partial)?;
@@ -99,6 +111,25 @@ mod tests {
             "{refused}"
         );
         assert_eq!(fs::read(path.join("CURRENT")).unwrap(), b"three");
+    }
+
+    #[test]
+    fn quarantine_leaves_entries_of_volume_in_place() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let path = data_dir.path();
+        // A directory cannot be renamed over one that is not empty, even by root.
+        let block = |name: &str| {
+            fs::create_dir_all(path.join(PARTIAL_DIR).join(name).join("taken")).unwrap();
+            fs::create_dir(path.join(name)).unwrap();
+        };
+        block(".snapshot");
+        block("raft-log");
+        fs::create_dir(path.join(LOST_AND_FOUND)).unwrap();
+        finish_interrupted(path).expect_err("the storage must be moved whole");
+        fs::remove_dir_all(path.join(PARTIAL_DIR).join("raft-log")).unwrap();
+        finish_interrupted(path).unwrap();
+        assert!(path.join("damaged/raft-log").exists());
+        assert!(path.join(LOST_AND_FOUND).exists() && path.join(".snapshot").exists());
     }
 
     #[test]
