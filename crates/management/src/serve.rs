@@ -28,7 +28,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use warren_node::Node;
+use warren_node::{Node, SocketKind};
 
 /// Maximum number of concurrent connections. Further connections wait to be accepted.
 const CONNECTIONS_MAX: usize = 512;
@@ -62,6 +62,7 @@ pub async fn serve_with<S, F>(
     let mut recorder = JoinSet::new();
     let recorded = node.clone();
     recorder.spawn(async move { recorded.admin().record_history().await });
+    let sockets = node.sockets().clone();
     let api = router(node);
     let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let login_slots = Arc::new(Semaphore::new(LOGINS_MAX));
@@ -73,6 +74,9 @@ pub async fn serve_with<S, F>(
         while connections.try_join_next().is_some() {}
         match listener.accept().await {
             Ok((stream, peer)) => {
+                let Some(socket_permit) = sockets.admit(SocketKind::Http, peer) else {
+                    continue;
+                };
                 // Responses are written whole, so Nagle's algorithm would only add latency.
                 if let Err(error) = stream.set_nodelay(true) {
                     tracing::debug!(%peer, %error, "failed to set TCP_NODELAY");
@@ -81,6 +85,7 @@ pub async fn serve_with<S, F>(
                 let slot =
                     ConnectionSlot::new(connection_slots.clone(), login_slots.clone(), permit);
                 connections.spawn(async move {
+                    let _socket_permit = socket_permit;
                     match handshaking.await {
                         Ok(stream) => serve_connection(api, stream, peer, slot).await,
                         Err(error) => {

@@ -74,6 +74,7 @@ pub use cluster::directory::leader_directory::LeaderDirectory;
 pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkAmount, WatermarkUpdate};
 pub use config::{Config, FreeDiskProbe, ProcessFiles, Settings, ShardLogLimits};
 pub use connection::registry::{Certificate, ConnectionInfo, ConnectionOrigin, TlsPeer};
+pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
 pub use node::{Node, NodeError, publish};
 pub use placement::PlacementView;
 pub use placement::moves::ReplicaMove;

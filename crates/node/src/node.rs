@@ -26,6 +26,7 @@ use crate::config::{Config, Settings};
 use crate::connection::ConnectionHandles;
 use crate::connection::registry::Registry;
 use crate::connection::registry::{Certificate, ConnectionOrigin};
+use crate::connection::sockets::SocketBudget;
 use crate::placement::PlacementView;
 use crate::publish::OutgoingMessage;
 use crate::publish::PublishHandles;
@@ -128,6 +129,11 @@ impl Node {
     /// Returns the queries about replica placement.
     pub fn placement(&self) -> &PlacementView {
         &self.placement
+    }
+
+    /// Returns the limit on client sockets, which the listeners enforce.
+    pub fn sockets(&self) -> &Arc<SocketBudget> {
+        &self.registry.sockets
     }
 
     /// Returns the resource alarms.
@@ -262,7 +268,8 @@ impl Node {
         let faults = || Faults {
             failure: self.storage_failure(),
             rollback: self.recovery_action(),
-            corruption: self.storage_corruption(),
+            corruption: (self.storage_corruption().map(|error| error.to_string()))
+                .or_else(|| self.placement.replica_corruption()),
         };
         let has_quorum = async || self.placement().has_quorum_without_self().await;
         supervisor::supervise(host, faults, has_quorum).await

@@ -16,6 +16,7 @@ mod config;
 mod data_dir;
 mod listen;
 mod memory;
+mod open_files;
 mod recover;
 mod run;
 mod setup;

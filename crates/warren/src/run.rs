@@ -5,6 +5,7 @@ use crate::data_dir::{copy_marker, permissions, quarantine};
 use crate::listen::listener::{self, ListenerKind};
 use crate::listen::local;
 use crate::listen::tls::ClientTls;
+use crate::open_files;
 use crate::setup::{free_disk, node_config, reserve_bytes, tls_listeners};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,10 +40,12 @@ pub(crate) async fn run(
     let https = file.http.tls_listen.map(listener::bind).transpose()?;
     permissions::restrict(&file.node.data_dir);
     quarantine::finish_interrupted(&file.node.data_dir)?;
-    let storage_settings = RocksSettings {
+    let mut storage_settings = RocksSettings {
         reserve_bytes: reserve_bytes(&file),
         ..RocksSettings::default()
     };
+    let files_max = open_files::raise_limit();
+    let sockets_max = open_files::reserve_for_storage(files_max, &mut storage_settings);
     let storage = RocksStorage::open(&file.node.data_dir, &storage_settings);
     let storage = match storage {
         Err(corruption @ StorageError::Corrupt { .. }) => {
@@ -66,6 +69,7 @@ pub(crate) async fn run(
         }
         (started, _) => started?,
     };
+    node.sockets().set_limit(sockets_max);
     let mut serving = JoinSet::new();
     let mut api = JoinSet::new();
     let work = &work;

@@ -466,6 +466,7 @@ impl ShardGroup {
                 .map(|(node, matched)| ReplicaStatus {
                     node: *node,
                     matched: matched.map(|id| id.index),
+                    acked_ago: acked_ago(metrics, *node),
                 })
                 .collect(),
             failure: metrics
@@ -509,6 +510,15 @@ impl ShardGroup {
         forgotten.map_err(std::io::Error::other)?;
         self.log.finish_clearing(through).await
     }
+}
+
+/// On the leader, returns the age of the newest request that `node` has acknowledged.
+fn acked_ago(metrics: &Metrics, node: NodeId) -> Option<Duration> {
+    if node == metrics.id {
+        return Some(Duration::ZERO);
+    }
+    let sent = (*metrics.heartbeat.as_ref()?.get(&node)?)?;
+    Some(TokioInstant::now() - sent.into_inner())
 }
 
 /// Returns the voter sets of the newest membership, which takes effect as soon as it is in the log,

@@ -1,5 +1,7 @@
 //! The status of a shard's group, for operators and for replica placement.
 
+use std::time::Duration;
+
 use warren_model::{NodeId, ShardId};
 
 /// A shard group's current status, as seen by this node. An index is `None` if there is no such
@@ -50,4 +52,7 @@ pub struct ReplicaStatus {
     pub node: NodeId,
     /// The last index known to be durable on that node.
     pub matched: Option<u64>,
+    /// The age of the newest heartbeat or append that the replica has acknowledged. `matched` keeps
+    /// its value when a replica stops, so only this shows whether it is still running.
+    pub acked_ago: Option<Duration>,
 }

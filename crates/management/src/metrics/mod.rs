@@ -253,7 +253,11 @@ fn write_resources(out: &mut Exposition, node: &Arc<Node>, process: &NodeInfo) {
     let name = "rabbitmq_process_open_tcp_sockets";
     out.gauge(name, "Open client sockets", process.connections);
     let name = "rabbitmq_process_max_tcp_sockets";
-    out.gauge(name, "Open sockets limit", process.fd_total);
+    out.gauge(
+        name,
+        "Open sockets limit",
+        process.sockets_max.unwrap_or(process.fd_total),
+    );
     let name = "rabbitmq_resident_memory_limit_bytes";
     let help = "Resident memory in bytes at which queued messages reach their limit and publishers are blocked";
     out.gauge(

@@ -233,7 +233,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get("/api/health/checks/virtual-hosts", User, "Check that the virtual hosts on this node are available", Check),
     get("/api/health/checks/node-is-quorum-critical", User, "Check that the cluster and all queues would keep their quorum without this node", Check),
     get("/api/health/checks/node-is-mirror-sync-critical", User, "Check mirror synchronization (always passes: there are no mirrored queues)", Check),
-    get("/api/health/checks/below-node-connection-limit", Public, "Check the node connection limit (always passes: there is no such limit)", Check),
+    get("/api/health/checks/below-node-connection-limit", Public, "Check that the node has file descriptors left for AMQP connections", Check),
     get("/api/health/checks/ready-to-serve-clients", Public, "Check that this node is serving clients", Check),
     get("/api/health/checks/is-in-service", Public, "Check that this node is serving clients", Check),
     get("/api/health/checks/metadata-store/initialized", User, "Check that this node belongs to a cluster", Check),

@@ -24,6 +24,8 @@ pub struct NodeInfo {
     pub fd_used: u64,
     /// File descriptor limit.
     pub fd_total: u64,
+    /// Maximum number of client sockets; `None` if only `fd_total` limits them.
+    pub sockets_max: Option<u64>,
     /// Whether the node's memory alarm is active.
     pub alarm: bool,
     /// Whether the node's disk alarm is active.
@@ -49,6 +51,8 @@ pub struct NodeInfo {
     pub is_serving: bool,
     /// The storage failure, if one has occurred.
     pub storage_failure: Option<String>,
+    /// Describes a local replica that failed to open or has stopped, if there is one.
+    pub replica_failure: Option<String>,
     /// Number of shards with a replica on this node; `None` until the stored replicas have been
     /// scanned after startup.
     #[serde(rename = "shards_held")]
@@ -155,6 +159,7 @@ impl Admin {
             memory_used: memory_used().unwrap_or(0),
             fd_used: std::fs::read_dir("/proc/self/fd").map_or(0, |all| all.count() as u64),
             fd_total: resource_limit("Max open files").unwrap_or(0),
+            sockets_max: self.registry.sockets.limit(),
             alarm: self.alarms.low().memory,
             low_on_disk: self.alarms.low().disk,
             queued_bytes: self.alarms.queued_bytes(),
@@ -167,6 +172,7 @@ impl Admin {
             listeners: self.cluster.local.config.listeners.clone(),
             is_serving: self.cluster.metadata().may_route() && !self.cluster.local.is_stopping(),
             storage_failure: self.storage.failure().map(|error| error.to_string()),
+            replica_failure: self.placement.replica_failure(),
             replicas: unopened.map(|more| (self.shards.shards().len() + more) as u64),
             shards_led: self.cluster.leaders().led_by(self.cluster.id()).len() as u64,
             replica_moves: self.placement.replica_moves(),

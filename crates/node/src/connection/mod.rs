@@ -8,6 +8,7 @@ pub(crate) mod client;
 mod exclusives;
 pub(crate) mod lingering_close;
 pub(crate) mod registry;
+pub(crate) mod sockets;
 pub(crate) mod task;
 
 use crate::alarms::Alarms;

@@ -111,6 +111,7 @@ pub(crate) struct Registry {
     all: RwLock<BTreeMap<u64, Arc<RegistryEntry>>>,
     received: AtomicU64,
     sent: AtomicU64,
+    pub(crate) sockets: Arc<super::sockets::SocketBudget>,
 }
 
 impl Registry {

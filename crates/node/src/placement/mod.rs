@@ -5,6 +5,7 @@
 //! node can be stopped safely.
 
 pub(crate) mod hand_over;
+mod health;
 pub(crate) mod lag;
 pub(crate) mod moves;
 pub(crate) mod placer;

@@ -39,6 +39,9 @@ const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A replica has caught up if it is missing at most this many entries, or only entries that were
 /// appended moments ago.
 const CAUGHT_UP_LAG_MAX: u64 = 64;
+/// A replica that has acknowledged nothing for this long does not count as caught up, whatever it
+/// stored earlier.
+const CAUGHT_UP_ACK_AGE_MAX: Duration = Duration::from_secs(2);
 /// How long a shard is skipped after a failed operation.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(2);
 /// How long a node with corrupt data waits before transferring a shard again to a replica that did
@@ -159,10 +162,11 @@ impl Placer {
                 let wanted = placed.replicas.contains(&me);
                 let bootstraps =
                     placed.bootstrap_members.contains(&me) && !self.moved_away.contains(&shard);
-                if !is_open
-                    && (wanted || bootstraps || left_over.contains(&shard))
-                    && !self.is_backing_off(shard)
-                {
+                let is_needed = wanted || bootstraps || left_over.contains(&shard);
+                if is_open || !is_needed {
+                    self.placement.inbox.open_failures.clear(shard);
+                }
+                if !is_open && is_needed && !self.is_backing_off(shard) {
                     to_open.push((shard, bootstraps.then(|| placed.bootstrap_members.clone())));
                 } else if is_open && !wanted {
                     to_close.push(shard);
@@ -179,6 +183,7 @@ impl Placer {
             .await
             {
                 tracing::error!(shard = shard.0, %error, "failed to open the local shard replica; will retry");
+                self.placement.inbox.open_failures.record(shard, error);
                 self.back_off(shard);
                 continue;
             }
@@ -497,6 +502,11 @@ pub(crate) fn has_caught_up(status: &ShardStatus, node: NodeId) -> bool {
         .replicas
         .iter()
         .find(|replica| replica.node == node)
+        .filter(|replica| {
+            replica
+                .acked_ago
+                .is_some_and(|ago| ago <= CAUGHT_UP_ACK_AGE_MAX)
+        })
         .and_then(|replica| replica.matched);
     let near = status
         .last_log

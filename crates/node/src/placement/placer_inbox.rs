@@ -2,6 +2,7 @@
 //! the node.
 
 use crate::cluster::wire::LastLogIndex;
+use crate::placement::health::OpenFailures;
 use crate::worker::LeadershipObserver;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ pub(crate) struct PlacerInbox {
     /// Number of stored replicas that are not open yet; `None` until the placer has scanned the
     /// storage.
     pub(crate) unopened: Mutex<Option<usize>>,
+    pub(super) open_failures: OpenFailures,
 }
 
 impl PlacerInbox {

@@ -19,8 +19,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_consensus::ShardStatus;
+use warren_consensus::{ReplicaStatus, ShardStatus};
 use warren_model::{NodeId, ShardId};
+use warren_transport::Transport;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait before reporting a shard as leaderless. An election takes less.
@@ -134,8 +135,16 @@ impl PlacementView {
 
     /// Returns this node's report on whether the cluster can do without `gone`.
     pub(crate) fn local_quorum_report(&self, gone: NodeId) -> QuorumReport {
-        let linked = self.cluster.linked_peers();
-        let is_reachable = |node: NodeId| node == self.cluster.id() || linked.contains(&node);
+        let links = self
+            .cluster
+            .transport()
+            .map_or_else(Vec::new, Transport::links);
+        // An acknowledgement from before the current link may be that of an earlier process, and
+        // the replica may have failed to open since.
+        let has_acked_on_link = |replica: &ReplicaStatus| {
+            let link = links.iter().find(|link| link.hello.node == replica.node);
+            (link.zip(replica.acked_ago)).is_some_and(|(link, ago)| ago <= link.since.elapsed())
+        };
         let led = self.cluster.leaders().led_by(self.cluster.id()).into_iter();
         let led = led.map(|(shard, _)| shard);
         let led: Vec<ShardId> = led
@@ -144,6 +153,12 @@ impl PlacementView {
         let keeps_quorum = |shard: &&ShardId| {
             let status = self.shards.status(**shard);
             status.is_some_and(|status| {
+                let is_reachable = |node: NodeId| {
+                    let mut replicas = status.replicas.iter();
+                    node == self.cluster.id()
+                        || replicas
+                            .any(|replica| replica.node == node && has_acked_on_link(replica))
+                };
                 has_quorum_without(&status, self.cluster.id(), gone, is_reachable)
             })
         };
@@ -181,13 +196,13 @@ fn has_quorum_without(
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use warren_consensus::ReplicaStatus;
 
     /// Builds the status of a shard led by node 1, given the match index of each other replica.
     pub(crate) fn status(last_log: u64, matched: &[(u64, Option<u64>)]) -> ShardStatus {
         let replicas = matched.iter().map(|(node, matched)| ReplicaStatus {
             node: NodeId(*node),
             matched: *matched,
+            acked_ago: Some(Duration::ZERO),
         });
         let voters: Vec<NodeId> = (1..=matched.len() as u64 + 1).map(NodeId).collect();
         ShardStatus {
@@ -207,6 +222,16 @@ pub(crate) mod tests {
             changing: false,
             replicas: replicas.collect(),
             failure: None,
+        }
+    }
+
+    #[test]
+    fn old_progress_of_unresponsive_replica_does_not_count() {
+        for acked_ago in [None, Some(Duration::from_secs(10))] {
+            let mut status = status(10, &[(2, Some(10)), (3, Some(10))]);
+            status.replicas[1].acked_ago = acked_ago;
+            assert!(!has_quorum_without(&status, NodeId(1), NodeId(2), |_| true));
+            assert!(has_quorum_without(&status, NodeId(1), NodeId(3), |_| true));
         }
     }
 

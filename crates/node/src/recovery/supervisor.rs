@@ -41,7 +41,8 @@ pub(crate) struct Faults {
     pub(crate) failure: Option<StorageError>,
     /// The action after a rollback, once it is safe for the cluster.
     pub(crate) rollback: Option<RecoveryAction>,
-    pub(crate) corruption: Option<StorageError>,
+    /// A description of corrupt data, found by a read or by opening a replica.
+    pub(crate) corruption: Option<String>,
 }
 
 /// Waits until one of `faults` can be remedied. Logs each fault once while it waits.
@@ -90,8 +91,7 @@ pub(crate) async fn supervise(
             } else if !has_quorum_without_self().await {
                 "the cluster still needs this node; it will resync once all peers are up and have caught up"
             } else {
-                let reason = corruption.to_string();
-                return RecoveryEvent::Quarantine { reason };
+                return RecoveryEvent::Quarantine { reason: corruption };
             };
             if !std::mem::replace(&mut logged_corruption, true) {
                 tracing::error!(%corruption, resync_blocker, "stored data is corrupt; serving only the intact data until this node can resync");

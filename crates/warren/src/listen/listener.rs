@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use warren_node::{ConnectionOrigin, Node};
+use warren_node::{ConnectionOrigin, Node, SocketKind, SocketPermit};
 
 /// Maximum connections waiting to be accepted.
 const BACKLOG: i32 = 4096;
@@ -50,12 +50,21 @@ pub async fn serve(node: Arc<Node>, listener: TcpListener, kind: ListenerKind) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
+                let Some(permit) = node.sockets().admit(SocketKind::Amqp, peer) else {
+                    continue;
+                };
                 // Warren batches the data that is already available and never delays a write to
                 // fill a packet.
                 if let Err(error) = stream.set_nodelay(true) {
                     tracing::debug!(%peer, %error, "failed to set TCP_NODELAY");
                 }
-                tokio::spawn(serve_connection(node.clone(), stream, peer, kind.clone()));
+                tokio::spawn(serve_connection(
+                    node.clone(),
+                    stream,
+                    peer,
+                    kind.clone(),
+                    permit,
+                ));
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
@@ -72,6 +81,7 @@ async fn serve_connection(
     stream: TcpStream,
     peer: SocketAddr,
     kind: ListenerKind,
+    _permit: SocketPermit,
 ) {
     let origin = ConnectionOrigin {
         peer,

@@ -227,7 +227,7 @@ fn process_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value
         "fd_used": process.fd_used,
         "fd_total": process.fd_total,
         "sockets_used": process.connections,
-        "sockets_total": process.fd_total,
+        "sockets_total": process.sockets_max.unwrap_or(process.fd_total),
         "proc_used": process.threads,
         "run_queue": process.run_queue,
         "rates_mode": "basic",

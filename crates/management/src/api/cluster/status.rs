@@ -28,20 +28,28 @@ use warren_routing::{BindingExplanation, Publish, ReachedVia, RouteError, RouteS
 /// Reports whether this node is serving clients, for load balancers and readiness checks. Requires
 /// no authentication.
 pub(crate) async fn health(State(node): NodeState) -> Response {
-    let failure = node.storage_failure();
-    if node.metadata().may_route() && !node.is_stopping() && failure.is_none() {
+    let Some(reason) = unhealthy_reason(&node) else {
         return Json(json!({"status": "ok"})).into_response();
-    }
-    let reason = match failure {
-        Some(failure) => format!("{failure}; the node restarts once enough disk space is free"),
-        None => not_ready_reason(&node),
     };
     let body = json!({"status": "unavailable", "reason": reason});
     (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
 }
 
+/// Returns why this node is unhealthy, or `None` if it serves clients and runs all its replicas.
+pub(crate) fn unhealthy_reason(node: &Node) -> Option<String> {
+    if let Some(failure) = node.storage_failure() {
+        Some(format!(
+            "{failure}; the node restarts once enough disk space is free"
+        ))
+    } else if !node.metadata().may_route() || node.is_stopping() {
+        Some(not_ready_reason(node))
+    } else {
+        node.placement().replica_failure()
+    }
+}
+
 /// Explains why this node is not serving clients.
-pub(crate) fn not_ready_reason(node: &Node) -> String {
+fn not_ready_reason(node: &Node) -> String {
     let (status, rollback_status) = (node.metadata().status(), node.metadata().rollback_status());
     let awaited = node.metadata().awaited_peers().join(", ");
     let reason = if node.is_stopping() {
@@ -250,9 +258,10 @@ fn member_health_json(process: &NodeInfo, is_critical: bool) -> Value {
         .iter()
         .filter(|(low, _)| *low)
         .map(|(_, resource)| resource);
+    let problem = (process.storage_failure.as_ref()).or(process.replica_failure.as_ref());
     json!({
-        "serves": process.is_serving && process.storage_failure.is_none(),
-        "problem": process.storage_failure,
+        "serves": process.is_serving && problem.is_none(),
+        "problem": problem,
         "alarms": alarms.collect::<Vec<_>>(),
         "linked": process.links.iter().map(|link| &link.peer).collect::<Vec<_>>(),
         "quorum_critical": is_critical,

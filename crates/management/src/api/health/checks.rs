@@ -21,7 +21,7 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
-use warren_node::{Node, NodeInfo};
+use warren_node::{Node, NodeInfo, SocketKind};
 use warren_routing::NodeRecord;
 
 const DAY: u64 = 24 * 60 * 60;
@@ -261,7 +261,12 @@ fn node_health_response(process: Option<&NodeInfo>) -> Response {
         Some(process) if process.alarm || process.low_on_disk => {
             failed("resource alarm(s) in effect", Value::Null)
         }
-        Some(process) => check_response(process.is_serving, "the node is not serving clients"),
+        Some(process) => {
+            match (process.storage_failure.as_ref()).or(process.replica_failure.as_ref()) {
+                Some(failure) => failed(failure, Value::Null),
+                None => check_response(process.is_serving, "the node is not serving clients"),
+            }
+        }
     }
 }
 
@@ -270,15 +275,15 @@ pub(crate) async fn mirror_sync_critical() -> Response {
     ok()
 }
 
-/// Always passes: Warren has no per-node connection limit.
-pub(crate) async fn below_connection_limit() -> Response {
-    ok()
+/// Fails if this node refuses AMQP connections because too few file descriptors are left.
+pub(crate) async fn below_connection_limit(State(node): NodeState) -> Response {
+    let has_room = node.sockets().has_room(SocketKind::Amqp);
+    check_response(has_room, "node connection limit is reached")
 }
 
-/// Fails unless this node is serving clients.
+/// Fails unless this node is serving clients and runs all its replicas.
 pub(crate) async fn ready(State(node): NodeState) -> Response {
-    let ready = node.metadata().may_route() && !node.is_stopping();
-    check_response(ready, &status::not_ready_reason(&node))
+    status::unhealthy_reason(&node).map_or_else(ok, |reason| failed(&reason, Value::Null))
 }
 
 /// Fails unless this node belongs to a cluster.

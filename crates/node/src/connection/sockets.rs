@@ -1,0 +1,99 @@
+//! Limits the number of client sockets, so that clients cannot use up the file descriptors that
+//! storage needs.
+//!
+//! Each listener asks for a permit right after accepting a socket, and closes the socket if it gets
+//! none. AMQP clients cannot take the last permits, so health checks and operators still reach a
+//! full node over HTTP.
+
+use parking_lot::Mutex;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The limit divided by this number is kept for HTTP, up to `HTTP_RESERVE_MAX`.
+const HTTP_RESERVE_DIVISOR: u64 = 8;
+const HTTP_RESERVE_MAX: u64 = 64;
+/// The minimum time between two log lines about refused connections.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The protocol of a client socket, with or without TLS.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum SocketKind {
+    /// AMQP.
+    Amqp,
+    /// The HTTP API.
+    Http,
+}
+
+/// Counts the client sockets of all listeners. There is no limit until one is set.
+#[derive(Debug, Default)]
+pub struct SocketBudget(Mutex<BudgetState>);
+
+#[derive(Debug, Default)]
+struct BudgetState {
+    limit: Option<u64>,
+    open: u64,
+    /// Connections refused since the last log line.
+    refused: u64,
+    logged_at: Option<Instant>,
+}
+
+/// The right to keep one client socket open. Drop it when the socket is closed.
+#[derive(Debug)]
+pub struct SocketPermit(Arc<SocketBudget>);
+
+impl SocketBudget {
+    /// Sets the maximum number of client sockets.
+    pub fn set_limit(&self, limit: u64) {
+        self.0.lock().limit = Some(limit);
+    }
+
+    /// Returns the maximum number of client sockets, if there is one.
+    pub fn limit(&self) -> Option<u64> {
+        self.0.lock().limit
+    }
+
+    /// Returns whether a new socket of this kind would be admitted.
+    pub fn has_room(&self, kind: SocketKind) -> bool {
+        self.0.lock().has_room(kind)
+    }
+
+    /// Returns a permit for a socket that was just accepted, or logs its refusal.
+    pub fn admit(self: &Arc<Self>, kind: SocketKind, peer: SocketAddr) -> Option<SocketPermit> {
+        let mut state = self.0.lock();
+        if state.has_room(kind) {
+            state.open += 1;
+            return Some(SocketPermit(self.clone()));
+        }
+        state.refused += 1;
+        if state
+            .logged_at
+            .is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
+        {
+            state.logged_at = Some(Instant::now());
+            let (sockets, refused) = (state.open, std::mem::take(&mut state.refused));
+            drop(state);
+            tracing::warn!(%peer, protocol = ?kind, sockets, refused, "refusing connections: too few file descriptors are left; raise the open file limit (ulimit -n, LimitNOFILE)");
+        }
+        None
+    }
+}
+
+impl BudgetState {
+    fn has_room(&self, kind: SocketKind) -> bool {
+        self.limit.is_none_or(|limit| {
+            let reserve = match kind {
+                SocketKind::Amqp => HTTP_RESERVE_MAX.min(limit / HTTP_RESERVE_DIVISOR),
+                SocketKind::Http => 0,
+            };
+            self.open < limit - reserve
+        })
+    }
+}
+
+impl Drop for SocketPermit {
+    fn drop(&mut self) {
+        self.0.0.lock().open -= 1;
+    }
+}

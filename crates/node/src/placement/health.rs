@@ -1,0 +1,111 @@
+//! Reports local shard replicas that should be running but are not.
+//!
+//! The placer records each failure to open a replica. Health checks report it at once. If the cause
+//! is the replica's stored data, the recovery supervisor also treats it as corruption and resyncs
+//! the node.
+
+use crate::placement::PlacementView;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use warren_consensus::ShardOpenError;
+use warren_model::ShardId;
+use warren_storage::StorageError;
+
+/// The number of consecutive attempts that must blame the stored data before it counts as corrupt.
+/// A transient read error can look like malformed data.
+const CORRUPT_ATTEMPTS_MIN: u32 = 3;
+
+/// The replicas whose last attempt to open failed.
+#[derive(Debug, Default)]
+pub(super) struct OpenFailures(Mutex<BTreeMap<ShardId, OpenFailure>>);
+
+#[derive(Debug)]
+struct OpenFailure {
+    error: ShardOpenError,
+    /// The number of consecutive attempts that blamed the stored data.
+    corrupt_attempts: u32,
+}
+
+impl OpenFailures {
+    pub(super) fn record(&self, shard: ShardId, error: ShardOpenError) {
+        let blames_data = match &error {
+            ShardOpenError::Malformed { .. } => true,
+            ShardOpenError::Storage { source, .. } => {
+                matches!(source, StorageError::Corrupt { .. })
+            }
+            ShardOpenError::Raft { .. } | ShardOpenError::Stopped => false,
+        };
+        let mut failures = self.0.lock();
+        let earlier = failures.get(&shard).map_or(0, |last| last.corrupt_attempts);
+        let corrupt_attempts = if blames_data {
+            earlier.saturating_add(1)
+        } else {
+            0
+        };
+        failures.insert(
+            shard,
+            OpenFailure {
+                error,
+                corrupt_attempts,
+            },
+        );
+    }
+
+    /// Forgets the failure of a replica that has opened or is no longer needed.
+    pub(super) fn clear(&self, shard: ShardId) {
+        self.0.lock().remove(&shard);
+    }
+
+    fn first_with(&self, corrupt_attempts_min: u32) -> Option<String> {
+        let failures = self.0.lock();
+        let found = (failures.values()).find(|last| last.corrupt_attempts >= corrupt_attempts_min);
+        found.map(|last| last.error.to_string())
+    }
+}
+
+impl PlacementView {
+    /// Describes a local replica that failed to open or has stopped, if there is one.
+    pub fn replica_failure(&self) -> Option<String> {
+        let stopped = |shard: ShardId| {
+            let failure = self.shards.status(shard)?.failure?;
+            Some(format!(
+                "the replica of shard {} has stopped: {failure}",
+                shard.0
+            ))
+        };
+        let unopened = self.inbox.open_failures.first_with(0);
+        unopened.or_else(|| self.shards.shards().into_iter().find_map(stopped))
+    }
+
+    /// Describes a local replica whose stored data keeps it from opening, if there is one.
+    pub(crate) fn replica_corruption(&self) -> Option<String> {
+        // Opening a replica also writes, so it fails with intact data once the storage has stopped.
+        let corruption = self.inbox.open_failures.first_with(CORRUPT_ATTEMPTS_MIN);
+        corruption.filter(|_| self.storage.failure().is_none())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_repeated_data_errors_count_as_corruption() {
+        let (failures, shard) = (OpenFailures::default(), ShardId(3));
+        let (reason, source) = ("truncated".to_owned(), StorageError::Closed);
+        let malformed = ShardOpenError::Malformed { shard, reason };
+        for _ in 0..CORRUPT_ATTEMPTS_MIN {
+            assert_eq!(failures.first_with(CORRUPT_ATTEMPTS_MIN), None);
+            failures.record(shard, malformed.clone());
+        }
+        assert_eq!(
+            failures.first_with(CORRUPT_ATTEMPTS_MIN),
+            Some(malformed.to_string())
+        );
+        failures.record(shard, ShardOpenError::Storage { shard, source });
+        assert_eq!(failures.first_with(CORRUPT_ATTEMPTS_MIN), None);
+        assert!(failures.first_with(0).is_some());
+        failures.clear(shard);
+        assert_eq!(failures.first_with(0), None);
+    }
+}
