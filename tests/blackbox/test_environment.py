@@ -7,17 +7,34 @@ import resource
 import signal
 import urllib.request
 from pathlib import Path
+from typing import Iterator
 
 import pytest
 
 from amqp import Connection, ConnectionClosed
-from own import OwnCluster, OwnNode, own_cluster
+from own import OwnCluster, OwnNode
 from small_disks import publish_confirmed
 from targets import HOST, ApiError, eventually, from_environment
 from test_damage import QUEUE, all_there, filled, identity, restored
 
 QUORUM_CRITICAL = ("health", "checks", "node-is-quorum-critical")
 CONNECTION_LIMIT = ("health", "checks", "below-node-connection-limit")
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[OwnCluster]:
+    """Three nodes with only two shards, which resync quickly."""
+    from_environment().skip_on("rabbitmq", "the test starts nodes with a configuration of its own")
+    cluster = OwnCluster(tmp_path / "cluster")
+    for node in cluster.nodes:
+        config = node.folder / "node.toml"
+        config.write_text(config.read_text().replace("shards = 12", "shards = 2"))
+    try:
+        cluster.up()
+        cluster.settle()
+        yield cluster
+    finally:
+        cluster.down()
 
 
 def failure_of(node: OwnNode, *path: str) -> str:
@@ -43,58 +60,56 @@ def state_files(node: OwnNode) -> list[Path]:
 
 
 @pytest.mark.slow
-def test_flipped_bit_in_write_ahead_log_leads_to_resync(tmp_path: Path) -> None:
-    with own_cluster(tmp_path / "cluster") as cluster:
-        number = filled(cluster)
-        node, before = cluster.nodes[number - 1], identity(cluster, number)
-        node.stop()
-        wal = max((node.folder / "data").glob("*.log"))
-        data = bytearray(wal.read_bytes())
-        data[-20] ^= 0x10
-        wal.write_bytes(data)
-        lost_and_found = node.folder / "data" / "lost+found"
-        lost_and_found.mkdir()
-        cluster.start(number)
-        assert "the write-ahead log is readable only up to" in node.log
-        restored(cluster, number, before)
-        assert lost_and_found.exists()
-        all_there(cluster, number)
+def test_flipped_bit_in_write_ahead_log_leads_to_resync(cluster: OwnCluster) -> None:
+    number = filled(cluster)
+    node, before = cluster.nodes[number - 1], identity(cluster, number)
+    node.stop()
+    wal = max((node.folder / "data").glob("*.log"))
+    data = bytearray(wal.read_bytes())
+    data[-20] ^= 0x10
+    wal.write_bytes(data)
+    lost_and_found = node.folder / "data" / "lost+found"
+    lost_and_found.mkdir()
+    cluster.start(number)
+    assert "the write-ahead log is readable only up to" in node.log
+    restored(cluster, number, before)
+    assert lost_and_found.exists()
+    all_there(cluster, number)
 
 
 @pytest.mark.slow
-def test_replica_that_fails_to_open_is_reported_until_resync(tmp_path: Path) -> None:
-    with own_cluster(tmp_path / "cluster") as cluster:
-        cluster.settle()
-        peer, _, node = cluster.nodes
-        before = identity(cluster, 3)
-        with Connection(cluster.amqp(1), timeout=30) as connection:
-            channel = connection.channel()
-            channel.queue_declare(QUEUE)
-            channel.confirm_select()
-            old_state = {path: path.read_bytes() for path in state_files(node)}
-            # The log is purged after a checkpoint, so the second proves that it has been purged.
-            for _ in range(2):
-                index = checkpointed_index(node)
-                publish_confirmed(channel, "", QUEUE, range(48), 64 << 10)
-                channel.queue_purge(QUEUE)
-                eventually(lambda: checkpointed_index(node) > index, 30, "a checkpoint is taken")
-        node.stop(signal.SIGKILL)
-        for path in state_files(node):
-            path.unlink()
-        for path, data in old_state.items():
-            path.write_bytes(data)
-        # An earlier quarantine postpones the resync.
-        blocker = node.folder / "data" / "damaged"
-        blocker.mkdir()
-        node.start()
-        eventually(lambda: "failed to open the local shard replica" in node.log, 30, "the replica fails to open")
-        eventually(lambda: "failed to open shard" in failure_of(node, "health"), 30, "the node is unhealthy")
-        assert failure_of(node, "health", "checks", "is-in-service")
-        eventually(lambda: not failure_of(node, *QUORUM_CRITICAL), 30, "the damaged node may be stopped")
-        assert QUEUE in failure_of(peer, *QUORUM_CRITICAL)
-        blocker.rmdir()
-        restored(cluster, 3, before)
-        eventually(lambda: not failure_of(peer, *QUORUM_CRITICAL), 60, "the replica has caught up")
+def test_replica_that_fails_to_open_is_reported_until_resync(cluster: OwnCluster) -> None:
+    peer, _, node = cluster.nodes
+    before = identity(cluster, 3)
+    with Connection(cluster.amqp(1), timeout=30) as connection:
+        channel = connection.channel()
+        channel.queue_declare(QUEUE)
+        channel.confirm_select()
+        old_state = {path: path.read_bytes() for path in state_files(node)}
+        # The log is purged after a checkpoint, so the second proves that it has been purged.
+        for _ in range(2):
+            index = checkpointed_index(node)
+            for _ in range(80):
+                assert channel.publish_confirmed("", QUEUE, bytes(16 << 10), properties={"delivery_mode": 2}).outcome == "ack"
+            channel.queue_purge(QUEUE)
+            eventually(lambda: checkpointed_index(node) > index, 30, "a checkpoint is taken")
+    node.stop(signal.SIGKILL)
+    for path in state_files(node):
+        path.unlink()
+    for path, data in old_state.items():
+        path.write_bytes(data)
+    # An earlier quarantine postpones the resync.
+    blocker = node.folder / "data" / "damaged"
+    blocker.mkdir()
+    node.start()
+    eventually(lambda: "failed to open the local shard replica" in node.log, 30, "the replica fails to open")
+    eventually(lambda: "failed to open shard" in failure_of(node, "health"), 30, "the node is unhealthy")
+    assert failure_of(node, "health", "checks", "is-in-service")
+    eventually(lambda: not failure_of(node, *QUORUM_CRITICAL), 30, "the damaged node may be stopped")
+    assert QUEUE in failure_of(peer, *QUORUM_CRITICAL)
+    blocker.rmdir()
+    restored(cluster, 3, before)
+    eventually(lambda: not failure_of(peer, *QUORUM_CRITICAL), 60, "the replica has caught up")
 
 
 def test_clients_cannot_use_descriptors_of_storage(tmp_path: Path) -> None:
