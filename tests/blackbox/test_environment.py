@@ -15,7 +15,7 @@ from amqp import Connection, ConnectionClosed
 from own import OwnCluster, OwnNode
 from small_disks import publish_confirmed
 from targets import HOST, ApiError, eventually, from_environment
-from test_damage import QUEUE, all_there, filled, identity, restored
+from test_damage import QUEUE, identity, restored
 
 QUORUM_CRITICAL = ("health", "checks", "node-is-quorum-critical")
 CONNECTION_LIMIT = ("health", "checks", "below-node-connection-limit")
@@ -61,7 +61,13 @@ def state_files(node: OwnNode) -> list[Path]:
 
 @pytest.mark.slow
 def test_flipped_bit_in_write_ahead_log_leads_to_resync(cluster: OwnCluster) -> None:
-    number = filled(cluster)
+    number, bodies = 3, [b"%d" % index for index in range(10)]
+    with Connection(cluster.amqp(1), timeout=30) as connection:
+        channel = connection.channel()
+        channel.queue_declare(QUEUE)
+        channel.confirm_select()
+        for body in bodies:
+            assert channel.publish_confirmed("", QUEUE, body, properties={"delivery_mode": 2}).outcome == "ack"
     node, before = cluster.nodes[number - 1], identity(cluster, number)
     node.stop()
     wal = max((node.folder / "data").glob("*.log"))
@@ -74,7 +80,9 @@ def test_flipped_bit_in_write_ahead_log_leads_to_resync(cluster: OwnCluster) -> 
     assert "the write-ahead log is readable only up to" in node.log
     restored(cluster, number, before)
     assert lost_and_found.exists()
-    all_there(cluster, number)
+    cluster.settle()
+    with Connection(cluster.amqp(number), timeout=30) as connection:
+        assert connection.channel().bodies(QUEUE) == bodies
 
 
 @pytest.mark.slow
