@@ -43,6 +43,10 @@ pub struct QueueGauges {
     pub paused: bool,
     /// Whether a consumer could take a message immediately.
     pub has_capacity: bool,
+    /// The `timestamp` property of the first ready message. The released encoding of this type
+    /// does not include it.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub head_timestamp: Option<u64>,
 }
 
 macro_rules! flow {

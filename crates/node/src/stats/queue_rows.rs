@@ -13,6 +13,9 @@ use warren_model::{FeatureLevel, QueueId, ShardId};
 use warren_queue::MessageCounts;
 use warren_queue::numbers::{Flow, FlowStats, QueueGauges};
 
+/// The feature level from which rows carry the timestamp of the first message.
+const HEAD_TIMESTAMPS: FeatureLevel = FeatureLevel(7);
+
 /// A worker's statistics for one queue.
 pub(crate) type QueueStatsEntry = (QueueId, MessageCounts, QueueStats);
 
@@ -108,6 +111,29 @@ impl From<StatsV1> for FlowStats {
     }
 }
 
+/// The format from feature level 7.
+#[derive(Archive, Serialize, Deserialize)]
+struct StatsV3 {
+    stats: FlowStats,
+    head_timestamp: Option<u64>,
+}
+
+impl From<FlowStats> for StatsV3 {
+    fn from(stats: FlowStats) -> Self {
+        Self {
+            stats,
+            head_timestamp: stats.details.head_timestamp,
+        }
+    }
+}
+
+impl From<StatsV3> for FlowStats {
+    fn from(mut row: StatsV3) -> Self {
+        row.stats.details.head_timestamp = row.head_timestamp;
+        row.stats
+    }
+}
+
 impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
     fn all(queues: &[(QueueId, MessageCounts, QueueStats)]) -> Vec<Self> {
         let row = |(id, counts, stats): &(QueueId, MessageCounts, QueueStats)| Self {
@@ -137,7 +163,9 @@ impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
 
 /// Returns the tag of the newest row format that the cluster's feature level allows.
 pub(crate) fn format_tag(level: FeatureLevel) -> Bytes {
-    Bytes::from_static(if level >= FeatureLevel::QUEUE_SETTINGS {
+    Bytes::from_static(if level >= HEAD_TIMESTAMPS {
+        &[3]
+    } else if level >= FeatureLevel::QUEUE_SETTINGS {
         &[2]
     } else {
         &[]
@@ -150,6 +178,7 @@ pub(crate) fn encode(
 ) -> Result<AlignedVec, rancor::Error> {
     match format {
         [] => rkyv::to_bytes(&Row::<StatsV1>::all(queues)),
+        [3] => rkyv::to_bytes(&Row::<StatsV3>::all(queues)),
         _ => rkyv::to_bytes(&Row::<FlowStats>::all(queues)),
     }
 }
@@ -160,6 +189,27 @@ pub(crate) fn decode(
 ) -> Result<Vec<(QueueId, MessageCounts, QueueStats)>, rancor::Error> {
     match format {
         [] => rkyv::from_bytes(bytes).map(Row::<StatsV1>::read),
+        [3] => rkyv::from_bytes(bytes).map(Row::<StatsV3>::read),
         _ => rkyv::from_bytes(bytes).map(Row::<FlowStats>::read),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn head_timestamp_is_sent_only_from_its_feature_level() -> Result<(), rancor::Error> {
+        let mut stats = FlowStats::default();
+        stats.details.head_timestamp = Some(9);
+        let queues = [(QueueId(1), MessageCounts::default(), QueueStats(stats))];
+        for (level, expected) in [(6, None), (7, Some(9))] {
+            let format = format_tag(FeatureLevel(level));
+            let rows = decode(&format, &encode(&format, &queues)?)?;
+            assert_eq!(rows[0].2.details().head_timestamp, expected);
+        }
+        // The released row: 36 bytes of counts, 21 counters, 8 gauges and 2 flags.
+        assert_eq!(size_of::<rkyv::Archived<Row<FlowStats>>>(), 270);
+        Ok(())
     }
 }

@@ -8,6 +8,8 @@ use crate::message::cause::ChangeCause;
 use crate::protocol::{BrowseCursor, BrowsedMessage, MessageSet};
 use crate::replica::delivery_state::{DeliveryPhase, DeliveryState};
 use crate::stats::QueueGauges;
+use warren_model::message::Message;
+use warren_protocol::Properties;
 
 /// The record bytes after which a browse stops. The last message may exceed the limit.
 const BROWSE_BYTES_MAX: usize = 1 << 20;
@@ -46,7 +48,34 @@ impl Queue {
             active_ms: 0,
             paused: self.paused,
             has_capacity: self.consumers.next_receiver().is_some(),
+            head_timestamp: self.head_timestamp(context),
         }
+    }
+
+    /// Returns the `timestamp` property of the first ready message. If its record is only on disk,
+    /// schedules a read, so that the next call has the result.
+    fn head_timestamp(&mut self, context: &mut impl QueueEnv) -> Option<u64> {
+        if let Some(timestamp) = self.cache_head_timestamp() {
+            return timestamp;
+        }
+        self.lookup(self.ready.first()?, context).ok()?;
+        self.cache_head_timestamp()?
+    }
+
+    /// Returns the first ready message's optional timestamp if it is cached or its record is in
+    /// memory.
+    fn cache_head_timestamp(&mut self) -> Option<Option<u64>> {
+        let mut ranks = self.ready.ranks.iter_mut();
+        let (position, rank) = ranks.find_map(|rank| Some((rank.first()?, rank)))?;
+        if rank
+            .cached_timestamp
+            .is_none_or(|(known, _)| known != position)
+        {
+            let message = Message::read(self.records.get(position)?.bytes(), 0).ok();
+            let properties = message.and_then(|message| Properties::parse(message.properties).ok());
+            rank.cached_timestamp = Some((position, properties.and_then(|p| p.timestamp)));
+        }
+        rank.cached_timestamp.map(|(_, timestamp)| timestamp)
     }
 
     /// Returns since when a rank's oldest message has been waiting. The result is cached, so that
@@ -70,6 +99,7 @@ impl Queue {
 
     /// Caches the age of each rank's oldest message if its record is in memory.
     pub(super) fn cache_oldest(&mut self) {
+        self.cache_head_timestamp();
         for rank_index in 0..self.ready.ranks.len() {
             if let [_, Some((_, position))] = self.ready.ranks[rank_index].oldest()
                 && let Some(info) = self.lookup_in_memory(position)

@@ -24,6 +24,8 @@ pub(super) struct RankQueue {
     pub(super) cached_head: Option<(u64, u64)>,
     /// Position of the message whose age was last requested, and since when it has been waiting.
     pub(super) cached_oldest: Option<(u64, u64)>,
+    /// Position and `timestamp` property of the last head whose record was in memory.
+    pub(super) cached_timestamp: Option<(u64, Option<u64>)>,
 }
 
 impl RankQueue {
