@@ -16,6 +16,21 @@ use warren_model::{Command, Refusal};
 use warren_protocol as wire;
 use warren_protocol::{Method, ShortStr};
 
+/// Encodes queue arguments without `x-queue-type: undefined`, which RabbitMQ treats as no type.
+fn without_unset_type(arguments: wire::Table<'_>) -> Vec<u8> {
+    const TYPE: &str = "x-queue-type";
+    if arguments.get(TYPE) != Some(wire::Value::LongStr(b"undefined")) {
+        return arguments.as_bytes().to_vec();
+    }
+    let mut kept = wire::TableBuilder::new();
+    for (key, value) in arguments.iter() {
+        if key.as_bytes() != TYPE.as_bytes() {
+            kept.put_value(key.as_bytes(), &value);
+        }
+    }
+    kept.into_bytes()
+}
+
 impl Channel {
     pub(crate) fn exchange_declare(
         &mut self,
@@ -337,7 +352,7 @@ impl Channel {
             exclusive: m.exclusive,
             auto_delete: m.auto_delete,
             server_named,
-            arguments: m.arguments.as_bytes().to_vec(),
+            arguments: without_unset_type(m.arguments),
             session: core.session,
         };
         command.location = host.choose_queue_location(&command);
