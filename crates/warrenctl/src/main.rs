@@ -14,6 +14,7 @@
 mod cli;
 mod client;
 mod commands;
+mod escape;
 mod failure;
 mod output;
 mod profile;
@@ -24,8 +25,11 @@ use std::process::ExitCode;
 use clap::ArgMatches;
 
 fn main() -> ExitCode {
-    let matches = cli::command()
-        .try_get_matches()
+    let (command, words) = (cli::command(), std::env::args_os().collect());
+    let is_set = |name: &str| std::env::var_os(name).is_some();
+    let words = commands::rabbitmqctl::normalize_command_line(&command, words, is_set);
+    let matches = command
+        .try_get_matches_from(words)
         .map_err(cli::rank_suggestions);
     let parsed = matches.and_then(|matches| {
         let verb = verb(&matches).to_owned();
@@ -47,7 +51,7 @@ fn main() -> ExitCode {
     match commands::run(&arguments, &verb) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            eprintln!("warrenctl: {failure}");
+            output::write_status(&format!("warrenctl: {failure}"));
             ExitCode::from(failure.exit_code())
         }
     }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 
 use crate::cli::Format;
+use crate::escape;
 use crate::failure::Failure;
 
 /// Set once a write to standard output has failed with a broken pipe.
@@ -182,6 +183,7 @@ fn write_tree(value: &Value, depth: usize, text: &mut String) {
                 .max()
                 .unwrap_or(0);
             for (key, field) in fields {
+                let key: &String = &key.chars().flat_map(escaped).collect();
                 if fits_in_cell(field) {
                     text.push_str(&format!(
                         "{indent}{key:width$}  {}\n",
@@ -335,7 +337,7 @@ fn csv_line(cells: &[String]) -> String {
         .terminator(csv::Terminator::CRLF)
         .from_writer(Vec::new());
     // Writing a single record to memory cannot fail.
-    let _ = writer.write_record(cells);
+    let _ = writer.write_record(cells.iter().map(|cell| escape::for_spreadsheet(cell)));
     String::from_utf8_lossy(&writer.into_inner().unwrap_or_default()).into_owned()
 }
 
@@ -382,15 +384,30 @@ pub fn print(format: Format, value: &Value, table: impl FnOnce() -> String) -> R
             }
             Value::Array(rows) => csv(&flat_columns(rows).unwrap_or_default(), rows, false),
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-                format!("{}\r\n", raw_text(Some(value)))
+                csv_line(&[raw_text(Some(value))])
             }
         },
     };
     write(&text)
 }
 
-/// Writes to standard output.
+/// Writes a line to standard error, with control characters escaped.
+pub fn write_status(message: &str) {
+    // A closed standard error must not fail the command.
+    let _ = writeln!(io::stderr().lock(), "{}", escape::for_terminal(message));
+}
+
+/// Writes to standard output, with control characters escaped.
 pub fn write(text: &str) -> Result<(), Failure> {
+    write_unescaped(&escape::for_terminal(text))
+}
+
+/// Clears the terminal and moves the cursor to its top.
+pub fn clear_screen() -> Result<(), Failure> {
+    write_unescaped("\x1b[H\x1b[2J")
+}
+
+fn write_unescaped(text: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         // A reader such as `head` may close the pipe early, which is not a failure.

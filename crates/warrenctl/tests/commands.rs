@@ -569,3 +569,82 @@ fn closed_port_exits_69_and_missing_ca_exits_78() {
     );
     assert_eq!(warrenctl(&["--help"]).status.code(), Some(0));
 }
+
+#[test]
+fn control_characters_in_names_never_reach_terminal() {
+    let queue = r#"{"name":"q\u001b[2J\u009b1m","vhost":"/","arguments":{"k\u001b]0;t\u0007":["\u009b"]},
+        "rules":[{"key":"k\u001b[2J","value":"\r","source":"argument"}]}"#;
+    let server = MockServer::start([
+        ("/api/queues/%2F/q", 200, queue),
+        (
+            "/api/queues/%2F/bad",
+            400,
+            r#"{"error":"bad_request","reason":"no \u001b[2J"}"#,
+        ),
+    ]);
+    for format in ["table", "json", "csv"] {
+        for name in ["q", "bad"] {
+            let output = server.run(&["queue", "show", name, "--output", format]);
+            let shown = (text(&output.stdout) + &text(&output.stderr)).replace("\r\n", "\n");
+            assert!(shown.contains("[2J"), "{shown:?}");
+            assert!(
+                !shown.contains(|c: char| c.is_control() && c != '\n'),
+                "{shown:?}"
+            );
+        }
+    }
+    let json = server
+        .run(&["queue", "show", "q", "--output", "json"])
+        .stdout;
+    let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
+    assert_eq!(json["name"], "q\u{1b}[2J\u{9b}1m");
+}
+
+#[test]
+fn csv_cells_are_not_formulas() {
+    let queues = r#"[{"name":"=1+1","messages":-1},{"name":"@a","messages":2},{"name":"-2+3","messages":3}]"#;
+    let server = MockServer::start([("/api/queues", 200, queues)]);
+    let output = server.run(&["list_queues", "-s", "--formatter", "csv"]);
+    assert_eq!(text(&output.stdout), "'=1+1,-1\r\n'@a,2\r\n'-2+3,3\r\n");
+}
+
+#[test]
+fn rabbitmqctl_commands_print_what_ansible_parses() {
+    let server = MockServer::start([
+        ("/api/cluster", 200, CLUSTER),
+        (
+            "/api/vhost-limits/shop",
+            200,
+            r#"[{"vhost":"shop","value":{"max-queues":10}}]"#,
+        ),
+        ("/api/user-limits/alice", 200, "[]"),
+        (
+            "/api/global-parameters",
+            200,
+            r#"[{"name":"owner","value":"shop"}]"#,
+        ),
+        (
+            "/api/overview",
+            200,
+            r#"{"node":"node1","rabbitmq_version":"4.3.0"}"#,
+        ),
+        ("/api/nodes/node1", 200, r#"{"name":"node1"}"#),
+    ]);
+    let run = |words: &[&str]| {
+        text(
+            &server
+                .run(&[&["-q", "-n", "rabbit"], words].concat())
+                .stdout,
+        )
+    };
+    assert_eq!(
+        run(&["-p", "shop", "list_vhost_limits"]),
+        "{\"max-queues\":10}\n"
+    );
+    assert_eq!(run(&["list_user_limits", "--user", "alice"]), "{}\n");
+    assert_eq!(
+        run(&["list_global_parameters"]),
+        "name\tvalue\nowner\t\"shop\"\n"
+    );
+    assert!(run(&["status"]).starts_with("RabbitMQ version: 4.3.0\n"));
+}

@@ -25,7 +25,7 @@ use serde_json::Value;
 use crate::cli::{Arguments, Format, Noun};
 use crate::client::{Client, Method, Request};
 use crate::failure::Failure;
-use crate::{output, profile};
+use crate::{escape, output, profile};
 use clients::{channel, connection, consumer};
 use cluster::{check, log, new_cluster, node, ring};
 use local::{cert, completions, config, manual};
@@ -125,8 +125,7 @@ impl Context {
     /// Prints a status message to standard error unless `--quiet` is set.
     pub fn print_status(&self, message: &str) {
         if !self.quiet {
-            // A closed standard error must not fail the command.
-            let _ = writeln!(std::io::stderr().lock(), "{message}");
+            output::write_status(message);
         }
     }
 
@@ -141,8 +140,8 @@ impl Context {
                 let started = Instant::now();
                 while ended.recv_timeout(PROGRESS_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout)
                 {
-                    let line = format!("{label}: {} s elapsed", started.elapsed().as_secs());
-                    let _ = writeln!(std::io::stderr().lock(), "{line}");
+                    let seconds = started.elapsed().as_secs();
+                    output::write_status(&format!("{label}: {seconds} s elapsed"));
                 }
             });
             let result = work();
@@ -156,7 +155,7 @@ impl Context {
         if self.yes {
             return Ok(());
         }
-        let mut err = std::io::stderr().lock();
+        let (mut err, prompt) = (std::io::stderr().lock(), escape::for_terminal(prompt));
         let prompted = write!(err, "{prompt}? [y/N] ").and_then(|()| err.flush());
         let mut line = String::new();
         // A failed prompt or end of input counts as "no".
@@ -206,17 +205,17 @@ pub fn run(arguments: &Arguments, verb: &str) -> Result<(), Failure> {
     let mut succeeded_once = false;
     loop {
         if on_terminal {
-            output::write("\x1b[H\x1b[2J")?;
+            output::clear_screen()?;
         }
         match run_once(arguments) {
             Ok(()) => succeeded_once = true,
             // Keep watching: the object may be deleted and recreated, and a restarting node has not
             // loaded its users yet.
             Err(failure) if succeeded_once && !matches!(failure, Failure::Output(_)) => {
-                eprintln!("warrenctl: {failure}");
+                output::write_status(&format!("warrenctl: {failure}"));
             }
             Err(failure @ (Failure::Unavailable(_) | Failure::Unhealthy(_))) => {
-                eprintln!("warrenctl: {failure}");
+                output::write_status(&format!("warrenctl: {failure}"));
             }
             Err(failure) => return Err(failure),
         }

@@ -62,7 +62,9 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             &[("since", &next.to_string()), ("limit", "1000")],
         ) {
             Ok(number) => next = number,
-            Err(Failure::Unavailable(reason)) => eprintln!("warrenctl: {reason}"),
+            Err(Failure::Unavailable(reason)) => {
+                output::write_status(&format!("warrenctl: {reason}"))
+            }
             Err(other) => return Err(other),
         }
     }

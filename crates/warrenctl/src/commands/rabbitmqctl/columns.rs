@@ -18,11 +18,13 @@ pub enum ColumnSource {
     Constant(&'static str),
     /// A list of tags, printed in brackets as rabbitmqctl does, except in JSON.
     Tags,
+    /// The API field with the same name, printed as JSON even if it is a string.
+    Json,
     /// No equivalent in Warren. Holds the reason or the alternative.
     Unsupported(&'static str),
 }
 
-use ColumnSource::{Constant, Field, SameName, Tags, Unsupported};
+use ColumnSource::{Constant, Field, Json, SameName, Tags, Unsupported};
 
 /// The columns of one rabbitmqctl list command.
 pub struct Listing {
@@ -81,12 +83,13 @@ pub const QUEUES: Listing = Listing {
         ("messages_ready_ram", NOT_COUNTED),
         ("messages_unacknowledged_ram", NOT_COUNTED),
         ("messages_ram", NOT_COUNTED),
-        ("messages_persistent", NOT_COUNTED),
+        ("messages_persistent", SameName),
         ("message_bytes_ready", SameName),
         ("message_bytes_unacknowledged", SameName),
         ("message_bytes_ram", NOT_COUNTED),
         ("message_bytes_persistent", SameName),
-        ("head_message_timestamp", NOT_COUNTED),
+        ("head_message_timestamp", SameName),
+        ("delivery_limit", SameName),
         ("disk_reads", NOT_COUNTED),
         ("disk_writes", NOT_COUNTED),
         ("consumer_utilisation", SameName),
@@ -299,13 +302,13 @@ pub const POLICIES: Listing = Listing {
 /// Columns of `list_parameters`.
 pub const PARAMETERS: Listing = Listing {
     default_columns: &["component", "name", "value"],
-    mappings: &[],
+    mappings: &[("value", Json)],
 };
 
 /// Columns of `list_global_parameters`.
 pub const GLOBAL_PARAMETERS: Listing = Listing {
     default_columns: &["name", "value"],
-    mappings: &[],
+    mappings: &[("value", Json)],
 };
 
 /// Columns of `list_vhost_limits`.
@@ -353,7 +356,7 @@ impl Listing {
                 Unsupported(alternative) => Err(Failure::Usage(format!(
                     "column '{column}' is not supported in Warren: {alternative}"
                 ))),
-                SameName | Field(_) | Constant(_) | Tags => Ok(*source),
+                SameName | Field(_) | Constant(_) | Tags | Json => Ok(*source),
             };
         }
         let usable = self
@@ -388,7 +391,8 @@ impl Listing {
                     Field(path) => found(path),
                     Constant(text) => Value::from(*text),
                     Tags if plain => bracketed(&found(column)),
-                    Tags => found(column),
+                    Json if plain => found(column).to_string().into(),
+                    Tags | Json => found(column),
                     Unsupported(_) => Value::Null,
                 };
                 ((*column).to_owned(), value)

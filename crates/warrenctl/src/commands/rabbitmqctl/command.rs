@@ -195,7 +195,7 @@ pub enum Command {
     /// Permanently remove a node that is down from the cluster.
     #[command(after_help = "Example: warrenctl forget_cluster_node node3")]
     ForgetClusterNode(NameArg),
-    /// List feature flags; Warren has none.
+    /// List the RabbitMQ feature flags that are always enabled.
     #[command(after_help = "Example: warrenctl list_feature_flags")]
     ListFeatureFlags,
     /// Accepted for compatibility; Warren has no feature flags to enable.
@@ -480,8 +480,8 @@ pub struct SetVhostLimits {
     pub(super) limits: serde_json::Value,
 }
 
-/// Arguments of `list_user_limits`. rabbitmqctl's `--user` is `--of-user` here, because `--user`
-/// selects the login.
+/// Arguments of `list_user_limits`. rabbitmqctl's `--user` is rewritten to `--of-user` before
+/// parsing, unless it names the login.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub struct UserLimits {

@@ -11,6 +11,7 @@ mod columns;
 mod command;
 mod diagnostics;
 mod options;
+mod spellings;
 mod watermarks;
 
 use columns::Listing;
@@ -18,6 +19,7 @@ pub use columns::api_fields;
 pub use command::Command;
 use command::*;
 pub use options::{Options, add_common_options, parse_common_options};
+pub use spellings::normalize_command_line;
 
 use super::clients::connection;
 use super::cluster::check;
@@ -55,6 +57,17 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
     let list = |path: &str, listing: &Listing, requested: &[String]| {
         let response = context.client.get(path, &[])?;
         print_listing(context, options, &response, path, listing, requested)
+    };
+    // With `-q`, rabbitmqctl prints the limits of one virtual host or user as bare JSON.
+    let wants_bare_limits =
+        context.quiet && !options.selects_format() && context.columns.is_empty();
+    let list_limits = |path: &str, listing: &Listing, is_single: bool| {
+        if !(is_single && wants_bare_limits) {
+            return list(path, listing, &[]);
+        }
+        let response = context.client.get(path, &[])?;
+        let limits = response.pointer("/0/value").map(ToString::to_string);
+        output::write(&format!("{}\n", limits.as_deref().unwrap_or("{}")))
     };
     let kind_path = |kind: &str, vhost: &Vhost| format!("/api/{kind}/{}", segment(&vhost.vhost));
     let vhost_path =
@@ -109,12 +122,12 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
                 true => "/api/vhost-limits".to_owned(),
                 false => kind_path("vhost-limits", vhost),
             };
-            list(&path, &columns::VHOST_LIMITS, &[])
+            list_limits(&path, &columns::VHOST_LIMITS, !global)
         }
         Command::ListUserLimits(UserLimits { of_user, global: _ }) => {
             let path = of_user.as_ref().map(|name| format!("/{}", segment(name)));
             let path = format!("/api/user-limits{}", path.unwrap_or_default());
-            list(&path, &columns::USER_LIMITS, &[])
+            list_limits(&path, &columns::USER_LIMITS, of_user.is_some())
         }
         Command::ListParameters(Vhost { vhost }) => {
             let path = "/api/parameters";
@@ -126,11 +139,11 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
             list("/api/global-parameters", &columns::GLOBAL_PARAMETERS, &[])
         }
         Command::ListFeatureFlags => {
-            context.print_status("Warren has no feature flags; it uses a cluster-wide feature level, shown by `warrenctl cluster status`");
+            context.print_status("these flags are always enabled; Warren uses a cluster-wide feature level instead, shown by `warrenctl cluster status`");
             list("/api/feature-flags", &columns::FEATURE_FLAGS, &[])
         }
         Command::EnableFeatureFlag(NameArg { name: _ }) => {
-            context.print_status("Warren has no feature flags; features are enabled automatically once all nodes support them");
+            context.print_status("Warren has no feature flags to enable; features are enabled automatically once all nodes support them");
             Ok(())
         }
         Command::AddUser(NewUser {
@@ -410,5 +423,12 @@ fn status(context: &Context) -> Result<(), Failure> {
     for field in ["product_version", "rabbitmq_version", "cluster_name"] {
         response[field] = overview[field].clone();
     }
-    context.print_object(&response)
+    output::print(context.format, &response, || {
+        // Ansible looks for this line to learn the column order of `list_policies`.
+        let version = output::cell(&response["rabbitmq_version"]);
+        format!(
+            "RabbitMQ version: {version}\n{}",
+            output::format_tree(&response)
+        )
+    })
 }

@@ -65,7 +65,7 @@ pub fn add_common_options(command: clap::Command) -> clap::Command {
     })
 }
 
-fn command_names() -> Vec<String> {
+pub(super) fn command_names() -> Vec<String> {
     let all = Command::augment_subcommands(clap::Command::new("rabbitmqctl"));
     let names = all.get_subcommands().map(|c| c.get_name().to_owned());
     names.collect()
@@ -119,7 +119,11 @@ impl Options {
     /// Returns a copy of `context` with these options applied and confirmation prompts disabled.
     pub fn apply(&self, context: &Context) -> Result<Context, Failure> {
         let mut client = match &self.node {
-            Some(node) => cluster::client_for_node(context, node)?,
+            Some(node) => match cluster::client_for_node(context, node) {
+                // Tools pass rabbitmqctl's default node name when they mean the local node.
+                Err(Failure::Data(_)) if node == "rabbit" => context.client.clone(),
+                found => found?,
+            },
             None => context.client.clone(),
         };
         if let Some(timeout) = self.timeout {
@@ -143,6 +147,11 @@ impl Options {
             headings: !(self.silent || self.no_table_headers),
             yes: true,
         })
+    }
+
+    /// Returns whether the command line selects an output format.
+    pub fn selects_format(&self) -> bool {
+        self.formatter.is_some() || self.has_output_flag
     }
 
     /// Returns whether JSON output includes only the displayed columns, as rabbitmqctl's does.
