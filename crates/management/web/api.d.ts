@@ -116,6 +116,8 @@ export type Queue = QueueOrExchange &
     messages_delayed?: number;
     messages_dead_lettering?: number;
     oldest_message_age_ms?: number;
+    head_message_timestamp?: number | null;
+    delivery_limit?: number | "unlimited";
     rules?: QueueSetting[];
     consumer_details?: Consumer[];
   };
@@ -147,7 +149,7 @@ export type Connection = Client &
   Stats & {
     user_provided_name?: unknown;
     channels?: number;
-    ssl_protocol?: string;
+    ssl_protocol: string | null;
     auth_mechanism: string;
     timeout: number;
     connected_at: number;

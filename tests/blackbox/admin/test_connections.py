@@ -57,7 +57,7 @@ def test_rates_come_from_the_whole_cluster(cluster, eventually):
     got = channel.basic_get("rated", auto_ack=True)
     assert got[0]
     stats = eventually(lambda: (s := cluster[2].get("queues/%2F/rated").json["message_stats"]).get("deliver_get") == 1 and s, "the get is counted")
-    assert "ack" not in stats
+    assert stats["ack"] == 0
 
 
 def test_exchanges_show_what_went_through_them_at_all_nodes(cluster, eventually):

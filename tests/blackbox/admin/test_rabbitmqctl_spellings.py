@@ -161,7 +161,7 @@ def test_waiting_for_a_node(cluster):
 
 def test_what_warren_does_otherwise_is_said(cluster):
     flags = cluster.run("list_feature_flags")
-    assert flags.stdout.split() == ["name", "state"] and "cluster status" in flags.stderr
+    assert flags.stdout.split()[:2] == ["name", "state"] and "quorum_queue\tenabled" in flags.stdout and "cluster status" in flags.stderr
     assert "no feature flags" in cluster.run("enable_feature_flag", "all").stderr
     for command, said in ((("join_cluster", "rabbit@node1", "--ram"), "warrenctl cluster join"), (("stop_app",), "drain"), (("environment",), "--config"),
                           (("trace_on", "-p", "/"), "routing explain"), (("trace_off",), "routing explain"),

@@ -40,8 +40,9 @@ def users(admin_cluster):
         assert node.put(path, {"pattern": "^none$", "definition": {"max-length": 9}}) in (201, 204)
     for path in ("parameters/c/%2F/w", "global-parameters/w"):
         assert node.put(path, {"value": 1}) in (201, 204)
+    assert node.put("topic-permissions/%2F/guest", {"exchange": "w", "write": ".*", "read": ".*"}) in (201, 204)
     yield
-    for path in ("policies/%2F/w", "operator-policies/%2F/w", "parameters/c/%2F/w", "global-parameters/w", "queues/%2F/w", "exchanges/%2F/w"):
+    for path in ("topic-permissions/%2F/guest", "policies/%2F/w", "operator-policies/%2F/w", "parameters/c/%2F/w", "global-parameters/w", "queues/%2F/w", "exchanges/%2F/w"):
         assert node.delete(path) == 204
 
 
@@ -58,7 +59,10 @@ def test_who_may_and_who_may_not(cluster, path):
             assert answer.status == 401 and answer.json["error"] == "not_authorised", (options, answer.body)
     if "%2F" in path:
         answer = node.get(path.replace("%2F", "no%20such"))
-        assert answer.status == 404, answer.body
+        if "/bindings" in path or path == "bindings/%2F/e/amq.topic/q/w":
+            assert (answer.status, answer.json) == (200, [])
+        else:
+            assert answer.status == 404, answer.body
     assert node.ask("PATCH", path, {}).status == 405
     assert node.ask("HEAD", path).status == 200
 
@@ -164,8 +168,8 @@ def test_bodies_that_make_no_sense(cluster, method, path, body):
 def test_what_does_not_exist(cluster):
     for path in ("nothing", "queues/%2F/none", "exchanges/%2F/none", "nodes/none", "users/none", "vhosts/none", "permissions/%2F/none", "connections/none",
                  "channels/none", "health/checks/none", "connections/none/channels", "policies/%2F/none", "operator-policies/%2F/none", "parameters/c/%2F/none",
-                 "global-parameters/none", "queues/%2F/none/bindings", "queues/quorum/%2F/none/status", "bindings/%2F/e/amq.topic/q/none", "user-limits/none",
-                 "bindings/%2F/e/amq.topic/q/w/none", "exchanges/%2F/none/bindings/source", "exchanges/%2F/none/bindings/destination", "users/none/permissions",
+                 "global-parameters/none", "queues/quorum/%2F/none/status", "user-limits/none",
+                 "bindings/%2F/e/amq.topic/q/w/none", "users/none/permissions",
                  "users/none/topic-permissions", "topic-permissions/%2F/none", "nodes/none/memory"):
         answer = cluster[3].get(path)
         assert answer.status == 404 and answer.json["error"], path

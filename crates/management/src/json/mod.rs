@@ -1,7 +1,9 @@
 //! Conversions between the broker's values and the JSON of RabbitMQ's API.
 
 pub(crate) mod arguments;
+pub(crate) mod footprint;
 pub(crate) mod growth;
 pub(crate) mod phash;
 pub(crate) mod properties;
+pub(crate) mod samples;
 pub(crate) mod stats;

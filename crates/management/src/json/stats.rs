@@ -6,10 +6,48 @@ use warren_node::{CountAndRate, MessageStats};
 
 /// The delivery and get counters whose sum RabbitMQ calls `deliver_get`.
 const DELIVERED: [&str; 4] = ["deliver", "deliver_no_ack", "get", "get_no_ack"];
+/// The counters of consuming.
+const CONSUMING: &[&str] = &[
+    "deliver",
+    "deliver_no_ack",
+    "deliver_get",
+    "get",
+    "get_no_ack",
+    "get_empty",
+    "redeliver",
+    "ack",
+];
+/// The counters of publishing. Queues count only the first.
+const PUBLISHING: &[&str] = &["publish", "confirm", "return_unroutable", "drop_unroutable"];
 
-/// Formats `message_stats`. As in RabbitMQ, counters for events that never occurred are omitted.
+/// Formats counters that were measured at queues or exchanges.
 pub(crate) fn message_stats_json(stats: &MessageStats) -> Value {
+    grouped_stats_json(stats, &[CONSUMING])
+}
+
+/// Formats counters that were measured at channels.
+pub(crate) fn channel_stats_json(stats: &MessageStats) -> Value {
+    grouped_stats_json(stats, &[CONSUMING, PUBLISHING])
+}
+
+/// As in RabbitMQ, all counters of a group appear once one of them is non-zero, and other counters
+/// of events that never occurred are omitted.
+fn grouped_stats_json(stats: &MessageStats, groups: &[&[&str]]) -> Value {
     let mut fields = Map::new();
+    for group in groups {
+        if group.iter().any(|name| stats.contains_key(*name)) {
+            for name in *group {
+                put_counter(
+                    &mut fields,
+                    name,
+                    CountAndRate {
+                        total: 0,
+                        rate: 0.0,
+                    },
+                );
+            }
+        }
+    }
     for (name, rated) in stats {
         put_counter(&mut fields, name, *rated);
     }
@@ -49,6 +87,10 @@ mod tests {
             "ack": 1, "ack_details": {"rate": 0.0},
             "deliver": 2, "deliver_details": {"rate": 0.5},
             "get_no_ack": 3, "get_no_ack_details": {"rate": 1.0},
+            "deliver_no_ack": 0, "deliver_no_ack_details": {"rate": 0.0},
+            "get": 0, "get_details": {"rate": 0.0},
+            "get_empty": 0, "get_empty_details": {"rate": 0.0},
+            "redeliver": 0, "redeliver_details": {"rate": 0.0},
             "deliver_get": 5, "deliver_get_details": {"rate": 1.5},
         });
         assert_eq!(message_stats_json(&stats), expected);

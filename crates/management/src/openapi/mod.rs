@@ -90,7 +90,8 @@ fn operation_json(operation: &Operation) -> Value {
         "tags": [operation.tag()],
         "responses": responses_json(operation),
     });
-    let parameters = schemas::query(operation);
+    let mut parameters = schemas::query(operation);
+    parameters.extend(schemas::sample_ranges(operation));
     if !parameters.is_empty() {
         object["parameters"] = parameters.into();
     }

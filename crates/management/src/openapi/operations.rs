@@ -5,7 +5,7 @@
 //! missing from it is refused.
 
 use crate::auth::rights::AccessRule;
-use axum::http::Method;
+use axum::http::{HeaderValue, Method};
 
 /// One HTTP method on one path.
 #[derive(Debug)]
@@ -76,6 +76,27 @@ pub(crate) fn find_access_rule(method: &Method, path: &str) -> Option<AccessRule
         operation.path == path && method.as_str().eq_ignore_ascii_case(operation.method)
     });
     found.map(|operation| operation.access_rule)
+}
+
+/// Returns the `Allow` header for one of the router's paths, or `None` if it is not an API path.
+pub(crate) fn allow_header(path: &str) -> Option<HeaderValue> {
+    let path = path.replace("{*", "{");
+    let of_path = OPERATIONS.iter().filter(|operation| operation.path == path);
+    let methods = of_path.map(|operation| match operation.method {
+        "get" => "HEAD, GET".to_owned(),
+        other => other.to_uppercase(),
+    });
+    let methods = methods.reduce(|all, method| format!("{all}, {method}"))?;
+    format!("{methods}, OPTIONS").parse().ok()
+}
+
+/// Returns whether a request lists the bindings of a queue or exchange that its path names.
+pub(crate) fn lists_bindings_of_object(method: &Method, path: &str) -> bool {
+    method.is_safe()
+        && !path.ends_with("{vhost}")
+        && OPERATIONS.iter().any(|operation| {
+            operation.path == path && operation.response == ResponseKind::List("Binding")
+        })
 }
 
 /// Returns whether a GET on one of the router's paths returns a single object.
@@ -209,7 +230,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get("/api/nodes/{node}/memory", Monitor, "Get a node's memory use", One("Memory")),
     get("/api/nodes/{node}/memory/relative", Monitor, "Get a node's memory use as percentages", One("Memory")),
     get("/api/extensions", User, "List management UI extensions (always empty)", Array("Nothing")),
-    get("/api/feature-flags", User, "List feature flags (always empty)", Array("Nothing")),
+    get("/api/feature-flags", User, "List the RabbitMQ feature flags that are always enabled", Array("FeatureFlag")),
     enable("/api/feature-flags/{name}/enable", Administrator, "Enable a feature flag; succeeds only for features that are always on, such as quorum_queue"),
     get("/api/deprecated-features", User, "List deprecated features (always empty)", Array("Nothing")),
     get("/api/deprecated-features/used", User, "List deprecated features in use (always empty)", Array("Nothing")),
@@ -332,7 +353,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     put("/api/permissions/{vhost}/{user}", Administrator, "Set a user's permissions in a virtual host", "NewPermission"),
     delete("/api/permissions/{vhost}/{user}", Administrator, "Clear a user's permissions in a virtual host"),
     get("/api/topic-permissions", Administrator, "List topic permissions", List("TopicPermission")),
-    get("/api/topic-permissions/{vhost}/{user}", Administrator, "List a user's topic permissions in a virtual host", List("TopicPermission")),
+    get("/api/topic-permissions/{vhost}/{user}", Administrator, "List a user's topic permissions in a virtual host; 404 if there are none", List("TopicPermission")),
     put("/api/topic-permissions/{vhost}/{user}", Administrator, "Set a user's topic permission for an exchange", "NewTopicPermission"),
     delete("/api/topic-permissions/{vhost}/{user}", Administrator, "Clear a user's topic permissions in a virtual host"),
     delete("/api/topic-permissions/{vhost}/{user}/{exchange}", Administrator, "Clear a user's topic permission for an exchange"),

@@ -87,6 +87,10 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
         ("put" | "delete", "/api/users/{user}") | ("post", "/api/users/bulk-delete") => {
             vec![flag("force", FORCE_USERS_DESCRIPTION)]
         }
+        ("get", "/api/nodes/{node}") => vec![
+            flag("memory", "Include the memory use by category"),
+            text("columns", "Comma-separated fields to return"),
+        ],
         ("get", "/api/cluster") => vec![flag(
             "health",
             "Include the health of each member that responds",
@@ -170,6 +174,34 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
     }
 }
 
+/// Returns the query parameters that request samples, if the response has statistics.
+pub(super) fn sample_ranges(operation: &Operation) -> Vec<Value> {
+    let (ResponseKind::One(schema) | ResponseKind::List(schema)) = operation.response else {
+        return Vec::new();
+    };
+    let prefixes: &[&str] = match schema {
+        "Overview" | "Queue" => &["lengths", "msg_rates"],
+        "Vhost" => &["lengths", "msg_rates", "data_rates"],
+        "Exchange" | "Channel" | "Node" => &["msg_rates"],
+        "Connection" => &["data_rates"],
+        _ => &[],
+    };
+    let suffixes = [
+        ("age", "Seconds that samples, avg and avg_rate cover"),
+        ("incr", "Seconds between samples; at most 500 intervals"),
+    ];
+    let parameters = prefixes.iter().flat_map(|prefix| {
+        suffixes.map(|(suffix, description)| {
+            let (name, schema) = (
+                format!("{prefix}_{suffix}"),
+                json!({"type": "integer", "minimum": 1}),
+            );
+            json!({"name": name, "in": "query", "schema": schema, "description": description})
+        })
+    });
+    parameters.collect()
+}
+
 /// The description of `force` on routes that change users.
 const FORCE_USERS_DESCRIPTION: &str =
     "Proceed even if no administrator who can log in would remain";
@@ -215,7 +247,7 @@ pub(super) fn responses() -> Value {
     let error = |description: &str| json!({"description": description, "content": {"application/json": {"schema": super::reference("Error")}}});
     json!({
         "Refused": error("Not authenticated or not authorized"),
-        "Error": error("Invalid request (400, 405, 413), not found (404), or temporarily unavailable (408, 503)"),
+        "Error": error("Invalid request (400, 405, 413), cross-site request (403), not found (404), or temporarily unavailable (408, 503)"),
     })
 }
 
@@ -271,7 +303,11 @@ fn response_schemas() -> Map<String, Value> {
             "protocol:s auth_attempts:n auth_attempts_failed:n auth_attempts_succeeded:n",
         ),
         ("Name", "name:s"),
-        ("Whoami", "name:s tags:a"),
+        ("Whoami", "name:s tags:a is_internal_user:b"),
+        (
+            "FeatureFlag",
+            "name:s desc:s doc_url:s state:s stability:s provided_by:s",
+        ),
         ("Routed", "routed:b"),
         (
             "Message",
@@ -319,7 +355,7 @@ fn response_schemas() -> Map<String, Value> {
     let rows = [
         (
             "Overview",
-            "product_name:s product_version:s rabbitmq_version:s management_version:s cluster_name:s node:s object_totals:o queue_totals:o message_stats:o churn_rates:o exchange_types:a listeners:a",
+            "product_name:s product_version:s rabbitmq_version:s management_version:s cluster_name:s node:s object_totals:o queue_totals:o message_stats:o churn_rates:o exchange_types:a listeners:a disable_stats:b enable_queue_totals:b default_queue_type:s",
         ),
         ("Node", "name:s type:s running:b"),
         (
@@ -340,7 +376,7 @@ fn response_schemas() -> Map<String, Value> {
         ),
         (
             "Queue",
-            "name:s vhost:s type:s durable:b auto_delete:b exclusive:b arguments:o state:s",
+            "name:s vhost:s type:s durable:b auto_delete:b exclusive:b arguments:o state:s effective_policy_definition:o delivery_limit:x head_message_timestamp:x",
         ),
         (
             "Binding",
@@ -477,6 +513,7 @@ fn request_schemas() -> Map<String, Value> {
                 json!({
                     "description": text(), "tags": tags,
                     "default_queue_type": one_of(&["classic", "quorum", "undefined"]),
+                    "defaultqueuetype": one_of(&["classic", "quorum", "undefined"]),
                     "protected_from_deletion": flag(),
                 }),
             ),
@@ -487,7 +524,7 @@ fn request_schemas() -> Map<String, Value> {
                 &["tags"],
                 json!({
                     "password": text(), "password_hash": text(), "tags": tags,
-                    "hashing_algorithm": one_of(&["argon2id", "rabbit_password_hashing_sha256", "rabbit_password_hashing_sha512"]),
+                    "hashing_algorithm": one_of(&["argon2id", "rabbit_password_hashing_sha256", "rabbit_password_hashing_sha512", "SHA256", "SHA512"]),
                 }),
             ),
         ),

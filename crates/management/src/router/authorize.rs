@@ -54,6 +54,7 @@ pub(crate) async fn authorize_user(
 /// Middleware that checks the user's access to the virtual host in the path, if there is one.
 pub(crate) async fn authorize_vhost(
     State(node): State<Arc<Node>>,
+    path: MatchedPath,
     Extension(rule): Extension<AccessRule>,
     access: Option<Extension<Access>>,
     params: RawParamsResult,
@@ -62,6 +63,13 @@ pub(crate) async fn authorize_vhost(
 ) -> Result<Response, Error> {
     let params = params.map_err(|rejection| Error::bad_request(rejection.body_text()))?;
     if let (Some(Extension(access)), Some(vhost)) = (access, path_param(&params, "vhost")) {
+        // RabbitMQ lists no bindings for an object in a missing virtual host. Only administrators
+        // get that response, because other users must not learn which virtual hosts exist.
+        if access.is_administrator()
+            && operations::lists_bindings_of_object(request.method(), path.as_str())
+        {
+            return Ok(next.run(request).await);
+        }
         rule.check_vhost(&access, &node.metadata().table().read(), vhost)?;
     }
     Ok(next.run(request).await)

@@ -1,15 +1,18 @@
 //! The route table and the middleware stack.
 //!
-//! A request passes through the body size limit, authentication, the request timeout, a read
-//! barrier on the routing table (for routes that read definitions), and the virtual host check.
-//! Every API route also needs an entry in the OpenAPI operations table, which holds its access
-//! rule.
+//! A request passes through the cross-site check, the body size limit, authentication, the request
+//! timeout, a read barrier on the routing table (for routes that read definitions), and the virtual
+//! host check. Every API route also needs an entry in the OpenAPI operations table, which holds its
+//! access rule.
 
 mod authorize;
 mod columns;
+mod cross_site;
+mod samples;
 
 use crate::api::cluster::{
-    connections, diff, log, membership, nodes, overview, replicas, status, watermarks,
+    connections, diff, feature_flags, log, membership, nodes, overview, replicas, status,
+    watermarks,
 };
 use crate::api::definitions::{export, import};
 use crate::api::health::{checks, quorum};
@@ -21,12 +24,13 @@ use crate::api::users::{logins, permissions, topic_permissions};
 use crate::api::{messages, users};
 use crate::error::Error;
 use crate::json::growth::GrowthTracker;
+use crate::json::samples::SampleStore;
 use crate::server::bounds::{self, ResourceLimits};
 use crate::server::methods::{delete, get, post, put};
 use crate::server::spans;
 use crate::{PEER_TIMEOUT, metrics, openapi, ui};
-use axum::extract::{DefaultBodyLimit, Request, State};
-use axum::http::StatusCode;
+use axum::extract::{DefaultBodyLimit, MatchedPath, Request, State};
+use axum::http::{Method, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
@@ -77,13 +81,33 @@ pub fn router(node: Arc<Node>) -> Router {
         .merge(standard)
         .merge(exports)
         .fallback(|| async { Error::not_found("Not Found") })
-        .method_not_allowed_fallback(|| async { Error::method_not_allowed() })
+        .method_not_allowed_fallback(other_method)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(from_fn_with_state(
+            bounds.clone(),
+            bounds::track_parsed_json,
+        ))
         .layer(Extension(bounds))
+        .layer(Extension(SampleStore::default()))
         .layer(Extension(GrowthTracker::default()))
         .layer(from_fn(ui::session::suppress_login_dialog))
+        .layer(from_fn(cross_site::refuse_cross_site))
         .layer(from_fn(spans::trace_request))
         .with_state(node)
+}
+
+/// Handles a method that has no route. As in RabbitMQ, `OPTIONS` needs no login and lists the
+/// methods of the path.
+async fn other_method(request: Request) -> Response {
+    let mut response = match *request.method() {
+        Method::OPTIONS => StatusCode::OK.into_response(),
+        _ => Error::method_not_allowed().into_response(),
+    };
+    let path = request.extensions().get::<MatchedPath>();
+    if let Some(allowed) = path.and_then(|path| openapi::operations::allow_header(path.as_str())) {
+        response.headers_mut().insert(header::ALLOW, allowed);
+    }
+    response
 }
 
 /// The consistency that a route requires of the routing table.
@@ -102,7 +126,9 @@ fn with_middleware(
     consistency: ReadConsistency,
     timeout: Duration,
 ) -> Router<Arc<Node>> {
-    let routes = routes.route_layer(from_fn_with_state(node.clone(), authorize::authorize_vhost));
+    let routes = routes
+        .route_layer(from_fn_with_state(node.clone(), samples::add_samples))
+        .route_layer(from_fn_with_state(node.clone(), authorize::authorize_vhost));
     let routes = match consistency {
         ReadConsistency::Local => routes,
         ReadConsistency::Linearizable => {
@@ -152,8 +178,11 @@ fn status_routes() -> Router<Arc<Node>> {
         .route("/api/cluster", get(status::cluster))
         .route("/api/log", get(log::tail))
         .route("/api/extensions", get(checks::empty_list))
-        .route("/api/feature-flags", get(checks::empty_list))
-        .route("/api/feature-flags/{name}/enable", put(checks::enable_flag))
+        .route("/api/feature-flags", get(feature_flags::list))
+        .route(
+            "/api/feature-flags/{name}/enable",
+            put(feature_flags::enable),
+        )
         .route("/api/deprecated-features", get(checks::empty_list))
         .route("/api/deprecated-features/used", get(checks::empty_list))
         .route("/api/reset", delete(checks::reset))

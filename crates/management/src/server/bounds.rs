@@ -1,5 +1,5 @@
 //! Limits the resources used by all requests that carry messages or definitions: AMQP sessions,
-//! memory and concurrent imports.
+//! memory and concurrent imports. The memory of parsed JSON is limited for all requests.
 //!
 //! The router installs the middleware in this module. A request that exceeds a limit fails
 //! immediately with 503 instead of waiting, because a waiting request would itself hold memory.
@@ -7,8 +7,10 @@
 use crate::error::Error;
 use axum::body::HttpBody;
 use axum::extract::{Request, State};
+use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -18,12 +20,20 @@ const SESSIONS_MAX: usize = 64;
 const KIBIBYTES_MAX: u32 = 128 * 1024;
 /// Maximum size of one request body, well below the total so that several fit at once.
 const BODY_BYTES_MAX: usize = 32 << 20;
+/// Parsed JSON may take this many times the size of its text. Compact definitions need about 12.
+const PARSED_RATIO_MAX: usize = 16;
+/// Parsed JSON of up to this size is accepted whatever its ratio. That fits the largest number of
+/// queues in an import even if they have nothing but short names.
+const PARSED_BYTES_ANY_RATIO: usize = 32 << 20;
+/// Maximum total size of parsed JSON, in KiB. The largest import fits.
+const PARSED_KIBIBYTES_MAX: usize = BODY_BYTES_MAX / 1024 * PARSED_RATIO_MAX;
 
 /// The remaining capacity under each limit.
 #[derive(Clone)]
 pub(crate) struct ResourceLimits {
     sessions: Arc<Semaphore>,
     kibibytes: Arc<Semaphore>,
+    parsed_kibibytes: Arc<Semaphore>,
     imports: Arc<Semaphore>,
 }
 
@@ -32,6 +42,7 @@ impl ResourceLimits {
         Self {
             sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
             kibibytes: Arc::new(Semaphore::new(KIBIBYTES_MAX as usize)),
+            parsed_kibibytes: Arc::new(Semaphore::new(PARSED_KIBIBYTES_MAX)),
             imports: Arc::new(Semaphore::new(1)),
         }
     }
@@ -58,6 +69,59 @@ impl ResourceLimits {
             )
         })
     }
+}
+
+/// Holds the memory that one request's parsed body occupies, until the request ends.
+#[derive(Clone)]
+pub(crate) struct ParsedJsonBudget {
+    available: Arc<Semaphore>,
+    reserved: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
+}
+
+impl ParsedJsonBudget {
+    /// Reserves the memory for parsing `text`. Fails with 413 if the text expands too much, and
+    /// with 503 if other requests hold the memory.
+    pub(crate) fn reserve_for(&self, text: &str) -> Result<(), Error> {
+        let size = crate::json::footprint::parsed_size(text);
+        let size_max = PARSED_BYTES_ANY_RATIO.max(text.len() * PARSED_RATIO_MAX);
+        let kibibytes = size / 1024;
+        if size > size_max || kibibytes > PARSED_KIBIBYTES_MAX {
+            let reason = format!(
+                "the body has too many JSON values: parsing it would take {} MiB; send it in smaller parts",
+                size >> 20
+            );
+            return Err(Error::new(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "bad_request",
+                reason,
+            ));
+        }
+        let permit = self
+            .available
+            .clone()
+            .try_acquire_many_owned(kibibytes as u32);
+        *self.reserved.lock() = Some(permit.map_err(|_| {
+            Error::unavailable(
+                "the HTTP API has reached its memory limit for requests; retry later",
+            )
+        })?);
+        Ok(())
+    }
+}
+
+/// Middleware that gives a request its [`ParsedJsonBudget`].
+pub(crate) async fn track_parsed_json(
+    State(bounds): State<ResourceLimits>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let budget = ParsedJsonBudget {
+        available: bounds.parsed_kibibytes,
+        reserved: Arc::default(),
+    };
+    // Extractors drop the request, so this function keeps a handle until the handler returns.
+    request.extensions_mut().insert(budget.clone());
+    next.run(request).await
 }
 
 /// Returns the body size limit for a publish: the largest message in base64, plus `overhead` for
@@ -122,6 +186,20 @@ mod tests {
         drop(all);
         assert!(bounds.reserve_memory(max_bytes).is_ok());
         assert!(bounds.reserve_memory(max_bytes + 1024).is_err());
+    }
+
+    #[test]
+    fn concurrent_requests_share_memory_for_parsed_json() {
+        let available = Arc::new(Semaphore::new(100));
+        let budget = || ParsedJsonBudget {
+            available: available.clone(),
+            reserved: Arc::default(),
+        };
+        let (first, text) = (budget(), format!("[{}0]", "0,".repeat(1000)));
+        assert!(first.reserve_for(&text).is_ok());
+        assert!(budget().reserve_for(&text).is_err());
+        drop(first);
+        assert!(budget().reserve_for(&text).is_ok());
     }
 
     #[test]

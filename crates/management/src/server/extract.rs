@@ -2,11 +2,12 @@
 //! API's error format.
 
 use crate::error::Error;
+use crate::server::bounds::ParsedJsonBudget;
 use axum::body::Bytes;
 use axum::extract::multipart::MultipartError;
 use axum::extract::{FromRequest, FromRequestParts, Multipart, Path, Query, Request};
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use encoding_rs::UTF_8;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -29,6 +30,13 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for PathPar
 pub(crate) struct QueryParams(Vec<(String, String)>);
 
 impl QueryParams {
+    pub(crate) fn from_uri(uri: &Uri) -> Result<Self, Error> {
+        match Query::try_from_uri(uri) {
+            Ok(Query(pairs)) => Ok(Self(pairs)),
+            Err(rejection) => Err(Error::bad_request(rejection.body_text())),
+        }
+    }
+
     /// Returns the first value of the parameter `name`.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0
@@ -64,11 +72,8 @@ impl QueryParams {
 impl<S: Send + Sync> FromRequestParts<S> for QueryParams {
     type Rejection = Error;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
-        match Query::from_request_parts(parts, state).await {
-            Ok(Query(pairs)) => Ok(Self(pairs)),
-            Err(rejection) => Err(Error::bad_request(rejection.body_text())),
-        }
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
+        Self::from_uri(&parts.uri)
     }
 }
 
@@ -80,9 +85,15 @@ impl<S: Send + Sync> FromRequest<S> for JsonBody {
     type Rejection = Error;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Error> {
-        let parsed = Self::parse(&read_body(request, state).await?)?;
+        let budget = budget_of(&request)?;
+        let parsed = Self::parse(&read_body(request, state).await?, &budget)?;
         Ok(parsed.unwrap_or_else(|| Self(Map::new())))
     }
+}
+
+fn budget_of(request: &Request) -> Result<ParsedJsonBudget, Error> {
+    let budget = request.extensions().get().cloned();
+    budget.ok_or_else(|| Error::unavailable("the route has no memory budget for a body"))
 }
 
 async fn read_body<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes, Error> {
@@ -112,11 +123,12 @@ impl<S: Send + Sync> FromRequest<S> for Upload {
     type Rejection = Error;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Error> {
+        let budget = budget_of(&request)?;
         let kind = request.headers().get(header::CONTENT_TYPE);
         let is_multipart =
             kind.is_some_and(|kind| kind.as_bytes().starts_with(b"multipart/form-data"));
         if !is_multipart {
-            return Self::parse(&read_body(request, state).await?);
+            return Self::parse(&read_body(request, state).await?, &budget);
         }
         let mut multipart = Multipart::from_request(request, state)
             .await
@@ -125,7 +137,7 @@ impl<S: Send + Sync> FromRequest<S> for Upload {
         while let Some(field) = multipart.next_field().await.map_err(bad)? {
             if field.name() == Some(FILE) {
                 let bytes = field.bytes().await.map_err(bad)?;
-                return Self::parse(&bytes);
+                return Self::parse(&bytes, &budget);
             }
         }
         Err(Error::bad_request(format!(
@@ -136,8 +148,8 @@ impl<S: Send + Sync> FromRequest<S> for Upload {
 
 impl Upload {
     /// Parses an upload. An empty file is rejected because it usually results from a failed export.
-    fn parse(bytes: &[u8]) -> Result<Self, Error> {
-        let parsed = JsonBody::parse(bytes)?.map(Self);
+    fn parse(bytes: &[u8], budget: &ParsedJsonBudget) -> Result<Self, Error> {
+        let parsed = JsonBody::parse(bytes, budget)?.map(Self);
         parsed.ok_or_else(|| Error::bad_request("not_json: the file or body is empty"))
     }
 }
@@ -145,7 +157,7 @@ impl Upload {
 impl JsonBody {
     /// Parses a JSON object. Accepts a byte order mark, and UTF-16, which PowerShell writes when it
     /// redirects output. Returns `None` for an empty body or `null`.
-    fn parse(bytes: &[u8]) -> Result<Option<Self>, Error> {
+    fn parse(bytes: &[u8], budget: &ParsedJsonBudget) -> Result<Option<Self>, Error> {
         let (text, _, is_malformed) = UTF_8.decode(bytes);
         if is_malformed {
             return Err(Error::bad_request("not_json: the body is not valid UTF-8"));
@@ -153,6 +165,7 @@ impl JsonBody {
         if text.trim_ascii().is_empty() {
             return Ok(None);
         }
+        budget.reserve_for(&text)?;
         match serde_json::from_str(&text) {
             Ok(Value::Object(fields)) => Ok(Some(Self(fields))),
             Ok(Value::Null) => Ok(None),

@@ -17,7 +17,7 @@ use warren_routing::Table;
 const BUSIEST_QUEUES_MAX: usize = 8;
 
 /// The set of queues that the history sums over.
-enum HistoryScope {
+pub(crate) enum HistoryScope {
     Cluster,
     Vhosts(Vec<String>),
     Queue(QueueId),
@@ -42,7 +42,8 @@ impl HistoryScope {
         }
     }
 
-    fn figures(&self, sample: &HistorySample) -> Option<QueueMetrics> {
+    /// Returns the scope's metrics in `sample`, or `None` if they are unknown.
+    pub(crate) fn figures(&self, sample: &HistorySample) -> Option<QueueMetrics> {
         match self {
             // An incomplete sample would show a false dip, so leave a gap instead.
             _ if sample.partial => None,

@@ -86,7 +86,7 @@ async fn status_routes_report_node_state() {
     );
     assert_eq!(
         overview["listeners"][0],
-        json!({"node": "node1", "protocol": "amqp", "ip_address": "127.0.0.1", "port": 5672})
+        json!({"node": "node1", "protocol": "amqp", "ip_address": "127.0.0.1", "port": 5672, "tls": false})
     );
     // The cluster name is stored as a global parameter, and falls back to the configured name.
     let parameter = "global-parameters/cluster_name";
@@ -149,7 +149,7 @@ async fn api_requires_authenticated_user_with_tag() {
     let api = ready().await;
     assert_eq!(
         api.get("whoami").await,
-        json!({"name": "guest", "tags": ["administrator"]})
+        json!({"name": "guest", "tags": ["administrator"], "is_internal_user": true})
     );
     for (case, api) in [
         ("nobody", api.authorized(None)),

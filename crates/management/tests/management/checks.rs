@@ -189,7 +189,5 @@ async fn auth_route_needs_no_login() {
     assert_eq!(anonymous.get("auth").await, json!({"oauth_enabled": false}));
     assert_eq!(anonymous.try_get("extensions").await.0, 401);
     let api = ready().await;
-    for path in ["extensions", "feature-flags"] {
-        assert_eq!(api.get(path).await, json!([]), "{path}");
-    }
+    assert_eq!(api.get("extensions").await, json!([]));
 }

@@ -26,7 +26,8 @@ async fn exchanges_can_be_declared_listed_and_deleted() {
     assert_eq!(api.put("exchanges/%2F/x%2F%25y", body).await, 204);
     let exchange = api.get("exchanges/%2F/x%2F%25y").await;
     let expected = json!({
-        "name": "x/%y", "vhost": "/", "type": "topic", "durable": true, "auto_delete": false, "internal": true, "arguments": {"alternate-exchange": "a"}
+        "name": "x/%y", "vhost": "/", "type": "topic", "durable": true, "auto_delete": false, "internal": true, "arguments": {"alternate-exchange": "a"},
+        "incoming": [], "outgoing": []
     });
     assert_eq!(exchange, expected);
     let reason = api
@@ -143,8 +144,15 @@ async fn http_queue_declaration_is_equivalent_to_amqp() {
     ));
 
     let mut queue = api.get("queues/%2F/a%2Fb%25").await;
-    let consumers = queue.as_object_mut().unwrap().remove("consumer_details");
-    assert_eq!(consumers, Some(json!([])));
+    for (field, value) in [
+        ("consumer_details", json!([])),
+        ("incoming", json!([])),
+        ("deliveries", json!([])),
+        ("exclusive_consumer_tag", Value::Null),
+        ("single_active_consumer_tag", Value::Null),
+    ] {
+        assert_eq!(queue.as_object_mut().unwrap().remove(field), Some(value));
+    }
     let settings = queue.as_object_mut().unwrap().remove("rules").unwrap();
     assert_eq!(
         settings[1],
@@ -156,7 +164,8 @@ async fn http_queue_declaration_is_equivalent_to_amqp() {
         "messages_details": {"rate": 0.0}, "messages_ready_details": {"rate": 0.0}, "messages_unacknowledged_details": {"rate": 0.0},
         "name": "a/b%", "vhost": "/", "type": "classic", "durable": true, "auto_delete": false, "exclusive": false, "arguments": arguments, "node": "node1",
         "state": "running", "messages_ready": 0, "messages_unacknowledged": 0, "messages": 0, "message_bytes": 0, "consumers": 0,
-        "leader": "node1", "members": ["node1"], "online": ["node1"]
+        "leader": "node1", "members": ["node1"], "online": ["node1"],
+        "policy": null, "operator_policy": null, "effective_policy_definition": {}, "head_message_timestamp": null, "messages_persistent": 0
     });
     assert_eq!(queue, expected);
     assert_eq!(api.get("queues").await, json!([expected]));

@@ -8,7 +8,7 @@
 use crate::auth::access::{Access, current_actor};
 use crate::error::Error;
 use crate::json::arguments;
-use crate::json::stats::{message_stats_json, put_counter};
+use crate::json::stats::{channel_stats_json, put_counter};
 use crate::server::extract::{PathParams, QueryParams};
 use crate::server::listing::Listing;
 use crate::{NodeState, PEER_TIMEOUT};
@@ -305,6 +305,9 @@ pub(crate) async fn get_channel(
     let mut row = row.ok_or_else(not_found)?;
     consumers.retain(|consumer| consumer["channel_details"]["name"] == name.as_str());
     row["consumer_details"] = json!(consumers);
+    // RabbitMQ fills these only in its detailed rates mode.
+    row["publishes"] = json!([]);
+    row["deliveries"] = json!([]);
     Ok(Json(row))
 }
 
@@ -413,12 +416,15 @@ fn connection_json(conn: &NodeConnection) -> Value {
     if let Some(name) = client_name {
         fields.insert("user_provided_name".into(), name);
     }
-    if let Some(tls) = &info.tls {
-        fields.insert("ssl_protocol".into(), json!(tls.protocol));
-        fields.insert("ssl_cipher".into(), json!(tls.cipher));
-        fields.insert("peer_cert_subject".into(), json!(tls.subject));
-        fields.insert("peer_cert_issuer".into(), json!(tls.issuer));
-        fields.insert("peer_cert_validity".into(), json!(tls.validity));
+    let tls = info.tls.as_ref();
+    for (name, value) in [
+        ("ssl_protocol", tls.map(|tls| json!(tls.protocol))),
+        ("ssl_cipher", tls.map(|tls| json!(tls.cipher))),
+        ("peer_cert_subject", tls.map(|tls| json!(tls.subject))),
+        ("peer_cert_issuer", tls.map(|tls| json!(tls.issuer))),
+        ("peer_cert_validity", tls.map(|tls| json!(tls.validity))),
+    ] {
+        fields.insert(name.into(), value.unwrap_or_default());
     }
     if let Some(live) = &info.live {
         add_live(&mut fields, live);
@@ -464,7 +470,7 @@ fn channel_json(conn: &NodeConnection, channel: &ChannelInfo) -> Value {
         "acks_uncommitted": channel.acks_uncommitted,
         "prefetch_count": channel.prefetch,
         "global_prefetch_count": channel.global_prefetch,
-        "message_stats": message_stats_json(&channel.stats),
+        "message_stats": channel_stats_json(&channel.stats),
         "connection_details": {"name": conn.info.name, "peer_host": peer_host, "peer_port": peer_port},
     })
 }

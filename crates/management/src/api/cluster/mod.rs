@@ -2,6 +2,7 @@
 
 pub(crate) mod connections;
 pub(crate) mod diff;
+pub(crate) mod feature_flags;
 pub(crate) mod log;
 pub(crate) mod membership;
 pub(crate) mod nodes;

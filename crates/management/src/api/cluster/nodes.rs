@@ -33,7 +33,9 @@ const AUTH_MECHANISMS: [(&str, &str); 3] = [
 ];
 
 pub(crate) fn exchange_types() -> Value {
-    json!(EXCHANGE_TYPES.map(|name| json!({"name": name, "enabled": true})))
+    json!(EXCHANGE_TYPES.map(
+        |name| json!({"name": name, "description": format!("{name} exchange"), "enabled": true})
+    ))
 }
 
 fn auth_mechanisms() -> Value {
@@ -62,11 +64,18 @@ pub(crate) async fn list(
 pub(crate) async fn get(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
     let reports = node.admin().processes(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
     let member = find_node(&table, &name)?;
-    Ok(Json(node_json(member, &table, &reports)))
+    let mut row = node_json(member, &table, &reports);
+    if parameters.is_true("memory") {
+        row["memory"] = reports
+            .get(member.id)
+            .map_or_else(not_available, memory_json);
+    }
+    Ok(Json(row))
 }
 
 /// Returns a node's memory use, split into queued messages and everything else.
@@ -75,19 +84,17 @@ pub(crate) async fn memory(
     PathParams(name): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
     let process = fetch_process_info(&node, &name).await?;
-    let memory = process.map(|process| {
-        let used = process.memory_used;
-        let mut memory = memory_breakdown(
-            process.queued_bytes,
-            used.saturating_sub(process.queued_bytes),
-        );
-        memory["strategy"] = json!("rss");
-        memory["total"] = json!({"rss": used, "allocated": used, "erlang": used});
-        memory
-    });
-    Ok(Json(
-        json!({"memory": memory.unwrap_or_else(not_available)}),
-    ))
+    let memory = process.as_ref().map_or_else(not_available, memory_json);
+    Ok(Json(json!({"memory": memory})))
+}
+
+fn memory_json(process: &NodeInfo) -> Value {
+    let used = process.memory_used;
+    let others = used.saturating_sub(process.queued_bytes);
+    let mut memory = memory_breakdown(process.queued_bytes, others);
+    memory["strategy"] = json!("rss");
+    memory["total"] = json!({"rss": used, "allocated": used, "erlang": used});
+    memory
 }
 
 /// Returns a node's memory use by category, as percentages of the total.
@@ -245,8 +252,13 @@ fn process_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value
         "queued_bytes_limit": process.queued_bytes_limit,
         "connections": process.connections,
         "serves_clients": process.is_serving,
-        "message_stats": stats::message_stats_json(&process.stats),
+        "message_stats": stats::channel_stats_json(&process.stats),
     });
+    if let Value::Object(fields) = &mut row {
+        for (name, count) in &process.churn {
+            stats::put_counter(fields, name, *count);
+        }
+    }
     if let Some(free) = process.disk_free {
         row["disk_free"] = json!(free);
     }

@@ -3,10 +3,11 @@
 
 use crate::api::cluster::{connections, nodes};
 use crate::api::propose_change;
+use crate::api::topology::vhosts::DEFAULT_QUEUE_TYPE;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::growth::{GrowthTracker, RateScope};
-use crate::json::stats;
+use crate::json::{samples, stats};
 use crate::server::extract::JsonBody;
 use crate::{CHUNK_SIZE, NodeState, PEER_TIMEOUT, check_name};
 use axum::extract::State;
@@ -63,6 +64,7 @@ pub(crate) async fn overview(
         .iter()
         .filter_map(|id| table.node(*id))
         .map(|member| member.name.as_str());
+    let retention = [samples::RETENTION_SECONDS];
     let mut overview = json!({
         "product_name": "Warren",
         "product_version": env!("CARGO_PKG_VERSION"),
@@ -71,6 +73,14 @@ pub(crate) async fn overview(
         "cluster_name": cluster_name,
         "node": node.name(),
         "rates_mode": "basic",
+        "disable_stats": false,
+        "enable_queue_totals": false,
+        "sample_retention_policies": {"global": retention, "basic": retention, "detailed": retention},
+        "statistics_db_event_queue": 0,
+        "default_queue_type": DEFAULT_QUEUE_TYPE,
+        "is_op_policy_updating_enabled": true,
+        "cluster_tags": {},
+        "node_tags": {},
         "exchange_types": nodes::exchange_types(),
         "message_stats": stats::message_stats_json(&stats),
         "churn_rates": stats::message_stats_json(&churn),
@@ -91,6 +101,7 @@ pub(crate) async fn overview(
     }
     if access.is_monitor() {
         let (listeners, contexts) = addresses(&table, &reports);
+        overview["message_stats"] = stats::channel_stats_json(&stats);
         overview["listeners"] = listeners.into();
         overview["contexts"] = contexts.into();
     }
@@ -119,9 +130,13 @@ fn addresses(table: &Table, reports: &NodeResponses<NodeInfo>) -> (Vec<Value>, V
 pub(crate) fn listener(node: &str, protocol: &str, address: &str) -> Option<Value> {
     let (host, port) = address.rsplit_once(':')?;
     let port: u16 = port.parse().ok()?;
-    Some(
-        json!({"node": node, "protocol": protocol, "ip_address": host.trim_matches(['[', ']']), "port": port}),
-    )
+    Some(json!({
+        "node": node,
+        "protocol": protocol,
+        "ip_address": host.trim_matches(['[', ']']),
+        "port": port,
+        "tls": matches!(protocol, "amqp/ssl" | "https" | "clustering"),
+    }))
 }
 
 /// Returns the listeners stored in a node's routing table record.

@@ -20,7 +20,7 @@ use super::skip::skip_definitions;
 use super::validate::validate_import;
 use super::{import_refused, report};
 use crate::NodeState;
-use crate::api::topology::effects;
+use crate::api::topology::{effects, vhosts};
 use crate::api::users::permissions;
 use crate::auth::{access, administrators};
 use crate::error::Error;
@@ -30,6 +30,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::command::IMPORTED_QUEUES_MAX;
@@ -103,6 +104,7 @@ async fn run_import(
     );
     if !dry_run {
         let (node, actor) = (node.clone(), access::current_actor());
+        add_importer_permissions(&node, &actor.user, &mut definitions.all);
         let task = tokio::spawn(async move {
             let result = commit_import(&node, actor, definitions).await;
             drop(permit);
@@ -115,6 +117,27 @@ async fn run_import(
         Some(report) => Json(report).into_response(),
         None => (StatusCode::NO_CONTENT, headers).into_response(),
     })
+}
+
+/// Grants the importing user full permissions in each virtual host that the import creates, as in
+/// RabbitMQ, unless the file has permissions for that user in it.
+fn add_importer_permissions(node: &Node, user: &str, definitions: &mut Vec<Definition>) {
+    let (mut listed, mut permitted) = (BTreeSet::new(), BTreeSet::new());
+    for definition in definitions.iter() {
+        if let Definition::Vhost { name } = definition {
+            listed.insert(name.clone());
+        } else if let Definition::Permission(permission) = definition
+            && permission.user == user
+        {
+            permitted.insert(permission.vhost.clone());
+        }
+    }
+    let table = node.metadata().table().read();
+    let created = listed
+        .difference(&permitted)
+        .filter(|vhost| !table.vhost_exists(vhost));
+    let permissions = created.map(|vhost| vhosts::creator_permission(user.into(), vhost.clone()));
+    definitions.extend(permissions.map(Definition::Permission));
 }
 
 fn check_queue_count(definitions: &Definitions) -> Result<(), Error> {

@@ -17,6 +17,7 @@ use super::pairs::rows;
 use super::parse::Definitions;
 use crate::CHUNK_SIZE;
 use crate::api::cluster::nodes::EXCHANGE_TYPES;
+use crate::api::topology::queues::{QUEUE_TYPE, remove_unset_type};
 use crate::api::topology::vhosts::UNSET;
 use crate::api::users;
 use serde_json::{Map, Value as Json};
@@ -31,7 +32,6 @@ use warren_routing::{Table, is_predeclared};
 const BUILT_IN_PREFIX: &str = "amq.";
 /// The prefix of plugin exchange types. An unknown type without it is a typo and is refused.
 const PLUGIN_TYPE_PREFIX: &str = "x-";
-const QUEUE_TYPE: &str = "x-queue-type";
 const STREAM: &str = "stream";
 const MQTT: &str = "rabbit_mqtt_qos0_queue";
 const MD5: &str = "rabbit_password_hashing_md5";
@@ -64,7 +64,11 @@ pub(super) fn skip_unsupported_fields(
     let (mut dropped, mut stream_vhosts) = (Vec::new(), HashSet::new());
     for vhost in rows(file, "vhosts") {
         let name = name(vhost, "name");
-        for pointer in ["/default_queue_type", "/metadata/default_queue_type"] {
+        for pointer in [
+            "/default_queue_type",
+            "/metadata/default_queue_type",
+            "/defaultqueuetype",
+        ] {
             if let Some(kind) = vhost.pointer_mut(pointer).filter(|kind| **kind == STREAM) {
                 *kind = UNSET.into();
                 if stream_vhosts.insert(name.clone()) {
@@ -90,7 +94,7 @@ pub(super) fn skip_unsupported_fields(
             queue["arguments"] = Map::new().into();
         }
         if let Some(Json::Object(arguments)) = queue.get_mut("arguments") {
-            arguments.retain(|key, value| key != QUEUE_TYPE || *value != UNSET);
+            remove_unset_type(arguments);
             if let Some(kind) = implied {
                 arguments.entry(QUEUE_TYPE).or_insert_with(|| kind.into());
             }

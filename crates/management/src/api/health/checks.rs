@@ -349,30 +349,9 @@ pub(crate) async fn version(State(node): NodeState) -> Json<Value> {
     Json(json!(node.compatible_version()))
 }
 
-/// Returns an empty list for UI extensions, feature flags and deprecated features. Warren has none
-/// of these.
+/// Returns an empty list for UI extensions and deprecated features, which Warren does not have.
 pub(crate) async fn empty_list() -> Json<Value> {
     Json(json!([]))
-}
-
-/// RabbitMQ feature flags whose features Warren always provides. Deployment scripts enable them.
-const ALWAYS_ON: [&str; 6] = [
-    "direct_exchange_routing_v2",
-    "implicit_default_bindings",
-    "maintenance_mode_status",
-    "quorum_queue",
-    "user_limits",
-    "virtual_host_metadata",
-];
-
-/// Succeeds for a flag in `ALWAYS_ON` and rejects any other, as RabbitMQ rejects unknown flags.
-pub(crate) async fn enable_flag(PathParams(name): PathParams<String>) -> Result<StatusCode, Error> {
-    if ALWAYS_ON.contains(&name.as_str()) {
-        return Ok(StatusCode::NO_CONTENT);
-    }
-    Err(Error::bad_request(format!(
-        "feature flag '{name}' is not supported: Warren has no feature flags, and enables a feature automatically once all nodes support it"
-    )))
 }
 
 /// Accepts RabbitMQ's request to reset the statistics of one node or all nodes. Warren collects

@@ -90,14 +90,17 @@ pub(crate) async fn publish_as(
 fn take_payload(body: &mut JsonBody) -> Result<Vec<u8>, Error> {
     let encoding = body.required_str("payload_encoding")?.to_owned();
     body.required_str("payload")?;
-    let Some(Value::String(payload)) = body.0.remove("payload") else {
+    let Some(Value::String(mut payload)) = body.0.remove("payload") else {
         return Err(Error::bad_request("key_missing: payload"));
     };
     match encoding.as_str() {
         "string" => Ok(payload.into_bytes()),
-        "base64" => STANDARD
-            .decode(payload)
-            .map_err(|error| Error::bad_request(format!("payload is not base64: {error}"))),
+        "base64" => {
+            // The `base64` command wraps its output.
+            payload.retain(|c| !c.is_ascii_whitespace());
+            let decoded = STANDARD.decode(payload);
+            decoded.map_err(|error| Error::bad_request(format!("payload is not base64: {error}")))
+        }
         other => Err(Error::bad_request(format!(
             "unsupported payload_encoding '{other}': use string or base64"
         ))),

@@ -1,5 +1,6 @@
 //! Handlers for bindings. Listings include the default exchange's implicit binding of every queue
-//! under its own name.
+//! under its own name. As in RabbitMQ, a missing queue or exchange has an empty list of bindings,
+//! which tells tools such as Terraform to create them again.
 //!
 //! A binding is identified by its source, destination and properties key (see
 //! `rabbitmq_properties_key`). The key is already escaped, and must be percent-encoded again in a
@@ -180,11 +181,6 @@ pub(crate) async fn list_by_source(
     parameters: QueryParams,
 ) -> Result<Response, Error> {
     let (listing, source) = (Listing::new(&parameters)?, exchange_name(&exchange));
-    {
-        let table = node.metadata().table().read();
-        let found = table.exchange(&vhost, source);
-        found.ok_or_else(|| exchanges::exchange_not_found(&vhost, source))?;
-    }
     let bindings = if source.is_empty() {
         implicit_bindings(&node, &vhost).await
     } else {
@@ -202,7 +198,7 @@ pub(crate) async fn list_to_exchange(
     let destination = Destination::Exchange(exchange_name(&exchange).to_owned());
     listing_response(
         &listing,
-        bindings_to(&node, &vhost, None, &destination).await?,
+        bindings_or_none(&node, &vhost, None, &destination).await,
     )
     .await
 }
@@ -216,7 +212,7 @@ pub(crate) async fn list_to_queue(
     let destination = Destination::Queue(queue);
     listing_response(
         &listing,
-        bindings_to(&node, &vhost, None, &destination).await?,
+        bindings_or_none(&node, &vhost, None, &destination).await,
     )
     .await
 }
@@ -228,11 +224,23 @@ pub(crate) async fn list_between(
 ) -> Result<Response, Error> {
     let listing = Listing::new(&parameters)?;
     let (vhost, source, destination) = parse_binding_path(path_params)?;
-    let bindings = bindings_to(&node, &vhost, Some(&source), &destination).await?;
+    let bindings = bindings_or_none(&node, &vhost, Some(&source), &destination).await;
     listing_response(&listing, bindings).await
 }
 
-/// Returns the bindings to a queue or exchange, optionally only those from `source`.
+/// Like `bindings_to`, but returns no bindings if an endpoint is missing.
+async fn bindings_or_none(
+    node: &Node,
+    vhost: &str,
+    source: Option<&str>,
+    destination: &Destination,
+) -> Vec<BindingCopy> {
+    let bindings = bindings_to(node, vhost, source, destination).await;
+    bindings.unwrap_or_default()
+}
+
+/// Returns the bindings to a queue or exchange, optionally only those from `source`. Fails only if
+/// an endpoint is missing.
 async fn bindings_to(
     node: &Node,
     vhost: &str,

@@ -116,7 +116,10 @@ pub(crate) async fn get(
     let table = node.metadata().table().read();
     let exchange = table.exchange(&vhost, name);
     let row = exchange.map(|exchange| exchange_json(&table, &exchange, &stats));
-    let row = row.ok_or_else(|| exchange_not_found(&vhost, name))?;
+    let mut row = row.ok_or_else(|| exchange_not_found(&vhost, name))?;
+    // RabbitMQ fills these only in its detailed rates mode.
+    row["incoming"] = json!([]);
+    row["outgoing"] = json!([]);
     Ok((headers, Json(row)))
 }
 

@@ -1,6 +1,7 @@
 //! Handlers for global parameters, which are named JSON values. Warren stores all of them, but only
 //! `cluster_name` has an effect.
 
+use crate::api::topology::parameters::check_value_depth;
 use crate::api::{propose_change, put_status};
 use crate::error::Error;
 use crate::server::extract::{JsonBody, PathParams, QueryParams};
@@ -71,6 +72,7 @@ pub(crate) async fn put(
     body: JsonBody,
 ) -> Result<StatusCode, Error> {
     check_name("parameter name", &name)?;
+    check_value_depth(&body)?;
     let (existed, value) = (parameter_exists(&node, &name), serialized_value(&body)?);
     propose_change(&node, Command::PutGlobalParameter { name, value }).await?;
     Ok(put_status(existed))

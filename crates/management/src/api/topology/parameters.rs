@@ -12,6 +12,7 @@ use crate::api::topology::{limits, vhosts};
 use crate::api::{propose_change, put_status};
 use crate::auth::access::Access;
 use crate::error::Error;
+use crate::json::footprint::nesting_depth;
 use crate::server::extract::{JsonBody, PathParams, QueryParams};
 use crate::server::listing;
 use crate::{NodeState, check_name};
@@ -22,6 +23,7 @@ use serde_json::{Map, Value, json};
 use warren_model::Command;
 use warren_model::command::ParameterKey;
 use warren_node::Node;
+use warren_protocol::MAX_NESTING;
 use warren_routing::Table;
 
 /// RabbitMQ stores policies as parameters of this component, but does not expose them as such.
@@ -82,6 +84,17 @@ pub(crate) fn parse_parameter(
             parameter,
         }]),
     }
+}
+
+/// Refuses a value that is nested too deeply. An export adds levels around the value, and must
+/// stay within the depth that JSON parsers accept. Imports need no check for the same reason.
+pub(crate) fn check_value_depth(body: &JsonBody) -> Result<(), Error> {
+    if body.0.get("value").map_or(0, nesting_depth) <= MAX_NESTING {
+        return Ok(());
+    }
+    Err(Error::bad_request(format!(
+        "value is nested more than {MAX_NESTING} levels deep"
+    )))
 }
 
 /// Returns the commands that delete a parameter.
@@ -201,6 +214,7 @@ pub(crate) async fn put(
 ) -> Result<StatusCode, Error> {
     let parameter = parameter_key(names);
     let existed = authorize_and_check_exists(&node, &access, &parameter)?;
+    check_value_depth(&body)?;
     for command in parse_parameter(parameter, PolicySource::Request, &body)? {
         propose_change(&node, command).await?;
     }

@@ -15,7 +15,6 @@ use crate::{NodeState, check_name};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Extension, Json};
-use serde::Serialize;
 use serde_json::{Map, Value, json};
 use warren_model::command::{ApplyTo, Policy};
 use warren_model::{Command, Definition};
@@ -107,7 +106,13 @@ const KEYS: [(&str, ValueType, bool); 28] = [
     ),
     (
         "queue-master-locator",
-        ValueType::OneOf(&["client-local", "min-masters", "random"]),
+        ValueType::OneOf(&[
+            "client-local",
+            "balanced",
+            "random",
+            "least-leaders",
+            "min-masters",
+        ]),
         true,
     ),
     ("queue-mode", ValueType::OneOf(&["default", "lazy"]), false),
@@ -180,8 +185,7 @@ pub(crate) fn as_parameter(policy: &Policy) -> Value {
     })
 }
 
-/// The fields of a queue or exchange that describe the policies applied to it.
-#[derive(Serialize)]
+/// The fields of an exchange that describe the policies applied to it.
 pub(crate) struct AppliedPolicies<'a> {
     policy: Option<&'a str>,
     operator_policy: Option<&'a str>,
@@ -233,7 +237,7 @@ pub(crate) fn parse_policy(
     })?;
     let priority = match body.0.get("priority") {
         None | Some(Value::Null) => 0,
-        Some(number) => number.as_i64().ok_or_else(|| {
+        Some(number) => whole_number(number).ok_or_else(|| {
             Error::bad_request(format!("priority must be an integer, not {number}"))
         })?,
     };
@@ -256,6 +260,14 @@ pub(crate) fn parse_policy(
         priority,
         definition: arguments::to_table(definition)?,
     })
+}
+
+/// Returns the value of an integer, even if it is written as `1.0`, as some JSON encoders do.
+fn whole_number(number: &Value) -> Option<i64> {
+    let float = number.as_f64().filter(|float| float.fract() == 0.0);
+    // Larger values are not exact as floats.
+    let exact = float.filter(|float| float.abs() < 2f64.powi(53));
+    number.as_i64().or(exact.map(|float| float as i64))
 }
 
 fn check_definition(

@@ -9,7 +9,7 @@
 
 use crate::api::cluster::connections;
 use crate::api::messages::amqp::LocalClient;
-use crate::api::topology::{effects, policies, queue_details};
+use crate::api::topology::{effects, queue_details, vhosts};
 use crate::api::{propose_if_permitted, put_status};
 use crate::auth::access::{Access, HttpLogin};
 use crate::error::Error;
@@ -24,14 +24,17 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use serde_json::{Map, Value};
 use std::sync::Arc;
 use tokio::time::Instant;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Command, CommandOutcome, Definition, QueueId, SessionId, ShardId};
 use warren_node::{LeaderDirectory, Node, QueueCounts};
-use warren_routing::{NodeRecord, QueueView, Table};
+use warren_routing::{NodeRecord, QUORUM, QueueView, Table};
 
-/// The JSON keys of `AppliedPolicies`.
+/// The argument that selects a queue's type.
+pub(crate) const QUEUE_TYPE: &str = "x-queue-type";
+/// The fields that describe the policies applied to a queue.
 const POLICY_FIELDS: [&str; 3] = ["policy", "operator_policy", "effective_policy_definition"];
 
 pub(crate) async fn list_all(
@@ -238,9 +241,17 @@ impl QueueRows {
         fields.put("state", || if is_running { "running" } else { "down" });
         if POLICY_FIELDS.iter().any(|field| fields.wants(field)) {
             let effective = table.policy_of_queue(queue.vhost, queue.name, queue.kind);
-            if let Some(applied) = policies::AppliedPolicies::from_effective(&effective) {
-                fields.put_all(serde_json::to_value(applied).unwrap_or_default());
-            }
+            fields.put("policy", || effective.policy);
+            fields.put("operator_policy", || effective.operator_policy);
+            fields.put("effective_policy_definition", || {
+                arguments::to_json(&effective.definition)
+            });
+        }
+        if queue.kind == QUORUM {
+            fields.put("delivery_limit", || {
+                let limit = table.queue_settings(queue).delivery_limit;
+                limit.map_or_else(|| "unlimited".into(), Value::from)
+            });
         }
         if let QueueLocation::Shard(shard) = queue.place {
             self.put_replicas(shard, table, fields);
@@ -300,6 +311,10 @@ impl QueueRows {
         }
         let now_ms = (self.node.settings().wall_clock_ms)();
         queue_details::put_details(queue.place, stats.details(), now_ms, fields);
+        fields.put("messages_persistent", || match queue.place {
+            QueueLocation::Shard(_) => counts.ready + counts.unacked + stats.details().delayed,
+            QueueLocation::Node(..) => 0,
+        });
         fields.put("consumers", || counts.consumers);
         if fields.wants("message_stats") {
             let stats = stats.messages();
@@ -337,7 +352,21 @@ pub(crate) async fn get(
         return Err(queue_not_found(&vhost, &name));
     }
     text.put("rules", || settings);
-    text.put("consumer_details", || consumers);
+    let tag_where = |field: &str, value: Value| {
+        let found = consumers.iter().find(|consumer| consumer[field] == value);
+        found.map(|consumer| &consumer["consumer_tag"])
+    };
+    text.put("exclusive_consumer_tag", || {
+        tag_where("exclusive", true.into())
+    });
+    text.put("single_active_consumer_tag", || {
+        tag_where("activity_status", "single_active".into())
+    });
+    text.put("consumer_details", || &consumers);
+    // RabbitMQ fills these only in its detailed rates mode.
+    for field in ["incoming", "deliveries"] {
+        text.put(field, Vec::<Value>::new);
+    }
     Ok(raw_json_response(text.take()))
 }
 
@@ -346,9 +375,12 @@ pub(crate) async fn put(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams((vhost, name)): PathParams<(String, String)>,
-    body: JsonBody,
+    mut body: JsonBody,
 ) -> Result<(StatusCode, HeaderMap), Error> {
     check_name("queue name", &name)?;
+    if let Some(Value::Object(arguments)) = body.0.get_mut("arguments") {
+        remove_unset_type(arguments);
+    }
     if body.flag("exclusive")? {
         return Err(Error::bad_request(
             "an exclusive queue belongs to a connection: declare it over AMQP",
@@ -378,6 +410,11 @@ pub(crate) async fn put(
     let is_new = declare_queue(&node, &access, &queue).await?;
     let headers = effects::without_effect_header(&Definition::Queue(declared));
     Ok((put_status(!is_new), headers))
+}
+
+/// Removes `x-queue-type: undefined`, which RabbitMQ exports and treats as no type.
+pub(crate) fn remove_unset_type(arguments: &mut Map<String, Value>) {
+    arguments.retain(|key, value| key != QUEUE_TYPE || *value != vhosts::UNSET);
 }
 
 /// A queue declaration made by the API rather than by an AMQP connection.

@@ -22,9 +22,11 @@ use warren_node::{Node, NodeResponses, VhostTotals};
 use warren_routing::{Table, queue_types};
 
 /// The queue type used if a virtual host sets no default.
-const DEFAULT_QUEUE_TYPE: &str = "classic";
+pub(crate) const DEFAULT_QUEUE_TYPE: &str = "classic";
 /// The value that older RabbitMQ releases use for an unset default queue type.
 pub(crate) const UNSET: &str = "undefined";
+/// RabbitMQ 3.11's name for `default_queue_type`, which some clients still send.
+const LEGACY_TYPE_FIELD: &str = "defaultqueuetype";
 
 /// The parameter component that stores a virtual host's deletion protection. A parameter is used
 /// because nodes running older releases can store it too.
@@ -163,7 +165,12 @@ pub(crate) fn parse_details(
     body: &JsonBody,
     before: VhostDetails,
 ) -> Result<Option<VhostDetails>, Error> {
-    let keys = ["description", "tags", "default_queue_type"];
+    let keys = [
+        "description",
+        "tags",
+        "default_queue_type",
+        LEGACY_TYPE_FIELD,
+    ];
     if !keys.iter().any(|key| body.0.contains_key(*key)) {
         return Ok(None);
     }
@@ -174,7 +181,8 @@ pub(crate) fn parse_details(
     if body.0.get("tags").is_some_and(|tags| !tags.is_null()) {
         metadata_fields.tags = users::parse_tags(body)?;
     }
-    match body.optional_str("default_queue_type")? {
+    let legacy_type = body.optional_str(LEGACY_TYPE_FIELD)?;
+    match body.optional_str("default_queue_type")?.or(legacy_type) {
         None => {}
         Some("" | UNSET) => metadata_fields.default_queue_type = None,
         Some(kind) if queue_types().any(|supported| supported == kind) => {
@@ -269,16 +277,21 @@ pub(crate) async fn put(
     if existed {
         return Ok(StatusCode::NO_CONTENT);
     }
+    let permission = creator_permission(access.name, name);
+    propose_change(&node, Command::SetPermission(permission)).await?;
+    Ok(StatusCode::CREATED)
+}
+
+/// Returns the full permissions that a user gets in a virtual host by creating it.
+pub(crate) fn creator_permission(user: String, vhost: String) -> Permission {
     let all = || ".*".to_owned();
-    let permission = Permission {
-        user: access.name,
-        vhost: name,
+    Permission {
+        user,
+        vhost,
         configure: all(),
         write: all(),
         read: all(),
-    };
-    propose_change(&node, Command::SetPermission(permission)).await?;
-    Ok(StatusCode::CREATED)
+    }
 }
 
 pub(crate) async fn delete(

@@ -68,7 +68,7 @@ fn check_unprotected(table: &Table, name: &str) -> Result<(), Error> {
 
 /// Returns the authenticated user.
 pub(crate) async fn whoami(Extension(access): Extension<Access>) -> Json<Value> {
-    Json(json!({"name": access.name, "tags": access.tags}))
+    Json(json!({"name": access.name, "tags": access.tags, "is_internal_user": true}))
 }
 
 pub(crate) async fn list(
@@ -130,7 +130,12 @@ pub(crate) fn parse_user(
     name: String,
     body: &JsonBody,
 ) -> Result<(User, Option<String>), Error> {
-    let tags = parse_tags(body)?;
+    let tags = match (body.0.get("tags"), body.0.get("administrator")) {
+        // Clients that predate tags send this flag instead.
+        (None, Some(_)) if body.flag("administrator")? => vec!["administrator".to_owned()],
+        (None, Some(_)) => Vec::new(),
+        (Some(_), _) | (None, None) => parse_tags(body)?,
+    };
     match (
         body.optional_str("password")?,
         body.optional_str("password_hash")?,
@@ -239,6 +244,13 @@ fn parse_password_hash(
     hash: &str,
     algorithm: Option<&str>,
 ) -> Result<(PasswordHashing, Vec<u8>), Error> {
+    // Clients also send the digest's short name, or an empty string for the default.
+    let algorithm = match algorithm {
+        Some("") => None,
+        Some(name) if name.eq_ignore_ascii_case("sha256") => Some(SHA256),
+        Some(name) if name.eq_ignore_ascii_case("sha512") => Some(SHA512),
+        other => other,
+    };
     match algorithm {
         Some(SHA512) => Ok((PasswordHashing::SaltedSha512, decode_salted_hash(hash, 64)?)),
         Some(ARGON2ID) if hash.is_empty() => Ok((PasswordHashing::Argon2id, Vec::new())),

@@ -96,13 +96,20 @@ pub(crate) async fn list_by_vhost(
     list_topic_permissions(&node, &parameters, Some(&vhost), None)
 }
 
-/// Lists a user's topic permissions for all exchanges in a virtual host.
+/// Lists a user's topic permissions for all exchanges in a virtual host. As in RabbitMQ, the
+/// response is 404 if there are none: clients read the first entry without checking.
 pub(crate) async fn get(
     State(node): NodeState,
     PathParams((vhost, user)): PathParams<(String, String)>,
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    list_topic_permissions(&node, &parameters, Some(&vhost), Some(&user))
+    let listed = list_topic_permissions(&node, &parameters, Some(&vhost), Some(&user))?;
+    if listed.as_array().is_some_and(Vec::is_empty) {
+        return Err(Error::not_found(format!(
+            "user '{user}' has no topic permissions in vhost '{vhost}'"
+        )));
+    }
+    Ok(listed)
 }
 
 /// Sets a user's topic permission for the exchange named in the body.

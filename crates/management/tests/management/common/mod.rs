@@ -96,7 +96,7 @@ async fn start_with(peers: &[&str], settings: Settings) -> Arc<Node> {
     .unwrap()
 }
 
-/// A client for a node's API, with the credentials, peer address and extra header that its requests
+/// A client for a node's API, with the credentials, peer address and extra headers that its requests
 /// carry.
 #[derive(Clone)]
 pub struct Api {
@@ -104,7 +104,7 @@ pub struct Api {
     router: Router,
     authorization: Option<String>,
     peer: Option<SocketAddr>,
-    header: Option<(String, String)>,
+    headers: Vec<(String, String)>,
 }
 
 /// Starts a node and waits until it can route and all shards have a leader.
@@ -147,7 +147,7 @@ impl Api {
             node,
             authorization: None,
             peer: Some("127.0.0.1:40000".parse().unwrap()),
-            header: None,
+            headers: Vec::new(),
         }
         .user("guest", "guest")
     }
@@ -183,7 +183,7 @@ impl Api {
         if let Some(authorization) = &self.authorization {
             request = request.header("authorization", authorization);
         }
-        if let Some((name, value)) = &self.header {
+        for (name, value) in &self.headers {
             request = request.header(name, value);
         }
         if let Some(peer) = self.peer {
@@ -248,10 +248,9 @@ impl Api {
 
     /// Returns a client whose requests carry an extra header.
     pub fn with_header(&self, header: &str, value: &str) -> Self {
-        Self {
-            header: Some((header.to_owned(), value.to_owned())),
-            ..self.clone()
-        }
+        let mut api = self.clone();
+        api.headers.push((header.to_owned(), value.to_owned()));
+        api
     }
 
     /// Sends a DELETE with an extra header.
