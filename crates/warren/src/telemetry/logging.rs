@@ -19,8 +19,9 @@ use crate::telemetry::audit_file::AuditFile;
 use crate::telemetry::traces::TraceExporter;
 
 /// Filter directives that silence noisy libraries; `RUST_LOG` overrides them. Errors logged by
-/// openraft's `raft_inner` are also returned to the caller, and are expected when a group stops.
-const LIBRARY_FILTERS: &str = "openraft=error,openraft::raft::raft_inner=off,quinn=warn,quinn_proto=warn,rustls=warn,h2=warn,hyper=warn";
+/// openraft's `raft_inner` and `management` are also returned to the caller. They are expected when
+/// a group stops, and when a membership change meets a change of leader.
+const LIBRARY_FILTERS: &str = "openraft=error,openraft::raft::raft_inner=off,openraft::raft::api::management=off,quinn=warn,quinn_proto=warn,rustls=warn,h2=warn,hyper=warn";
 
 /// Installs the global subscriber as configured. `RUST_LOG` takes precedence over the configured
 /// level.
@@ -120,6 +121,16 @@ mod tests {
                 !tracing::info_span!(target: "quinn::connection", "span").is_disabled(),
             ]
         })
+    }
+
+    #[test]
+    fn openraft_errors_that_the_caller_handles_are_not_logged() {
+        let filter = EnvFilter::new(format!("info,{LIBRARY_FILTERS}"));
+        let subscriber = subscriber(filter, LogFormat::Text, None, None).unwrap();
+        tracing::subscriber::with_default(subscriber, || {
+            assert!(!tracing::enabled!(target: "openraft::raft::api::management", Level::ERROR));
+            assert!(tracing::enabled!(target: "openraft::core::raft_core", Level::ERROR));
+        });
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::{ClientWriteError, RaftError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
@@ -197,6 +198,11 @@ impl MetadataCore {
         };
         match result {
             Ok(Ok(_)) => {}
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
+                tracing::info!(
+                    "membership change postponed: this node lost its leadership or quorum"
+                )
+            }
             Ok(Err(error)) => {
                 tracing::warn!(%error, "failed to change the metadata group's membership")
             }
