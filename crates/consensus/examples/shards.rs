@@ -43,9 +43,7 @@ impl Handler for Forward {
         self.0.on_link_up(peer.node);
     }
 
-    fn link_down(&self, peer: &Hello, _: LinkId) {
-        self.0.on_link_down(peer.node);
-    }
+    fn link_down(&self, _: &Hello, _: LinkId) {}
 
     fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
         self.0.on_message(from, class, frame);

@@ -32,8 +32,8 @@
 //!   confirmed that they know of no newer generation of its data.
 //!
 //! # Time and randomness
-//! Time comes from tokio and randomness from [`Config::seed`]. Only the sync of a snapshot blocks.
-//! The code therefore runs unchanged in the simulator.
+//! Time comes from tokio and randomness from [`Config::seed`], and blocking work goes through a
+//! [`BlockingPool`]. The code therefore runs unchanged in the simulator.
 // rkyv's derive generates `Archived*` types that cannot be documented.
 #![allow(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
@@ -48,6 +48,7 @@ mod tests;
 pub use metadata::{
     Config, MemberStatus, Metadata, OpenError, ProposeError, Proposed, SharedTable, Status,
 };
+pub use raft::blocking::BlockingPool;
 pub use recovery::{DataGenerations, RollbackStatus};
 pub use shards::{
     ChangeError, Committed, Leadership, Replica, ReplicaStatus, ShardOpenError, ShardStatus,

@@ -95,6 +95,8 @@ pub struct Settings {
     pub queue_write_checks: bool,
     /// Maximum number of queues that `/metrics/per-object` reports; 0 reports none.
     pub metrics_objects_max: usize,
+    /// Rate limit for all shard snapshots that this node sends; 0 means unlimited.
+    pub snapshot_bytes_per_second: u64,
     /// Retention limits for shard logs.
     pub logs: ShardLogLimits,
     /// Returns milliseconds since the Unix epoch, for message expiry. Simulations replace the
@@ -159,6 +161,7 @@ impl Default for Settings {
             login_failures_per_minute: 0,
             queue_write_checks: false,
             metrics_objects_max: 0,
+            snapshot_bytes_per_second: 100 << 20,
             logs: ShardLogLimits::default(),
             wall_clock_ms: system_clock_ms,
         }

@@ -303,6 +303,30 @@ impl LogStore for SharedLog {
         Ok(entries)
     }
 
+    fn read_cached(
+        &self,
+        group: u64,
+        from: u64,
+        until: u64,
+        bytes_max: usize,
+    ) -> Option<Result<Vec<LogEntry>, StorageError>> {
+        let state = match self.lock_if_open() {
+            Ok(state) => state,
+            Err(error) => return Some(Err(error)),
+        };
+        if from < state.tails.first(group)? {
+            return None;
+        }
+        let mut budget = ReadBudget {
+            bytes: bytes_max,
+            started: false,
+        };
+        let until = until.min(state.bounds(group).next());
+        Some(Ok(state
+            .tails
+            .read(group, from, until, |bytes| budget.fits(bytes))))
+    }
+
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError> {
         Ok(self.lock_if_open()?.bounds(group))
     }

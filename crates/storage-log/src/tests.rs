@@ -611,6 +611,10 @@ fn tail_is_read_from_cache_within_size_limit() {
         append(&files, 1, index..=index).unwrap();
     }
     assert_eq!(files.log().read(1, 92, 101, usize::MAX).unwrap().len(), 9);
+    let cached = |from, bytes_max| files.log().read_cached(1, from, u64::MAX, bytes_max);
+    assert_eq!(cached(92, usize::MAX), Some(Ok(entries(1, 92..=100))));
+    assert_eq!(cached(92, 1), Some(Ok(entries(1, 92..=92))));
+    assert_eq!(cached(1, usize::MAX), None);
     assert_eq!(files.stats().log_reads_from_disk, 0);
     assert_eq!(all(&files, 1), entries(1, 1..=100));
     assert_eq!(files.stats().log_reads_from_disk, 1);

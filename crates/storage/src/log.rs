@@ -89,6 +89,15 @@ pub trait LogStore: Send + Sync + 'static {
         bytes_max: usize,
     ) -> Result<Vec<LogEntry>, StorageError>;
 
+    /// Like [`Self::read`], but never blocks: returns `None` if the entries are not in memory.
+    fn read_cached(
+        &self,
+        group: u64,
+        from: u64,
+        until: u64,
+        bytes_max: usize,
+    ) -> Option<Result<Vec<LogEntry>, StorageError>>;
+
     /// Returns the bounds of the group's log, including the effect of all writes that have
     /// returned. An unknown group has an empty log.
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError>;

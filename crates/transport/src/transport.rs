@@ -208,6 +208,11 @@ impl Transport {
         }
     }
 
+    /// Returns whether a link to the node is established.
+    pub fn is_linked(&self, to: NodeId) -> bool {
+        self.inner.link(to).is_some()
+    }
+
     /// Returns the established links, sorted by node id.
     pub fn links(&self) -> Vec<LinkInfo> {
         self.inner

@@ -126,6 +126,7 @@ pub(crate) fn node_config(file: &ConfigFile, files: ProcessFiles, tls: Tls) -> C
             },
             unroutable_wait: Duration::from_millis(limits.unroutable_wait_ms),
             quorum_default_prefetch: limits.quorum_default_prefetch,
+            snapshot_bytes_per_second: limits.snapshot_bytes_per_second,
             memory_bytes: memory::available(),
             memory_limit_bytes: (memory::available() as f64 * limits.memory_watermark) as u64,
             disk_free_limit_bytes: limits.disk_free_bytes_min,

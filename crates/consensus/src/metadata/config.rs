@@ -6,6 +6,7 @@ use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
 use warren_storage::StorageError;
 use warren_transport::PeerAddress;
 
+use crate::BlockingPool;
 use crate::raft::entry::Malformed;
 
 /// Configuration of this node's member of the metadata group.
@@ -51,6 +52,8 @@ pub struct Config {
     pub snapshot_every: u64,
     /// Number of entries kept before a snapshot, for nodes that lag slightly.
     pub log_kept: u64,
+    /// Where reads and writes of the storage run.
+    pub blocking: BlockingPool,
     /// Seed of all randomness. In production it is chosen at random at each start.
     pub seed: u64,
     /// Commands that the bootstrapping node proposes together with the cluster's identity.
@@ -92,6 +95,7 @@ impl Config {
             node_down_after: Duration::from_millis(1500),
             snapshot_every: 50_000,
             log_kept: 5_000,
+            blocking: BlockingPool::Threads,
             seed,
             first_commands: Vec::new(),
         }

@@ -144,7 +144,7 @@ impl Metadata {
             config.node,
             config.incarnation,
             config.max_level,
-            storage.state(),
+            (storage.state(), config.blocking),
             hooks,
             observer,
         )?;
@@ -160,12 +160,15 @@ impl Metadata {
         }
         // This equals the length of openraft's leader lease.
         let heartbeat_acker = Arc::new(HeartbeatAcker::new(config.election_timeout.1));
-        let log = RaftLog::new(storage.log(), Arc::clone(&heartbeat_acker));
+        let log = RaftLog::new(storage.log(), Arc::clone(&heartbeat_acker), config.blocking);
         let fresh = log.is_pristine()? && machine.applied().is_none();
         let network = GroupNetwork {
             wire: Arc::clone(&wire),
             config: NetworkConfig::metadata(config.heartbeat * 5),
             generations: generations.clone(),
+            blocking: config.blocking,
+            // Not throttled: the table is small, and a node cannot route until it has it.
+            throttle: Arc::default(),
         };
         let spawner = Spawner::new(config.seed ^ config.node.0);
         let raft = spawner
@@ -544,7 +547,7 @@ impl Metadata {
             tracing::warn!("metadata group task had failed before shutdown");
         }
         core.wire.set(None);
-        if let Err(error) = core.machine.flush() {
+        if let Err(error) = core.machine.flush().await {
             tracing::debug!(%error, "failed to write the applied state; the log will be replayed at the next start");
         }
     }

@@ -7,6 +7,9 @@
 //! covered by a snapshot are purged from the log. A restart therefore syncs, loads the state, and
 //! lets the group replay the rest.
 //!
+//! The store is written on the blocking pool. Entries are applied meanwhile, so a stalled store
+//! delays neither heartbeats nor changes, until `BACKLOG_MAX` changes are waiting for it.
+//!
 //! Keys in [`Space::Table`]:
 //! ```text
 //! 'a' ..     proposal results (see `Dedup`)
@@ -21,6 +24,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -34,7 +38,6 @@ use warren_model::{Command, CommandOutcome, FeatureLevel, Incarnation, NodeId};
 use warren_routing::{NodeRecord, Table};
 use warren_storage::{Scan, Space, StateStore, StorageError, Write};
 
-use crate::MetadataHooks;
 use crate::metadata::config::OpenError;
 use crate::metadata::dedup::{Dedup, DedupVerdict, KeyChange};
 use crate::metadata::shared_table::SharedTable;
@@ -43,9 +46,12 @@ use crate::raft::entry::{
     strip_version,
 };
 use crate::raft::{EntryPayload, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::{BlockingPool, MetadataHooks};
 
 /// Number of pending changes that triggers a write to the state store.
 const CHANGES_MAX: usize = 512;
+/// Number of pending changes at which applying waits for the state store.
+const BACKLOG_MAX: usize = 1 << 17;
 const LOG_ID: u8 = b'i';
 const MEMBERSHIP: u8 = b'm';
 const TABLE: u8 = b't';
@@ -63,10 +69,24 @@ pub(crate) struct MetadataMachine {
     /// The highest feature level that this node can decode.
     max_level: FeatureLevel,
     table: Arc<SharedTable>,
-    state: Arc<dyn StateStore>,
+    mirror: Arc<Mirror>,
+    blocking: BlockingPool,
     hooks: Arc<dyn MetadataHooks>,
     observer: AppliedObserver,
     position: Arc<Mutex<AppliedState>>,
+}
+
+/// The copy of the applied state in the state store.
+struct Mirror {
+    store: Arc<dyn StateStore>,
+    /// The first failure. No write may follow it, because the failed changes would be missing.
+    ///
+    /// The lock is held throughout a write, which keeps writes in order. Only the blocking pool may
+    /// take it, and before `MetadataMachine::position`.
+    failure: Mutex<Option<StorageError>>,
+    /// Whether a background write is running.
+    is_busy: AtomicBool,
+    has_failed: AtomicBool,
 }
 
 /// The applied state other than the table.
@@ -77,7 +97,7 @@ struct AppliedState {
     dedup: Dedup,
     /// Changes not yet written to the state store, excluding the log id.
     outstanding: Vec<Write>,
-    /// The last applied entry that the state store reflects.
+    /// The last applied entry whose changes have been passed to the state store.
     written: Option<LogId>,
 }
 
@@ -119,7 +139,7 @@ impl MetadataMachine {
         me: NodeId,
         incarnation: Incarnation,
         max_level: FeatureLevel,
-        state: Arc<dyn StateStore>,
+        (state, blocking): (Arc<dyn StateStore>, BlockingPool),
         hooks: Arc<dyn MetadataHooks>,
         observer: AppliedObserver,
     ) -> Result<Self, OpenError> {
@@ -135,7 +155,13 @@ impl MetadataMachine {
             incarnation,
             max_level,
             table: Arc::new(SharedTable::new(restored.table)),
-            state,
+            mirror: Arc::new(Mirror {
+                store: state,
+                failure: Mutex::default(),
+                is_busy: AtomicBool::new(false),
+                has_failed: AtomicBool::new(false),
+            }),
+            blocking,
             hooks,
             observer,
             position: Arc::new(Mutex::new(restored.position)),
@@ -147,8 +173,51 @@ impl MetadataMachine {
     }
 
     /// Writes pending changes, so that the next start has less to replay.
-    pub(crate) fn flush(&self) -> io::Result<()> {
-        self.position.lock().write(&*self.state)
+    pub(crate) async fn flush(&self) -> io::Result<()> {
+        self.with_current_store(|_| Ok(())).await
+    }
+
+    /// On the blocking pool, writes the pending changes and calls `then` before any later write.
+    async fn with_current_store<T: Send + 'static>(
+        &self,
+        then: impl FnOnce(&dyn StateStore) -> Result<T, StorageError> + Send + 'static,
+    ) -> io::Result<T> {
+        let (mirror, position) = (Arc::clone(&self.mirror), Arc::clone(&self.position));
+        let write = move || {
+            let mut failure = mirror.failure.lock();
+            if let Some(error) = &*failure {
+                return Err(io::Error::other(error.clone()));
+            }
+            let writes = position.lock().take_writes().map_err(Malformed::io)?;
+            let written = writes.map_or(Ok(()), |writes| mirror.store.write(Space::Table, writes));
+            written
+                .and_then(|()| then(&*mirror.store))
+                .map_err(|error| {
+                    *failure = Some(error.clone());
+                    mirror.has_failed.store(true, Ordering::Release);
+                    io::Error::other(error)
+                })
+        };
+        self.blocking.run(write).await.map_err(io::Error::other)?
+    }
+
+    /// Starts a background write if enough changes are pending. Waits only if the store is too far
+    /// behind, or to report its failure.
+    async fn write_if_due(&self) -> io::Result<()> {
+        let pending = self.position.lock().outstanding.len();
+        if pending >= BACKLOG_MAX || self.mirror.has_failed.load(Ordering::Acquire) {
+            return self.flush().await;
+        }
+        if pending >= CHANGES_MAX && !self.mirror.is_busy.swap(true, Ordering::AcqRel) {
+            let machine = self.clone();
+            drop(tokio::spawn(async move {
+                if let Err(error) = machine.flush().await {
+                    tracing::debug!(%error, "failed to write the applied state; the next entry stops the group");
+                }
+                machine.mirror.is_busy.store(false, Ordering::Release);
+            }));
+        }
+        Ok(())
     }
 
     /// Returns the members' names and whether each votes. Empty before bootstrap.
@@ -211,11 +280,6 @@ impl MetadataMachine {
         position
             .outstanding
             .extend(changes.into_iter().map(into_write));
-        if position.outstanding.len() >= CHANGES_MAX {
-            position
-                .write(&*self.state)
-                .map_err(|e| Malformed::new("write of applied state", e))?;
-        }
         drop(position);
         self.hooks.applied(id.index, &events);
         Ok(results)
@@ -293,19 +357,23 @@ impl MetadataMachine {
 }
 
 impl AppliedState {
-    /// Writes pending changes and the applied log id to the state store.
-    fn write(&mut self, state: &dyn StateStore) -> io::Result<()> {
+    /// Takes the pending changes and the applied log id, for one atomic write.
+    fn take_writes(&mut self) -> Result<Option<Vec<Write>>, Malformed> {
         let Some(id) = self.applied.filter(|_| self.applied != self.written) else {
-            return Ok(());
+            return Ok(None);
         };
-        let value = archive_log_id(id).map_err(Malformed::io)?;
+        let value = archive_log_id(id)?;
         let mut writes = std::mem::take(&mut self.outstanding);
         writes.push(Write::Put(Bytes::from_static(&[LOG_ID]), value.into()));
-        state
-            .write(Space::Table, writes)
-            .map_err(io::Error::other)?;
         self.written = Some(id);
-        Ok(())
+        Ok(Some(writes))
+    }
+
+    fn meta(&self) -> SnapshotMeta {
+        SnapshotMeta {
+            last_log_id: self.applied,
+            last_membership: self.membership.clone(),
+        }
     }
 }
 
@@ -382,6 +450,7 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
                 responder.send(results);
             }
             last = Some(id);
+            self.write_if_due().await?;
         }
         if let Some(id) = last {
             self.observe(id);
@@ -390,16 +459,9 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        let mut position = self.position.lock();
-        let written = position.write(&*self.state);
-        let meta = SnapshotMeta {
-            last_log_id: position.applied,
-            last_membership: position.membership.clone(),
-        };
         SnapshotBuilder {
-            state: Arc::clone(&self.state),
-            written: Some(written),
-            meta,
+            machine: self.clone(),
+            meta: self.position.lock().meta(),
         }
     }
 
@@ -411,7 +473,11 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
         let SnapshotData::Received(records) = snapshot else {
             return Ok(());
         };
-        let restored = restore(records.iter().cloned().map(Ok)).map_err(io::Error::other)?;
+        let decoded = self
+            .blocking
+            .run(move || (restore(records.iter().cloned().map(Ok)), records));
+        let (restored, records) = decoded.await.map_err(io::Error::other)?;
+        let restored = restored.map_err(io::Error::other)?;
         if restored.position.applied != meta.last_log_id {
             let reason = format!(
                 "contents end at {:?}, expected {:?}",
@@ -424,11 +490,13 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
                 .into_iter()
                 .map(|(key, value)| Write::Put(key, value)),
         );
-        self.state
-            .write(Space::Table, writes.collect())
-            .map_err(io::Error::other)?;
-        // Sync first, because openraft purges the log up to this snapshot next.
-        self.state.sync().map_err(io::Error::other)?;
+        // This leaves no pending change that a later write could add to the snapshot's records.
+        self.with_current_store(move |store| {
+            store.write(Space::Table, writes.collect())?;
+            // Sync first, because openraft purges the log up to this snapshot next.
+            store.sync()
+        })
+        .await?;
         *self.position.lock() = restored.position;
         self.table.replace(restored.table);
         if let Some(id) = meta.last_log_id {
@@ -451,16 +519,14 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
         >,
         io::Error,
     > {
-        let mut position = self.position.lock();
-        if position.applied.is_none() {
+        // The scan matches `meta`, because openraft applies no entry during this call.
+        let meta = self.position.lock().meta();
+        if meta.last_log_id.is_none() {
             return Ok(None);
         }
-        position.write(&*self.state)?;
-        let scan = self.state.scan(Space::Table).map_err(io::Error::other)?;
-        let meta = SnapshotMeta {
-            last_log_id: position.applied,
-            last_membership: position.membership.clone(),
-        };
+        let scan = self
+            .with_current_store(|store| store.scan(Space::Table))
+            .await?;
         Ok(Some(Snapshot {
             meta,
             snapshot: SnapshotData::Scan(scan),
@@ -470,9 +536,7 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
 
 /// Builds a snapshot by syncing the state that was applied when the builder was created.
 pub(crate) struct SnapshotBuilder {
-    state: Arc<dyn StateStore>,
-    /// The result of writing the state up to `meta` to the state store.
-    written: Option<io::Result<()>>,
+    machine: MetadataMachine,
     meta: SnapshotMeta,
 }
 
@@ -490,8 +554,9 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         >,
         io::Error,
     > {
-        self.written.take().unwrap_or(Ok(()))?;
-        self.state.sync().map_err(io::Error::other)?;
+        self.machine
+            .with_current_store(|store| store.sync())
+            .await?;
         Ok(Snapshot {
             meta: self.meta.clone(),
             snapshot: SnapshotData::Durable,

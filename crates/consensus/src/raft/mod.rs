@@ -1,13 +1,16 @@
 //! The adapter between openraft and Warren's storage and transport. The metadata group and the
 //! shard groups share it.
 
+pub(crate) mod blocking;
 pub(crate) mod entry;
+pub(crate) mod flow_control;
 pub(crate) mod heartbeat_ack;
 pub(crate) mod in_order;
 pub(crate) mod log;
 pub(crate) mod network;
 mod runtime;
 pub(crate) mod serve;
+mod snapshot_sender;
 mod types;
 pub(crate) mod vote_policy;
 pub(crate) mod wire;

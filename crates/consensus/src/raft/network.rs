@@ -1,9 +1,11 @@
 //! openraft's network traits, implemented on the transport for both kinds of group: pipelined
-//! appends, votes, leadership transfer and chunked snapshots.
+//! appends, votes, leadership transfer and snapshots.
 //!
 //! The group's [`NetworkConfig`] selects the traffic class of each request. A leader's appends to
 //! one node are sent and acknowledged in order. A failed append ends the stream, and openraft
 //! starts a new one from the node's last known log position.
+//!
+//! Appends in flight are bounded by bytes, for each group and for each peer ([`PeerWindow`]).
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -31,21 +33,25 @@ use warren_model::NodeId;
 use warren_transport::{Frame, RequestError, TrafficClass};
 
 use crate::metadata::machine::SnapshotData;
-use crate::raft::entry::{Malformed, MembershipRecord};
+use crate::raft::blocking::BlockingPool;
+use crate::raft::entry::Malformed;
+use crate::raft::flow_control::{PeerWindow, Reservation, Throttle, transmission_time};
 use crate::raft::vote_policy::{VoteKind, VotePolicy};
 use crate::raft::wire::{
-    BulkFormat, Candidacy, GroupId, Reply, Request, SnapshotEnd, WireSlot, pack_entries,
-    pack_record, single_entry,
+    BulkFormat, Candidacy, GroupId, Reply, Request, WireSlot, pack_entries, single_entry,
 };
 use crate::raft::{Entry, EntryPayload, LogId, Member, TypeConfig, Vote};
 use crate::recovery::DataGenerations;
 
-/// Size of a snapshot part. Small enough not to delay other traffic on its class.
-const PART_BYTES: usize = 256 << 10;
 /// Timeout for a vote request. The voter persists its vote before it replies.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for a node to install a snapshot after receiving its last part.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval at which a sender checks whether a link is back.
+const LINK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Delay before the next snapshot, per consecutive failure. Each attempt copies the shard's indexes.
+const SNAPSHOT_BACKOFF_STEP: Duration = Duration::from_millis(50);
+const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// An append of at least this size is too expensive to read again after each of openraft's backoffs.
+const LARGE_APPEND_BYTES: usize = 1 << 20;
 
 /// Traffic classes, limits and timeouts for one group's requests.
 #[derive(Clone, Copy, Debug)]
@@ -67,8 +73,8 @@ pub(crate) struct NetworkConfig {
     pub(crate) append_bytes_max: usize,
     /// Timeout for heartbeats and other small requests.
     pub(crate) timeout: Duration,
-    /// Timeout for an append with entries, which may be large or queued behind others. A lost link
-    /// fails it immediately.
+    /// Timeout for an append with entries, to which the transmission time of the bytes in flight is
+    /// added. A lost link fails it immediately.
     pub(crate) append_timeout: Duration,
 }
 
@@ -97,6 +103,8 @@ pub(crate) struct GroupNetwork {
     pub(crate) wire: Arc<WireSlot>,
     pub(crate) config: NetworkConfig,
     pub(crate) generations: DataGenerations,
+    pub(crate) blocking: BlockingPool,
+    pub(crate) throttle: Arc<Throttle>,
 }
 
 const NO_BULK: (BulkFormat, Bytes) = (BulkFormat::Packed, Bytes::new());
@@ -104,8 +112,11 @@ const NO_BULK: (BulkFormat, Bytes) = (BulkFormat::Packed, Bytes::new());
 /// One group's connection to one peer.
 #[derive(Clone)]
 pub(crate) struct GroupConnection {
-    network: GroupNetwork,
-    to: NodeId,
+    pub(super) network: GroupNetwork,
+    pub(super) to: NodeId,
+    pub(super) window: PeerWindow,
+    /// The delay after the last failed snapshot.
+    snapshot_backoff: Duration,
 }
 
 impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
@@ -115,13 +126,15 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
         GroupConnection {
             network: self.clone(),
             to,
+            window: self.wire.window(to),
+            snapshot_backoff: Duration::ZERO,
         }
     }
 }
 
 /// The reason a request got no usable reply.
 #[derive(Debug, thiserror::Error)]
-enum RaftRpcError {
+pub(super) enum RaftRpcError {
     #[error(transparent)]
     Request(#[from] RequestError),
     #[error(transparent)]
@@ -148,7 +161,18 @@ impl From<RaftRpcError> for RPCError<TypeConfig> {
 }
 
 impl GroupConnection {
-    fn send_request(
+    pub(super) fn is_linked(&self) -> bool {
+        let wire = self.network.wire.get();
+        wire.is_some_and(|wire| wire.is_linked(self.to))
+    }
+
+    pub(super) async fn wait_for_link(&self) {
+        while !self.is_linked() {
+            tokio::time::sleep(LINK_POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn send_request(
         &self,
         class: TrafficClass,
         request: &Request,
@@ -227,7 +251,10 @@ impl GroupConnection {
             (true, false) if config.heartbeats == config.appends => {
                 (config.appends, config.timeout)
             }
-            (true, false) | (false, true | false) => (config.appends, config.append_timeout),
+            (true, false) | (false, true | false) => {
+                let extra = self.window.extra_timeout(payload_bytes(&rpc.entries));
+                (config.appends, config.append_timeout + extra)
+            }
         };
         let request = Request::Append {
             vote: rpc.vote.into(),
@@ -265,6 +292,11 @@ struct AppendStream<S> {
     in_flight: FuturesOrdered<BoxFuture<'static, (AppendResult, usize)>>,
     /// Payload bytes in `in_flight`.
     in_flight_bytes: usize,
+    /// The next request, if it is waiting for room in the peer's window.
+    blocked: Option<(
+        AppendEntriesRequest<TypeConfig>,
+        BoxFuture<'static, Reservation>,
+    )>,
 }
 
 /// Returns the total payload size of `entries`.
@@ -280,30 +312,82 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + Send> AppendSt
     async fn next(mut self) -> Option<(AppendResult, Option<Self>)> {
         loop {
             let config = self.connection.network.config;
-            let has_room = self.in_flight.len() < config.appends_max
+            let accepts_input = self.input.is_some()
+                && self.blocked.is_none()
+                && self.in_flight.len() < config.appends_max
                 && self.in_flight_bytes < config.append_bytes_max;
+            let is_blocked = self.blocked.is_some();
             tokio::select! {
                 biased;
                 Some((result, bytes)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
                     self.in_flight_bytes -= bytes;
-                    let continues = matches!(result, Ok(Ok(_)));
-                    return Some((result, continues.then_some(self)));
-                }
-                Some(request) = async { self.input.as_mut()?.next().await.or_else(|| { self.input = None; None }) }, if has_room && self.input.is_some() => {
-                    let (previous, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id));
-                    let first = std::mem::take(&mut self.first);
-                    if request.entries.is_empty() && !first && !config.announces_commits {
-                        continue;
+                    if matches!(result, Ok(Ok(_))) {
+                        return Some((result, Some(self)));
                     }
-                    let bytes = payload_bytes(&request.entries);
-                    self.in_flight_bytes += bytes;
-                    let append = self.connection.append(request, first);
-                    self.in_flight.push_back(Box::pin(async move {
-                        (append.await.map(|appended| appended.into_stream_result(previous, last)), bytes)
-                    }));
+                    self.end(bytes).await;
+                    return Some((result, None));
                 }
-                else => if self.in_flight.is_empty() && self.input.is_none() { return None },
+                reservation = async { (&mut self.blocked.as_mut()?.1).await }, if is_blocked => {
+                    let (request, _) = self.blocked.take()?;
+                    self.send(request, reservation);
+                }
+                request = async { self.input.as_mut()?.next().await }, if accepts_input => {
+                    match request {
+                        Some(request) => self.submit(request),
+                        None => self.input = None,
+                    }
+                }
+                else => return None,
             }
+        }
+    }
+
+    /// Sends a request, or holds it until the peer's window has room.
+    fn submit(&mut self, request: AppendEntriesRequest<TypeConfig>) {
+        let announces_commits = self.connection.network.config.announces_commits;
+        if request.entries.is_empty() && !self.first && !announces_commits {
+            return;
+        }
+        let (window, bytes) = (&self.connection.window, payload_bytes(&request.entries));
+        match window.try_reserve(bytes) {
+            Some(reservation) => self.send(request, reservation),
+            None => self.blocked = Some((request, window.reserve(bytes))),
+        }
+    }
+
+    fn send(&mut self, request: AppendEntriesRequest<TypeConfig>, reservation: Reservation) {
+        let previous = request.prev_log_id;
+        let last = request
+            .entries
+            .last()
+            .map(|entry| entry.log_id)
+            .or(previous);
+        let bytes = payload_bytes(&request.entries);
+        self.in_flight_bytes += bytes;
+        let first = std::mem::take(&mut self.first);
+        let append = self.connection.append(request, first);
+        self.in_flight.push_back(Box::pin(async move {
+            let appended = append.await;
+            drop(reservation);
+            let result = appended.map(|appended| appended.into_stream_result(previous, last));
+            (result, bytes)
+        }));
+    }
+
+    /// Ends the stream after an append of `bytes` has failed. openraft reads those entries again for
+    /// every retry, so a large append to a node that is down is retried less often.
+    async fn end(self, bytes: usize) {
+        let Self {
+            connection,
+            input,
+            in_flight,
+            blocked,
+            ..
+        } = self;
+        drop((input, in_flight, blocked));
+        if bytes >= LARGE_APPEND_BYTES {
+            let _ =
+                tokio::time::timeout(transmission_time(bytes), connection.wait_for_link()).await;
         }
     }
 }
@@ -333,6 +417,7 @@ impl RaftNetworkV2<TypeConfig> for GroupConnection {
             first: true,
             in_flight: FuturesOrdered::new(),
             in_flight_bytes: 0,
+            blocked: None,
         };
         let results =
             futures::stream::unfold(
@@ -367,15 +452,28 @@ impl RaftNetworkV2<TypeConfig> for GroupConnection {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let (to, last) = (self.to, snapshot.meta.last_log_id.map(|id| id.index));
         tracing::debug!(%to, last, "sending a snapshot");
-        let sent = tokio::select! {
-            closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = self.send_snapshot(vote, snapshot) => sent.map_err(Into::into),
+        let attempt = async {
+            let sent = self
+                .send_snapshot(vote, snapshot.meta, snapshot.snapshot)
+                .await;
+            match &sent {
+                Ok(_) => tracing::debug!(%to, last, "peer installed the snapshot"),
+                Err(error) => {
+                    tracing::debug!(%to, last, %error, "failed to send a snapshot");
+                    // openraft creates a new snapshot for each attempt, even for a node that is
+                    // down. This one has been dropped, so waiting here holds nothing back.
+                    self.snapshot_backoff =
+                        SNAPSHOT_BACKOFF_MAX.min(self.snapshot_backoff + SNAPSHOT_BACKOFF_STEP);
+                    tokio::time::sleep(self.snapshot_backoff).await;
+                    self.wait_for_link().await;
+                }
+            }
+            sent.map_err(RPCError::from)
         };
-        match &sent {
-            Ok(_) => tracing::debug!(%to, last, "peer installed the snapshot"),
-            Err(error) => tracing::debug!(%to, last, %error, "failed to send a snapshot"),
+        tokio::select! {
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            sent = attempt => sent.map_err(Into::into),
         }
-        sent
     }
 
     async fn transfer_leader(
@@ -420,76 +518,5 @@ fn candidacy(rpc: &VoteRequest<TypeConfig>) -> Candidacy {
         vote: rpc.vote.into(),
         last: rpc.last_log_id.map(Into::into),
         transfer: rpc.leadership_transfer,
-    }
-}
-
-impl GroupConnection {
-    /// Sends a snapshot in parts, waiting for each to be acknowledged before sending the next.
-    async fn send_snapshot(
-        &self,
-        vote: Vote,
-        snapshot: Snapshot<CommittedLeaderIdOf<TypeConfig>, NodeId, Member, SnapshotData>,
-    ) -> Result<SnapshotResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let malformed = |reason: &dyn std::fmt::Display| {
-            RPCError::from(RaftRpcError::Malformed(Malformed::new("snapshot", reason)))
-        };
-        let scan = match snapshot.snapshot {
-            SnapshotData::Scan(scan) => scan,
-            SnapshotData::PendingScan(scan) => scan.await.map_err(|e| malformed(&e))?,
-            SnapshotData::Durable | SnapshotData::Received(_) | SnapshotData::Staged => {
-                return Err(malformed(&"no data to send"));
-            }
-        };
-        let config = self.network.config;
-        let transfer = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-        let (mut digest, mut bulk, mut number) = (blake3::Hasher::new(), Vec::new(), 0u64);
-        for record in scan {
-            let (key, value) =
-                record.map_err(|e| RaftRpcError::Malformed(Malformed::new("state", e)))?;
-            pack_record(&key, &value, &mut bulk).map_err(RaftRpcError::from)?;
-            if bulk.len() >= PART_BYTES {
-                digest.update(&bulk);
-                let request = Request::Snapshot {
-                    transfer,
-                    number,
-                    end: None,
-                };
-                match self
-                    .send_request(
-                        config.snapshots,
-                        &request,
-                        (BulkFormat::Packed, std::mem::take(&mut bulk).into()),
-                        config.append_timeout * 2,
-                    )
-                    .await?
-                {
-                    Reply::SnapshotPart => number += 1,
-                    _ => return Err(RaftRpcError::UnexpectedReply.into()),
-                }
-            }
-        }
-        digest.update(&bulk);
-        let end = SnapshotEnd {
-            vote: vote.into(),
-            last: snapshot.meta.last_log_id.map(Into::into),
-            membership: MembershipRecord::stored(&snapshot.meta.last_membership),
-            digest: *digest.finalize().as_bytes(),
-        };
-        match self
-            .send_request(
-                config.snapshots,
-                &Request::Snapshot {
-                    transfer,
-                    number,
-                    end: Some(end),
-                },
-                (BulkFormat::Packed, bulk.into()),
-                INSTALL_TIMEOUT,
-            )
-            .await?
-        {
-            Reply::Snapshot { vote } => Ok(SnapshotResponse::new(vote.into())),
-            _ => Err(RaftRpcError::UnexpectedReply.into()),
-        }
     }
 }

@@ -89,6 +89,14 @@ impl Payload {
         }
     }
 
+    /// Marks a payload as one that this node is proposing.
+    pub(crate) fn into_new(self) -> Self {
+        Self {
+            is_new: true,
+            ..self
+        }
+    }
+
     /// Whether this node is proposing the payload as leader, so that no log has held it yet.
     pub(crate) fn is_new(&self) -> bool {
         self.is_new

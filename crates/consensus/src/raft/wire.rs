@@ -10,12 +10,13 @@
 //! byte for the format of the bulk. The bulk carries log entries ([`pack_entries`]) or snapshot
 //! records ([`pack_record`]). Everything is validated on arrival.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use futures::future::BoxFuture;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::{FeatureLevel, Incarnation, NodeId, ShardId};
@@ -25,6 +26,7 @@ use crate::raft::entry::{
     Decision, LogIdRecord, Malformed, MembershipRecord, Proposal, VERSION, VoteRecord,
     decode_entry, encode_entry, required_level, strip_level, strip_version,
 };
+use crate::raft::flow_control::PeerWindow;
 use crate::raft::{Entry, EntryPayload};
 use crate::recovery::vote_bound::RaftPosition;
 
@@ -40,6 +42,8 @@ pub(crate) trait Wire: Send + Sync + 'static {
         frame: Frame,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>>;
+    /// Whether a link to the node is up.
+    fn is_linked(&self, to: NodeId) -> bool;
     /// Sets the nodes to keep links to.
     fn set_peers(&self, peers: Vec<PeerAddress>);
     /// Sets the id of the cluster that this node belongs to.
@@ -49,15 +53,23 @@ pub(crate) trait Wire: Send + Sync + 'static {
 /// Holds the transport while a group runs. It is empty before the start and after the stop, which
 /// breaks the reference cycle between a group and the transport whose handler holds it.
 #[derive(Default)]
-pub(crate) struct WireSlot(RwLock<Option<Arc<dyn Wire>>>);
+pub(crate) struct WireSlot {
+    wire: RwLock<Option<Arc<dyn Wire>>>,
+    windows: Mutex<BTreeMap<NodeId, PeerWindow>>,
+}
 
 impl WireSlot {
     pub(crate) fn set(&self, wire: Option<Arc<dyn Wire>>) {
-        *self.0.write() = wire;
+        *self.wire.write() = wire;
     }
 
     pub(crate) fn get(&self) -> Option<Arc<dyn Wire>> {
-        self.0.read().clone()
+        self.wire.read().clone()
+    }
+
+    /// Returns the window that all users of this slot share for bulk traffic to a peer.
+    pub(crate) fn window(&self, to: NodeId) -> PeerWindow {
+        self.windows.lock().entry(to).or_default().clone()
     }
 
     /// Queues a one-way message, if the group is running.
@@ -98,6 +110,10 @@ impl Wire for Transport {
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
         let transport = self.clone();
         Box::pin(async move { transport.request(to, class, frame, timeout).await })
+    }
+
+    fn is_linked(&self, to: NodeId) -> bool {
+        Transport::is_linked(self, to)
     }
 
     fn set_peers(&self, peers: Vec<PeerAddress>) {

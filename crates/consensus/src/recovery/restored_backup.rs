@@ -177,6 +177,11 @@ impl MetadataCore {
 
     fn log_of(&self, group: u64) -> io::Result<RaftLog> {
         let store = self.generations.storage().log();
-        RaftLog::open_read_only(store, group, Arc::clone(&self.heartbeat_acker))
+        RaftLog::open_read_only(
+            store,
+            group,
+            Arc::clone(&self.heartbeat_acker),
+            self.config.blocking,
+        )
     }
 }

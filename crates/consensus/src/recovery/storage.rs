@@ -124,6 +124,16 @@ impl LogStore for TrackedLog {
         self.inner.read(group, from, until, bytes_max)
     }
 
+    fn read_cached(
+        &self,
+        group: u64,
+        from: u64,
+        until: u64,
+        bytes_max: usize,
+    ) -> Option<Result<Vec<LogEntry>, StorageError>> {
+        self.inner.read_cached(group, from, until, bytes_max)
+    }
+
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError> {
         self.inner.bounds(group)
     }

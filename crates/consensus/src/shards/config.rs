@@ -5,6 +5,8 @@ use std::time::Duration;
 use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
 
+use crate::BlockingPool;
+
 /// Settings shared by all shard groups on a node.
 #[derive(Clone, Debug)]
 pub struct ShardsConfig {
@@ -20,6 +22,10 @@ pub struct ShardsConfig {
     pub append_timeout: Duration,
     /// Time allowed for new replicas to catch up.
     pub catch_up_timeout: Duration,
+    /// Rate limit for all snapshots that this node sends; 0 means unlimited.
+    pub snapshot_bytes_per_second: u64,
+    /// Where disk reads and checksums run.
+    pub blocking: BlockingPool,
     /// Seed of all randomness. In production it is chosen at random at each start.
     pub seed: u64,
 }
@@ -34,6 +40,8 @@ impl ShardsConfig {
             lease: Duration::from_millis(200),
             append_timeout: Duration::from_secs(5),
             catch_up_timeout: Duration::from_secs(600),
+            snapshot_bytes_per_second: 0,
+            blocking: BlockingPool::Threads,
             seed,
         }
     }

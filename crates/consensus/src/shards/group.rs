@@ -32,6 +32,8 @@ use super::replica::Replica;
 use super::replica_feed::{ReplicaFeed, ShardPosition};
 use super::snapshots::SnapshotTransfer;
 use super::status::{ReplicaStatus, ShardStatus};
+use crate::raft::entry::proposed_payload;
+use crate::raft::flow_control::Throttle;
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order::{self, CallQueue};
 use crate::raft::log::{self, RaftLog};
@@ -39,8 +41,7 @@ use crate::raft::network::{GroupNetwork, NetworkConfig};
 use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::{GroupId, WireSlot};
 use crate::raft::{
-    CallbackResponder, LeaderId, LogId, Member, Membership, MetricsReceiver, Payload, Spawner,
-    TypeConfig,
+    CallbackResponder, LeaderId, LogId, Member, Membership, MetricsReceiver, Spawner, TypeConfig,
 };
 use crate::recovery::DataGenerations;
 
@@ -68,7 +69,8 @@ pub(crate) struct ShardGroup {
     pub(super) heartbeat_acker: Arc<HeartbeatAcker>,
     /// Keeps proposals in order on their way to openraft.
     proposals: Arc<CallQueue>,
-    pub(super) incoming: Mutex<Option<SnapshotTransfer>>,
+    /// The last snapshot transfer to this node. Locked while a part is being processed.
+    pub(super) incoming: Arc<tokio::sync::Mutex<Option<SnapshotTransfer>>>,
     /// Where the log ended a moment ago. Maintained while this node leads.
     pub(super) log_history: Mutex<LogHistory>,
     /// Entries below this index may be purged once a checkpoint of the current state is durable.
@@ -100,6 +102,7 @@ pub(crate) struct OpenGroupArgs {
     pub(crate) config: Arc<ShardsConfig>,
     pub(crate) generations: DataGenerations,
     pub(crate) wire: Arc<WireSlot>,
+    pub(crate) throttle: Arc<Throttle>,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) shard: ShardId,
     pub(crate) replica: Arc<dyn Replica>,
@@ -113,6 +116,7 @@ impl ShardGroup {
             config,
             generations,
             wire,
+            throttle,
             runtime,
             shard,
             replica,
@@ -141,9 +145,15 @@ impl ShardGroup {
         let feed = Arc::new(ReplicaFeed::new(config.node, replica, position));
         let gate: Arc<ReplicaFeed> = Arc::clone(&feed);
         let heartbeat_acker = Arc::new(HeartbeatAcker::new(config.lease));
-        let log = RaftLog::open_shard(storage.log(), shard, gate, Arc::clone(&heartbeat_acker))
-            .await
-            .map_err(|e| malformed(e.to_string()))?;
+        let log = RaftLog::open_shard(
+            storage.log(),
+            shard,
+            gate,
+            Arc::clone(&heartbeat_acker),
+            config.blocking,
+        )
+        .await
+        .map_err(|e| malformed(e.to_string()))?;
         let purged = log.purged().map_err(|e| malformed(e.to_string()))?;
         let last_cleared = log.last_cleared().map_err(|e| malformed(e.to_string()))?;
         if purged > applied {
@@ -167,6 +177,8 @@ impl ShardGroup {
             wire,
             config: network_config(shard, &config),
             generations: generations.clone(),
+            blocking: config.blocking,
+            throttle,
         };
         let seed = config.seed ^ config.node.0 ^ (u64::from(shard.0) + 1).rotate_left(40);
         let spawner = Spawner::new(seed);
@@ -202,7 +214,7 @@ impl ShardGroup {
             log,
             heartbeat_acker,
             proposals: Arc::default(),
-            incoming: Mutex::default(),
+            incoming: Arc::default(),
             log_history: Mutex::default(),
             released_below: AtomicU64::new(0),
             release: Notify::new(),
@@ -283,6 +295,7 @@ impl ShardGroup {
             term,
             node_id: self.me(),
         };
+        let payload = proposed_payload(&leader, payload);
         let feed = Arc::clone(&self.feed);
         let callback = CallbackResponder::new(move |result: crate::raft::WriteResult| {
             if let Err(error) = result {
@@ -292,7 +305,7 @@ impl ShardGroup {
         });
         let (raft, feed) = (self.raft.clone(), Arc::clone(&self.feed));
         let write = async move {
-            let write = raft.write(Payload::new(payload)).with_leader(leader);
+            let write = raft.write(payload).with_leader(leader);
             let sent = write.responder(callback).await;
             if sent.is_err() {
                 feed.fence(term);

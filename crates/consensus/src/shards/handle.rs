@@ -24,6 +24,7 @@ use super::heartbeats;
 use super::replica::Replica;
 use super::serve;
 use super::status::ShardStatus;
+use crate::raft::flow_control::Throttle;
 use crate::raft::in_order;
 use crate::raft::wire::{ReplySender, Wire, WireSlot};
 use crate::recovery::DataGenerations;
@@ -42,6 +43,7 @@ struct Inner {
     generations: DataGenerations,
     storage: Arc<dyn Storage>,
     wire: Arc<WireSlot>,
+    throttle: Arc<Throttle>,
     runtime: tokio::runtime::Handle,
     groups: Arc<Groups>,
     /// Per-shard locks, held while a shard is opened or closed.
@@ -68,6 +70,7 @@ impl Shards {
     pub fn new(config: ShardsConfig, generations: DataGenerations) -> Self {
         Self {
             inner: Arc::new(Inner {
+                throttle: Arc::new(Throttle::new(config.snapshot_bytes_per_second)),
                 config: Arc::new(config),
                 storage: generations.storage(),
                 generations,
@@ -142,6 +145,7 @@ impl Shards {
             config: Arc::clone(&inner.config),
             generations: inner.generations.clone(),
             wire: Arc::clone(&inner.wire),
+            throttle: Arc::clone(&inner.throttle),
             runtime: inner.runtime.clone(),
             shard,
             replica,
@@ -382,13 +386,6 @@ impl Shards {
             if in_order::poll_first(&mut reset).is_pending() {
                 drop(group.spawn(reset));
             }
-        }
-    }
-
-    /// Handles the loss of the link to `node`: its incomplete snapshot transfers are discarded.
-    pub fn on_link_down(&self, node: NodeId) {
-        for group in self.inner.groups.read().values() {
-            group.forget_transfer(node, false);
         }
     }
 }

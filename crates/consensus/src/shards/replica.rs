@@ -26,6 +26,9 @@ pub trait Replica: Send + Sync + 'static {
 
     /// Returns a consistent snapshot of the state as of all entries applied so far, as keys and
     /// values to send to another node.
+    ///
+    /// The scan is read on a blocking thread, and dropped when the transfer ends. Records are not
+    /// split, so their size bounds the memory that a transfer uses.
     fn snapshot(&self) -> BoxFuture<'static, Result<Scan, StorageError>>;
 
     /// Stages records of a snapshot from another node. If `first` is true, discards previously

@@ -1,15 +1,17 @@
 //! Receives a shard snapshot from the leader. Parts are checked for order and staged in the replica
 //! as they arrive; the digest is verified before the snapshot is installed.
 //!
-//! Only one transfer is active at a time. A new transfer replaces an incomplete one, whose leader
-//! may be gone, but not one that is being installed. An out-of-sequence part fails the transfer,
-//! and the sender starts again. Only one part is held in memory.
+//! A new transfer replaces an incomplete one, whose leader may be gone. A transfer outlives its
+//! link: if a reply is lost, the sender repeats the part and gets the same reply. Any other
+//! out-of-sequence part is rejected, and its sender starts again. Only one part is held in memory.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use openraft::storage::Snapshot;
 use warren_model::NodeId;
+use warren_storage::StorageError;
 
 use super::group::ShardGroup;
 use crate::metadata::machine::SnapshotData;
@@ -22,10 +24,12 @@ use crate::raft::{LogId, SnapshotMeta};
 pub(crate) struct SnapshotTransfer {
     from: NodeId,
     transfer: u64,
-    next: u64,
+    /// The last part that was processed: its number, its `end` and the reply to it.
+    number: u64,
+    end: Option<SnapshotEnd>,
+    reply: Reply,
+    /// The digest of all parts so far.
     digest: blake3::Hasher,
-    /// Whether all parts have arrived.
-    complete: bool,
 }
 
 /// One part of a snapshot.
@@ -37,97 +41,114 @@ pub(crate) struct SnapshotPart {
     pub(crate) bulk: Bytes,
 }
 
-impl SnapshotTransfer {
-    /// Accepts `part` as the next part of the current transfer, or as the first of a new one.
-    fn add_part(slot: &mut Option<Self>, part: &SnapshotPart) -> Result<(), Malformed> {
-        if slot.as_ref().is_some_and(|incoming| incoming.complete) {
-            return Err(Malformed::new(
-                "snapshot",
-                "another snapshot is being installed",
-            ));
+/// How a part relates to the current transfer.
+enum Sequence {
+    /// The part starts a transfer or continues the current one, whose digest so far is given.
+    Next(Box<blake3::Hasher>),
+    /// The part has already been processed, with this reply.
+    Repeated(Reply),
+}
+
+/// The reason that a part was not staged.
+#[derive(Debug, thiserror::Error)]
+enum ReceiveError {
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+impl SnapshotPart {
+    fn sequence(&self, current: Option<&SnapshotTransfer>) -> Result<Sequence, Malformed> {
+        if self.number == 0 {
+            return Ok(Sequence::Next(Box::default()));
         }
-        if part.number == 0 {
-            *slot = Some(Self {
-                from: part.from,
-                transfer: part.transfer,
-                next: 0,
-                digest: blake3::Hasher::new(),
-                complete: false,
-            });
-        }
-        let Some(incoming) = slot else {
+        let Some(current) = current else {
             return Err(Malformed::new("snapshot", "first part is missing"));
         };
-        let expected = (incoming.from, incoming.transfer, incoming.next);
-        if expected != (part.from, part.transfer, part.number) {
-            let reason = format!(
-                "part {} of transfer {} of node {} after {} parts of transfer {} of node {}",
-                part.number,
-                part.transfer,
-                part.from,
-                incoming.next,
-                incoming.transfer,
-                incoming.from
-            );
-            return Err(Malformed::new("snapshot", reason));
-        }
-        incoming.next += 1;
-        incoming.digest.update(&part.bulk);
-        if let Some(end) = &part.end {
-            if incoming.digest.finalize().as_bytes() != &end.digest {
-                *slot = None;
-                return Err(Malformed::new("snapshot", "digest mismatch"));
+        if (current.from, current.transfer) == (self.from, self.transfer) {
+            if (current.number, &current.end) == (self.number, &self.end) {
+                return Ok(Sequence::Repeated(current.reply.clone()));
             }
-            incoming.complete = true;
+            if current.number + 1 == self.number && current.end.is_none() {
+                return Ok(Sequence::Next(Box::new(current.digest.clone())));
+            }
         }
-        Ok(())
+        let reason = format!(
+            "part {} of transfer {} of node {} after part {} of transfer {} of node {}",
+            self.number, self.transfer, self.from, current.number, current.transfer, current.from
+        );
+        Err(Malformed::new("snapshot", reason))
+    }
+
+    /// Adds the part to `digest`, which it verifies after the last part, and decodes the records.
+    fn decode(
+        self,
+        mut digest: blake3::Hasher,
+    ) -> Result<(SnapshotTransfer, Vec<(Bytes, Bytes)>), Malformed> {
+        digest.update(&self.bulk);
+        if (self.end.as_ref()).is_some_and(|end| digest.finalize().as_bytes() != &end.digest) {
+            return Err(Malformed::new("snapshot", "digest mismatch"));
+        }
+        let mut records = Vec::new();
+        unpack_records(self.bulk, &mut records)?;
+        let progress = SnapshotTransfer {
+            from: self.from,
+            transfer: self.transfer,
+            number: self.number,
+            end: self.end,
+            reply: Reply::SnapshotPart,
+            digest,
+        };
+        Ok((progress, records))
     }
 }
 
 impl ShardGroup {
-    /// Stages a snapshot part, and installs the snapshot after the last one. Parts are staged in
-    /// call order.
+    /// Stages a snapshot part, and installs the snapshot after the last one.
     pub(super) fn handle_snapshot_part(
         self: &Arc<Self>,
         part: SnapshotPart,
         reply_to: ReplySender,
     ) {
-        let mut records = Vec::new();
-        let staged = {
-            let mut incoming = self.incoming.lock();
-            let taken = unpack_records(part.bulk.clone(), &mut records)
-                .and_then(|()| SnapshotTransfer::add_part(&mut incoming, &part));
-            match taken {
-                Ok(()) => self.feed.stage(records, part.number == 0),
-                Err(error) => return reply_to.send(&Reply::Failed(error.to_string())),
-            }
+        let Ok(mut current) = Arc::clone(&self.incoming).try_lock_owned() else {
+            // Another part is being processed. Dropping `reply_to` makes the sender try again.
+            return;
+        };
+        let digest = match part.sequence(current.as_ref()) {
+            Ok(Sequence::Next(digest)) => *digest,
+            Ok(Sequence::Repeated(reply)) => return reply_to.send(&reply),
+            Err(error) => return reply_to.send(&Reply::Failed(error.to_string())),
         };
         let group = Arc::clone(self);
         drop(self.spawn(async move {
-            let ended = part.end.is_some();
-            let reply = match (staged.await, part.end) {
-                (Ok(()), None) => Reply::SnapshotPart,
-                (Ok(()), Some(end)) => group.install(end).await,
-                (Err(error), _) => Reply::Failed(error.to_string()),
+            let processed = group.process_part(part, digest).await;
+            let reply = match &processed {
+                Ok(progress) => progress.reply.clone(),
+                Err(error) => Reply::Failed(error.to_string()),
             };
-            let failed = matches!(reply, Reply::Failed(_));
-            if ended || failed {
-                group.forget_transfer(part.from, ended);
-            }
+            *current = processed.ok();
+            drop(current);
             reply_to.send(&reply);
         }));
     }
 
-    /// Discards the transfer from `from`. A complete transfer is discarded only if `installed` is
-    /// true, meaning that its installation has finished.
-    pub(super) fn forget_transfer(&self, from: NodeId, installed: bool) {
-        let mut incoming = self.incoming.lock();
-        if incoming
-            .as_ref()
-            .is_some_and(|transfer| transfer.from == from && (installed || !transfer.complete))
-        {
-            *incoming = None;
+    async fn process_part(
+        &self,
+        part: SnapshotPart,
+        digest: blake3::Hasher,
+    ) -> Result<SnapshotTransfer, ReceiveError> {
+        let decoded = self.config.blocking.run(move || part.decode(digest));
+        let (mut progress, records) = decoded.await??;
+        // The replica may by now belong to a new group, which must not get these records.
+        if self.ended.load(Ordering::Acquire) {
+            return Err(StorageError::Closed.into());
         }
+        self.feed.stage(records, progress.number == 0).await?;
+        if let Some(end) = progress.end.clone() {
+            progress.reply = self.install(end).await;
+        }
+        Ok(progress)
     }
 
     async fn install(&self, end: SnapshotEnd) -> Reply {
@@ -188,27 +209,40 @@ mod tests {
         blake3::hash(&bulks.concat())
     }
 
+    /// Processes a part, and returns whether it was new.
+    fn add(current: &mut Option<SnapshotTransfer>, part: SnapshotPart) -> Result<bool, Malformed> {
+        match part.sequence(current.as_ref())? {
+            Sequence::Next(digest) => *current = Some(part.decode(*digest)?.0),
+            Sequence::Repeated(_) => return Ok(false),
+        }
+        Ok(true)
+    }
+
     #[test]
-    fn only_next_part_of_current_transfer_is_accepted() {
+    fn only_next_or_repeated_part_of_current_transfer_is_accepted() {
         let mut slot = None;
-        assert!(SnapshotTransfer::add_part(&mut slot, &part(1, 1, None)).is_err());
-        SnapshotTransfer::add_part(&mut slot, &part(1, 0, None)).unwrap();
-        assert!(SnapshotTransfer::add_part(&mut slot, &part(1, 2, None)).is_err());
-        assert!(SnapshotTransfer::add_part(&mut slot, &part(2, 1, None)).is_err());
-        SnapshotTransfer::add_part(&mut slot, &part(1, 1, None)).unwrap();
+        assert!(add(&mut slot, part(1, 1, None)).is_err());
+        assert_eq!(add(&mut slot, part(1, 0, None)), Ok(true));
+        assert!(add(&mut slot, part(1, 2, None)).is_err());
+        assert!(add(&mut slot, part(2, 1, None)).is_err());
+        assert_eq!(add(&mut slot, part(1, 1, None)), Ok(true));
+        assert_eq!(add(&mut slot, part(1, 1, None)), Ok(false));
         // A transfer from another leader replaces the incomplete one.
-        SnapshotTransfer::add_part(&mut slot, &part(2, 0, None)).unwrap();
-        assert!(SnapshotTransfer::add_part(&mut slot, &part(1, 2, None)).is_err());
-        SnapshotTransfer::add_part(&mut slot, &part(2, 1, Some(digest(0..2)))).unwrap();
-        // No other transfer may start during installation.
-        assert!(SnapshotTransfer::add_part(&mut slot, &part(1, 0, None)).is_err());
+        assert_eq!(add(&mut slot, part(2, 0, None)), Ok(true));
+        assert!(add(&mut slot, part(1, 2, None)).is_err());
+        assert_eq!(add(&mut slot, part(2, 1, Some(digest(0..2)))), Ok(true));
+        assert_eq!(add(&mut slot, part(2, 1, Some(digest(0..2)))), Ok(false));
+        assert!(add(&mut slot, part(2, 1, Some(digest(0..3)))).is_err());
+        assert!(
+            add(&mut slot, part(2, 2, None)).is_err(),
+            "after the last part"
+        );
     }
 
     #[test]
     fn digest_mismatch_is_rejected() {
         let mut slot = None;
-        SnapshotTransfer::add_part(&mut slot, &part(1, 0, None)).unwrap();
-        assert!(SnapshotTransfer::add_part(&mut slot, &part(1, 1, Some(digest(0..3)))).is_err());
-        assert!(slot.is_none());
+        add(&mut slot, part(1, 0, None)).unwrap();
+        assert!(add(&mut slot, part(1, 1, Some(digest(0..3)))).is_err());
     }
 }

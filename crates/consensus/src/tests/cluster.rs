@@ -141,6 +141,7 @@ impl MetadataCluster {
         );
         config.seeds = node.seeds.clone();
         config.shards = 4;
+        config.blocking = crate::BlockingPool::Simulated(Duration::from_millis(1));
         config.max_level = node.max_level;
         config.may_be_restored = node.may_be_restored;
         (self.adjust)(&mut config);

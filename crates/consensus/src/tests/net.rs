@@ -305,6 +305,10 @@ impl Wire for Endpoint {
         })
     }
 
+    fn is_linked(&self, to: NodeId) -> bool {
+        self.net.state.lock().links.contains_key(&pair(self.me, to))
+    }
+
     fn set_peers(&self, peers: Vec<PeerAddress>) {
         if let Some(peer) = self.net.state.lock().nodes.get_mut(&self.me) {
             peer.peers = peers.into_iter().map(|peer| peer.name).collect();

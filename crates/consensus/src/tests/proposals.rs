@@ -281,3 +281,19 @@ async fn follower_does_not_propose_to_unresponsive_leader() {
     let late = late.await.unwrap_err();
     assert!(late.changed_nothing(), "{late}");
 }
+
+/// Every access to the state store takes ten seconds, as during a RocksDB write stall.
+#[tokio::test(start_paused = true)]
+async fn stalled_state_store_delays_no_proposal() {
+    const STALL: Duration = Duration::from_secs(10);
+    let stalled =
+        |config: &mut crate::Config| config.blocking = crate::BlockingPool::Simulated(STALL);
+    let world = MetadataCluster::adjusted_cluster(&["a", "b", "c"], stalled).await;
+    let (leader, began) = (world.leader().await, tokio::time::Instant::now());
+    // Enough changes for several writes.
+    for n in 0..500 {
+        declare_ok(world.at("a"), &format!("q{n}")).await;
+    }
+    assert!(began.elapsed() < STALL, "took {:?}", began.elapsed());
+    assert_eq!(world.leader().await, leader);
+}

@@ -31,9 +31,10 @@ use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
-use warren_consensus::{DataGenerations, Metadata, Shards, ShardsConfig};
+use warren_consensus::{BlockingPool, DataGenerations, Metadata, Shards, ShardsConfig};
 use warren_model::command::PasswordHashing;
 use warren_storage::{Space, Storage};
 use warren_transport::{Hello, Network, Transport};
@@ -92,7 +93,16 @@ impl Node {
         };
         // Not taken from the node's seeded generator; no observable behaviour depends on this key.
         let login_key = random_bytes(&mut StdRng::from_os_rng());
-        let shards = Shards::new(ShardsConfig::new(id, shards_seed), generations.clone());
+        let blocking = match config.seed {
+            Some(_) => BlockingPool::Simulated(Duration::from_millis(1)),
+            None => BlockingPool::Threads,
+        };
+        let shards_config = ShardsConfig {
+            snapshot_bytes_per_second: config.settings.snapshot_bytes_per_second,
+            blocking,
+            ..ShardsConfig::new(id, shards_seed)
+        };
+        let shards = Shards::new(shards_config, generations.clone());
         let local = LocalNode::new(id, incarnation, config, runtime.clone(), random);
         let node = Arc::new_cyclic(|node| {
             Self::assemble(node, local, storage, shards, workers, login_key)
@@ -110,6 +120,7 @@ impl Node {
         group.seeds = config.peers.clone();
         group.rejoins = config.rejoins;
         group.may_be_restored = config.may_be_restored;
+        group.blocking = blocking;
         group.shards = config.shards;
         group.max_level = config.max_feature_level;
         group.first_commands = first_commands;

@@ -153,7 +153,6 @@ impl Handler for NodeCallbacks {
     fn link_down(&self, peer: &Hello, _: LinkId) {
         let Some(node) = self.0.upgrade() else { return };
         node.cluster.metadata().on_link_down(peer);
-        node.shards.on_link_down(peer.node);
         node.cluster.linked_peers.write().remove(&peer.node);
         node.alarms.set_peer_alarms(peer.node, None);
         node.access.usage.set_peer_usage(peer.node, None);

@@ -194,6 +194,20 @@ impl LogStore for Process {
             .inspect_err(|error| self.corruption.record(error))
     }
 
+    fn read_cached(
+        &self,
+        group: u64,
+        from: u64,
+        until: u64,
+        bytes_max: usize,
+    ) -> Option<Result<Vec<LogEntry>, StorageError>> {
+        // Only the newest entries count as cached, so that simulations take both paths.
+        const CACHED_ENTRIES: u64 = 64;
+        let last = self.bounds(group).map_or(0, |bounds| bounds.last);
+        (last.saturating_sub(from) < CACHED_ENTRIES)
+            .then(|| self.read(group, from, until, bytes_max))
+    }
+
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError> {
         Ok(self.lock_disk()?.logs.bounds(group))
     }

@@ -282,6 +282,8 @@ pub struct LimitsSection {
     pub unroutable_wait_ms: u64,
     /// The prefetch count of a quorum queue's consumers that set no limit; 0 means unlimited.
     pub quorum_default_prefetch: u32,
+    /// Rate limit for all snapshots that this node sends to lagging replicas; 0 means unlimited.
+    pub snapshot_bytes_per_second: u64,
     /// Users that may connect from loopback addresses only.
     pub loopback_users: Vec<String>,
     /// Failed logins per minute, per address or user, after which responses are delayed; 0 means
@@ -302,6 +304,7 @@ impl Default for LimitsSection {
             disk_free_bytes_min: 50_000_000,
             unroutable_wait_ms: 5_000,
             quorum_default_prefetch: 2000,
+            snapshot_bytes_per_second: 100 << 20,
             loopback_users: vec!["guest".into()],
             login_failures_per_minute: 60,
         }

@@ -10,7 +10,7 @@
 //! readable immediately, and a callback reports when they are on disk.
 //!
 //! Cost: an entry is encoded once when appended and decoded on each read. The store's tail cache
-//! makes reading recent entries cheap.
+//! makes reading recent entries cheap. openraft's other reads run on the blocking pool.
 
 mod records;
 mod storage;
@@ -28,6 +28,7 @@ use tokio::sync::oneshot;
 use warren_model::{NodeId, ShardId};
 use warren_storage::{LogEntry, LogStore, StorageError, StorageLocation};
 
+use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::{LogIdRecord, Malformed, decode_entry, decode_log_id, encode_entry};
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Membership};
@@ -76,13 +77,18 @@ pub(crate) struct RaftLog {
     read_bytes_max: usize,
     gate: Option<Arc<dyn AppendGate>>,
     acker: Arc<HeartbeatAcker>,
+    blocking: BlockingPool,
     /// The store's entries up to this index are known to be durable.
     synced: Arc<AtomicU64>,
 }
 
 impl RaftLog {
     /// Returns the metadata group's log.
-    pub(crate) fn new(store: Arc<dyn LogStore>, acker: Arc<HeartbeatAcker>) -> Self {
+    pub(crate) fn new(
+        store: Arc<dyn LogStore>,
+        acker: Arc<HeartbeatAcker>,
+        blocking: BlockingPool,
+    ) -> Self {
         Self {
             store,
             group: METADATA,
@@ -90,6 +96,7 @@ impl RaftLog {
             read_bytes_max: 4 << 20,
             gate: None,
             acker,
+            blocking,
             synced: Arc::default(),
         }
     }
@@ -101,6 +108,7 @@ impl RaftLog {
         shard: ShardId,
         gate: Arc<dyn AppendGate>,
         acker: Arc<HeartbeatAcker>,
+        blocking: BlockingPool,
     ) -> io::Result<Self> {
         let mut log = Self {
             store,
@@ -109,6 +117,7 @@ impl RaftLog {
             read_bytes_max: 256 << 10,
             gate: Some(gate),
             acker,
+            blocking,
             synced: Arc::default(),
         };
         if let Some(through) = log.number(CLEARED)? {
@@ -124,8 +133,9 @@ impl RaftLog {
         store: Arc<dyn LogStore>,
         group: u64,
         acker: Arc<HeartbeatAcker>,
+        blocking: BlockingPool,
     ) -> io::Result<Self> {
-        let mut log = Self::new(store, acker);
+        let mut log = Self::new(store, acker, blocking);
         log.group = group;
         log.base = log.number(BASE)?.unwrap_or(0);
         Ok(log)

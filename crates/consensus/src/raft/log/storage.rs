@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::{Stream, StreamExt};
@@ -21,12 +22,18 @@ use crate::raft::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 const APPLY_BYTES_MAX: usize = 4 << 20;
 
 impl RaftLog {
-    fn read(&self, from: u64, until: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    /// Reads entries from the store's cache, or else on the blocking pool.
+    async fn read(&self, from: u64, until: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let (first, end) = (self.base + from + 1, (self.base + 1).saturating_add(until));
-        let stored = self
-            .store
-            .read(self.group, first, end, bytes_max)
-            .map_err(io::Error::other)?;
+        let stored = match self.store.read_cached(self.group, first, end, bytes_max) {
+            Some(cached) => cached,
+            None => {
+                let (store, group) = (Arc::clone(&self.store), self.group);
+                let read = move || store.read(group, first, end, bytes_max);
+                self.blocking.run(read).await.and_then(|read| read)
+            }
+        };
+        let stored = stored.map_err(io::Error::other)?;
         stored
             .iter()
             .map(|entry| {
@@ -37,11 +44,11 @@ impl RaftLog {
 
     /// Reads the next chunk of committed entries, and fails if the first is missing. openraft
     /// itself would skip missing entries and count them as applied.
-    fn read_committed(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
+    async fn read_committed(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
         if planted!(MissingPassedOver) {
-            return self.read(from, until, APPLY_BYTES_MAX);
+            return self.read(from, until, APPLY_BYTES_MAX).await;
         }
-        let entries = self.read(from, until, APPLY_BYTES_MAX)?;
+        let entries = self.read(from, until, APPLY_BYTES_MAX).await?;
         let first = entries.first().map(|first| first.log_id.index);
         if first == Some(from) {
             return Ok(entries);
@@ -106,7 +113,7 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         let (mut from, until) = bounds(&range);
         let mut entries: Vec<Entry> = Vec::new();
         while from < until {
-            let more = self.read(from, until, self.read_bytes_max)?;
+            let more = self.read(from, until, self.read_bytes_max).await?;
             let Some(last) = more.last() else { break };
             from = last.log_id.index + 1;
             entries.extend(more);
@@ -119,7 +126,16 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.read(start, end, self.read_bytes_max)
+        let mut entries = self.read(start, end, self.read_bytes_max).await?;
+        // The first entries may have been purged during the read. The rest would not follow the
+        // append's previous log id, whereas openraft sends an empty result as a heartbeat.
+        if entries
+            .first()
+            .is_some_and(|first| first.log_id.index != start)
+        {
+            entries.clear();
+        }
+        Ok(entries)
     }
 
     /// Streams committed entries in chunks, because the replay after a start may not fit in memory.
@@ -135,7 +151,7 @@ impl RaftLogReader<TypeConfig> for RaftLog {
             let log = log.clone();
             async move {
                 let from = from.filter(|from| *from < until)?;
-                let read = log.read_committed(from, until);
+                let read = log.read_committed(from, until).await;
                 let next = read.as_ref().ok().and_then(|entries| entries.last());
                 let next = next.map(|last| last.log_id.index + 1);
                 Some((read, next))
@@ -168,9 +184,11 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             self.durable(|done| self.store.purge(self.group, stored_at(purged), done))
                 .await?;
         }
+        let log = self.clone();
+        let last = self.blocking.run(move || log.last(purged)).await;
         Ok(LogState {
             last_purged_log_id: purged,
-            last_log_id: self.last(purged)?,
+            last_log_id: last.map_err(io::Error::other)??,
         })
     }
 

@@ -10,6 +10,7 @@ use warren_storage::Storage;
 use warren_storage::memory::Disk;
 
 use super::*;
+use crate::raft::entry::proposed_payload;
 use crate::raft::{Member, Payload, Vote};
 
 /// A gate that allows only terms above the given one.
@@ -33,9 +34,15 @@ fn entry(term: u64, index: u64, payload: &'static str) -> Entry {
 async fn open(disk: &Disk, gate: u64) -> RaftLog {
     let gate = Arc::new(TermsAbove(AtomicU64::new(gate)));
     let acker = Arc::new(HeartbeatAcker::new(Duration::ZERO));
-    RaftLog::open_shard(disk.open().log(), ShardId(4), gate, acker)
-        .await
-        .unwrap()
+    RaftLog::open_shard(
+        disk.open().log(),
+        ShardId(4),
+        gate,
+        acker,
+        BlockingPool::Threads,
+    )
+    .await
+    .unwrap()
 }
 
 async fn append(log: &mut RaftLog, entries: Vec<Entry>) {
@@ -174,4 +181,49 @@ async fn interrupted_clearing_is_atomic() {
         assert_eq!(again.payload(next).unwrap(), Some(Bytes::from_static(b"z")));
     }
     assert!(outcomes.iter().all(|count| *count > 5), "{outcomes:?}");
+}
+
+#[tokio::test]
+async fn large_proposal_is_stored_without_copy_and_still_gated() {
+    let mut log = open(&Disk::new(), 3).await;
+    let bytes = Bytes::from(vec![7; 1 << 20]);
+    let entries = [(3, 0), (4, 1)].map(|(term, index)| {
+        let log_id = entry(term, index, "").log_id;
+        let payload = proposed_payload(log_id.committed_leader_id(), bytes.clone());
+        let at = payload.bytes().as_ptr_range().end;
+        let entry = Entry::new(log_id, EntryPayload::Normal(payload));
+        assert_eq!(encode_entry(&entry).unwrap().as_ptr_range().end, at);
+        entry
+    });
+    append(&mut log, entries.into()).await;
+    assert_eq!(log.payload(0).unwrap(), Some(Bytes::new()));
+    assert!(log.payload(1).unwrap() == Some(bytes));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_uncached_entries_are_read_on_blocking_pool() {
+    const DELAY: Duration = Duration::from_secs(1);
+    let mut log = open(&Disk::new(), 0).await;
+    log.blocking = BlockingPool::Simulated(DELAY);
+    append(&mut log, (0..200).map(|n| entry(1, n, "a")).collect()).await;
+    for (from, is_delayed) in [(199, false), (0, true)] {
+        let began = tokio::time::Instant::now();
+        let read = log.limited_get_log_entries(from, 200).await.unwrap();
+        assert_eq!(read[0].log_id.index, from);
+        assert_eq!(began.elapsed() >= DELAY, is_delayed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_overtaken_by_purge_returns_no_later_entries() {
+    let mut log = open(&Disk::new(), 0).await;
+    log.blocking = BlockingPool::Simulated(Duration::from_secs(1));
+    append(&mut log, (0..200).map(|n| entry(1, n, "a")).collect()).await;
+    let mut reader = log.clone();
+    let (read, purged) = futures::join!(
+        reader.limited_get_log_entries(0, 200),
+        log.purge(entry(1, 9, "").log_id)
+    );
+    purged.unwrap();
+    assert_eq!(read.unwrap().len(), 0);
 }

@@ -13,7 +13,7 @@ use warren_storage::{LogStore, Storage};
 
 use super::list_replica::{ListReplica, ReplicaState};
 use super::net::Net;
-use crate::{DataGenerations, Shards, ShardsConfig};
+use crate::{BlockingPool, DataGenerations, Shards, ShardsConfig};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const SHARD: ShardId = ShardId(3);
@@ -23,6 +23,8 @@ pub(super) struct ShardCluster {
     pub(super) nodes: BTreeMap<u64, Node>,
     starts: u64,
     pub(super) seed: u64,
+    /// Changes the configuration of each node that starts.
+    pub(super) adjust: fn(&mut ShardsConfig),
 }
 
 pub(super) struct Node {
@@ -63,6 +65,7 @@ impl ShardCluster {
             nodes: BTreeMap::new(),
             starts: 0,
             seed: 1,
+            adjust: |_| {},
         }
     }
 
@@ -90,6 +93,8 @@ impl ShardCluster {
         let replica = ListReplica::open(SHARD, storage.state());
         let mut config = ShardsConfig::new(NodeId(node), seed);
         config.catch_up_timeout = Duration::from_secs(3);
+        config.blocking = BlockingPool::Simulated(Duration::from_millis(1));
+        (self.adjust)(&mut config);
         let shards = Shards::new(config, DataGenerations::unchecked(storage));
         self.net.add(NodeId(node), &shards);
         shards

@@ -1,7 +1,8 @@
 //! A test `Replica` structured like a node's: a task behind a channel, with checkpoints in a state
 //! store. Its state is the list of applied entries.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::thread::ThreadId;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -25,6 +26,14 @@ pub(super) struct ReplicaState {
     pub(super) leadership: Vec<Leadership>,
     pub(super) checkpoints: u64,
     pub(super) installs: u64,
+    /// The number of snapshots created.
+    pub(super) snapshots: u64,
+    /// Has one strong reference for each snapshot that still exists.
+    pub(super) open_snapshots: Weak<()>,
+    /// The thread that read each snapshot record.
+    pub(super) snapshot_readers: Arc<Mutex<Vec<ThreadId>>>,
+    /// The number of records staged, over all transfers.
+    pub(super) staged_records: usize,
 }
 
 impl ReplicaState {
@@ -152,9 +161,19 @@ fn handle(shard: ShardId, store: &dyn StateStore, seen: &Mutex<ReplicaState>, ca
                 .into_iter()
                 .chain(seen.entries.iter().map(stored))
                 .collect();
-            drop(reply.send(Ok(Box::new(records.into_iter().map(Ok)))));
+            seen.snapshots += 1;
+            let pin = seen.open_snapshots.upgrade().unwrap_or_default();
+            seen.open_snapshots = Arc::downgrade(&pin);
+            let readers = Arc::clone(&seen.snapshot_readers);
+            let scan = records.into_iter().map(move |record| {
+                let _held = &pin;
+                readers.lock().push(std::thread::current().id());
+                Ok(record)
+            });
+            drop(reply.send(Ok(Box::new(scan))));
         }
         Call::Stage(records, first, done) => {
+            seen.staged_records += records.len();
             let mut batch = Vec::new();
             if first {
                 batch.push(Write::DeleteRange(

@@ -1,6 +1,7 @@
 //! Tests of shard groups on several nodes, in virtual time, with a network that can be partitioned
 //! and disks that lose unsynced writes.
 
+mod catch_up;
 mod changes;
 mod cluster;
 mod disks;

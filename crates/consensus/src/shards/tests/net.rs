@@ -284,6 +284,10 @@ impl Wire for Endpoint {
         })
     }
 
+    fn is_linked(&self, to: NodeId) -> bool {
+        !self.net.is_down(self.me, to)
+    }
+
     fn set_peers(&self, _: Vec<PeerAddress>) {}
 
     fn set_cluster(&self, _: u128) {}
