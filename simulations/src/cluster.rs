@@ -441,6 +441,7 @@ impl Cluster {
         let settings = Settings {
             loopback_users: Vec::new(),
             logs: options.logs,
+            snapshot_bytes_per_second: options.snapshot_bytes_per_second(),
             wall_clock_ms: crate::wall_clock::now_ms,
             ..Settings::default()
         };

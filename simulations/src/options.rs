@@ -14,7 +14,7 @@ use rand::{Rng, SeedableRng};
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
-use warren_node::ShardLogLimits;
+use warren_node::{Settings, ShardLogLimits};
 
 /// First seed of the family that targets replicated queues.
 pub const QUEUE_SEEDS: u64 = 1_000_000;
@@ -44,6 +44,8 @@ const MISSED_READ_SEEDS: u64 = 9_000_000;
 const MANY_SHARD_SEEDS: u64 = 10_000_000;
 /// First seed of the family in which nodes treat every start as a possible restore from backup.
 const BACKUP_SEEDS: u64 = 11_000_000;
+/// First seed of the family in which a node catches up on a backlog through a slow snapshot.
+const CATCH_UP_SEEDS: u64 = 12_000_000;
 /// This many seeds at the start of each family omit the fault kinds that were added later, so that
 /// they keep their meaning.
 const LEGACY_SEED_COUNT: u64 = 100;
@@ -147,7 +149,16 @@ impl Options {
     /// Returns whether nodes treat every start as a possible restore from backup, and so wait for
     /// all peers.
     pub(crate) fn awaits_all(&self) -> bool {
-        self.seed >= BACKUP_SEEDS
+        (BACKUP_SEEDS..CATCH_UP_SEEDS).contains(&self.seed)
+    }
+
+    /// Returns the rate limit for snapshots. A low one makes a small backlog take many parts and
+    /// several seconds.
+    pub(crate) fn snapshot_bytes_per_second(&self) -> u64 {
+        match self.seed {
+            CATCH_UP_SEEDS.. => 256 << 10,
+            ..CATCH_UP_SEEDS => Settings::default().snapshot_bytes_per_second,
+        }
     }
 
     /// Returns the number of node hosts: the initial nodes, plus one if a node may join.
@@ -168,6 +179,7 @@ impl Options {
     #[must_use]
     pub fn from_seed(seed: u64, work: Option<Duration>) -> Self {
         let options = match seed {
+            CATCH_UP_SEEDS.. => return Self::catch_up_run(seed, work),
             // The faults added below could destroy the data of a second node.
             BACKUP_SEEDS.. => return Self::backup_run(seed, work).with_more_replicas(),
             MANY_SHARD_SEEDS.. => Self::many_shard_run(seed, work),
@@ -502,6 +514,31 @@ impl Options {
         options.workloads.push(Workload::Topology);
         crate::faults::plan_restores(&mut rng, &mut options.faults, options.nodes, options.work);
         options.kinds.push(FaultKind::OlderDisk);
+        options
+    }
+
+    /// A run in which one node is down while a queue grows and the log is purged. It then catches
+    /// up under load, and is interrupted once.
+    fn catch_up_run(seed: u64, work: Option<Duration>) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed ^ 0xca7c4);
+        let mut options = Self {
+            nodes: 3,
+            shards: 1,
+            workloads: vec![Workload::Publish, Workload::Consume],
+            think: Duration::from_millis(100),
+            logs: ShardLogLimits {
+                checkpoint_bytes: 32 << 10,
+                log_bytes_max: 64 << 10,
+            },
+            disconnect_probability: 0.0,
+            consume_modes: vec![ConsumeMode::ManualAck],
+            processing_times_ms: vec![200],
+            one_queue: true,
+            ..Self::queue_run(seed, Some(work.unwrap_or(Duration::from_secs(28))))
+        };
+        options.faults = crate::faults::plan_catch_up(&mut rng, options.nodes, options.work);
+        options.kinds = options.faults.iter().map(|fault| fault.kind).collect();
+        options.kinds.dedup();
         options
     }
 

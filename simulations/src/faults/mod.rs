@@ -16,7 +16,7 @@ mod split;
 
 pub(crate) use driver::FaultDriver;
 pub(crate) use plans::{
-    plan, plan_frequent, plan_one, plan_restores, plan_sequential, plan_upgrades,
+    plan, plan_catch_up, plan_frequent, plan_one, plan_restores, plan_sequential, plan_upgrades,
 };
 
 use crate::cluster::Cluster;

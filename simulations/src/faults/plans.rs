@@ -185,6 +185,33 @@ pub(crate) fn plan_restores(
     faults.sort_by_key(|fault| fault.at);
 }
 
+/// Generates a long outage of one node, and a short fault on any node while the first catches up.
+pub(crate) fn plan_catch_up(rng: &mut StdRng, nodes: usize, work: Duration) -> Vec<Fault> {
+    use FaultKind::{Hold, Kill, Loss, Partition, PowerLoss};
+    let node = rng.random_range(0..nodes);
+    let outage = Fault {
+        at: WARM_UP,
+        duration: Duration::from_secs(8),
+        kind: *pick(rng, &[Kill, PowerLoss]),
+        node,
+        other: node,
+        parameter: rng.random(),
+    };
+    let node = (node + *pick(rng, &[0, 0, 0, 1, 2])) % nodes;
+    let interruption = Fault {
+        at: outage.at + outage.duration + Duration::from_millis(rng.random_range(1500..4000)),
+        duration: Duration::from_millis(rng.random_range(500..3000)),
+        kind: *pick(rng, &[Partition, Partition, Hold, Loss, PowerLoss]),
+        node,
+        other: (node + rng.random_range(1..nodes)) % nodes,
+        parameter: rng.random(),
+    };
+    let faults = [outage, interruption].into_iter();
+    faults
+        .filter(|fault| fault.at + fault.duration <= work)
+        .collect()
+}
+
 /// Adds one fault of `kind` at a random time. Returns false if it does not fit into the schedule.
 pub(crate) fn plan_one(
     rng: &mut StdRng,
