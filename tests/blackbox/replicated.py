@@ -11,6 +11,9 @@ from targets import eventually
 
 _numbers = itertools.count(1)
 
+#: Arguments that spread non-durable queues over all nodes, instead of keeping them on the declaring node.
+BALANCED = {"x-queue-leader-locator": "balanced"}
+
 
 def leader(nodes: Any, queue: str, asked: int = 1) -> int:
     """The number of the node that leads a queue, as another node has it; 0 where none is known, as for a moment after a change."""

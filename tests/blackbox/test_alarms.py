@@ -42,25 +42,18 @@ def full(cluster):
 
 def fill(cluster, queue="filling"):
     """Publishes at node 1 until the connection is told that it is blocked."""
-    number = 0
-    while True:  # a transient queue that node 1 owns
-        connection = Connection(cluster.amqp(1), timeout=20)
-        ch = connection.channel()
-        ch.queue_declare(f"{queue}{number}", durable=False)
-        if eventually(lambda: cluster.api(1).get("queues", "/", f"{queue}{number}")["node"], 5) == "node1":
-            break
-        ch.queue_delete(f"{queue}{number}")
-        connection.close()
-        number += 1
+    connection = Connection(cluster.amqp(1), timeout=20)
+    ch = connection.channel()
+    ch.queue_declare(queue, durable=False)
     with contextlib.suppress(Exception):
         for _ in range(3 * LIMIT // PIECE):
-            ch.publish("", f"{queue}{number}", b"x" * PIECE)
+            ch.publish("", queue, b"x" * PIECE)
             connection.pump_for(0.02)
             if connection.inbox[0]:
                 break
     blocked = connection.wait(0, "connection.blocked", timeout=10)
     assert blocked.reason, blocked
-    return f"{queue}{number}", connection
+    return queue, connection
 
 
 def drain(cluster, queue):

@@ -8,7 +8,7 @@ import pytest
 
 from amqp import ChannelClosed, Connection, Deadline
 from helpers import spread_only
-from replicated import bodies, queue_led_by
+from replicated import BALANCED, bodies, queue_led_by
 from targets import eventually
 
 # On a busy machine it goes on until enough has happened, and for so much longer at most.
@@ -203,8 +203,9 @@ def test_a_deletion_is_made_though_its_client_has_gone(nodes, durable):
     """Queues are deleted without waiting for an answer, and the socket goes at once: they are gone, and no queue is left that takes no messages."""
     names = [f"gone{number}" for number in range(40)]
     ch = nodes.channel(1)
+    arguments = None if durable else BALANCED
     for name in names:
-        ch.queue_declare(name, durable=durable)
+        ch.queue_declare(name, durable=durable, arguments=arguments)
     for number, name in enumerate(names):
         connection = nodes.connect(number % 3 + 1)
         connection.channel().send("queue.delete", queue=name, nowait=True, if_unused=number % 2 == 0)
@@ -212,7 +213,7 @@ def test_a_deletion_is_made_though_its_client_has_gone(nodes, durable):
     eventually(lambda: not nodes.api(2).get("queues", nodes.vhost), 10, "all queues are deleted")
     publisher = nodes.channel(3, confirm=True)
     for name in names:
-        ch.queue_declare(name, durable=durable)
+        ch.queue_declare(name, durable=durable, arguments=arguments)
         assert publisher.routed("", name, b"again"), name
 
 

@@ -483,7 +483,7 @@ def test_a30_a_durable_queue_whose_node_is_down(nodes, target):
 def test_a30_a_transient_queue_whose_node_is_down(nodes, target):
     """A queue that is not durable goes with its node: its consumer is told, it is 404 and unroutable at once after, and nothing of it comes back."""
     target.skip_on("rabbitmq", "it differs between versions whether it goes with its node")
-    queue = queue_led_by(nodes, 1, ask=2, durable=False)
+    queue = queue_led_by(nodes, 1, durable=False)
     fill(nodes.channel(2, confirm=True), queue, 1, 100)
     ch = nodes.channel(2)
     ch.qos(1)

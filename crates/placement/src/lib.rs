@@ -1,14 +1,13 @@
-//! Assigns shards and non-replicated queues to nodes, as a pure function of the cluster's members.
+//! Assigns shards to nodes, as a pure function of the cluster's members.
 //!
 //! The main type is [`Ring`], a consistent-hash ring. Each member has [`VNODES`] virtual nodes on
 //! it, at positions derived from the member's *name*, so a replacement node inherits its
-//! predecessor's positions. A shard or non-replicated queue also has a position, and is assigned to
-//! the first members clockwise from it.
+//! predecessor's positions. A shard also has a position, and is assigned to the first members
+//! clockwise from it.
 //!
 //! A ring is built from the routing table's members for each epoch. The node queries it for a
-//! shard's replicas, preferred leader and current leader, and for the location of a new
-//! non-replicated queue. The admin CLI uses [`Ring::plan`] to preview the moves that a membership
-//! change would cause.
+//! shard's replicas, preferred leader and current leader. The admin CLI uses [`Ring::plan`] to
+//! preview the moves that a membership change would cause.
 //!
 //! The crate may depend only on `model`, and uses no clock, randomness or I/O.
 //!

@@ -1,4 +1,4 @@
-//! The consistent-hash ring that maps shards and non-replicated queues to nodes.
+//! The consistent-hash ring that maps shards to nodes.
 
 use crate::hash;
 use warren_model::{NodeId, ShardId};
@@ -117,12 +117,6 @@ impl Ring {
         replicas
     }
 
-    /// Returns the node for a newly declared non-replicated queue: the first member that is up,
-    /// clockwise from the queue's position.
-    pub fn queue_node(&self, vhost: &str, name: &str) -> Option<NodeId> {
-        self.first_up(hash(&[b"queue", vhost.as_bytes(), name.as_bytes()]))
-    }
-
     /// Returns all virtual nodes in ring order.
     pub fn vnodes(&self) -> impl Iterator<Item = Vnode> + '_ {
         self.points.iter().map(|(position, number)| {
@@ -233,12 +227,8 @@ mod tests {
     fn empty_ring_assigns_nothing() {
         let none = ring(&[]);
         assert_eq!(
-            (
-                none.leader(ShardId(0)),
-                none.preferred(ShardId(0)),
-                none.queue_node("/", "q")
-            ),
-            (None, None, None)
+            (none.leader(ShardId(0)), none.preferred(ShardId(0))),
+            (None, None)
         );
         assert!(none.replicas(ShardId(0), 3).is_empty());
         assert_eq!(
@@ -393,27 +383,5 @@ mod tests {
             .filter(|shard| four.replicas(ShardId(*shard), 3).contains(&NodeId(4)))
             .count();
         assert_eq!(changes.len(), placed);
-    }
-
-    #[test]
-    fn non_replicated_queues_spread_evenly_and_avoid_down_nodes() {
-        let three = ring(&[(1, true), (2, true), (3, true)]);
-        let two = ring(&[(1, true), (2, true), (3, false)]);
-        let mut counts: BTreeMap<NodeId, u32> = BTreeMap::new();
-        for i in 0..9000 {
-            let name = format!("q{i}");
-            let node = three.queue_node("/", &name).unwrap();
-            *counts.entry(node).or_default() += 1;
-            let without = two.queue_node("/", &name).unwrap();
-            assert!(if node == NodeId(3) {
-                without != NodeId(3)
-            } else {
-                without == node
-            });
-        }
-        assert!(
-            counts.values().all(|count| (2000..4000).contains(count)),
-            "{counts:?}"
-        );
     }
 }

@@ -31,7 +31,7 @@ use tokio::time::{Instant, timeout_at};
 use turmoil::net::TcpStream;
 use warren_client::{Assembler, CHANNEL, FRAME_MAX, Handshake, Login, ReplyMethod, request};
 use warren_protocol::{
-    BasicPublish, CLASS_BASIC, Method, Properties, QueueDeclare, QueueUnbind, ShortStr,
+    BasicPublish, CLASS_BASIC, Method, OwnedTable, Properties, QueueDeclare, QueueUnbind, ShortStr,
     write_content,
 };
 
@@ -260,6 +260,9 @@ impl Client {
         durable: bool,
         exclusive: bool,
     ) -> ClientResult<()> {
+        if !exclusive {
+            return self.declare_as(name, durable, &OwnedTable::new()).await;
+        }
         let declare = QueueDeclare {
             exclusive,
             ..request::declare_queue(name, durable)

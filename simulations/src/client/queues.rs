@@ -11,13 +11,18 @@ impl Client {
         self.declare_as(queue, true, arguments).await
     }
 
-    /// Declares a queue with arguments.
+    /// Declares a queue with arguments. A non-durable queue is placed by its name instead of on this
+    /// client's node, so that it is usually remote and can fail independently of the client.
     pub(crate) async fn declare_as(
         &mut self,
         queue: &str,
         durable: bool,
         arguments: &OwnedTable,
     ) -> ClientResult<()> {
+        let mut arguments = arguments.clone();
+        if !durable {
+            arguments.put("x-queue-leader-locator", "balanced");
+        }
         let arguments = arguments.to_bytes();
         let declare = QueueDeclare {
             arguments: Table::parse(&arguments).unwrap_or_default(),

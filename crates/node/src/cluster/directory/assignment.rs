@@ -1,6 +1,5 @@
-//! Assignments derived from the placement ring: the nodes of non-replicated queues, the preferred
-//! leaders of shards, and the worker for each queue. The actual shard leaders are tracked in
-//! [`crate::cluster::directory::leaders`].
+//! Assignments derived from the placement ring: the preferred leaders of shards, and the worker for
+//! each queue. The actual shard leaders are tracked in [`crate::cluster::directory::leaders`].
 
 use std::sync::Arc;
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};

@@ -1,8 +1,10 @@
 //! Chooses the location of a new queue that is not pinned to its connection's node.
 //!
-//! A durable or lazy queue goes to a shard; any other queue goes to a node's memory. The queue's
-//! name is hashed over all candidates, unless its [`Locator`] selects a node first. A queue keeps
-//! its location, even when its shard's leader changes.
+//! A durable or lazy queue goes to the shard that its name hashes to. Any other queue goes to the
+//! memory of the declaring node, so that it fails only together with its client's connection: most
+//! clients redeclare their queues after a reconnect, but not after a consumer is cancelled. A
+//! [`Locator`] overrides both defaults. A queue keeps its location, even when its shard's leader
+//! changes.
 
 use crate::cluster::directory::assignment::RingAssignment;
 use warren_model::command::{DeclareQueue, QueueLocation};
@@ -33,7 +35,8 @@ impl RingAssignment {
             let eligible: Vec<NodeId> = eligible.map(|node| node.id).collect();
             choose_node(locator, local_node, &eligible, queue)
         });
-        let node = located.or_else(|| self.ring.queue_node(vhost, name))?;
+        // A drained node keeps its clients, so it also keeps their queues by default.
+        let node = located.unwrap_or(local_node);
         Some(QueueLocation::Node(node, self.incarnation(node)?))
     }
 }
