@@ -1,6 +1,6 @@
 //! Determines how much memory the process may use: the machine's total, or a lower cgroup limit
-//! such as a container's limit or systemd's `MemoryMax`. The memory watermark is a fraction of
-//! this.
+//! such as a container's limit or systemd's `MemoryMax` and `MemoryHigh`. The memory watermark is a
+//! fraction of this.
 
 use std::path::Path;
 
@@ -33,20 +33,32 @@ fn parse_mem_total(meminfo: &str) -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// Returns the memory limits of the process's cgroup and its ancestors. Only cgroup v2 is
-/// supported, whose unified hierarchy is listed as `0::/path`.
+/// Returns the memory limits of the process's cgroup and its ancestors.
 fn cgroup_limits(own_cgroup: &str, groups: &Path) -> impl Iterator<Item = u64> {
-    let path = own_cgroup
-        .lines()
-        .find_map(|line| line.strip_prefix("0::/"));
-    let path = groups.join(path.unwrap_or_default());
-    let all: Vec<_> = path
-        .ancestors()
-        .take_while(|group| group.starts_with(groups))
-        .map(|group| group.join("memory.max"))
-        .collect();
+    // Each line is `id:controllers:/path`. The cgroup v2 hierarchy names no controller.
+    let path_of = |controller: &str| {
+        own_cgroup.lines().find_map(|line| {
+            let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+            let is_listed = controllers.split(',').any(|name| name == controller);
+            is_listed.then_some(path)
+        })
+    };
+    // Above `memory.high`, the kernel throttles the process so much that it appears to hang.
+    let limits = [
+        ("", "memory.max"),
+        ("", "memory.high"),
+        ("memory", "memory.limit_in_bytes"),
+    ];
+    let mut files = Vec::new();
+    for (controller, file) in limits {
+        let (root, path) = (groups.join(controller), path_of(controller));
+        // A container may see the host's path while its own cgroup is mounted as the root.
+        let ancestors = Path::new(path.unwrap_or_default()).ancestors();
+        files.extend(ancestors.map(|group| root.join(group).join(file)));
+    }
     // A missing file, or one that contains `max`, sets no limit.
-    all.into_iter()
+    files
+        .into_iter()
         .filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok())
 }
 
@@ -77,5 +89,25 @@ mod tests {
         fs::write(&own_cgroup, "0::/\n").unwrap();
         fs::write(groups.join("memory.max"), "524288\n").unwrap();
         assert_eq!(now(), 524_288, "as seen from within a container");
+        fs::write(groups.join("memory.high"), "262144\n").unwrap();
+        assert_eq!(now(), 262_144);
+    }
+
+    #[test]
+    fn cgroup_v1_limit_applies() {
+        let dir = tempfile::tempdir().unwrap();
+        let own_cgroup = "5:cpu,cpuacct:/other\n4:memory:/docker/abc\n0::/\n";
+        let lowest = || cgroup_limits(own_cgroup, dir.path()).min();
+        let limit = |group: &str, bytes: &str| {
+            let group = dir.path().join(group);
+            fs::create_dir_all(&group).unwrap();
+            fs::write(group.join("memory.limit_in_bytes"), bytes).unwrap();
+        };
+        limit("memory/other", "1\n");
+        assert_eq!(lowest(), None);
+        limit("memory", "4096\n");
+        assert_eq!(lowest(), Some(4096), "as seen from within a container");
+        limit("memory/docker/abc", "2048\n");
+        assert_eq!(lowest(), Some(2048));
     }
 }
