@@ -82,7 +82,7 @@ pub struct Credit {
 impl Credit {
     /// The credit charged per message in addition to its record.
     pub const OVERHEAD: u32 = 64;
-    /// A consumer's initial credit. It is large enough to keep a socket busy while credit is
+    /// A consumer's largest window. It is large enough to keep a socket busy while credit is
     /// returned, and small enough that a client that does not read uses little memory.
     pub const WINDOW: Credit = Credit {
         bytes: 2 * 1024 * 1024,

@@ -20,7 +20,8 @@
 //! 5. Paged storage of delivery states in a queue's index.
 //! 6. A node whose data may be a restored copy queries its peers' positions in each Raft group.
 //! 7. Authenticated encryption in login tickets; chunk files for stored messages and in snapshots;
-//!    delivery horizons in shard log entries and queue indexes.
+//!    delivery horizons in shard log entries and queue indexes;
+//!    consumers that start with less than the full credit window.
 //!
 //! A new command or request gets the next level, in the release that introduces it. Released
 //! formats are immutable, which the golden tests enforce.
@@ -73,6 +74,8 @@ impl FeatureLevel {
     pub const RAFT_POSITIONS: FeatureLevel = FeatureLevel(6);
     /// Makes shard leaders log how far into a backlog they may deliver.
     pub const DELIVERY_HORIZONS: FeatureLevel = FeatureLevel(7);
+    /// Lets a session attach a consumer with less than the full credit window.
+    pub const INITIAL_CREDIT: FeatureLevel = FeatureLevel(7);
     /// Makes login tickets encrypt their passwords with an AEAD.
     pub const AEAD_TICKETS: FeatureLevel = FeatureLevel(7);
     /// Stores messages that leave the log in chunks, and sends chunks in shard snapshots.

@@ -78,7 +78,7 @@ pub struct Settings {
     pub quorum_default_prefetch: u32,
     /// Memory available to the process, in bytes.
     pub memory_bytes: u64,
-    /// Message bytes that this node's queues may hold in memory before publishers are blocked.
+    /// Memory that messages may occupy on this node before publishers are blocked.
     pub memory_limit_bytes: u64,
     /// Minimum free bytes on the data volume. Below this, publishers are blocked.
     pub disk_free_limit_bytes: u64,

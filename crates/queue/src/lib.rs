@@ -31,7 +31,7 @@ mod testing;
 
 pub use format::{entry, stored};
 pub use message::{cause, death, headers};
-pub use queue::{DeadLetter, DeadLetterOutcome, PARKED_MAX};
+pub use queue::{CacheLimit, DeadLetter, DeadLetterOutcome, MemoryUse, PARKED_MAX};
 pub use replica::{delivery_state, index, refusals, shard};
 pub use stats::MessageCounts;
 pub use {delivery_state as mark, protocol as calls, stats as numbers};

@@ -14,7 +14,8 @@ use bytes::Bytes;
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::{
-    ConsumerId, ConsumerOptions, QueueId, SessionId, Settlement, ShardId, Subscription, planted,
+    ConsumerId, ConsumerOptions, Credit, QueueId, SessionId, Settlement, ShardId, Subscription,
+    planted,
 };
 
 /// A message from a session to the queue worker that leads a queue. Messages from one session to
@@ -191,6 +192,12 @@ pub enum QueueRequestKind {
         consumer: u32,
         ages: Vec<UnackedAge>,
     },
+    /// Sets the initial credit of the consumer that the session attaches next, instead of
+    /// [`Credit::WINDOW`]. It has no response. Requires feature level 7.
+    InitialCredit {
+        consumer: u32,
+        credit: Credit,
+    },
 }
 
 /// How long a delivered message has been unacked.
@@ -229,6 +236,7 @@ impl QueueRequestKind {
             QueueRequestKind::Consume { consumer, .. }
             | QueueRequestKind::Reattach { consumer, .. }
             | QueueRequestKind::Get { consumer, .. }
+            | QueueRequestKind::InitialCredit { consumer, .. }
             | QueueRequestKind::ConsumerOptions { consumer, .. } => Some(*consumer),
             QueueRequestKind::Count
             | QueueRequestKind::Cancel { .. }
@@ -246,6 +254,7 @@ impl QueueRequestKind {
             QueueRequestKind::Cancel { .. }
             | QueueRequestKind::Fence
             | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::InitialCredit { .. }
             | QueueRequestKind::UnackedAges { .. } => QueueResponse::Done,
             // Other nodes may still route to the queue, so the session must go through the metadata
             // log.
@@ -279,6 +288,7 @@ impl QueueRequestKind {
             QueueRequestKind::Reattach { .. }
             | QueueRequestKind::Fence
             | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::InitialCredit { .. }
             | QueueRequestKind::UnackedAges { .. } => false,
         }
     }
@@ -312,6 +322,7 @@ impl QueueRequestKind {
             | QueueRequestKind::Cancel { .. }
             | QueueRequestKind::Fence
             | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::InitialCredit { .. }
             | QueueRequestKind::UnackedAges { .. } => false,
         }
     }

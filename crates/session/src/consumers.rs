@@ -24,8 +24,6 @@ use warren_protocol::{
     BasicCancel, BasicGetOk, CLASS_BASIC, Method, RESOURCE_ERROR, write_content, write_deliver,
 };
 
-/// Minimum number of bytes of credit that is returned to the queue leader at a time.
-const CREDIT_BATCH_BYTES: u32 = Credit::WINDOW.bytes / 8;
 /// Maximum size in bytes of the consumer arguments that are kept for display. It is small because a
 /// connection may have many consumers.
 const SHOWN_ARGUMENTS_MAX: usize = 1024;
@@ -41,6 +39,9 @@ pub struct ConsumerDelivery<'a> {
     pub redelivered: bool,
     /// The message.
     pub message: Message<'a>,
+    /// Minimum number of bytes of credit to return at a time. It must be well below the consumer's
+    /// window.
+    pub credit_batch: u32,
 }
 
 #[derive(Debug)]
@@ -278,7 +279,7 @@ impl Session {
             m.body,
         );
         entry.credit_due += m.record_len() as u32 + Credit::OVERHEAD;
-        if entry.credit_due >= CREDIT_BATCH_BYTES {
+        if entry.credit_due >= d.credit_batch {
             host.credit(d.consumer, std::mem::take(&mut entry.credit_due));
         }
         if frees_permits {

@@ -126,6 +126,16 @@ impl Alarms {
         self.raised.state.lock().own
     }
 
+    /// Returns whether this node or a linked peer has a memory alarm.
+    pub(crate) fn is_low_on_memory(&self, node: NodeId) -> bool {
+        if !self.is_active() {
+            return false;
+        }
+        let state = self.raised.state.lock();
+        let own = (node == self.cluster.id()).then_some(&state.own);
+        own.or(state.peers.get(&node)).is_some_and(|low| low.memory)
+    }
+
     /// Updates this node's alarms and notifies peers and sessions of any change.
     pub(crate) fn set_low(&self, change: impl FnOnce(&mut LowResources)) {
         let changed = self.raised.change(|state| change(&mut state.own));

@@ -1,6 +1,9 @@
 //! A node's watermarks, which operators can change at runtime, and its memory alarm.
 //!
-//! Cost: accounting for a change in memory is one atomic addition and two loads.
+//! Only memory that cannot be reclaimed raises the alarm. Before that, memory is *scarce*: it is
+//! near the watermark with caches included, so caches and delivery windows shrink.
+//!
+//! Cost: accounting for a change in memory is one atomic addition and a few loads.
 
 use crate::alarms::Alarms;
 use crate::alarms::disk::{PendingWrites, check_disk};
@@ -10,6 +13,7 @@ use crate::config::Settings;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use warren_model::NodeId;
 
@@ -21,6 +25,9 @@ const PROCESS_BYTES_MIN: u64 = 16 << 20;
 #[derive(Debug)]
 pub(crate) struct Watermarks {
     queued_bytes: AtomicU64,
+    reclaimable_bytes: AtomicU64,
+    /// Notified when memory is scarce.
+    scarce: Notify,
     is_low_on_memory: AtomicBool,
     memory_limit: AtomicU64,
     disk_free_limit: AtomicU64,
@@ -31,6 +38,8 @@ impl Watermarks {
     pub(crate) fn new(settings: &Settings) -> Self {
         Self {
             queued_bytes: AtomicU64::new(0),
+            reclaimable_bytes: AtomicU64::new(0),
+            scarce: Notify::new(),
             is_low_on_memory: AtomicBool::new(false),
             memory_limit: settings.memory_limit_bytes.into(),
             disk_free_limit: settings.disk_free_limit_bytes.into(),
@@ -46,6 +55,17 @@ impl Watermarks {
         self.disk_free_limit.load(SeqCst)
     }
 
+    fn is_memory_scarce(&self) -> bool {
+        let limit = self.memory_limit();
+        self.queued_bytes.load(SeqCst) + self.reclaimable_bytes.load(SeqCst) >= limit - limit / 10
+    }
+
+    fn notify_if_scarce(&self) {
+        if self.is_memory_scarce() {
+            self.scarce.notify_one();
+        }
+    }
+
     /// Returns whether the memory alarm must be raised or cleared. It clears 10% below the limit.
     fn has_crossed(&self) -> bool {
         let (bytes, limit) = (self.queued_bytes.load(SeqCst), self.memory_limit());
@@ -58,7 +78,7 @@ impl Watermarks {
 }
 
 impl Alarms {
-    /// Returns the message bytes that this node holds in memory.
+    /// Returns the memory that messages occupy on this node, without evictable caches.
     pub fn queued_bytes(&self) -> u64 {
         self.watermarks.queued_bytes.load(SeqCst)
     }
@@ -68,6 +88,25 @@ impl Alarms {
         let bytes = &self.watermarks.queued_bytes;
         bytes.fetch_add(after.wrapping_sub(before), SeqCst);
         check_memory(self);
+    }
+
+    /// Like [`Self::account_memory`], for memory that is reclaimed instead of raising the alarm.
+    pub(crate) fn account_reclaimable(&self, before: u64, after: u64) {
+        let bytes = &self.watermarks.reclaimable_bytes;
+        bytes.fetch_add(after.wrapping_sub(before), SeqCst);
+        self.watermarks.notify_if_scarce();
+    }
+
+    /// Returns whether messages and caches together use 90% of the memory watermark or more.
+    pub(crate) fn is_memory_scarce(&self) -> bool {
+        self.watermarks.is_memory_scarce()
+    }
+
+    /// Waits until memory is scarce. Only one task may wait.
+    pub(crate) async fn memory_scarce(&self) {
+        while !self.is_memory_scarce() {
+            self.watermarks.scarce.notified().await;
+        }
     }
 
     /// Changes the watermarks of the given node. Returns false on timeout.
@@ -116,6 +155,7 @@ pub(crate) fn set(alarms: &Alarms, new: WatermarkUpdate) {
 
 fn check_memory(alarms: &Alarms) {
     let watermarks = &alarms.watermarks;
+    watermarks.notify_if_scarce();
     // Check again under the alarm lock and after releasing it, because other threads update the
     // count concurrently.
     while watermarks.has_crossed() {

@@ -86,6 +86,8 @@ impl From<rancor::Error> for MalformedFrame {
 const TO_NODE: u8 = u8::MAX;
 /// Value of the first byte indicating that a version byte and the worker byte follow.
 const VERSIONED: u8 = 253;
+/// A received block of this size or more fills most of its buffer, and is not copied.
+const COPIED_BLOCK_MAX: usize = 1 << 20;
 
 fn encode_head(worker: u8, level: FeatureLevel, archive: &[u8]) -> Vec<u8> {
     if level >= FeatureLevel::VERSIONED_CALLS {
@@ -160,6 +162,11 @@ pub(crate) fn decode_from_peer(frame: Frame) -> Result<PeerMessage, MalformedFra
         >(head)?));
     }
     let mut message = rkyv::from_bytes::<ToQueueLeader, rancor::Error>(head)?;
+    let mut bulk = frame.bulk;
+    // An in-memory queue keeps the block. As a slice, it would keep the link's whole buffer alive.
+    if matches!(message, ToQueueLeader::Publish(_)) && bulk.len() < COPIED_BLOCK_MAX {
+        bulk = Bytes::copy_from_slice(&bulk);
+    }
     let (items, block) = match &mut message {
         ToQueueLeader::Publish(batch) => (&batch.items, &mut batch.block),
         ToQueueLeader::Shard(batch) => (&batch.items, &mut batch.block),
@@ -170,7 +177,7 @@ pub(crate) fn decode_from_peer(frame: Frame) -> Result<PeerMessage, MalformedFra
             return Ok(PeerMessage::Worker(worker, message));
         }
     };
-    *block = frame.bulk;
+    *block = bulk;
     if let Some(bad) = items
         .iter()
         .find(|i| i.offset as usize + i.len as usize > block.len())

@@ -24,7 +24,7 @@ use crate::placement::placer::Placer;
 use crate::publish::PublishHandles;
 use crate::publish::replies::Recipients;
 use crate::stats::Counters;
-use crate::worker::{Worker, WorkerHandles, WorkerInboxes};
+use crate::worker::{Worker, WorkerHandles, WorkerInboxes, reclaim_when_scarce};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
@@ -154,6 +154,7 @@ impl Node {
                 worker.await;
             });
         }
+        runtime.spawn(reclaim_when_scarce(handles));
         let hello = Hello {
             cluster: cluster.map(|(cluster, _)| cluster),
             node: id,

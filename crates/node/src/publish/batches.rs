@@ -127,8 +127,12 @@ impl Publisher {
     fn flush_to_worker(&mut self, index: usize, address: WorkerAddress) {
         let out = &mut self.outgoing[index];
         if !out.items.is_empty() {
-            let (block, items, tagged) = out.take_publishes();
+            let (mut block, items, tagged) = out.take_publishes();
             let bytes = block.len();
+            // An in-memory queue keeps the block, and only its length counts for the memory alarm.
+            if block.capacity() > bytes + bytes / 8 {
+                block.shrink_to_fit();
+            }
             self.last_batch += 1;
             let number = self.last_batch;
             self.in_flight_bytes += bytes;

@@ -7,6 +7,8 @@
 //! Invariants:
 //! - After a refusal, a target's backlog waits for all outstanding results and restarts from its
 //!   oldest message.
+//! - Dead letters do not fill an in-memory queue on a node that has a memory alarm. They wait in
+//!   their source queue, unless that queue is itself using scarce memory.
 //! - The leader bounds the number of dead letters in flight.
 //! - The task ends with its leader. The next leader resends the messages that the log marks as
 //!   dead-lettering.
@@ -20,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
+use warren_model::command::QueueLocation;
 use warren_model::head::RecordFlags;
 use warren_model::message::Message;
 use warren_model::rules::{DeadLetterStrategy, Overflow};
@@ -94,6 +97,16 @@ fn find_targets(
     (!route.queues.is_empty()).then_some(())
 }
 
+/// Returns whether dead letters for a queue at `target` must wait until a memory alarm clears.
+fn waits_for_memory(handles: &WorkerHandles, source: QueueGroup, target: QueueLocation) -> bool {
+    let QueueLocation::Node(node, _) = target else {
+        return false;
+    };
+    let is_low = |node| handles.alarms.is_low_on_memory(node);
+    // Messages that may have caused this node's alarm must be able to reach a consumer.
+    is_low(node) && !(source == QueueGroup::Memory && is_low(handles.cluster.id()))
+}
+
 /// The dead letters pending for one target queue.
 #[derive(Default)]
 struct TargetBacklog {
@@ -106,6 +119,7 @@ struct TargetBacklog {
 
 struct ForwarderTask {
     handles: Arc<WorkerHandles>,
+    source: QueueGroup,
     publisher: InternalPublisher<ForwardTag>,
     unrouted: VecDeque<DeadLetterBatch>,
     letters: BTreeMap<u64, InFlightLetter>,
@@ -129,6 +143,7 @@ impl DeadLetterForwarder {
                 drop(report.send(results))
             }),
             handles,
+            source: group,
             unrouted: VecDeque::new(),
             letters: BTreeMap::new(),
             last_letter: 0,
@@ -303,6 +318,9 @@ impl ForwarderTask {
         self.backlogs
             .retain(|_, backlog| backlog.sent + backlog.unsent.len() > 0);
         for (target, backlog) in &mut self.backlogs {
+            if waits_for_memory(&self.handles, self.source, target.location) {
+                continue;
+            }
             while backlog
                 .backoff
                 .is_none_or(|(window, from)| backlog.sent < window && from <= now)

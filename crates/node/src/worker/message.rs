@@ -44,6 +44,8 @@ pub(crate) enum WorkerMessage {
     /// This incarnation of the local node was marked down, which ends its sessions and in-memory
     /// queues.
     Reset(Incarnation),
+    /// The node is near its memory watermark.
+    ReclaimMemory,
     /// Requests statistics for the given queues, or for all served queues if `None`.
     Counts(Option<Vec<QueueId>>, oneshot::Sender<QueueStatsReport>),
 }

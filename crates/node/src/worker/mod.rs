@@ -18,6 +18,7 @@ mod deleting;
 mod environment;
 mod handles;
 mod leading;
+mod memory;
 mod message;
 mod persistence;
 mod raft_adapter;
@@ -28,6 +29,7 @@ pub(crate) mod store;
 
 pub(crate) use handles::{LeadershipObserver, WorkerHandles, WorkerInboxes};
 pub(crate) use leading::LEADER_LEASE;
+pub(crate) use memory::reclaim_when_scarce;
 pub(crate) use message::{ShardMessage, WorkerMessage};
 pub(crate) use raft_adapter::open_replica;
 pub(crate) use replica::ShardReplica;
@@ -38,6 +40,7 @@ use crate::stats::queue_rows::QueueStatsReport;
 use dead_letters::DeadLetterForwarder;
 use deferred::DeferredMessages;
 use environment::WorkerEnvironment;
+use memory::WorkerMemory;
 use persistence::Persistence;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,6 +50,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 use warren_model::command::QueueLocation;
 use warren_model::{QueueId, SessionId, ShardId};
+use warren_queue::MemoryUse;
 use warren_queue::leader::{LeaderOutput, QueueLeader, StepContext, StepTime};
 
 /// Maximum messages per iteration: enough for batching, but few enough that a session waits less
@@ -86,8 +90,7 @@ pub(crate) struct Worker {
     out: LeaderOutput,
     deferred: DeferredMessages,
     persistence: Persistence,
-    /// Message bytes that this worker last reported for the memory alarm.
-    reported_bytes: u64,
+    memory: WorkerMemory,
     /// In-flight deletions of unused queues, keyed by the session whose release triggered them.
     deletions: BTreeMap<SessionId, Vec<JoinHandle<()>>>,
 }
@@ -116,7 +119,7 @@ impl Worker {
             out: LeaderOutput::default(),
             deferred: DeferredMessages::default(),
             persistence: Persistence::default(),
-            reported_bytes: 0,
+            memory: WorkerMemory::default(),
             deletions: BTreeMap::new(),
         };
         let mut messages = Vec::with_capacity(BATCH_MAX);
@@ -220,6 +223,7 @@ impl Worker {
                 });
             }
             WorkerMessage::CaughtUp => self.retry_deferred(),
+            WorkerMessage::ReclaimMemory => self.reclaim_memory(),
             // The requester may have timed out.
             WorkerMessage::Counts(ids, reply) => drop(reply.send(self.counts(ids.as_deref()))),
         }
@@ -398,12 +402,15 @@ impl Worker {
     /// Proposes the iteration's log entries and sends its events. Returns the delay until the next
     /// iteration is due.
     fn end_iteration(&mut self) -> Option<Duration> {
-        let (handles, mut next, mut bytes) = (self.handles.clone(), None, 0);
+        let (handles, mut next, mut memory) = (self.handles.clone(), None, MemoryUse::default());
+        self.restore_cache_limit();
+        let cache_limit = self.memory.cache_limit;
         for group in self.groups() {
             let mut wanted = None;
             self.with_leader(group, |leader, context| {
+                leader.set_cache_limit(cache_limit);
                 next = leader.end_iteration(context).into_iter().chain(next).min();
-                bytes += leader.memory_bytes();
+                memory = memory + leader.memory();
                 wanted = leader.next_read(context).map(|read| (leader.term(), read));
                 while let Some((shard, entry)) =
                     group.shard().zip(leader.next_entry(context.now.monotonic))
@@ -418,11 +425,7 @@ impl Worker {
             }
         }
         self.send_events();
-        if bytes != self.reported_bytes {
-            handles
-                .alarms
-                .account_memory(std::mem::replace(&mut self.reported_bytes, bytes), bytes);
-        }
+        self.report_memory(memory);
         self.tick_replicas().into_iter().chain(next).min()
     }
 

@@ -385,6 +385,13 @@ fn remaining_wire_messages() -> Vec<(&'static str, Vec<u8>)> {
                 next: 11,
             }),
         ),
+        (
+            "initial-credit-7",
+            request(QueueRequestKind::InitialCredit {
+                consumer,
+                credit: warren_model::Credit { bytes: 9 },
+            }),
+        ),
     ]
 }
 

@@ -94,9 +94,16 @@ impl QueueLeader {
     pub(super) fn finish_block(&mut self, mut queues: Vec<QueueId>, block: &Bytes) {
         queues.sort_unstable();
         queues.dedup();
+        let (is_shared, mut shared) = (queues.len() > 1, None);
         for id in queues {
             if let Some(served) = self.queues.get_mut(&id) {
                 served.queue.finish_block(block);
+                if is_shared {
+                    served.queue.share_block(block, || {
+                        let add = || self.shared_blocks.add(block.len());
+                        shared.get_or_insert_with(add).clone()
+                    });
+                }
             }
         }
     }

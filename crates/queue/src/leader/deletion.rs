@@ -57,7 +57,7 @@ impl QueueLeader {
         let Some(mut served) = self.queues.remove(&id) else {
             return self.drop_index(id, None, step);
         };
-        self.memory_bytes -= served.memory_bytes;
+        self.memory = self.memory - served.memory;
         if let Some(wake_ms) = served.wake_ms {
             self.timers.remove(&(wake_ms, id));
         }

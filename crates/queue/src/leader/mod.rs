@@ -44,7 +44,7 @@ pub use reads::{DiskRead, DiskReadResult, RecordSource};
 pub use requests::REQUEST_TIMEOUT;
 pub use step::{DeadLetterBatch, LeaderEnv, LeaderOutput, QueueDefinition, StepContext, StepTime};
 
-use crate::queue::DeadLetterOutcome;
+use crate::queue::{CacheLimit, DeadLetterOutcome, MemoryUse, SharedBlocks};
 use crate::stats::{FlowStats, MessageCounts};
 use context::QueueContext;
 use reads::ReadScheduler;
@@ -72,7 +72,10 @@ pub struct QueueLeader {
     dirty: Vec<QueueId>,
     /// The next wake-up of each queue, in Unix milliseconds.
     timers: BTreeSet<(u64, QueueId)>,
-    memory_bytes: u64,
+    /// The sum of the queues' memory use.
+    memory: MemoryUse,
+    shared_blocks: SharedBlocks,
+    cache_limit: CacheLimit,
 }
 
 impl QueueLeader {
@@ -81,9 +84,26 @@ impl QueueLeader {
         self.term.as_ref().map_or(0, |term| term.number)
     }
 
-    /// Returns the record bytes that the queues had in memory at the end of the last iteration.
-    pub fn memory_bytes(&self) -> u64 {
-        self.memory_bytes
+    /// Returns the queues' memory use at the end of the last iteration.
+    pub fn memory(&self) -> MemoryUse {
+        self.memory + MemoryUse::of_records(self.shared_blocks.bytes(), self.term.is_some())
+    }
+
+    /// Sets the cache limit of all queues. [`Self::reclaim_memory`] evicts what exceeds it.
+    pub fn set_cache_limit(&mut self, limit: CacheLimit) {
+        if std::mem::replace(&mut self.cache_limit, limit) != limit {
+            for served in self.queues.values_mut() {
+                served.queue.set_cache_limit(limit);
+            }
+        }
+    }
+
+    /// Evicts caches that exceed their limit and releases mostly unused blocks, in all queues.
+    pub fn reclaim_memory(&mut self) {
+        for served in self.queues.values_mut() {
+            served.queue.reclaim_memory();
+            served.update_memory(&mut self.memory);
+        }
     }
 
     /// Whether the queue is open.
@@ -103,7 +123,8 @@ impl QueueLeader {
             let Some(definition) = step.env.definition(id) else {
                 return false;
             };
-            let served = ServedQueue::new(id, definition, self.term.as_ref(), step);
+            let mut served = ServedQueue::new(id, definition, self.term.as_ref(), step);
+            served.queue.set_cache_limit(self.cache_limit);
             self.queues.insert(id, Box::new(served));
             self.update_service_mode(id, step);
         }
@@ -244,9 +265,7 @@ impl QueueLeader {
         };
         served.is_dirty = false;
         served.meter.tick(step.now.monotonic, &served.queue.flow);
-        let bytes = served.queue.counts().bytes;
-        self.memory_bytes += bytes;
-        self.memory_bytes -= std::mem::replace(&mut served.memory_bytes, bytes);
+        served.update_memory(&mut self.memory);
         // Only ever move the timer to an earlier time: a spurious wake-up is cheaper than
         // rescheduling for each message.
         if let Some(wake_ms) =

@@ -77,6 +77,7 @@ impl QueueLeader {
             | QueueRequestKind::Delete { .. }
             | QueueRequestKind::Fence
             | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::InitialCredit { .. }
             | QueueRequestKind::UnackedAges { .. }
             | QueueRequestKind::Admin(_) => 0,
         };
@@ -247,6 +248,10 @@ impl ServedQueue {
                 self.consumer_options.insert(id(consumer), *options);
                 Disposition::Handled
             }
+            QueueRequestKind::InitialCredit { consumer, credit } => {
+                self.initial_credit.insert(id(consumer), *credit);
+                Disposition::Handled
+            }
             QueueRequestKind::Consume {
                 consumer,
                 subscription,
@@ -301,6 +306,9 @@ impl ServedQueue {
         context: &mut QueueContext<'_>,
     ) -> Disposition {
         let options = self.consumer_options.remove(&consumer).unwrap_or_default();
+        if let Some(credit) = self.initial_credit.remove(&consumer) {
+            self.queue.set_initial_credit(consumer, credit);
+        }
         // A message whose get response is still in flight is requeued now, so allow that get to be
         // repeated.
         self.last_gets.remove(&consumer);
@@ -407,6 +415,10 @@ impl ServedQueue {
             .consumer_options
             .extract_if(consumers.clone(), |_, _| true);
         options.for_each(drop);
+        let credits = self
+            .initial_credit
+            .extract_if(consumers.clone(), |_, _| true);
+        credits.for_each(drop);
         let last_gets = self.last_gets.extract_if(consumers.clone(), |_, _| true);
         last_gets.for_each(drop);
         let session = consumers.start().session;

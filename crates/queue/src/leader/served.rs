@@ -7,13 +7,13 @@ use super::term::ShardTerm;
 use super::waiting::WaitingRequests;
 use super::{QueueDefinition, StepContext};
 use crate::protocol::QueueResponse;
-use crate::queue::{Queue, QueueEnv, ServiceMode};
+use crate::queue::{MemoryUse, Queue, QueueEnv, ServiceMode};
 use crate::replica::index::{ExtentLocation, QueueIndex};
 use crate::stats::{FlowMeter, FlowStats, MessageCounts, QueueGauges};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::{ConsumerId, ConsumerOptions, FeatureLevel, QueueId, QueueSettings};
+use warren_model::{ConsumerId, ConsumerOptions, Credit, FeatureLevel, QueueId, QueueSettings};
 
 #[derive(Debug)]
 pub(super) struct ServedQueue {
@@ -25,6 +25,8 @@ pub(super) struct ServedQueue {
     pub(super) waiting: WaitingRequests,
     /// Options of consumers that are about to be attached.
     pub(super) consumer_options: BTreeMap<ConsumerId, ConsumerOptions>,
+    /// Initial credit of consumers that are about to be attached, if it is not the full window.
+    pub(super) initial_credit: BTreeMap<ConsumerId, Credit>,
     /// The id of each consumer's reattach request, kept while claims are unresolved.
     pub(super) reattaches: BTreeMap<ConsumerId, u64>,
     /// The id of each getter's last served request.
@@ -40,8 +42,8 @@ pub(super) struct ServedQueue {
     pub(super) is_dirty: bool,
     /// The time under which the queue is registered in the leader's timers.
     pub(super) wake_ms: Option<u64>,
-    /// The queue's share of the leader's `memory_bytes`.
-    pub(super) memory_bytes: u64,
+    /// The queue's share of the leader's memory use.
+    pub(super) memory: MemoryUse,
 }
 
 impl ServedQueue {
@@ -72,6 +74,7 @@ impl ServedQueue {
             deletions: 0,
             waiting: WaitingRequests::default(),
             consumer_options: BTreeMap::new(),
+            initial_credit: BTreeMap::new(),
             reattaches: BTreeMap::new(),
             last_gets: BTreeMap::new(),
             was_consumed_from: false,
@@ -84,13 +87,19 @@ impl ServedQueue {
             meter: FlowMeter::new(now.monotonic),
             is_dirty: false,
             wake_ms: None,
-            memory_bytes: 0,
+            memory: MemoryUse::default(),
         }
     }
 
     pub(super) fn set_settings(&mut self, settings: Arc<QueueSettings>) {
         self.definition.settings = settings.clone();
         self.queue.set_settings(settings);
+    }
+
+    /// Replaces the queue's share of `total` with its current memory use.
+    pub(super) fn update_memory(&mut self, total: &mut MemoryUse) {
+        let memory = self.queue.memory();
+        *total = *total + memory - std::mem::replace(&mut self.memory, memory);
     }
 
     pub(super) fn has_consumers(&self) -> bool {

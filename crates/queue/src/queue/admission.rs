@@ -4,10 +4,11 @@
 //! entry has been applied. In between the message is *in flight* and counts towards the limits.
 
 use super::lookup::LookupMiss;
-use super::{MessageInfo, Queue, QueueEnv, Record, ServiceMode};
+use super::{MessageInfo, Queue, QueueEnv, Record, ServiceMode, SharedBlock};
 use crate::message::death::has_died_in;
 use crate::replica::delivery_state::{DeathReason, DeliveryState};
 use bytes::Bytes;
+use std::sync::Arc;
 use warren_model::metadata::{RecordFlags, RecordMetadata};
 use warren_model::planted;
 use warren_model::queue_settings::{DeadLetterStrategy, Overflow};
@@ -229,6 +230,11 @@ impl Queue {
     /// Signals that all of this queue's records from `block` have been added.
     pub(crate) fn finish_block(&mut self, block: &Bytes) {
         self.records.finish_block(block);
+    }
+
+    /// Signals that other queues received `block` too. `share` is called if this queue keeps it.
+    pub(crate) fn share_block(&mut self, block: &Bytes, share: impl FnMut() -> Arc<SharedBlock>) {
+        self.records.share_block(block, share);
     }
 
     /// Drops or dead-letters messages from the head until the queue is within its limits.

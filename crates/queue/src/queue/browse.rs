@@ -43,7 +43,7 @@ impl Queue {
                 .map_or(0, |dead| dead.parked.len() as u64),
             ready_bytes: self.ready.bytes,
             unacked_bytes: self.unacked_bytes,
-            memory_bytes: self.records.bytes() + size_of::<Self>() as u64,
+            memory_bytes: self.records.pinned_bytes() + size_of::<Self>() as u64,
             oldest_age_ms: context.now_ms() - oldest_ms,
             active_ms: 0,
             paused: self.paused,

@@ -124,6 +124,8 @@ pub(super) struct Consumers {
     permit_consumers: u32,
     exclusive: bool,
     arrivals: u64,
+    /// The credit of the consumer that is added next, if it is not the full window.
+    pub(super) initial_credit: Option<(ConsumerId, Credit)>,
     /// The last elected single active consumer, which may no longer exist.
     pub(super) active: Option<ConsumerId>,
     /// Whether consumers have changed since the last election, or one of higher priority is
@@ -280,6 +282,10 @@ impl Consumers {
 
     fn insert(&mut self, id: ConsumerId, subscription: Subscription, subscribed: bool) -> u32 {
         self.arrivals += 1;
+        let requested = self.initial_credit.take().filter(|(of, _)| *of == id);
+        // A consumer without credit would never get a message, and so never return any credit.
+        let credit = requested.map_or(u32::MAX, |(_, credit)| credit.bytes);
+        let credit = credit.clamp(1, Credit::WINDOW.bytes);
         let consumer = Consumer {
             id,
             subscription,
@@ -289,7 +295,7 @@ impl Consumers {
             default_prefetch: 0,
             standby: false,
             reported_active: None,
-            credit: i64::from(Credit::WINDOW.bytes),
+            credit: i64::from(credit),
             permits: 0,
             permits_requested: false,
             in_rotation: false,

@@ -166,6 +166,10 @@ impl Queue {
                 || (settings.bytes_max).is_some_and(|max| bytes() >= max.max(WINDOW_BYTES)))
     }
 
+    pub(super) fn dead_letter_bytes_in_flight(&self) -> u64 {
+        (self.dead_letters.as_ref()).map_or(0, |dead| dead.in_flight_bytes)
+    }
+
     /// Dead-letters a detached message, or drops it if the queue has no dead-letter exchange. If
     /// the settings may be stale, the message is kept until they are current, because they may name
     /// an exchange by now.
@@ -215,7 +219,7 @@ impl Queue {
     }
 
     pub(super) fn send_dead_letters(&mut self, context: &mut impl QueueEnv) {
-        self.send_within(WINDOW_BYTES, context);
+        self.send_within(WINDOW_BYTES.min(self.cache_limit.bytes()), context);
     }
 
     /// Sends dead letters until the window is full. Returns false if a record must be read first.

@@ -40,6 +40,11 @@ fn send(
 }
 
 impl Queue {
+    /// Sets the credit with which `id` starts when it is added or reattached by the next call.
+    pub(crate) fn set_initial_credit(&mut self, id: ConsumerId, credit: Credit) {
+        self.consumers.initial_credit = Some((id, credit));
+    }
+
     /// Adds a consumer and dispatches ready messages.
     pub(crate) fn consume(
         &mut self,

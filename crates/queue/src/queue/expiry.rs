@@ -48,6 +48,11 @@ fn timeout_ms(options: &ConsumerOptions, settings: &QueueSettings) -> Option<u64
 }
 
 impl Expiry {
+    /// Returns the number of deadlines kept for exact expiry, including stale ones.
+    pub(super) fn deadline_count(&self) -> u64 {
+        self.deadlines.len() as u64
+    }
+
     /// Returns the positions of up to `count` messages whose deadlines have passed, earliest first.
     fn expired(&mut self, now_ms: u64, count: usize) -> Vec<u64> {
         let first: Vec<_> = std::iter::from_fn(|| self.deadlines.pop())

@@ -14,8 +14,6 @@ use std::sync::Arc;
 use warren_model::QueueSettings;
 use warren_model::metadata::RecordMetadata;
 
-/// Record bytes that a queue keeps in memory for consumers that cannot take them yet.
-pub(super) const CACHE_BYTES: u64 = 8 << 20;
 /// How long a queue without consumers keeps the records that it has read.
 const CACHE_IDLE_MS: u64 = 1000;
 /// The delay before an unreadable message is tried again.
@@ -221,13 +219,14 @@ impl Queue {
 
     fn want_at(&self, position: u64) -> Option<WantedRecords> {
         self.replicated.as_ref()?;
+        let ahead = self.read_state().map_or(0, |r| r.ahead.bytes_at(position));
         let in_order = self.read_state().and_then(|reading| reading.in_order);
         let in_order = in_order.filter(|(at, _)| *at == position);
         let end = in_order.map_or(self.next, |_| self.next.min(position + PRIORITY_SCAN_MAX));
         Some(WantedRecords {
             positions: position..self.records.next_chunk(position).min(end),
             priority: in_order.map(|(_, priority)| (priority, self.settings.clone())),
-            bytes: self.read_state().map_or(0, |r| r.ahead.bytes_at(position)),
+            bytes: ahead.min(self.cache_limit.bytes() as usize / 8),
         })
     }
 
@@ -297,7 +296,7 @@ impl Queue {
     }
 
     fn evict_if_full(&mut self) {
-        if self.records.bytes() > 2 * CACHE_BYTES || self.records.is_fragmented() {
+        if self.records.bytes() > 2 * self.cache_limit.bytes() || self.records.is_fragmented() {
             self.records = RecordBuffer::default();
         }
     }

@@ -25,6 +25,7 @@ mod delivery;
 mod expiry;
 mod horizon;
 mod lookup;
+mod memory;
 mod read_ahead;
 mod ready;
 mod records;
@@ -32,6 +33,7 @@ mod recount;
 mod replicated;
 mod runs;
 mod settlement;
+mod shared_block;
 #[cfg(test)]
 mod tests;
 mod unacked;
@@ -41,7 +43,9 @@ pub(crate) use consumers::consumers_of;
 pub(crate) use context::{Delivery, EventSink, QueueChange, QueueEnv};
 pub use dead_letter::{DeadLetter, DeadLetterOutcome, PARKED_MAX};
 pub(crate) use lookup::WantedRecords;
+pub use memory::{CacheLimit, MemoryUse};
 pub(crate) use records::{Record, RecordBuffer};
+pub(crate) use shared_block::{SharedBlock, SharedBlocks};
 
 use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::DeliveryState;
@@ -109,6 +113,7 @@ pub(crate) struct Queue {
     /// The position of the next message.
     next: u64,
     records: RecordBuffer,
+    cache_limit: CacheLimit,
     ready: ReadyMessages,
     consumers: Consumers,
     unacked: u64,
@@ -190,6 +195,7 @@ impl Queue {
 
     /// Runs due timers and enforces limits. Returns the time of the next tick, which may be now.
     pub(crate) fn tick(&mut self, context: &mut impl QueueEnv) -> Option<u64> {
+        self.records.compact_if_due();
         if self.mode == ServiceMode::Suspended {
             return None;
         }

@@ -200,6 +200,12 @@ impl ReadyMessages {
         runs
     }
 
+    /// Returns the number of entries in the ordered sets, as a measure of their memory.
+    pub(super) fn set_entries(&self) -> u64 {
+        let entries = |queue: &RankQueue| (queue.due.len() + queue.runs.stored_runs()) as u64;
+        self.ranks.iter().map(entries).sum()
+    }
+
     /// Invalidates the cached head deadlines.
     pub(super) fn clear_cached_heads(&mut self) {
         for queue in &mut self.ranks {

@@ -2,20 +2,31 @@
 //! those of a replicated queue that will be needed soon.
 //!
 //! Records stay in the block in which they arrived and have no reference count of their own. They
-//! are copied out only if the queue would otherwise pin much more memory than it uses.
+//! are copied out only if the queue would otherwise pin much more memory than it uses, either on
+//! arrival or later, when most of their neighbours have been released.
 //!
 //! Invariant: chunks are sorted and do not overlap.
 
+use super::shared_block::SharedBlock;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 use warren_model::message::preload;
 
 /// Records are copied out of a block if it is more than this many times larger than they are.
 const WASTE_FACTOR: usize = 4;
-/// Records are never copied out of blocks smaller than this.
+/// Arriving records are never copied out of blocks smaller than this.
 const COPY_MIN: usize = 8 * 1024;
+/// Unused bytes that never trigger a compaction. This exceeds the size of a typical block, so a
+/// queue that is consumed in order copies nothing.
+const WASTE_TOLERATED: u64 = 2 << 20;
+/// The cost of a chunk besides its block and slots: its entry in a deque with spare capacity, the
+/// block's reference count, and allocator headers.
+const CHUNK_OVERHEAD: usize = 2 * size_of::<Chunk>() + 64;
+/// The longest run of empty slots that costs less than starting another chunk.
+const GAP_MAX: usize = CHUNK_OVERHEAD / size_of::<Slot>();
 /// Maximum positions per chunk, which bounds the slots that one remaining message can pin.
 const CHUNK_MAX: usize = 4096;
 /// See [`RecordBuffer::is_fragmented`].
@@ -74,6 +85,8 @@ struct Chunk {
     block: Bytes,
     slots: SmallVec<[Slot; 1]>,
     filled: u32,
+    /// Set if other queues received the same block, in which case the leader counts it.
+    shared: Option<Arc<SharedBlock>>,
 }
 
 impl Chunk {
@@ -97,7 +110,74 @@ impl Chunk {
             let start = std::mem::replace(&mut slot.offset, copy.len() as u32);
             copy.extend_from_slice(&self.block[start as usize..][..slot.len as usize]);
         }
-        self.block = copy.into();
+        (self.block, self.shared) = (copy.into(), None);
+    }
+
+    fn overhead(&self) -> u64 {
+        (CHUNK_OVERHEAD + self.slots.capacity() * size_of::<Slot>()) as u64
+    }
+
+    /// Whether copying the records out would at least halve the chunk's memory. A shared block is
+    /// freed only once every queue has made its own copy.
+    fn is_sparse(&self) -> bool {
+        let sharers = self.shared.as_ref().map_or(1, Arc::strong_count);
+        let overhead = self.overhead() as usize;
+        let split_overhead = self.filled as usize * (CHUNK_OVERHEAD + size_of::<Slot>());
+        2 * (self.bytes() + overhead.min(split_overhead)) <= self.block.len() / sharers + overhead
+    }
+
+    /// Appends copies of the records to `chunks`, split at long gaps to free their empty slots.
+    fn copy_to(&self, chunks: &mut VecDeque<Self>) {
+        let mut start = 0;
+        while let Some(skipped) = self.slots[start..].iter().position(Slot::is_filled) {
+            start += skipped;
+            let (mut end, mut filled) = (start, 0);
+            while let Some(gap) =
+                (self.slots[end..].iter().take(GAP_MAX + 1)).position(Slot::is_filled)
+            {
+                end += gap + 1;
+                filled += 1;
+            }
+            let mut piece = Self {
+                first: self.first + start as u64,
+                block: self.block.clone(),
+                slots: SmallVec::from_slice(&self.slots[start..end]),
+                filled,
+                shared: None,
+            };
+            piece.copy_out();
+            chunks.push_back(piece);
+            start = end;
+        }
+    }
+}
+
+/// The memory of a buffer's non-empty chunks.
+#[derive(Debug, Default)]
+struct Allocated {
+    /// The blocks, slots and overhead of all chunks.
+    pinned: u64,
+    /// The part of `pinned` that consists of shared blocks.
+    shared: u64,
+}
+
+impl Allocated {
+    fn of(chunk: &Chunk) -> (u64, u64) {
+        let block = chunk.block.len() as u64;
+        let shared = if chunk.shared.is_some() { block } else { 0 };
+        (block + chunk.overhead(), shared)
+    }
+
+    fn add(&mut self, chunk: &Chunk) {
+        let (pinned, shared) = Self::of(chunk);
+        self.pinned += pinned;
+        self.shared += shared;
+    }
+
+    fn remove(&mut self, chunk: &Chunk) {
+        let (pinned, shared) = Self::of(chunk);
+        self.pinned -= pinned;
+        self.shared -= shared;
     }
 }
 
@@ -108,6 +188,9 @@ pub(crate) struct RecordBuffer {
     /// The number of chunks without records. Their slots have been freed.
     empty: usize,
     bytes: u64,
+    allocated: Allocated,
+    /// The lowest waste since the last compaction, which another one is unlikely to remove.
+    waste_kept: u64,
     /// The index of the last chunk found, which is likely to be needed next.
     hint: usize,
 }
@@ -116,6 +199,20 @@ impl RecordBuffer {
     /// Returns the total bytes of all records.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Returns the memory that the records keep alive.
+    pub(super) fn pinned_bytes(&self) -> u64 {
+        self.allocated.pinned
+    }
+
+    /// Returns the memory that the records keep alive, without shared blocks.
+    pub(super) fn footprint(&self) -> u64 {
+        self.allocated.pinned - self.allocated.shared
+    }
+
+    fn waste(&self) -> u64 {
+        self.allocated.pinned.saturating_sub(self.bytes)
     }
 
     /// Whether inserting a read in the middle would shift too many chunks.
@@ -151,19 +248,25 @@ impl RecordBuffer {
             && last.is_in_block(record.block)
             && position - last.first < CHUNK_MAX as u64
         {
+            let capacity = last.slots.capacity();
             while last.end() < position {
                 last.slots.push(Slot::EMPTY);
             }
             last.slots.push(slot);
             last.filled += 1;
+            let grown = last.slots.capacity() - capacity;
+            self.allocated.pinned += (grown * size_of::<Slot>()) as u64;
             return;
         }
-        self.chunks.push_back(Chunk {
+        let chunk = Chunk {
             first: position,
             block: record.block.clone(),
             slots: SmallVec::from_buf([slot]),
             filled: 1,
-        });
+            shared: None,
+        };
+        self.allocated.add(&chunk);
+        self.chunks.push_back(chunk);
     }
 
     /// Signals that all records from `block` have been added. Copies them out, releasing the block,
@@ -179,9 +282,64 @@ impl RecordBuffer {
             .take_while(|c| c.is_in_block(block));
         let (count, kept) = newest.fold((0, 0), |(count, kept), c| (count + 1, kept + c.bytes()));
         if kept * WASTE_FACTOR < block.len() {
-            let newest = self.chunks.iter_mut().rev().take(count);
-            newest.for_each(Chunk::copy_out);
+            for chunk in self.chunks.iter_mut().rev().take(count) {
+                self.allocated.remove(chunk);
+                chunk.copy_out();
+                self.allocated.add(chunk);
+            }
         }
+    }
+
+    /// Marks `block`, from which the newest records came, as shared with other queues. `share` is
+    /// called only if the buffer still uses the block.
+    pub(super) fn share_block(
+        &mut self,
+        block: &Bytes,
+        mut share: impl FnMut() -> Arc<SharedBlock>,
+    ) {
+        let newest = self.chunks.iter_mut().rev();
+        for chunk in newest.take_while(|chunk| chunk.is_in_block(block) && chunk.filled > 0) {
+            self.allocated.remove(chunk);
+            chunk.shared = Some(share());
+            self.allocated.add(chunk);
+        }
+    }
+
+    /// Compacts the buffer once its waste has grown by more than the size of its records, which
+    /// amortizes the cost over the records that were released.
+    #[inline]
+    pub(super) fn compact_if_due(&mut self) {
+        let waste = self.waste();
+        self.waste_kept = self.waste_kept.min(waste);
+        if waste > 2 * self.waste_kept + self.bytes + WASTE_TOLERATED {
+            self.compact();
+        }
+    }
+
+    /// Compacts the buffer unless it has almost no waste.
+    pub(super) fn compact_if_worthwhile(&mut self) {
+        let unavoidable = (self.chunks.len() - self.empty) * (CHUNK_OVERHEAD + size_of::<Slot>());
+        if self.waste() > unavoidable as u64 + self.bytes / 8 {
+            self.compact();
+        }
+    }
+
+    /// Copies the records out of sparse chunks, which releases their blocks.
+    #[cold]
+    fn compact(&mut self) {
+        // Rotate in place, because a second deque would need memory when it is scarce.
+        for _ in 0..self.chunks.len() {
+            match self.chunks.pop_front().filter(|chunk| chunk.filled > 0) {
+                Some(chunk) if chunk.is_sparse() => chunk.copy_to(&mut self.chunks),
+                Some(chunk) => self.chunks.push_back(chunk),
+                None => {}
+            }
+        }
+        (self.allocated, self.empty) = (Allocated::default(), 0);
+        for chunk in &self.chunks {
+            self.allocated.add(chunk);
+        }
+        self.waste_kept = self.waste();
     }
 
     /// Returns the index of the chunk that covers `position`.
@@ -239,10 +397,15 @@ impl RecordBuffer {
         let until = self.chunks.partition_point(|c| c.first < last.end());
         for chunk in self.chunks.drain(from..until) {
             self.bytes -= chunk.bytes() as u64;
-            self.empty -= usize::from(chunk.filled == 0);
+            if chunk.filled == 0 {
+                self.empty -= 1;
+            } else {
+                self.allocated.remove(&chunk);
+            }
         }
         self.bytes += read.bytes;
         for (at, chunk) in (from..).zip(read.chunks) {
+            self.allocated.add(&chunk);
             self.chunks.insert(at, chunk);
         }
     }
@@ -258,7 +421,8 @@ impl RecordBuffer {
         chunk.filled -= u32::from(slot.is_filled());
         self.bytes -= u64::from(std::mem::replace(slot, Slot::EMPTY).len);
         if chunk.filled == 0 {
-            (chunk.block, chunk.slots) = (Bytes::new(), SmallVec::new());
+            self.allocated.remove(chunk);
+            (chunk.block, chunk.slots, chunk.shared) = (Bytes::new(), SmallVec::new(), None);
             self.empty += 1;
             self.trim();
         }

@@ -2,7 +2,7 @@
 //! opens it, and collecting the changes to write to the shard's log.
 
 use super::horizon::HorizonState;
-use super::lookup::{CACHE_BYTES, ReadState};
+use super::lookup::ReadState;
 use super::{Queue, QueueChange, QueueEnv, ServiceMode};
 use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::{DeliveryPhase, DeliveryState};
@@ -144,7 +144,7 @@ impl Queue {
         // A record queued after messages that are not in memory would not be needed soon.
         self.replicated.is_none()
             || (self.consumers.len() > 0
-                && self.records.bytes() <= CACHE_BYTES
+                && self.records.bytes() <= self.cache_limit.bytes()
                 && (self.settings).fits_in_memory(self.ready.len(), self.ready.bytes)
                 && (self.ready.len() == 0 || self.records.get(self.next - 1).is_some()))
     }

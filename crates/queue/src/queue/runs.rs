@@ -23,6 +23,11 @@ impl PositionSet {
         }
     }
 
+    /// Returns the number of runs that take memory.
+    pub(super) fn stored_runs(&self) -> usize {
+        self.earlier.len()
+    }
+
     /// Adds a range of positions, none of which may be present already.
     #[inline]
     pub(super) fn insert(&mut self, run: Range<u64>) {

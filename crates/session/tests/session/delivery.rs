@@ -27,6 +27,7 @@ fn delivery_body_is_split_at_frame_max() {
         let body = vec![3; len];
         peer.session.deliver(
             &ConsumerDelivery {
+                credit_batch: warren_model::Credit::WINDOW.bytes / 8,
                 consumer,
                 position: 1,
                 redelivered: true,
@@ -663,6 +664,7 @@ fn credit_for_written_deliveries_is_returned_in_batches() {
     let mut written = 0u64;
     for position in 0..200 {
         let delivered = ConsumerDelivery {
+            credit_batch: warren_model::Credit::WINDOW.bytes / 8,
             consumer,
             position,
             redelivered: false,

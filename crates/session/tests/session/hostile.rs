@@ -260,6 +260,7 @@ fn random_host_event(peer: &mut Peer, rng: &mut Rng) {
         }
         4 | 5 => {
             let delivered = ConsumerDelivery {
+                credit_batch: warren_model::Credit::WINDOW.bytes / 8,
                 consumer,
                 position: rng.next_u64(),
                 redelivered: false,

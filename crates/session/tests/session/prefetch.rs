@@ -361,6 +361,7 @@ impl PrefetchModel {
             ToSession::Deliver(position) => {
                 session.deliver(
                     &ConsumerDelivery {
+                        credit_batch: warren_model::Credit::WINDOW.bytes / 8,
                         consumer: number,
                         position,
                         redelivered: false,

@@ -401,6 +401,7 @@ impl Host for Client {
                     queue,
                     address: None,
                     subscription,
+                    window: self.open_window(),
                     terms,
                     single_active: None,
                     tag: tag.clone(),
@@ -458,10 +459,12 @@ impl Host for Client {
                     prefetch: 0,
                     needs_permits: false,
                 };
+                let window = self.open_window();
                 self.attachments.entry(consumer).or_insert(Attachment {
                     queue,
                     address: None,
                     subscription,
+                    window,
                     terms: ConsumerOptions::default(),
                     single_active: None,
                     tag: Vec::new(),
@@ -552,7 +555,7 @@ impl Host for Client {
                 let due = withheld.entry(consumer).or_default();
                 *due = due.saturating_add(bytes);
             }
-            None => self.consumer_call(consumer, ControlAction::Credit(bytes)),
+            None => self.return_credit(consumer, bytes),
         }
     }
 

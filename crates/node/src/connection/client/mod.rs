@@ -6,6 +6,7 @@
 //! leader sees everything in order. After a leader change, consumers of replicated queues are
 //! reattached with their unacked messages.
 
+mod credit;
 mod failover;
 mod host;
 mod locks;
@@ -29,6 +30,7 @@ use crate::publish::replies::ReplyAddress;
 use crate::stats::churn::ChurnEvent;
 use crate::stats::connection::ConsumerInfo;
 use bytes::Bytes;
+use credit::{CreditPool, CreditWindow};
 use hashbrown::HashMap;
 use retries::Retries;
 use std::collections::BTreeMap;
@@ -75,6 +77,7 @@ struct Attachment {
     /// The worker that the consumer is attached to; `None` while the leader is lost.
     address: Option<WorkerAddress>,
     subscription: Subscription,
+    window: CreditWindow,
     terms: ConsumerOptions,
     /// Whether this is the active consumer, if the queue uses single active consumer.
     single_active: Option<bool>,
@@ -208,6 +211,7 @@ pub(crate) struct Client {
     proposals: Arc<InFlightCounter>,
     /// Credit withheld from each consumer while the client is not reading.
     withheld: Option<BTreeMap<u32, u32>>,
+    credit_pool: CreditPool,
 }
 
 impl Client {
@@ -243,6 +247,7 @@ impl Client {
             exclusive: false,
             proposals: Arc::default(),
             withheld: None,
+            credit_pool: CreditPool::default(),
         }
     }
 
@@ -331,7 +336,7 @@ impl Client {
 
     /// Passes deliveries from a queue leader to the session's consumers.
     pub(crate) fn handle_deliveries(&mut self, session: &mut Session, deliveries: &Deliveries) {
-        let mut attached: Option<(u32, u64, bool)> = None;
+        let mut attached: Option<(u32, u64, bool, u32)> = None;
         let term = deliveries.term;
         preload(deliveries.items.iter().filter_map(|item| {
             let block = deliveries.blocks.get(item.block as usize)?;
@@ -341,7 +346,7 @@ impl Client {
             if attached.is_none_or(|(consumer, ..)| consumer != item.consumer) {
                 let Some(attachment) = self
                     .attachments
-                    .get(&item.consumer)
+                    .get_mut(&item.consumer)
                     .filter(|a| term >= a.term)
                 else {
                     attached = None;
@@ -351,9 +356,10 @@ impl Client {
                     item.consumer,
                     attachment.epoch << ATTACHMENT_SHIFT,
                     attachment.auto_settle,
+                    attachment.window.next_batch(),
                 ));
             }
-            let Some((_, epoch_bits, auto_settle)) = attached else {
+            let Some((_, epoch_bits, auto_settle, credit_batch)) = attached else {
                 continue;
             };
             let Some(block) = deliveries.blocks.get(item.block as usize) else {
@@ -366,6 +372,7 @@ impl Client {
                         position: item.position | epoch_bits,
                         redelivered: item.redelivered,
                         message,
+                        credit_batch,
                     };
                     if session.deliver(&delivered, self) && auto_settle {
                         self.settle(item.consumer, delivered.position, Settlement::AutoAck);
@@ -448,7 +455,7 @@ impl Client {
             self.withheld.get_or_insert_default();
         } else if let Some(due) = self.withheld.take() {
             for (consumer, bytes) in due {
-                self.consumer_call(consumer, ControlAction::Credit(bytes));
+                self.return_credit(consumer, bytes);
             }
         }
     }

@@ -391,6 +391,7 @@ impl Client {
             | QueueRequestKind::Reattach { .. }
             | QueueRequestKind::Cancel { .. }
             | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::InitialCredit { .. }
             | QueueRequestKind::UnackedAges { .. }
             | QueueRequestKind::Admin(_)
             | QueueRequestKind::Fence => return None,
@@ -472,6 +473,7 @@ impl Client {
         }
         self.publisher.add_contacted_worker(address);
         self.send_consumer_options(address, &request);
+        self.send_initial_credit(address, &request.kind);
         if request.sent {
             request.retries.count(&request.kind);
         }
@@ -634,6 +636,7 @@ impl Client {
             | QueueRequestKind::Purge
             | QueueRequestKind::Delete { .. }
             | QueueRequestKind::ConsumerOptions { .. }
+            | QueueRequestKind::InitialCredit { .. }
             | QueueRequestKind::UnackedAges { .. }
             | QueueRequestKind::Admin(_)
             | QueueRequestKind::Fence => {

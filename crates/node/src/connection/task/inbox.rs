@@ -5,13 +5,16 @@
 //! new leader, admin requests and the session's own timeouts depend on them.
 
 use crate::cluster::inbox::InboxMessage;
-use crate::cluster::wire::ToSession;
+use crate::cluster::wire::{Deliveries, ToSession};
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
 
 /// Maximum messages taken per iteration.
 const BATCH_MAX: usize = 64;
+/// Deferred deliveries smaller than this are always copied, because a block from another node is a
+/// slice of a larger buffer.
+const DENSE_BYTES_MIN: usize = 64 << 10;
 
 /// How a message is handled while the client is not reading.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,12 +58,40 @@ impl InboxMessage {
     }
 }
 
+/// Copies deliveries into a block of their own, unless they already fill most of their blocks.
+fn compact(deliveries: &mut Deliveries) {
+    let Deliveries { items, blocks, .. } = deliveries;
+    let used: usize = items.iter().map(|item| item.len as usize).sum();
+    let pinned: usize = blocks.iter().map(|block| block.len()).sum();
+    if (used >= DENSE_BYTES_MIN && pinned <= 2 * used) || u32::try_from(used).is_err() {
+        return;
+    }
+    let mut copy = Vec::with_capacity(used);
+    for item in items {
+        let start = std::mem::replace(&mut item.offset, copy.len() as u32) as usize;
+        let block = &blocks[std::mem::take(&mut item.block) as usize];
+        copy.extend_from_slice(&block[start..][..item.len as usize]);
+    }
+    *blocks = vec![copy.into()];
+}
+
+/// Returns the memory of a deferred message. Direct replies account for themselves.
+fn deferred_size(message: &InboxMessage) -> u64 {
+    let InboxMessage::Queue(ToSession::Deliveries(Deliveries { items, blocks, .. })) = message
+    else {
+        return 0;
+    };
+    let blocks: usize = blocks.iter().map(|block| block.len()).sum();
+    (size_of::<InboxMessage>() + size_of_val(&items[..]) + blocks) as u64
+}
+
 /// The receiving end of a session's inbox.
 pub(super) struct SessionInbox {
     inbox: mpsc::UnboundedReceiver<InboxMessage>,
     fresh: Vec<InboxMessage>,
     /// Messages deferred because the client is not reading.
     deferred: VecDeque<InboxMessage>,
+    deferred_bytes: u64,
 }
 
 impl SessionInbox {
@@ -69,7 +100,13 @@ impl SessionInbox {
             inbox,
             fresh: Vec::new(),
             deferred: VecDeque::new(),
+            deferred_bytes: 0,
         }
+    }
+
+    /// Returns the memory of the deferred deliveries.
+    pub(super) fn deferred_bytes(&self) -> u64 {
+        self.deferred_bytes
     }
 
     /// Appends the messages that are ready to `taken`, and returns whether there were any.
@@ -88,7 +125,10 @@ impl SessionInbox {
                 );
             }
             let count = self.deferred.len().min(BATCH_MAX);
-            taken.extend(self.deferred.drain(..count));
+            for message in self.deferred.drain(..count) {
+                self.deferred_bytes -= deferred_size(&message);
+                taken.push(message);
+            }
             if self.deferred.is_empty() {
                 // Free the capacity that accumulated while the client was not reading.
                 self.deferred = VecDeque::new();
@@ -96,12 +136,20 @@ impl SessionInbox {
             return true;
         }
         while let Poll::Ready(1..) = self.inbox.poll_recv_many(cx, &mut self.fresh, BATCH_MAX) {
-            for message in self.fresh.drain(..) {
+            for mut message in self.fresh.drain(..) {
                 match message.policy() {
-                    InboxPolicy::Defer => self.deferred.push_back(message),
+                    InboxPolicy::Defer => {
+                        if let InboxMessage::Queue(ToSession::Deliveries(deliveries)) = &mut message
+                        {
+                            compact(deliveries);
+                        }
+                        self.deferred_bytes += deferred_size(&message);
+                        self.deferred.push_back(message);
+                    }
                     InboxPolicy::Overtake => taken.push(message),
                     InboxPolicy::Flush => {
                         taken.extend(self.deferred.drain(..));
+                        self.deferred_bytes = 0;
                         taken.push(message);
                     }
                 }
@@ -114,8 +162,9 @@ impl SessionInbox {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::wire::{Deliveries, QueueResponse};
+    use crate::cluster::wire::QueueResponse;
     use std::task::Waker;
+    use warren_queue::protocol::DeliveryItem;
 
     fn delivery(term: u64) -> InboxMessage {
         let deliveries = Deliveries {
@@ -136,6 +185,38 @@ mod tests {
     fn queue_response() -> InboxMessage {
         let response = QueueResponse::Done;
         InboxMessage::Queue(ToSession::Response { id: 1, response })
+    }
+
+    #[test]
+    fn deferred_delivery_releases_its_block_and_is_counted() {
+        let (sender, inbox) = mpsc::unbounded_channel();
+        let (mut inbox, mut cx) = (SessionInbox::new(inbox), Context::from_waker(Waker::noop()));
+        let block: bytes::Bytes = (0..=255).cycle().take(1 << 18).collect();
+        let item = DeliveryItem {
+            position: 1,
+            consumer: 1,
+            block: 0,
+            offset: 300,
+            len: 1000,
+            redelivered: false,
+        };
+        let deliveries = Deliveries {
+            term: 1,
+            items: vec![item],
+            blocks: vec![block.clone()],
+        };
+        let message = InboxMessage::Queue(ToSession::Deliveries(deliveries));
+        sender.send(message).unwrap();
+        let mut taken = Vec::new();
+        assert!(!inbox.poll_take(false, &mut taken, &mut cx));
+        assert!(block.is_unique());
+        assert!((1000..2000).contains(&inbox.deferred_bytes()));
+        assert!(inbox.poll_take(true, &mut taken, &mut cx));
+        let [InboxMessage::Queue(ToSession::Deliveries(copy))] = &taken[..] else {
+            panic!("{taken:?}")
+        };
+        assert_eq!(copy.blocks, [block.slice(300..1300)]);
+        assert_eq!((copy.items[0].offset, inbox.deferred_bytes()), (0, 0));
     }
 
     #[test]

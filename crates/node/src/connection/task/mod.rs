@@ -10,8 +10,8 @@
 //! - Reading stops while too many published bytes are in flight, while the node cannot accept
 //!   publishes, or while the client does not read the responses to its requests.
 //! - A client that does not read delays only its own deliveries.
-//! - Memory per connection is bounded by its flow control windows. A consumer gets an additional
-//!   window only when its shard's leader changes.
+//! - Memory per connection is bounded by its flow control windows, and counts towards the memory
+//!   alarm. A consumer gets an additional window only when its shard's leader changes.
 
 mod inbox;
 mod output;
@@ -114,7 +114,7 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
         read_size: READ_MIN,
         output: Output::default(),
         blocked_since: None,
-        unfinished: 0,
+        reported_bytes: 0,
         eof: false,
         handshake_since: now,
         last_read: now,
@@ -137,7 +137,7 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
         reason = connection.run() => reason,
     };
     connection.report_counters();
-    handles.alarms.account_memory(connection.unfinished, 0);
+    handles.alarms.account_memory(connection.reported_bytes, 0);
     if handles.registry.remove(id.number) {
         handles
             .counters
@@ -168,8 +168,8 @@ struct Connection<S> {
     output: Output,
     /// When publishing became blocked. Blocked publishes are retried periodically.
     blocked_since: Option<Instant>,
-    /// Bytes of incomplete publishes last reported for the memory alarm.
-    unfinished: u64,
+    /// Bytes of incomplete publishes and stalled output last reported for the memory alarm.
+    reported_bytes: u64,
     /// Whether the client has closed its side of the socket.
     eof: bool,
     /// When the wait for the client's side of the handshake began.
@@ -289,13 +289,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.handles.registry.count_bytes(new.received, new.sent);
             self.reported_traffic = self.traffic.total;
         }
-        let unfinished = self.session.unfinished_bytes();
-        if unfinished != self.unfinished {
-            self.handles
-                .alarms
-                .account_memory(self.unfinished, unfinished);
-            self.unfinished = unfinished;
-        }
+        self.report_memory();
         let counts = self.session.counts();
         if counts != self.reported {
             let now = Instant::now();
@@ -305,6 +299,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 .count_messages(counts - self.reported, now);
             self.client.publisher().count_traffic(now);
             self.reported = counts;
+        }
+    }
+
+    /// Reports the message data that this connection holds. The output of a client that keeps up is
+    /// small and short-lived, so it is not counted.
+    fn report_memory(&mut self) {
+        let mut bytes = self.session.unfinished_bytes() + self.inbox.deferred_bytes();
+        if !self.client_is_reading() {
+            bytes += self.session.out().len() as u64;
+        }
+        if bytes != self.reported_bytes {
+            let before = std::mem::replace(&mut self.reported_bytes, bytes);
+            self.handles.alarms.account_memory(before, bytes);
         }
     }
 
@@ -465,6 +472,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
             ready.inbox = self.inbox.poll_take(is_reading, messages, cx);
+            if !is_reading {
+                // Deferring a delivery does not end the wait.
+                self.report_memory();
+            }
             ready.timer = self.timer.as_mut().poll(cx).is_ready();
             let is_awaited = !is_reading || self.session.phase() == Phase::Closed;
             if ready.input || ready.inbox || ready.timer || (wrote.drained && is_awaited) {

@@ -182,7 +182,7 @@ fn deletion_counts_in_flight_publishes_and_blocks_new_ones() {
     assert_eq!(rig.ready(), [1, 2]);
     rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
     assert_eq!(
-        (rig.state.queues().count(), rig.leader.memory_bytes()),
+        (rig.state.queues().count(), rig.leader.memory().reclaimable),
         (0, 0)
     );
 }

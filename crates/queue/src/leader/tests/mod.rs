@@ -5,6 +5,7 @@ mod clocks;
 mod failover;
 mod growth;
 mod harness;
+mod memory;
 #[cfg(feature = "planted-bugs")]
 mod mutants;
 mod naive;

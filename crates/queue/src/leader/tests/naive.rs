@@ -207,7 +207,11 @@ fn leader_matches_model_queue() {
             .iter()
             .for_each(|(got, _)| rig.settle(got, Settlement::Accept));
         rig.advance(1000);
-        assert_eq!(rig.leader.memory_bytes(), 0, "seed {seed}");
+        assert_eq!(
+            rig.leader.memory(),
+            crate::MemoryUse::default(),
+            "seed {seed}"
+        );
         assert!(
             rig.state
                 .queue(QUEUE)

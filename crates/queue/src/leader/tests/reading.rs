@@ -103,7 +103,7 @@ fn messages_over_memory_limit_stay_on_disk() {
         for number in 100..200 {
             rig.publish([plain(number)]);
         }
-        let bytes = rig.leader.memory_bytes();
+        let bytes = rig.leader.memory().reclaimable;
         for number in 100..200 {
             let got = rig.received.remove(0);
             assert_eq!(got.number, number);

@@ -407,7 +407,10 @@ fn replicated_queue_without_consumers_keeps_no_records_in_memory() {
     });
     rig.publish((0..1000).map(plain));
     rig.advance(1000);
-    assert_eq!((rig.leader.memory_bytes(), rig.stats().0.ready), (0, 1000));
+    assert_eq!(
+        (rig.leader.memory().reclaimable, rig.stats().0.ready),
+        (0, 1000)
+    );
 }
 
 #[test]

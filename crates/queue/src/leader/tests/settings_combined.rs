@@ -55,7 +55,10 @@ fn purge_removes_parked_messages_so_that_queue_is_empty() {
         assert!(matches!(purged, Some(QueueResponse::MessageCount(0))));
         rig.fail_over();
         rig.request(if_empty());
-        assert_eq!((rig.out.deletions.len(), rig.leader.memory_bytes()), (1, 0));
+        assert_eq!(
+            (rig.out.deletions.len(), rig.leader.memory().reclaimable),
+            (1, 0)
+        );
     }
 }
 

@@ -76,7 +76,10 @@ fn message_purged_during_read_is_discarded() {
     let mut rig = slow(QueueSettings::default(), [1]);
     rig.consume(1, 0, 0);
     rig.read_while(|rig| drop(rig.request(QueueRequestKind::Purge)));
-    assert_eq!((rig.delivered(), rig.leader.memory_bytes()), (vec![], 0));
+    assert_eq!(
+        (rig.delivered(), rig.leader.memory().reclaimable),
+        (vec![], 0)
+    );
 }
 
 #[test]

@@ -1,0 +1,172 @@
+//! Divides a connection's delivery buffer among its consumers.
+//!
+//! A consumer's credit window is the most that its queue sends before the session has written it to
+//! the socket. With a full window each, many consumers on a connection that does not read would
+//! pull whole backlogs into memory. Instead, the n-th consumer starts with an n-th of
+//! [`BUDGET_BYTES`], so the total grows only logarithmically. Busy consumers then enlarge their
+//! windows from a fixed pool. While memory is scarce, all windows shrink to the minimum.
+//!
+//! The session resizes a window by returning more or less credit than was used.
+//!
+//! Invariant: the leader's window is never smaller than the session's, which exceeds one batch of
+//! credit. The session therefore always receives enough deliveries to return credit.
+
+use super::Client;
+use crate::cluster::directory::assignment::WorkerAddress;
+use crate::cluster::wire::{ControlAction, QueueRequestKind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use warren_model::{Credit, FeatureLevel};
+
+const BUDGET_BYTES: u32 = 4 * Credit::WINDOW.bytes;
+/// The bytes by which a connection's windows may together exceed their shares.
+const POOL_BYTES: u32 = 8 * Credit::WINDOW.bytes;
+const WINDOW_MIN: u32 = 16 << 10;
+
+/// The bytes that a connection's windows have taken from its pool.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CreditPool(Arc<AtomicU32>);
+
+/// The credit window of one consumer.
+#[derive(Debug)]
+pub(super) struct CreditWindow {
+    bytes: u32,
+    /// The size up to which the window takes nothing from the pool.
+    share: u32,
+    /// The credit that the session collects before it returns it.
+    batch: u32,
+    pool: CreditPool,
+}
+
+impl CreditPool {
+    /// Creates the window of a connection's `nth` consumer, counting from 1.
+    fn open_window(&self, nth: usize, is_scarce: bool) -> CreditWindow {
+        let share = BUDGET_BYTES / u32::try_from(nth).unwrap_or(u32::MAX);
+        let share = share.clamp(WINDOW_MIN, Credit::WINDOW.bytes);
+        CreditWindow {
+            bytes: if is_scarce { WINDOW_MIN } else { share },
+            share,
+            batch: 0,
+            pool: self.clone(),
+        }
+    }
+}
+
+impl CreditWindow {
+    /// Returns how much credit the session may collect, from the next delivery on.
+    pub(super) fn next_batch(&mut self) -> u32 {
+        self.batch = self.bytes / 8;
+        self.batch
+    }
+
+    /// Returns by how much the window could grow after `used` bytes were delivered.
+    fn possible_growth(&self, used: u32) -> u32 {
+        let available = self.share.saturating_sub(self.bytes) + POOL_BYTES;
+        let available = available - self.pool.0.load(Relaxed);
+        used.min(available).min(Credit::WINDOW.bytes - self.bytes)
+    }
+
+    /// Shrinks the window by up to `used` bytes, and returns the rest of them.
+    fn shrink(&mut self, used: u32) -> u32 {
+        // The credit that the session is still collecting must not use up the window.
+        let kept = used.min(self.bytes - WINDOW_MIN.max(2 * self.batch));
+        self.resize(self.bytes - kept);
+        used - kept
+    }
+
+    fn resize(&mut self, bytes: u32) {
+        let [before, after] = [self.bytes, bytes].map(|size| size.saturating_sub(self.share));
+        self.pool.0.fetch_add(after.wrapping_sub(before), Relaxed);
+        self.bytes = bytes;
+    }
+}
+
+impl Drop for CreditWindow {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+impl Client {
+    /// Creates the window of a new consumer or getter.
+    pub(super) fn open_window(&self) -> CreditWindow {
+        let is_scarce = self.handles.alarms.is_memory_scarce();
+        (self.credit_pool).open_window(self.attachments.len() + 1, is_scarce)
+    }
+
+    /// Sends a consumer's window ahead of the request that attaches it. Below feature level 7, the
+    /// leader starts with a full window.
+    pub(super) fn send_initial_credit(&self, address: WorkerAddress, kind: &QueueRequestKind) {
+        if let QueueRequestKind::Consume { consumer, .. }
+        | QueueRequestKind::Reattach {
+            consumer,
+            subscription: Some(_),
+            ..
+        } = *kind
+            && let Some(attachment) = self.attachments.get(&consumer)
+            && attachment.window.bytes < Credit::WINDOW.bytes
+            && self.handles.cluster.level() >= FeatureLevel::INITIAL_CREDIT
+        {
+            let bytes = attachment.window.bytes;
+            let credit = Credit { bytes };
+            let kind = QueueRequestKind::InitialCredit { consumer, credit };
+            self.send_supplement(address, attachment.queue.id, kind);
+        }
+    }
+
+    /// Returns credit for `used` bytes that were written, and adapts the consumer's window.
+    pub(super) fn return_credit(&mut self, consumer: u32, used: u32) {
+        let Some(attachment) = self.attachments.get_mut(&consumer) else {
+            return;
+        };
+        let mut credit = used;
+        if self.handles.alarms.is_memory_scarce() {
+            credit = attachment.window.shrink(used);
+        } else if let growth @ 1.. = attachment.window.possible_growth(used)
+            // A leader drops credit for a consumer that it has not attached yet.
+            && !(self.pending.values()).any(|request| request.kind.consumer() == Some(consumer))
+        {
+            attachment.window.resize(attachment.window.bytes + growth);
+            credit = credit.saturating_add(growth);
+        }
+        if credit > 0 {
+            self.consumer_call(consumer, ControlAction::Credit(credit));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn grow_fully(window: &mut CreditWindow) {
+        window.resize(window.bytes + window.possible_growth(u32::MAX));
+    }
+
+    #[test]
+    fn windows_of_many_busy_consumers_stay_within_a_bound() {
+        let pool = CreditPool::default();
+        let mut windows: Vec<_> = (1..=200).map(|nth| pool.open_window(nth, false)).collect();
+        assert_eq!(windows[3].bytes, Credit::WINDOW.bytes);
+        windows.iter_mut().rev().for_each(grow_fully);
+        assert_eq!(windows[199].bytes, Credit::WINDOW.bytes);
+        let total: u32 = windows.iter().map(|window| window.bytes).sum();
+        assert!(total < 56 << 20, "{total}");
+        // A cancelled consumer leaves its part of the pool to the others.
+        assert_eq!(windows[100].possible_growth(1), 0);
+        windows.pop();
+        assert_eq!(windows[100].possible_growth(1), 1);
+    }
+
+    #[test]
+    fn window_shrinks_to_minimum_by_keeping_credit() {
+        let mut window = CreditPool::default().open_window(1, false);
+        assert_eq!(window.shrink(1 << 20), 0);
+        for _ in 0..3 {
+            let (batch, before) = (window.next_batch(), window.bytes);
+            assert_eq!(before - window.shrink(before), before - 2 * batch);
+            assert_eq!(window.bytes, 2 * batch);
+        }
+        assert_eq!((window.shrink(5), window.bytes), (5, WINDOW_MIN));
+    }
+}

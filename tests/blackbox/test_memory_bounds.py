@@ -1,0 +1,128 @@
+"""The memory watermark bounds the process, and caches do not block publishers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, Iterator
+
+import pytest
+
+import wire
+from amqp import Channel, Connection
+from own import OwnCluster, own_cluster
+from targets import eventually
+
+MIB = 1 << 20
+WATERMARK = 24 * MIB
+TIMEOUT_S = 60
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[OwnCluster]:
+    """A fresh single node, so that its resident size does not depend on other tests."""
+    with own_cluster(tmp_path / "own", size=1) as cluster:
+        cluster.api(1).put("nodes", "node1", "watermarks", body={"memory": {"bytes": WATERMARK}})
+        yield cluster
+
+
+def open_channel(node: OwnCluster) -> Channel:
+    return Connection(node.amqp(1), timeout=TIMEOUT_S).channel()
+
+
+def status(node: OwnCluster) -> dict[str, Any]:
+    return node.api(1).get("nodes", "node1")
+
+
+def publish(ch: Channel, queue: str, count: int, size: int) -> None:
+    """Publishes in one write, and waits for the confirms. Fails if the connection is blocked."""
+    first = ch.published + 1
+    ch.connection.send_raw(ch.publish_bytes("", queue, b"x" * size) * count)
+    ch.published += count
+    assert set(ch.confirms(range(first, first + count)).values()) == {"ack"}
+    assert not ch.connection.inbox[0]
+
+
+def backlog(node: OwnCluster, queue: str, mebibytes: int, size: int) -> int:
+    """Fills a durable queue and returns its length."""
+    ch = open_channel(node)
+    ch.queue_declare(queue)
+    ch.confirm_select()
+    for _ in range(mebibytes // 4):
+        publish(ch, queue, 4 * MIB // size, size)
+    return ch.published
+
+
+def settled(read: Any) -> Any:
+    """Returns a value once it has been the same, and not zero, for ten polls."""
+    seen: list[Any] = []
+
+    def is_stable() -> bool:
+        seen.append(read())
+        return bool(seen[-1]) and seen[-10:] == [seen[-1]] * 10
+
+    eventually(is_stable, TIMEOUT_S, "the value settles")
+    return seen[-1]
+
+
+def test_few_unacked_messages_do_not_keep_acked_ones_in_memory(node: OwnCluster) -> None:
+    publisher, consumer = open_channel(node), open_channel(node)
+    publisher.queue_declare("q", durable=False)
+    publisher.confirm_select()
+    consumer.consume("q")
+    before = node.rss(1)
+    for _ in range(100):
+        publish(publisher, "q", 128, 8192)
+        for event in consumer.deliveries(128):
+            if event.delivery_tag % 32:
+                consumer.ack(event.delivery_tag)
+    assert node.rss(1) - before < WATERMARK
+
+
+def test_consumers_on_a_stalled_connection_do_not_load_the_backlog(node: OwnCluster) -> None:
+    size = 32 << 10
+    count = backlog(node, "q", 96, size)
+    ch = open_channel(node)
+    consumes = (wire.method_frame(ch.number, "basic.consume", queue="q", consumer_tag=f"c{n}", nowait=True) for n in range(200))
+    ch.connection.send_raw(b"".join(consumes))
+    sent = settled(lambda: node.api(1).get("queues", "/", "q")["messages_unacknowledged"]) * size
+    assert sent < 64 * MIB
+    assert status(node)["queued_bytes"] > sent // 2
+    assert len(ch.deliveries(count)) == count
+    eventually(lambda: status(node)["queued_bytes"] < MIB, TIMEOUT_S, "the buffers are released")
+
+
+def test_dead_letters_wait_on_disk_while_their_target_has_no_memory(node: OwnCluster) -> None:
+    count = backlog(node, "source", 64, 64 << 10)
+    ch = open_channel(node)
+    ch.queue_declare("target", durable=False)
+    definition = {"max-length": 0, "dead-letter-exchange": "", "dead-letter-routing-key": "target"}
+    node.api(1).put("policies", "/", "drop", body={"pattern": "^source$", "definition": definition})
+    eventually(lambda: status(node)["mem_alarm"], TIMEOUT_S, "the target raises the alarm")
+    assert settled(lambda: status(node)["queued_bytes"]) < WATERMARK + 4 * MIB
+    purged: list[int] = []
+
+    def all_arrived() -> bool:
+        purged.append(ch.queue_purge("target").message_count)
+        return sum(purged) >= count
+
+    eventually(all_arrived, TIMEOUT_S, "all dead letters arrive")
+
+
+def test_cached_messages_do_not_block_publishers(node: OwnCluster) -> None:
+    publisher, consumer = open_channel(node), open_channel(node)
+    publisher.confirm_select()
+    consumer.qos(1)
+    queues = [f"q{number}" for number in range(8)]
+    for queue in queues:
+        publisher.queue_declare(queue)
+        consumer.consume(queue)
+    for queue in queues:
+        for _ in range(6):
+            publish(publisher, queue, 16, 64 << 10)
+
+    def cached() -> int:
+        return sum(node.api(1).get("queues", "/", queue)["memory"] for queue in queues)
+
+    eventually(lambda: cached() < WATERMARK, TIMEOUT_S, "the caches are evicted")
+    for _ in range(len(queues) * 6 * 16):
+        consumer.ack(consumer.deliveries(1)[0].delivery_tag)
