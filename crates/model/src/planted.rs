@@ -1,7 +1,7 @@
 //! Mutants: deliberate bugs that can be switched on to verify that the tests detect them.
 //!
 //! They require the `planted-bugs` feature, which shipped binaries never enable; without it every
-//! mutant branch is dead code. A test process calls [`plant`] once before anything else runs, and
+//! mutant branch is dead code. A test process calls `plant` once before anything else runs, and
 //! each mutation site checks with [`planted!`](crate::planted!).
 
 /// Declares each mutant with its name and description.

@@ -39,7 +39,7 @@ pub struct Config {
     pub may_be_restored: bool,
     /// Number of shards, if this node bootstraps the cluster.
     pub shards: u16,
-    /// Highest feature level that this node supports. This is [`Level::NEWEST`] except when
+    /// Highest feature level that this node supports. This is [`FeatureLevel::NEWEST`] except when
     /// simulating an older release.
     pub max_feature_level: FeatureLevel,
     /// Certificates for peer links.

@@ -36,7 +36,7 @@ pub struct Config {
     pub may_be_restored: bool,
     /// Number of shards, if this node bootstraps the cluster.
     pub shards: u16,
-    /// The highest feature level that this node supports. Lower than [`Level::NEWEST`] only to
+    /// The highest feature level that this node supports. Lower than [`FeatureLevel::NEWEST`] only to
     /// emulate an older release.
     pub max_level: FeatureLevel,
     /// Interval between the leader's heartbeats.

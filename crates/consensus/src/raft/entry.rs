@@ -9,7 +9,7 @@
 //! batch      level (1) archived [`ProposalBatch`]
 //! ```
 //! Integers are little-endian. The entry's index is the storage key and is not encoded. A batch's
-//! level is the highest [`Level`] that any of its commands requires. Archives use rkyv
+//! level is the highest [`FeatureLevel`] that any of its commands requires. Archives use rkyv
 //! (little-endian, unaligned, 32-bit pointers) and are validated on every read.
 
 use bytes::Bytes;

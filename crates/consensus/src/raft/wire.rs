@@ -2,7 +2,7 @@
 //! crate needs.
 //!
 //! A transport frame has a head and a bulk part. The head is one of:
-//! - a [`Level`] byte and an archived [`Request`]
+//! - a [`FeatureLevel`] byte and an archived [`Request`]
 //! - a version byte and an archived [`Reply`]
 //! - a version byte and an archived [`Notification`], for a one-way message
 //!
@@ -197,7 +197,7 @@ pub(crate) enum Request {
     /// `NodeUp`.
     NodeUpCheck,
     /// Requests the receiver's Raft position in each group. Sent only to nodes that support
-    /// [`Level::RAFT_POSITIONS`].
+    /// [`FeatureLevel::RAFT_POSITIONS`].
     Positions,
 }
 
@@ -382,7 +382,7 @@ pub(crate) enum Notification {
         applied: u64,
     },
     /// Reports the sender's own data generation and the latest generation of the receiver that it
-    /// knows (see `DataGenerations`). Sent only to nodes that support [`Level::DATA_GENERATIONS`].
+    /// knows (see `DataGenerations`). Sent only to nodes that support [`FeatureLevel::DATA_GENERATIONS`].
     Generations { own: u64, yours: u64 },
 }
 

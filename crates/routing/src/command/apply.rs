@@ -102,7 +102,7 @@ impl Table {
     /// Applies the commands of one log entry in order and returns one outcome per command. The
     /// result depends only on the table and the entry.
     ///
-    /// An import that needs more queue ids than the entry has left yields [`Outcome::Retry`].
+    /// An import that needs more queue ids than the entry has left yields [`CommandOutcome::Retry`].
     ///
     /// # Panics
     /// If `index` is not greater than [`Table::index`], or the entry has more than 65536 commands.
