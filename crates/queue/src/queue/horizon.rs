@@ -286,6 +286,11 @@ impl Progress {
         else {
             return UNBOUNDED;
         };
+        // A new leader moves an inherited bound only once it delivers. Otherwise each leader change
+        // would flag another lead of messages.
+        if self.bound == self.reached && self.taken == 0 && !self.was_blocked {
+            return self.bound;
+        }
         if self.reached <= self.renew_at && middle < self.bound && self.bound - 1 <= last {
             return self.bound;
         }

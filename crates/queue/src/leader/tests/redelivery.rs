@@ -50,6 +50,9 @@ fn crash_flags_only_the_front_of_a_backlog() {
         rig.publish((0..2000).map(shape));
         rig.advance(4000);
         let delivered = rig.get().unwrap().number;
+        // Leaders that deliver nothing must not add to the flagged messages.
+        rig.fail_over();
+        rig.fail_over();
         let flagged = flagged_after_crash(&mut rig);
         assert!(flagged.contains(&delivered));
         assert!(flagged.len() <= flagged_max, "{}", flagged.len());
