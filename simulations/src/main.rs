@@ -6,7 +6,7 @@
 
 mod determinism;
 mod fresh;
-#[cfg(feature = "planted-bugs")]
+#[cfg(feature = "mutants")]
 mod mutants;
 mod processes;
 mod seeded;
@@ -175,7 +175,7 @@ enum Action {
 }
 
 fn main() -> ExitCode {
-    #[cfg(feature = "planted-bugs")]
+    #[cfg(feature = "mutants")]
     if let Err(error) = mutants::enable_from_env() {
         eprintln!("simulate: {error:#}");
         return ExitCode::from(2);
@@ -239,7 +239,7 @@ fn run_action(action: Action) -> anyhow::Result<bool> {
             minutes,
             shards,
         } => bench(seed, minutes, shards),
-        #[cfg(feature = "planted-bugs")]
+        #[cfg(feature = "mutants")]
         Action::Mutants {
             seeds,
             first,
@@ -257,7 +257,7 @@ fn run_action(action: Action) -> anyhow::Result<bool> {
             few: few.map(|few| (few, commit)),
             jobs,
         }),
-        #[cfg(not(feature = "planted-bugs"))]
+        #[cfg(not(feature = "mutants"))]
         Action::Mutants { .. } => {
             bail!("this simulator was built without mutants; use `cargo xtask simulate mutants`")
         }

@@ -6,7 +6,7 @@
 //! proves nothing about a mutant, and fails the whole command. `mutants.txt` lists seeds that are
 //! known to detect each mutant; these run first.
 //!
-//! This module is compiled only with the `planted-bugs` feature.
+//! This module is compiled only with the `mutants` feature.
 
 use crate::fresh::{self, CommitRng};
 use crate::processes::{SeedResult, child_command, in_parallel, lock, run_child};
@@ -14,21 +14,21 @@ use anyhow::bail;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
-use warren_model::planted::{self, Mutant};
+use warren_model::mutant::{self, Mutant};
 use warren_simulations::options::{
     INSPECTION_SEEDS, LEADER_SEEDS, METADATA_SEEDS, QUEUE_SEEDS, SETTINGS_SEEDS, SHORT_SEEDS,
     UPGRADE_SEEDS, VOTER_SEEDS,
 };
 
 /// Environment variable that names the mutant to enable.
-const VARIABLE: &str = "WARREN_PLANTED_BUG";
+const VARIABLE: &str = "WARREN_MUTANT";
 /// Mutant names, each with seeds that have detected it.
 const KNOWN_SEEDS: &str = include_str!("../mutants.txt");
 
 /// Enables the mutant named in the environment, if any.
 pub(crate) fn enable_from_env() -> anyhow::Result<()> {
     match std::env::var(VARIABLE) {
-        Ok(name) if planted::plant(&name).is_none() => bail!("unknown mutant '{name}'"),
+        Ok(name) if mutant::enable(&name).is_none() => bail!("unknown mutant '{name}'"),
         Ok(_) | Err(_) => Ok(()),
     }
 }

@@ -14,7 +14,7 @@ use warren_node::Node;
 use warren_node::audit::Actor;
 use warren_node::browse::{self, Bookmark, QueueBrowser};
 use warren_protocol::OwnedTable;
-use warren_queue::calls::MessageSet;
+use warren_queue::protocol::MessageSet;
 
 /// Timeout for an operator action. The action may still take effect afterwards.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(5);

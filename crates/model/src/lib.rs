@@ -22,8 +22,8 @@ pub mod feature_level;
 pub mod ids;
 pub mod message;
 pub mod metadata;
+pub mod mutant;
 pub mod outcome;
-pub mod planted;
 pub mod queue_settings;
 
 pub use command::Command;
@@ -33,4 +33,3 @@ pub use feature_level::FeatureLevel;
 pub use ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 pub use outcome::{CommandOutcome, Refusal};
 pub use queue_settings::QueueSettings;
-pub use {feature_level as level, metadata as head, queue_settings as rules};

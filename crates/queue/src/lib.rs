@@ -34,4 +34,3 @@ pub use message::{cause, death, headers};
 pub use queue::{CacheLimit, DeadLetter, DeadLetterOutcome, MemoryUse, PARKED_MAX};
 pub use replica::{delivery_state, index, refusals, shard};
 pub use stats::MessageCounts;
-pub use {delivery_state as mark, protocol as calls, stats as numbers};

@@ -15,7 +15,7 @@ use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::{
     ConsumerId, ConsumerOptions, Credit, QueueId, SessionId, Settlement, ShardId, Subscription,
-    planted,
+    mutant,
 };
 
 /// A message from a session to the queue worker that leads a queue. Messages from one session to
@@ -210,7 +210,7 @@ pub struct UnackedAge {
 impl QueueRequestKind {
     /// Whether the request resets the queue's `x-expires` timer.
     pub fn resets_idle_timer(&self) -> bool {
-        if planted!(UsesForgotten) {
+        if mutant!(UsesForgotten) {
             return false;
         }
         // Unparking counts as use. Otherwise the queue could expire before a consumer has had a

@@ -5,7 +5,7 @@
 mod world;
 
 use warren_model::command::{ApplyTo, DeclareQueue, Policy};
-use warren_model::rules::Overflow;
+use warren_model::queue_settings::Overflow;
 use warren_model::{Command, FeatureLevel, QueueSettings, ShardId};
 use warren_protocol::{OwnedValue, Table as FieldTable};
 use warren_routing::{ApplyOutput, SettingSource, Table, TableEvent};

@@ -15,7 +15,7 @@
 
 use bytes::{Buf, Bytes};
 
-use warren_model::planted;
+use warren_model::mutant;
 
 use crate::{StorageError, StorageLocation};
 
@@ -146,7 +146,7 @@ pub fn decode(address: Address<'_>, mut stored: Bytes) -> Result<Bytes, StorageE
             stored.len()
         )));
     }
-    if planted!(ChecksumIgnored) {
+    if mutant!(ChecksumIgnored) {
         return Ok(stored);
     }
     if crc != expected || version != VERSION {

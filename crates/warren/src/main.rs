@@ -54,19 +54,19 @@ fn abort_on_panic() {
 }
 
 /// Enables the mutant named in the environment, if any.
-#[cfg(feature = "planted-bugs")]
+#[cfg(feature = "mutants")]
 fn enable_mutant_from_env() -> Result<(), String> {
-    use warren_model::planted;
-    let Ok(name) = std::env::var("WARREN_PLANTED_BUG") else {
+    use warren_model::mutant;
+    let Ok(name) = std::env::var("WARREN_MUTANT") else {
         return Ok(());
     };
-    match planted::plant(&name) {
+    match mutant::enable(&name) {
         Some(mutant) => {
             eprintln!("warren: RUNNING WITH A MUTANT: {}", mutant.description());
             Ok(())
         }
         None => {
-            let names: Vec<&str> = planted::Mutant::ALL
+            let names: Vec<&str> = mutant::Mutant::ALL
                 .iter()
                 .map(|mutant| mutant.name())
                 .collect();
@@ -80,7 +80,7 @@ fn enable_mutant_from_env() -> Result<(), String> {
 
 fn main() -> ExitCode {
     abort_on_panic();
-    #[cfg(feature = "planted-bugs")]
+    #[cfg(feature = "mutants")]
     if let Err(error) = enable_mutant_from_env() {
         return fail(EX_CONFIG, &error);
     }

@@ -31,11 +31,11 @@ const SIMULATOR_PACKAGE: [&str; 4] = [
     "--package",
     "warren-simulations",
     "--features",
-    "warren-simulations/planted-bugs",
+    "warren-simulations/mutants",
 ];
 
 /// Features that compile mutants into test builds. No mutant is active unless a test enables it.
-const MUTANT_FEATURES: &str = "warren/planted-bugs,warren-simulations/planted-bugs";
+const MUTANT_FEATURES: &str = "warren/mutants,warren-simulations/mutants";
 
 /// Returns the cargo arguments that select the packages of a test build: all but the pure crates,
 /// which have their own step.

@@ -33,7 +33,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use rkyv::rancor;
-use warren_model::planted;
+use warren_model::mutant;
 use warren_model::{Command, CommandOutcome, FeatureLevel, Incarnation, NodeId};
 use warren_routing::{NodeRecord, Table};
 use warren_storage::{Scan, Space, StateStore, StorageError, Write};
@@ -312,7 +312,7 @@ impl MetadataMachine {
                 DedupVerdict::Decided(decided) => results.push(decided),
             }
         }
-        if planted!(BindingSkipped) && self.me.0.is_multiple_of(3) && index.is_multiple_of(7) {
+        if mutant!(BindingSkipped) && self.me.0.is_multiple_of(3) && index.is_multiple_of(7) {
             let skipped = Command::PutVhost { name: "/".into() };
             commands
                 .iter_mut()

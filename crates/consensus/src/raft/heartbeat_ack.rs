@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
-use warren_model::planted;
+use warren_model::mutant;
 
 use crate::raft::{LeaderId, LogId, Vote};
 
@@ -60,7 +60,7 @@ impl HeartbeatAcker {
     /// Waits until a heartbeat from `leader` at log position `previous` may be acknowledged, and
     /// records the acknowledgement.
     pub(crate) async fn ack_heartbeat(&self, leader: LeaderId, previous: Option<LogId>) {
-        if planted!(HeartbeatsBehindDisk) {
+        if mutant!(HeartbeatsBehindDisk) {
             return std::future::pending().await;
         }
         let mut changes = self.state.subscribe();

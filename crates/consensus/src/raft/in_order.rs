@@ -21,7 +21,7 @@ use tokio::task::coop::unconstrained;
 /// future really has to wait, and the caller must have it polled to completion.
 pub(crate) fn poll_first<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
     let context = &mut Context::from_waker(Waker::noop());
-    if warren_model::planted!(BudgetCounted) {
+    if warren_model::mutant!(BudgetCounted) {
         return pin!(future).poll(context);
     }
     pin!(unconstrained(future)).poll(context)

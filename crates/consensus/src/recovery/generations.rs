@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, Incarnation, NodeId, planted};
+use warren_model::{FeatureLevel, Incarnation, NodeId, mutant};
 use warren_storage::{Storage, StorageError};
 use warren_transport::Hello;
 
@@ -294,7 +294,7 @@ impl DataGenerations {
     /// unless there are bounds.
     #[inline]
     pub(crate) fn enforced_bound(&self, group: u64) -> Option<RaftPosition> {
-        if planted!(FloorsIgnored) {
+        if mutant!(FloorsIgnored) {
             return None;
         }
         if !self.inner.has_lower_bounds.load(Ordering::Acquire) {

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use warren_model::{Incarnation, planted};
+use warren_model::{Incarnation, mutant};
 
 /// A generation of a node's data: the incarnation that wrote it in the upper 32 bits, and a counter
 /// in the lower.
@@ -140,7 +140,7 @@ impl PeerReports {
     /// Evaluates the reports. `timeout` is how long to wait for missing peers once a majority has
     /// reported.
     pub(crate) fn evaluate(&mut self, now: Instant, timeout: Duration) -> RollbackVerdict {
-        if planted!(OlderCopyTrusted) {
+        if mutant!(OlderCopyTrusted) {
             self.later = None;
         }
         if self.later.is_some() {

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use tokio::time::Instant;
-use warren_model::{Incarnation, NodeId, planted};
+use warren_model::{Incarnation, NodeId, mutant};
 
 use super::peer_reports::{DataGeneration, PeerReports, RollbackVerdict};
 use super::vote_bound::VoteLowerBounds;
@@ -126,7 +126,7 @@ impl RecoveryState {
 
     /// Whether the lower bounds still lack some member's positions. No timeout applies to those.
     fn lacks_positions(&self) -> bool {
-        if planted!(CopiesImpatient) {
+        if mutant!(CopiesImpatient) {
             return false;
         }
         self.lower_bounds()

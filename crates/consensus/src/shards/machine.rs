@@ -18,7 +18,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::type_config::alias::CommittedLeaderIdOf;
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
-use warren_model::{NodeId, planted};
+use warren_model::{NodeId, mutant};
 use warren_storage::StorageError;
 
 use super::replica::Committed;
@@ -61,7 +61,7 @@ impl ShardMachine {
     /// Syncs the applied entries and starts a checkpoint. No entry is applied in between, because
     /// openraft makes one state machine call at a time.
     async fn begin_checkpoint(&self) -> StartedCheckpoint {
-        if planted!(CheckpointBeforeSync) {
+        if mutant!(CheckpointBeforeSync) {
             return self.feed.checkpoint().map_err(Malformed::io);
         }
         if let (Some(applied), _) = self.feed.progress() {

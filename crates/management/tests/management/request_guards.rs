@@ -51,7 +51,7 @@ async fn every_accepted_parameter_can_be_imported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cross_site_changes_are_refused() {
     let api = ready().await.with_header("host", "broker.test:15672");
-    let file = || json!({"vhosts": [{"name": "planted"}]});
+    let file = || json!({"vhosts": [{"name": "forged"}]});
     for (header, value) in [
         ("sec-fetch-site", "cross-site"),
         ("sec-fetch-site", "same-site"),
@@ -61,7 +61,7 @@ async fn cross_site_changes_are_refused() {
     ] {
         let browser = api.with_header(header, value);
         assert_eq!(browser.post("definitions", file()).await.0, 403, "{value}");
-        assert_eq!(browser.try_get("vhosts/planted").await.0, 404);
+        assert_eq!(browser.try_get("vhosts/forged").await.0, 404);
     }
     let behind_proxy = api.with_header("origin", "http://proxy.test");
     for browser in [

@@ -1,5 +1,5 @@
 //! Wire format of messages between nodes: traffic between sessions and queues
-//! ([`warren_queue::calls`]) and node-level messages.
+//! ([`warren_queue::protocol`]) and node-level messages.
 //!
 //! A message is an rkyv archive in the frame's head. Message records travel unchanged in the
 //! frame's bulk. Both parts are validated on receipt, so a peer cannot make this node panic or
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::{FeatureLevel, Incarnation, SessionId, ShardId};
-pub(crate) use warren_queue::calls::*;
+pub(crate) use warren_queue::protocol::*;
 use warren_transport::Frame;
 
 /// A node-level message that belongs to no session.

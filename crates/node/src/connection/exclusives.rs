@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use warren_consensus::ProposeError;
-use warren_model::planted;
+use warren_model::mutant;
 use warren_model::{Command, SessionId};
 
 /// Maximum queues deleted per log entry. Routing is blocked while an entry is applied, and this
@@ -29,7 +29,7 @@ impl ConnectionHandles {
     ) -> JoinHandle<()> {
         let runtime = self.cluster.local.runtime.clone();
         runtime.spawn(async move {
-            if planted!(ExclusivesKept) {
+            if mutant!(ExclusivesKept) {
                 return;
             }
             loop {

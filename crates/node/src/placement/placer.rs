@@ -27,7 +27,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use warren_consensus::{ChangeError, RollbackStatus, ShardStatus};
 use warren_model::command::Placement;
-use warren_model::{Command, NodeId, ShardId, planted};
+use warren_model::{Command, NodeId, ShardId, mutant};
 use warren_placement::REPLICAS;
 use warren_routing::Table;
 
@@ -302,7 +302,7 @@ impl Placer {
                 }
                 continue;
             }
-            if planted!(ShardsWander) {
+            if mutant!(ShardsWander) {
                 if let Some(&to) = placed.last().filter(|_| is_up) {
                     self.transfer_if_caught_up(shard, &status, to).await;
                 }

@@ -12,7 +12,7 @@ use crate::cluster::wire::{
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{NodeId, QueueId, ShardId, planted};
+use warren_model::{NodeId, QueueId, ShardId, mutant};
 
 /// How long to wait for the outcome of a batch that a leader may have received.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(15);
@@ -221,11 +221,11 @@ impl Publisher {
         };
         self.contacted_workers.insert(address);
         let mut batch = in_flight.batch.clone();
-        if planted!(SettlesNotSentAgain) && in_flight.sent {
+        if mutant!(SettlesNotSentAgain) && in_flight.sent {
             batch.settled.clear();
         }
         let message = ToQueueLeader::Shard(batch);
-        if planted!(RefusedButSent) {
+        if mutant!(RefusedButSent) {
             let _ = self.handles.messenger.send_to_worker(address, message);
             return;
         }
@@ -260,7 +260,7 @@ impl Publisher {
             .get(&shard)
             .map_or_else(Vec::new, |to| to.in_flight.keys().copied().collect());
         for number in numbers {
-            if planted!(BatchesNotSentAgain) {
+            if mutant!(BatchesNotSentAgain) {
                 self.handle_outcome(Some(shard), number, &[]);
                 continue;
             }

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use warren_model::{FeatureLevel, NodeId, Refusal, planted};
+use warren_model::{FeatureLevel, NodeId, Refusal, mutant};
 use warren_session::REPLY_TO;
 use warren_transport::{Frame, ReplyTo, TrafficClass, Transport};
 
@@ -181,7 +181,7 @@ pub(crate) fn is_reply_frame(frame: &Frame) -> bool {
 /// Handles a reply from a peer's [`send`].
 pub(crate) fn receive(handles: &Arc<PublishHandles>, frame: &Frame) -> Result<(), MalformedFrame> {
     deliver_locally(handles, ReplyHeader::decode(&frame.head)?, &frame.bulk);
-    if planted!(RepliesDoubled) {
+    if mutant!(RepliesDoubled) {
         deliver_locally(handles, ReplyHeader::decode(&frame.head)?, &frame.bulk);
     }
     Ok(())

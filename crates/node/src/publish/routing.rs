@@ -13,7 +13,7 @@ use crate::publish::replies;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;
-use warren_model::head::RecordFlags;
+use warren_model::metadata::RecordFlags;
 use warren_model::{FeatureLevel, NodeId, QueueId, Refusal};
 use warren_protocol::{Properties, SYNTAX_ERROR, property_flags};
 use warren_routing::Table;

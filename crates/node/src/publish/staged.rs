@@ -4,7 +4,7 @@ use super::routes::Hop;
 use super::routing::{HeaderRouting, reply_addresses};
 use super::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use warren_model::Refusal;
-use warren_model::head::RecordFlags;
+use warren_model::metadata::RecordFlags;
 
 /// A routed message. It is valid only for the publisher that created it.
 pub(crate) struct StagedMessage {

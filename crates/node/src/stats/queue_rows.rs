@@ -11,7 +11,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::time::Duration;
 use warren_model::{FeatureLevel, QueueId, ShardId};
 use warren_queue::MessageCounts;
-use warren_queue::numbers::{Flow, FlowStats, QueueGauges};
+use warren_queue::stats::{Flow, FlowStats, QueueGauges};
 
 /// The feature level from which rows carry the timestamp of the first message.
 const HEAD_TIMESTAMPS: FeatureLevel = FeatureLevel(7);

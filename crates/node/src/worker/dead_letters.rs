@@ -23,14 +23,14 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use warren_model::command::QueueLocation;
-use warren_model::head::RecordFlags;
 use warren_model::message::Message;
-use warren_model::rules::{DeadLetterStrategy, Overflow};
-use warren_model::{QueueId, QueueRef, planted};
+use warren_model::metadata::RecordFlags;
+use warren_model::queue_settings::{DeadLetterStrategy, Overflow};
+use warren_model::{QueueId, QueueRef, mutant};
 use warren_protocol::Properties;
 use warren_queue::death::Death;
+use warren_queue::delivery_state::DeathReason;
 use warren_queue::leader::{DeadLetterBatch, QueueDefinition};
-use warren_queue::mark::DeathReason;
 use warren_queue::{DeadLetter, DeadLetterOutcome};
 use warren_routing::{Publish, Route, Table};
 
@@ -200,7 +200,7 @@ impl ForwarderTask {
             }) = self.unrouted.pop_front()
         {
             let time_s = (handles.cluster.settings().wall_clock_ms)() / 1000;
-            if planted!(DeadLettersReordered) {
+            if mutant!(DeadLettersReordered) {
                 letters.reverse();
             }
             for letter in letters {

@@ -12,7 +12,7 @@ use crate::replica::refusals::RefusedItems;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::message::preload;
 use warren_model::{
-    ConsumerId, FeatureLevel, Incarnation, NodeId, QueueId, SessionId, Settlement, planted,
+    ConsumerId, FeatureLevel, Incarnation, NodeId, QueueId, SessionId, Settlement, mutant,
 };
 
 /// A shard leader's bookkeeping for the batches of its sessions.
@@ -154,7 +154,7 @@ impl QueueLeader {
             .or(intake.accepted.get(&session).copied())
             .unwrap_or(0)
             .max(applied);
-        if planted!(GapAccepted) {
+        if mutant!(GapAccepted) {
             last = batch.number.saturating_sub(1);
         }
         if batch.number != last + 1 {
@@ -206,7 +206,7 @@ impl QueueLeader {
         if step.now.settings_enabled() && !batch.items.is_empty() {
             entry.time(step.now.wall_ms);
         }
-        if planted!(RefusalsForgotten) {
+        if mutant!(RefusalsForgotten) {
             admitted.hit_length_limit = false;
         }
         if admitted.hit_length_limit {
@@ -231,7 +231,7 @@ impl QueueLeader {
                 .refused
                 .insert((session, number), admitted.refused);
         }
-        if planted!(ConfirmBeforeCommit) {
+        if mutant!(ConfirmBeforeCommit) {
             self.confirm(session, number, step);
         }
     }

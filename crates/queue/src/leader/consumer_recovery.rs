@@ -7,7 +7,7 @@
 use super::LeaderEnv;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use warren_model::{NodeId, planted};
+use warren_model::{NodeId, mutant};
 
 /// Timeout for the previous leader if nothing arrives on its link. Its unresponsiveness caused the
 /// election, so it is probably down.
@@ -34,7 +34,7 @@ impl ConsumerRecovery {
         previous_leader: Option<(NodeId, u64)>,
         started_at: Duration,
     ) -> Self {
-        if planted!(GatherSkipped) {
+        if mutant!(GatherSkipped) {
             missing.clear();
         }
         Self {

@@ -10,7 +10,7 @@
 use super::proposals::DeferredAction;
 use super::{DeletionReason, QueueLeader, StepContext};
 use crate::replica::delivery_state::deadline_after;
-use warren_model::{FeatureLevel, QueueId, planted};
+use warren_model::{FeatureLevel, QueueId, mutant};
 
 /// How long an expired queue waits before checking again whether its settings are current.
 const STALE_SETTINGS_RETRY_MS: u64 = 500;
@@ -83,7 +83,7 @@ impl QueueLeader {
         step: &mut StepContext<'_>,
     ) -> Option<u64> {
         let (delivers, now_ms) = (self.can_deliver(), step.now.wall_ms);
-        if planted!(UnusedKept) {
+        if mutant!(UnusedKept) {
             return None;
         }
         let served = self.queues.get(&id)?;

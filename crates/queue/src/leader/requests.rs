@@ -19,7 +19,7 @@ use crate::queue::{QueueEnv, ServiceMode, consumers_of};
 use crate::replica::index::{QueueIndex, USED_BY_CONSUMERS, USED_BY_GETS};
 use std::ops::RangeInclusive;
 use std::time::Duration;
-use warren_model::{ConsumerId, QueueId, SessionId, Subscription, planted};
+use warren_model::{ConsumerId, QueueId, SessionId, Subscription, mutant};
 
 /// How long a request may wait for its queue; slightly less than the session's own timeout.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
@@ -204,7 +204,7 @@ impl ServedQueue {
         if self.idle.is_resetting || (self.deletions > 0 && kind.resets_idle_timer()) {
             return false;
         }
-        if planted!(AnswersTooEarly) && self.queue.mode() == ServiceMode::Suspended {
+        if mutant!(AnswersTooEarly) && self.queue.mode() == ServiceMode::Suspended {
             return true;
         }
         match self.queue.mode() {
@@ -262,7 +262,7 @@ impl ServedQueue {
                 subscription,
                 unacked,
             } => {
-                if planted!(HoldsIgnored) {
+                if mutant!(HoldsIgnored) {
                     return self.attach(request, id(consumer), *subscription, Some(&[]), context);
                 }
                 self.attach(request, id(consumer), *subscription, Some(unacked), context)

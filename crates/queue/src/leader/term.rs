@@ -14,7 +14,7 @@ use crate::replica::shard::ShardState;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use warren_model::{NodeId, QueueId, ShardId, planted};
+use warren_model::{NodeId, QueueId, ShardId, mutant};
 
 /// How often a leader without a valid lease checks it again.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -65,7 +65,7 @@ impl QueueLeader {
             .map(|(id, index)| (id, index.delivered_to().min(index.next())))
             .filter(|(_, position)| *position > 0)
             .collect();
-        if planted!(DeliveredToIgnored) {
+        if mutant!(DeliveredToIgnored) {
             inherited.clear();
         }
         let used = state
@@ -98,7 +98,7 @@ impl QueueLeader {
     /// handover is in progress.
     pub fn can_deliver(&self) -> bool {
         self.term.as_ref().is_none_or(|term| {
-            if planted!(StaleLeaderDelivers) {
+            if mutant!(StaleLeaderDelivers) {
                 return term.recovery.is_complete() && !term.is_handing_over;
             }
             term.recovery.is_complete() && term.has_lease && !term.is_handing_over

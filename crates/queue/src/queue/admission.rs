@@ -10,7 +10,7 @@ use crate::replica::delivery_state::{DeathReason, DeliveryState};
 use bytes::Bytes;
 use std::sync::Arc;
 use warren_model::metadata::{RecordFlags, RecordMetadata};
-use warren_model::planted;
+use warren_model::mutant;
 use warren_model::queue_settings::{DeadLetterStrategy, Overflow};
 
 /// How many messages a queue may grow by while expiry and limits are waiting for the disk.
@@ -51,7 +51,7 @@ impl Queue {
         }
         let metadata = RecordMetadata::of(record);
         let (bytes, is_delayed) = (u64::from(metadata.body_bytes), metadata.delay_ms > 0);
-        if planted!(BytesUncounted) && self.has_room(record.len() as u32, 0, is_delayed) {
+        if mutant!(BytesUncounted) && self.has_room(record.len() as u32, 0, is_delayed) {
             self.reserve(bytes, is_delayed);
             return Admission::Accepted;
         }
@@ -70,7 +70,7 @@ impl Queue {
             replicated.rejected.insert(position);
             self.dead_letter(position, DeathReason::Maxlen, true);
         }
-        if planted!(PassedOnRefused) {
+        if mutant!(PassedOnRefused) {
             return Admission::RefusedAndDeadLettered;
         }
         if RecordFlags::of(record).has(RecordFlags::DEAD_LETTER) {

@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use warren_model::{
-    ConsumerId, ConsumerOptions, Credit, QueueSettings, SessionId, Subscription, planted,
+    ConsumerId, ConsumerOptions, Credit, QueueSettings, SessionId, Subscription, mutant,
 };
 
 /// Returns the range of all possible consumer and getter ids of a session.
@@ -249,7 +249,7 @@ impl Consumers {
             };
             let is_active = consumer.id == chosen;
             consumer.standby = drains || !is_active;
-            if planted!(AllConsumersActive) {
+            if mutant!(AllConsumersActive) {
                 consumer.standby = false;
             }
             if consumer.reported_active.replace(is_active) != Some(is_active) {
@@ -452,7 +452,7 @@ impl Consumers {
     /// Inserts a consumer into the rotation after all others of its priority.
     #[inline]
     fn insert_by_priority(&mut self, priority: i32, index: u32) {
-        if planted!(ConsumersUnranked) {
+        if mutant!(ConsumersUnranked) {
             return self.rotation.push_back((priority, index));
         }
         if self

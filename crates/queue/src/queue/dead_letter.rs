@@ -14,7 +14,7 @@ use crate::replica::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use warren_model::planted;
+use warren_model::mutant;
 use warren_model::queue_settings::DeadLetterStrategy;
 
 /// Maximum parked messages per queue. Beyond this, the oldest is dropped.
@@ -258,7 +258,7 @@ impl Queue {
                 reason,
                 record,
             });
-            if planted!(DeadLetterSettledEarly) {
+            if mutant!(DeadLetterSettledEarly) {
                 self.complete_dead_letter(position, DeadLetterOutcome::Confirmed, context.now_ms());
             }
         }
@@ -290,7 +290,7 @@ impl Queue {
     /// Parks or drops a dead letter that has no target.
     fn park_or_discard(&mut self, position: u64, reason: DeathReason, parks: bool, since_ms: u64) {
         self.dead_letter_state().dead_lettering -= 1;
-        if planted!(ParkedDropped) {
+        if mutant!(ParkedDropped) {
             return self.discard(position, ChangeCause::Unroutable);
         }
         if !parks {

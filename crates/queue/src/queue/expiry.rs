@@ -13,7 +13,7 @@ use crate::replica::delivery_state::{DeathReason, DeliveryPhase, DeliveryState, 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::ops::Range;
-use warren_model::{ConsumerId, ConsumerOptions, QueueSettings, planted};
+use warren_model::{ConsumerId, ConsumerOptions, QueueSettings, mutant};
 
 /// The deadline of a message that never expires.
 const NEVER: u64 = u64::MAX;
@@ -38,7 +38,7 @@ pub(super) struct Expiry {
 }
 
 fn timeout_ms(options: &ConsumerOptions, settings: &QueueSettings) -> Option<u64> {
-    if planted!(TimeoutsIgnored) {
+    if mutant!(TimeoutsIgnored) {
         return None;
     }
     options
@@ -103,10 +103,10 @@ impl Queue {
         let ttl_ms = message_ttl
             .unwrap_or(NEVER)
             .min(self.settings.message_ttl_ms.unwrap_or(NEVER));
-        if planted!(ExpiresEarly) && ttl_ms != NEVER {
+        if mutant!(ExpiresEarly) && ttl_ms != NEVER {
             return deadline_after(self.waiting_since_ms(info), ttl_ms / 2);
         }
-        if planted!(ExpiresLate) && ttl_ms != NEVER {
+        if mutant!(ExpiresLate) && ttl_ms != NEVER {
             return deadline_after(self.waiting_since_ms(info), ttl_ms * 2);
         }
         match ttl_ms {

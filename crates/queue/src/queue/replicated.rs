@@ -9,7 +9,7 @@ use crate::replica::delivery_state::{DeliveryPhase, DeliveryState};
 use crate::replica::index::{Extent, QueueIndex};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use warren_model::{QueueSettings, planted};
+use warren_model::{QueueSettings, mutant};
 
 #[derive(Debug, Default)]
 pub(super) struct ReplicatedState {
@@ -57,7 +57,7 @@ impl Queue {
             replicated: Some(replicated),
             ..Self::new(settings)
         };
-        if planted!(PauseForgotten) {
+        if mutant!(PauseForgotten) {
             queue.paused = false;
         }
         queue.consumers.active = index.active();
@@ -65,7 +65,7 @@ impl Queue {
         let mut state_positions = index.states().iter().map(|(at, _)| at).peekable();
         for extent in index.extents_from(0) {
             extent.for_each_run(|mut run, mut property| {
-                if planted!(PrioritiesForgotten) {
+                if mutant!(PrioritiesForgotten) {
                     property = None;
                 }
                 let rank = queue.priority(property);
@@ -107,8 +107,8 @@ impl Queue {
         delayed: &mut Vec<(u64, u64)>,
     ) {
         let position = extent.first + u64::from(n);
-        if (planted!(DeathsForgotten) && matches!(state.phase, DeliveryPhase::DeadLettering(_)))
-            || (planted!(DelaysForgotten) && state.phase == DeliveryPhase::Delayed)
+        if (mutant!(DeathsForgotten) && matches!(state.phase, DeliveryPhase::DeadLettering(_)))
+            || (mutant!(DelaysForgotten) && state.phase == DeliveryPhase::Delayed)
         {
             state = state.with_phase(DeliveryPhase::Ready, 0);
             self.states.insert(position, state);

@@ -7,7 +7,7 @@ use super::{ConsumeError, Queue, QueueEnv};
 use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use std::collections::BTreeSet;
-use warren_model::{ConsumerId, ConsumerOptions, SessionId, Settlement, Subscription, planted};
+use warren_model::{ConsumerId, ConsumerOptions, SessionId, Settlement, Subscription, mutant};
 
 impl Queue {
     /// Settles messages for consumer `id` and returns how many were settled. Positions that it does
@@ -134,7 +134,7 @@ impl Queue {
 
     /// Returns how long a requeued message is delayed, if at all.
     fn requeue_delay_ms(&self, state: &DeliveryState, cause: ChangeCause) -> Option<u64> {
-        if planted!(RetriesAtOnce) {
+        if mutant!(RetriesAtOnce) {
             return None;
         }
         let retry = self.settings.retry.filter(|retry| {
@@ -145,7 +145,7 @@ impl Queue {
             }
         });
         let retry_delay = retry.map(|retry| retry.delay_ms(state.failures, state.returns));
-        if planted!(LostNodesNotAwaited) {
+        if mutant!(LostNodesNotAwaited) {
             return retry_delay;
         }
         // The consumer's node may only be partitioned, and the consumer may still be processing the
@@ -167,7 +167,7 @@ impl Queue {
     ) {
         let (rank, bytes) = (self.rank(priority, &state), body_bytes.into());
         self.states.insert(position, state);
-        if planted!(RequeueAtTail) && state.phase != DeliveryPhase::Delayed {
+        if mutant!(RequeueAtTail) && state.phase != DeliveryPhase::Delayed {
             return self.ready.insert(-1, position..position + 1, bytes);
         }
         if state.phase == DeliveryPhase::Delayed {

@@ -18,7 +18,7 @@ use crate::replica::index::{ExtentLocation, ExtentSummary, QueueIndex};
 use crate::replica::refusals::Refusals;
 use std::collections::BTreeMap;
 use warren_model::metadata::RecordMetadata;
-use warren_model::planted;
+use warren_model::mutant;
 use warren_model::{Incarnation, NodeId, QueueId, SessionId};
 
 /// An effect of applying an entry.
@@ -154,7 +154,7 @@ impl ShardState {
             match op {
                 EntryOp::Batch(batch) => {
                     let last = self.sessions.entry(batch.session).or_default();
-                    if planted!(GapAccepted) && batch.number > *last {
+                    if mutant!(GapAccepted) && batch.number > *last {
                         *last = batch.number - 1;
                     }
                     if batch.number != *last + 1 {

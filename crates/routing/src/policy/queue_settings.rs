@@ -10,7 +10,7 @@ use crate::policy::queue_arguments::QUORUM;
 use crate::table::Table;
 use crate::table::view::QueueView;
 use warren_model::command::DeclareQueue;
-use warren_model::rules::{DeadLetterStrategy, DeadLetterTarget, DelayedRetry, Overflow};
+use warren_model::queue_settings::{DeadLetterStrategy, DeadLetterTarget, DelayedRetry, Overflow};
 use warren_model::{FeatureLevel, QueueSettings};
 use warren_protocol::{OwnedValue, Table as FieldTable, Value};
 

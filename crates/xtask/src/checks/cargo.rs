@@ -34,7 +34,7 @@ pub fn rustdoc(repository: &Repository) -> Result<()> {
 
 /// Returns the command that tests the crates without I/O.
 pub fn pure_tests(repository: &Repository) -> Result<Command> {
-    let mut test = repository.compiler(&["test", "--features", "warren-queue/planted-bugs"])?;
+    let mut test = repository.compiler(&["test", "--features", "warren-queue/mutants"])?;
     test.args(pure_packages("--package"));
     Ok(test)
 }

@@ -95,10 +95,10 @@ pub fn run_with(repository: &Repository, arguments: &[&str]) -> Result<()> {
 pub fn check_detects_mutant(repository: &Repository) -> Result<()> {
     let (mutant, class) = MUTANT;
     repository.build()?;
-    let server = repository.build_test_binary("warren-with-planted-bugs")?;
+    let server = repository.build_test_binary("warren-with-mutants")?;
     let mut crash = crash_command(repository, &server, &repository.target().join("crash"))?;
     crash
-        .env("WARREN_PLANTED_BUG", mutant)
+        .env("WARREN_MUTANT", mutant)
         .args(["--minutes", "0.7", "--kinds", "kill", "--interval", "1.5"])
         .arg(format!("--expect-failure={class}"));
     run::execute(&mut crash)

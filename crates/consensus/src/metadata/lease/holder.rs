@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use warren_model::planted;
+use warren_model::mutant;
 
 /// This node's lease.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl Lease {
     /// Whether this node may route now.
     #[inline]
     pub(crate) fn is_valid(&self) -> bool {
-        if planted!(RouteWithoutLease) {
+        if mutant!(RouteWithoutLease) {
             return true;
         }
         let until = self.until.load(Ordering::Acquire);
@@ -100,7 +100,7 @@ impl Lease {
     }
 
     fn publish(&self, state: &LeaseState) {
-        if planted!(LeaseWithoutTable) && state.applied < state.must_apply {
+        if mutant!(LeaseWithoutTable) && state.applied < state.must_apply {
             return self.publish(&LeaseState {
                 must_apply: 0,
                 ..*state

@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use warren_model::{Incarnation, NodeId, planted};
+use warren_model::{Incarnation, NodeId, mutant};
 
 use crate::raft::wire::LeaseGrant;
 use crate::raft::{LeaderId, LogId};
@@ -107,7 +107,7 @@ impl<W> LeaseTable<W> {
 
     /// How far the leader's clock may run ahead of a holder's during one lease.
     fn margin(&self) -> Duration {
-        if planted!(LeaseMarginMissing) {
+        if mutant!(LeaseMarginMissing) {
             return Duration::ZERO;
         }
         self.lease / 16 + Duration::from_millis(2)

@@ -15,7 +15,7 @@ use openraft::errors::{ClientWriteError, RaftError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
-use warren_model::{Command, FeatureLevel, Incarnation, NodeId, planted};
+use warren_model::{Command, FeatureLevel, Incarnation, NodeId, mutant};
 
 use crate::metadata::{DUTIES, MetadataCore};
 use crate::raft::entry::Proposal;
@@ -118,7 +118,7 @@ impl MetadataCore {
     /// Returns the highest feature level supported by all Raft members and all nodes in the table.
     /// A disconnected node is assumed to support only the first level.
     fn common_level(&self) -> FeatureLevel {
-        if planted!(LevelRaisedEarly) {
+        if mutant!(LevelRaisedEarly) {
             return self.config.max_level;
         }
         let mut nodes: BTreeSet<NodeId> = {

@@ -10,7 +10,7 @@ use futures::{Stream, StreamExt};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio::time::Instant;
-use warren_model::planted;
+use warren_model::mutant;
 use warren_storage::{LogEntry, StorageError, StorageLocation};
 
 use super::RaftLog;
@@ -45,7 +45,7 @@ impl RaftLog {
     /// Reads the next chunk of committed entries, and fails if the first is missing. openraft
     /// itself would skip missing entries and count them as applied.
     async fn read_committed(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
-        if planted!(MissingPassedOver) {
+        if mutant!(MissingPassedOver) {
             return self.read(from, until, APPLY_BYTES_MAX).await;
         }
         let entries = self.read(from, until, APPLY_BYTES_MAX).await?;
@@ -71,7 +71,7 @@ impl RaftLog {
                 .as_ref()
                 .is_some_and(|gate| !gate.allows_term(term))
         };
-        if planted!(GateOnSentEntries)
+        if mutant!(GateOnSentEntries)
             && matches!(entry.payload, EntryPayload::Normal(_))
             && is_rejected()
         {
@@ -198,7 +198,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.acker.before_vote(vote.leader_id).await;
-        if planted!(VoteNotPersisted) {
+        if mutant!(VoteNotPersisted) {
             self.acker.after_vote(vote, std::time::Duration::ZERO);
             return Ok(());
         }
@@ -222,7 +222,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             .map(|entry| self.encode_for_storage(entry))
             .collect::<Result<_, Malformed>>()
             .map_err(Malformed::io)?;
-        if planted!(ConfirmBeforeSync) {
+        if mutant!(ConfirmBeforeSync) {
             self.store.append(self.group, entries, Box::new(drop));
             callback.io_completed(Ok(()));
             return Ok(());
@@ -239,7 +239,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn truncate_after(&mut self, last_kept: Option<LogId>) -> Result<(), io::Error> {
-        if planted!(TruncationForgotten) && self.gate.is_none() {
+        if mutant!(TruncationForgotten) && self.gate.is_none() {
             return Ok(());
         }
         let last_kept = self.base + last_kept.map_or(0, |id| id.index + 1);

@@ -29,15 +29,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::QueueRef;
-use warren_model::head::RecordFlags;
 use warren_model::message::Message;
+use warren_model::metadata::RecordFlags;
 use warren_node::browse::{self, Bookmark, QueueBrowser, QueueOperationError};
 use warren_node::{Node, audit};
 use warren_protocol::Properties;
-use warren_queue::calls::{BrowsedMessage, MessageSet};
 use warren_queue::death::DeathOrigin;
+use warren_queue::delivery_state::DeathReason;
 use warren_queue::headers::rewrite_for_delivery;
-use warren_queue::mark::DeathReason;
+use warren_queue::protocol::{BrowsedMessage, MessageSet};
 
 /// Maximum time that one request spends moving or deleting messages.
 const WORK_TIME_MAX: Duration = Duration::from_secs(8);

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use warren_model::command::QueueLocation;
 use warren_node::QueueStats;
 use warren_protocol::TableBuilder;
-use warren_queue::numbers::QueueGauges;
+use warren_queue::stats::QueueGauges;
 use warren_routing::{QueueView, SettingSource, Table};
 
 /// Time without traffic after which a queue is reported as idle.

@@ -5,7 +5,7 @@
 use crate::cluster::inbox::InboxMessage;
 use crate::publish::{PublishTag, Publisher, StagedMessage};
 use std::collections::BTreeMap;
-use warren_model::{Refusal, planted};
+use warren_model::{Refusal, mutant};
 use warren_session::HostReply;
 
 /// The tag series for commits, whose sequence is the request id. No channel has this number.
@@ -33,7 +33,7 @@ impl Transactions {
     }
 
     pub(super) fn roll_back(&mut self, channel: u16) {
-        if planted!(RollbackIgnored) {
+        if mutant!(RollbackIgnored) {
             return;
         }
         self.uncommitted.remove(&channel);

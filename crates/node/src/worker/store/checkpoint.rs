@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use warren_model::{FeatureLevel, ShardId, planted};
+use warren_model::{FeatureLevel, ShardId, mutant};
 use warren_storage::{ChunkId, Space, StateStore, StorageError, Write};
 
 /// An encoded checkpoint that has yet to be written.
@@ -49,7 +49,7 @@ impl Checkpoint {
         }
         for (id, index) in replica.state.queues_mut() {
             let is_dirty = index.take_dirty();
-            if planted!(CheckpointBeforeIndexes) {
+            if mutant!(CheckpointBeforeIndexes) {
                 continue;
             }
             if is_dirty {

@@ -11,7 +11,7 @@ use crate::worker::ShardReplica;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use warren_model::{QueueId, planted};
+use warren_model::{QueueId, mutant};
 use warren_queue::entry::record_at;
 use warren_queue::index::{Extent, ExtentLocation};
 use warren_queue::shard::ShardState;
@@ -70,7 +70,7 @@ impl StoreJob {
                 for (entry, extents) in &entries {
                     add_entry(&mut builder, &read_entry(generation, log, *entry)?, extents);
                 }
-                if planted!(StoredMessagesLost) {
+                if mutant!(StoredMessagesLost) {
                     builder = ChunkBuilder::default();
                 }
                 Outcome::Moved {
@@ -141,7 +141,7 @@ fn move_to_keys(
                 let key = state_keys::message_key(*shard, *number, *queue, position);
                 bytes += record.len();
                 writes.push(Write::Put(key.into(), value_of(extent, &payload, record)));
-                if planted!(StoredMessagesLost) {
+                if mutant!(StoredMessagesLost) {
                     writes.clear();
                 }
                 if bytes >= WRITE_BYTES {

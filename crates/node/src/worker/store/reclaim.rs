@@ -19,7 +19,7 @@ use super::rewrite::LiveChunk;
 use crate::config::ShardLogLimits;
 use crate::worker::ShardReplica;
 use std::collections::VecDeque;
-use warren_model::{FeatureLevel, planted};
+use warren_model::{FeatureLevel, mutant};
 
 /// Moving one byte to the store costs about as much as reading this many bytes from the log.
 const MOVE_COST: u64 = 16;
@@ -202,7 +202,7 @@ impl ShardReplica {
         let plan = &mut self.store.plan;
         (plan.wants_checkpoint, plan.is_overdue, plan.written_bytes) = (false, false, 0);
         let mut oldest = self.state.oldest_entry();
-        if planted!(ReleasedTooEarly) {
+        if mutant!(ReleasedTooEarly) {
             oldest = None;
         }
         let unused = oldest.map_or(self.state.applied(), |oldest| oldest.saturating_sub(1));

@@ -15,7 +15,7 @@ use crate::worker::ShardReplica;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use warren_model::{FeatureLevel, QueueId, planted};
+use warren_model::{FeatureLevel, QueueId, mutant};
 use warren_queue::index::ExtentLocation;
 use warren_queue::shard::ShardState;
 use warren_storage::{Space, StorageError, StorageLocation};
@@ -202,7 +202,7 @@ impl Iterator for SnapshotReader {
 
 fn first_records(state: &ShardState) -> VecDeque<Record> {
     let mut sessions = state_keys::encode_sessions(state.sessions());
-    if planted!(DedupLostInView) {
+    if mutant!(DedupLostInView) {
         sessions = state_keys::encode_sessions(std::iter::empty());
     }
     let mut records = VecDeque::from([

@@ -26,7 +26,7 @@
 
 use super::chunk::ChunkSummary;
 use bytes::Bytes;
-use warren_model::planted;
+use warren_model::mutant;
 use warren_model::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 use warren_queue::index::QueueIndex;
 use warren_queue::refusals::Refusals;
@@ -379,7 +379,7 @@ pub(super) fn read_checkpoint(
     }
     let (applied, position) =
         position.ok_or_else(|| corrupt_record(&prefix, "missing log position"))?;
-    if planted!(IndexesNotRestored) {
+    if mutant!(IndexesNotRestored) {
         queues.clear();
     }
     Ok(Some(StoredCheckpoint {

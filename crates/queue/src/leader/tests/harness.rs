@@ -125,7 +125,7 @@ pub(super) fn prefetch(prefetch: u32) -> Subscription {
 
 impl Rig {
     pub(super) fn in_memory(settings: QueueSettings) -> Self {
-        #[cfg(feature = "planted-bugs")]
+        #[cfg(feature = "mutants")]
         super::mutants::enable_mutant_from_env();
         let mut rig = Self::default();
         rig.env.settings = settings;

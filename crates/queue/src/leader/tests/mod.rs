@@ -6,7 +6,7 @@ mod failover;
 mod growth;
 mod harness;
 mod memory;
-#[cfg(feature = "planted-bugs")]
+#[cfg(feature = "mutants")]
 mod mutants;
 mod naive;
 mod reading;

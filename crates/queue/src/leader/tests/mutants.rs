@@ -1,14 +1,14 @@
 //! Checks that the leader's fast tests detect every mutant in this crate.
 
 use std::process::Command;
-use warren_model::planted::{self, Mutant};
+use warren_model::mutant::{self, Mutant};
 
 /// Selects the mutant. A mutant affects the whole process, so each runs in a process of its own.
-const MUTANT_ENV_VAR: &str = "WARREN_PLANTED_BUG";
+const MUTANT_ENV_VAR: &str = "WARREN_MUTANT";
 
 pub(super) fn enable_mutant_from_env() {
     if let Ok(name) = std::env::var(MUTANT_ENV_VAR) {
-        planted::plant(&name).unwrap();
+        mutant::enable(&name).unwrap();
     }
 }
 

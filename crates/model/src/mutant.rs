@@ -1,8 +1,8 @@
 //! Mutants: deliberate bugs that can be switched on to verify that the tests detect them.
 //!
-//! They require the `planted-bugs` feature, which shipped binaries never enable; without it every
-//! mutant branch is dead code. A test process calls `plant` once before anything else runs, and
-//! each mutation site checks with [`planted!`](crate::planted!).
+//! They require the `mutants` feature, which shipped binaries never enable; without it every
+//! mutant branch is dead code. A test process calls `enable` once before anything else runs, and
+//! each mutation site checks with [`mutant!`](crate::mutant!).
 
 /// Declares each mutant with its name and description.
 macro_rules! mutants {
@@ -93,12 +93,12 @@ mutants! {
     CopiesImpatient "copies-impatient" "a node with restored data does not wait for unreachable peers",
 }
 
-#[cfg(feature = "planted-bugs")]
+#[cfg(feature = "mutants")]
 static ENABLED_MUTANT: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(u8::MAX);
 
 /// Enables the mutant with this name. Returns `None` if there is no such mutant.
-#[cfg(feature = "planted-bugs")]
-pub fn plant(name: &str) -> Option<Mutant> {
+#[cfg(feature = "mutants")]
+pub fn enable(name: &str) -> Option<Mutant> {
     let mutant = Mutant::ALL
         .iter()
         .copied()
@@ -108,22 +108,22 @@ pub fn plant(name: &str) -> Option<Mutant> {
 }
 
 /// Whether `mutant` is enabled.
-#[cfg(feature = "planted-bugs")]
-pub fn is(mutant: Mutant) -> bool {
+#[cfg(feature = "mutants")]
+pub fn is_enabled(mutant: Mutant) -> bool {
     ENABLED_MUTANT.load(std::sync::atomic::Ordering::Relaxed) == mutant as u8
 }
 
 /// Always false, because mutants are compiled out.
-#[cfg(not(feature = "planted-bugs"))]
+#[cfg(not(feature = "mutants"))]
 #[inline(always)]
-pub const fn is(_: Mutant) -> bool {
+pub const fn is_enabled(_: Mutant) -> bool {
     false
 }
 
-/// Evaluates to true if the given [`planted::Mutant`](crate::planted::Mutant) is enabled.
+/// Evaluates to true if the given [`mutant::Mutant`](crate::mutant::Mutant) is enabled.
 #[macro_export]
-macro_rules! planted {
+macro_rules! mutant {
     ($mutant:ident) => {
-        $crate::planted::is($crate::planted::Mutant::$mutant)
+        $crate::mutant::is_enabled($crate::mutant::Mutant::$mutant)
     };
 }

@@ -1,0 +1,186 @@
+//! The Warren server. It loads the configuration (`ConfigFile`), binds the listeners, opens the
+//! storage and runs a `Node` until it receives SIGTERM or SIGINT.
+//!
+//! It also supervises the node's storage. After a write failure it restarts the process once enough
+//! disk space is free. It quarantines corrupt or rolled-back data and restarts, so that the node
+//! resyncs from its peers.
+//!
+//! This binary may depend on any of the workspace's library crates. It supplies the real clock,
+//! network and storage, and leaves all broker logic to `warren-node` and `warren-management`.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+mod check;
+mod cli;
+mod config;
+mod data_dir;
+mod listen;
+mod memory;
+mod open_files;
+mod recover;
+mod run;
+mod setup;
+mod telemetry;
+
+use clap::{CommandFactory as _, Parser as _};
+use cli::{Arguments, Command};
+use config::ConfigFile;
+use run::run;
+use setup::{client_tls, config_dir, files, link_certificates, peer_tls};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+use telemetry::logging;
+use telemetry::traces::TraceExporter;
+use tokio::runtime::{Builder, Runtime};
+
+/// sysexits: the configuration is invalid.
+const EX_CONFIG: u8 = 78;
+/// sysexits: a required resource, such as a port or the data directory, is unavailable.
+const EX_UNAVAILABLE: u8 = 69;
+const EX_SOFTWARE: u8 = 70;
+
+/// The warning for an empty configuration file, such as one left by a failed template.
+const EMPTY_CONFIG_WARNING: &str = "is empty; a standalone node with default settings will be used";
+
+/// Aborts the process on any panic. A panicked task leaves its part of the node's state broken, so
+/// it is safer to let the other nodes take over.
+fn abort_on_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        std::process::abort();
+    }));
+}
+
+/// Enables the mutant named in the environment, if any.
+#[cfg(feature = "planted-bugs")]
+fn enable_mutant_from_env() -> Result<(), String> {
+    use warren_model::planted;
+    let Ok(name) = std::env::var("WARREN_PLANTED_BUG") else {
+        return Ok(());
+    };
+    match planted::plant(&name) {
+        Some(mutant) => {
+            eprintln!("warren: RUNNING WITH A MUTANT: {}", mutant.description());
+            Ok(())
+        }
+        None => {
+            let names: Vec<&str> = planted::Mutant::ALL
+                .iter()
+                .map(|mutant| mutant.name())
+                .collect();
+            Err(format!(
+                "unknown mutant '{name}'; available mutants: {}",
+                names.join(", ")
+            ))
+        }
+    }
+}
+
+fn main() -> ExitCode {
+    abort_on_panic();
+    #[cfg(feature = "planted-bugs")]
+    if let Err(error) = enable_mutant_from_env() {
+        return fail(EX_CONFIG, &error);
+    }
+    let arguments = Arguments::parse();
+    let file = match &arguments.config {
+        None => Ok(ConfigFile::default()),
+        Some(path) => ConfigFile::load(path),
+    };
+    let mut file = match file {
+        Ok(file) => file,
+        Err(error) => return fail(EX_CONFIG, &error),
+    };
+    if let Some(dir) = arguments.data_dir {
+        file.node.data_dir = dir;
+    }
+    if let Some(path) = arguments.config.as_ref().filter(|_| arguments.check) {
+        if let Err(check_error) = check::check_config(&file, path) {
+            return fail(EX_CONFIG, &check_error);
+        }
+        let verdict = if file.is_empty {
+            EMPTY_CONFIG_WARNING
+        } else {
+            "is valid"
+        };
+        println!("{} {verdict}", path.display());
+        return ExitCode::SUCCESS;
+    }
+    if let Some(Command::Manual { dir }) = &arguments.command {
+        let written = std::fs::create_dir_all(dir)
+            .and_then(|()| clap_mangen::generate_to(Arguments::command(), dir));
+        return written.map_or_else(|error| fail(EX_UNAVAILABLE, &error), |()| ExitCode::SUCCESS);
+    }
+    if let Some(Command::RecoverAdmin { name }) = arguments.command {
+        return match recover::recover_administrator(&name, &file.node.data_dir) {
+            Ok(done) => {
+                println!("{done}");
+                ExitCode::SUCCESS
+            }
+            Err(error) => fail(EX_UNAVAILABLE, &format!("{error:#}")),
+        };
+    }
+    let traces = match TraceExporter::from_config(&file, &config_dir(arguments.config.as_deref())) {
+        Ok(traces) => traces,
+        Err(error) => return fail(EX_CONFIG, &error),
+    };
+    if let Err(error) = logging::start(&file, traces.as_ref()) {
+        let path = file.audit.file.as_deref().unwrap_or(Path::new(""));
+        let message = format!(
+            "failed to open the audit log {}: {error}; check audit.file in the configuration and that its directory is writable",
+            path.display()
+        );
+        return fail(EX_UNAVAILABLE, &message);
+    }
+    if file.is_empty {
+        let path = arguments.config.as_deref().unwrap_or(Path::new(""));
+        tracing::warn!(config = %path.display(), "configuration file {EMPTY_CONFIG_WARNING}");
+    }
+    let tls = match peer_tls(&file, arguments.config.as_deref()) {
+        Ok(tls) => tls,
+        Err(error) => return fail(EX_CONFIG, &error),
+    };
+    let links = link_certificates(&file, arguments.config.as_deref());
+    let client_tls = match client_tls(&file, arguments.config.as_deref(), &links) {
+        Ok(client_tls) => client_tls,
+        Err(error) => return fail(EX_CONFIG, &error),
+    };
+    let (control, work) = match runtimes() {
+        Ok(runtimes) => runtimes,
+        Err(error) => return fail(EX_SOFTWARE, &error),
+    };
+    let files = files(&file, arguments.config.as_deref());
+    let running = run(file, files, tls, client_tls, links, work.handle().clone());
+    let result = control.block_on(running);
+    work.shutdown_timeout(Duration::from_secs(1));
+    control.shutdown_timeout(Duration::from_secs(1));
+    if let Some(traces) = traces {
+        traces.finish();
+    }
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => fail(EX_UNAVAILABLE, &*error),
+    }
+}
+
+fn fail(code: u8, error: &(impl std::fmt::Display + ?Sized)) -> ExitCode {
+    eprintln!("warren: {error}");
+    ExitCode::from(code)
+}
+
+/// Builds the control and work runtimes. Consensus and peer links have their own, so that
+/// heartbeats and leases stay on time when queues and clients saturate the other.
+fn runtimes() -> std::io::Result<(Runtime, Runtime)> {
+    let control = Builder::new_multi_thread()
+        .worker_threads(1)
+        .thread_name("warren-control")
+        .enable_all()
+        .build()?;
+    let work = Builder::new_multi_thread()
+        .thread_name("warren-work")
+        .enable_all()
+        .build()?;
+    Ok((control, work))
+}
