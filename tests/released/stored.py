@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import random
-from typing import Any
+from typing import Any, Callable
 
-from amqp import Channel, Connection
+from amqp import Channel, Connection, Event
 from targets import Target
 
 # No message has an expiration and no queue expires, so that time changes nothing.
@@ -119,23 +119,34 @@ def take_some(channel: Channel, queue: str) -> None:
     channel.barrier()
 
 
-def look(target: Target) -> dict[str, Any]:
+def raw_properties(message: Event) -> bytes:
+    return message.header_raw
+
+
+def properties_without_counts(message: Event) -> bytes:
+    """Returns the properties without the delivery counts, which each `look` at a quorum queue raises."""
+    counts = ("x-acquired-count", "x-delivery-count")
+    headers = [(name, message.headers.tags[name], value) for name, value in message.headers.items() if name not in counts]
+    return repr(sorted((message.properties | {"headers": headers}).items())).encode()
+
+
+def look(target: Target, properties: Callable[[Event], bytes] = raw_properties) -> dict[str, Any]:
     """What a cluster holds: its definitions, and for each queue how many messages, how many of them were delivered before, and what is in them. Takes nothing out."""
     definitions = target.api(1).get("definitions")
     # What speaks of the release, not of what is defined.
     kinds = {kind: rows for kind, rows in definitions.items() if isinstance(rows, list)}
-    queues = {f"{queue['vhost']}|{queue['name']}": messages(target, queue) | undeliverable(target, queue) for queue in kinds["queues"]}
+    queues = {f"{queue['vhost']}|{queue['name']}": messages(target, queue, properties) | undeliverable(target, queue) for queue in kinds["queues"]}
     return {"definitions": kinds, "queues": queues}
 
 
-def messages(target: Target, queue: dict[str, Any]) -> dict[str, Any]:
+def messages(target: Target, queue: dict[str, Any], properties: Callable[[Event], bytes]) -> dict[str, Any]:
     """One queue's messages, all of which go back to their places."""
     count = again = 0
     seen = hashlib.sha256()
     with Connection(target.amqp(1), vhost=queue["vhost"]) as connection:
         channel = connection.channel()
         while message := channel.get(queue["name"], no_ack=False):
-            for part in (message.exchange.encode(), message.routing_key.encode(), message.header_raw, message.body):
+            for part in (message.exchange.encode(), message.routing_key.encode(), properties(message), message.body):
                 seen.update(len(part).to_bytes(4) + part)
             count, again = count + 1, again + message.redelivered
     return {"messages": count, "redelivered": again, "sha256": seen.hexdigest()}

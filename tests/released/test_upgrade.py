@@ -14,7 +14,7 @@ from amqp import ChannelClosed, Connection, refused
 from load import Consumer, Producer, accounts, drained
 from own import OwnCluster
 from release import FOLDER, nodes_of
-from stored import fill, look, lost
+from stored import fill, look, lost, properties_without_counts
 from targets import Target, eventually
 
 #: `WARREN_UPGRADE_FROM` limits the releases, because each needs its own server build.
@@ -82,7 +82,7 @@ def test_nodes_are_upgraded_one_after_the_other(release: Path, tmp_path: Path) -
         pytest.skip(f"there is no server of {release.name}: run through `cargo xtask test released`")
     with nodes_of(tmp_path, release, binary=server) as cluster:
         fill(cluster)
-        stored = look(cluster)
+        stored = look(cluster, properties_without_counts)
         with Connection(cluster.amqp(1)) as connection:
             connection.channel().queue_declare("load")
         append(cluster, b"before")
@@ -112,4 +112,4 @@ def test_nodes_are_upgraded_one_after_the_other(release: Path, tmp_path: Path) -
             assert [channel.bodies(queue) for queue in BACKLOGS] == [[b"before", b"after"]] * len(BACKLOGS)
             for queue in ("load", *BACKLOGS):
                 channel.queue_delete(queue)
-        assert lost(stored, look(cluster)) == []
+        assert lost(stored, look(cluster, properties_without_counts)) == []
