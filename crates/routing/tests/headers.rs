@@ -143,6 +143,15 @@ fn void_argument_requires_only_presence() {
 }
 
 #[test]
+fn string_matches_byte_array_with_the_same_bytes() {
+    let bytes = OwnedValue::Bytes(b"invoice".to_vec());
+    for (bound, sent) in [(text("invoice"), bytes.clone()), (bytes, text("invoice"))] {
+        let world = world(&[("q", args([("kind", bound)]))]);
+        assert_eq!(world.route_headers("h", &args([("kind", sent)])), ["q"]);
+    }
+}
+
+#[test]
 fn every_type_compares_by_value() {
     let nested = |n: i32| {
         OwnedValue::Table(
@@ -153,7 +162,7 @@ fn every_type_compares_by_value() {
     };
     let pairs = [
         (text("a"), text("b")),
-        (OwnedValue::Bytes(vec![1]), OwnedValue::LongStr(vec![1])),
+        (OwnedValue::Bytes(vec![1]), OwnedValue::LongStr(vec![2])),
         (OwnedValue::Bool(true), OwnedValue::Bool(false)),
         (OwnedValue::F64(1.5), OwnedValue::F64(1.25)),
         (OwnedValue::Timestamp(5), OwnedValue::I64(5)),

@@ -144,7 +144,7 @@ pub(crate) fn parse_complete_publish(
     let Method::BasicPublish(publish) = Method::decode(method.payload).ok()? else {
         return None;
     };
-    if publish.immediate || !publish.exchange.is_utf8() || !publish.routing_key.is_utf8() {
+    if publish.immediate || !publish.exchange.is_utf8() {
         return None;
     }
     let mut end = method.payload.len() + FRAME_OVERHEAD;
@@ -200,8 +200,8 @@ impl Channel {
                 "NOT_IMPLEMENTED - immediate=true".into(),
             ));
         }
+        // The routing key may be any bytes, such as a binary id for a consistent-hash exchange.
         publish.exchange.as_str()?;
-        publish.routing_key.as_str()?;
         self.content = Some(Box::new(PartialPublish {
             exchange: publish.exchange.as_bytes().to_vec(),
             routing_key: publish.routing_key.as_bytes().to_vec(),

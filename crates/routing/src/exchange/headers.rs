@@ -2,7 +2,8 @@
 //!
 //! Arguments are parsed into typed conditions when the binding is added. A message's headers are
 //! parsed and sorted once, however many exchanges it visits. Values are compared by type and value,
-//! with all integer types in one class and both float types in another.
+//! with one class for all integer types, one for both float types, and one for strings and byte
+//! arrays: clients differ in which of the two they send.
 //!
 //! `x-match` is `all` (the default), `any`, `all-with-x` or `any-with-x`. Without `-with-x`,
 //! arguments that start with `x-` are ignored. A void argument only requires the header to be
@@ -40,7 +41,6 @@ enum ExpectedValue {
     Integer(i128),
     Float(f64),
     Bool(bool),
-    Text(Box<[u8]>),
     Bytes(Box<[u8]>),
     Timestamp(u64),
     Decimal { scale: u8, value: u32 },
@@ -62,7 +62,6 @@ impl ExpectedValue {
             Value::F32(value) => Self::Float(value.into()),
             Value::F64(value) => Self::Float(value),
             Value::Decimal { scale, value } => Self::Decimal { scale, value },
-            Value::LongStr(text) => Self::Text(text.into()),
             Value::Array(array) => {
                 Self::Array(array.iter().map(|value| Self::new(&value)).collect())
             }
@@ -74,7 +73,7 @@ impl ExpectedValue {
                     .collect(),
             ),
             Value::Void => Self::Void,
-            Value::Bytes(bytes) => Self::Bytes(bytes.into()),
+            Value::LongStr(bytes) | Value::Bytes(bytes) => Self::Bytes(bytes.into()),
         }
     }
 
@@ -84,8 +83,9 @@ impl ExpectedValue {
             Self::Integer(expected) => value.as_integer() == Some(*expected),
             Self::Float(expected) => as_float(value) == Some(*expected),
             Self::Bool(expected) => matches!(value, Value::Bool(value) if value == expected),
-            Self::Text(expected) => matches!(value, Value::LongStr(value) if **value == **expected),
-            Self::Bytes(expected) => matches!(value, Value::Bytes(value) if **value == **expected),
+            Self::Bytes(expected) => {
+                matches!(value, Value::LongStr(value) | Value::Bytes(value) if **value == **expected)
+            }
             Self::Timestamp(expected) => {
                 matches!(value, Value::Timestamp(value) if value == expected)
             }

@@ -372,7 +372,7 @@ fn invalid_methods_close_connection() {
         ),
         (
             wire::BasicPublish {
-                routing_key: wire::ShortStr::new(b"\xff").unwrap(),
+                exchange: wire::ShortStr::new(b"\xff").unwrap(),
                 ..Default::default()
             }
             .into(),
