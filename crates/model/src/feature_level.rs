@@ -80,6 +80,8 @@ impl FeatureLevel {
     pub const AEAD_TICKETS: FeatureLevel = FeatureLevel(7);
     /// Stores messages that leave the log in chunks, and sends chunks in shard snapshots.
     pub const CHUNKS: FeatureLevel = FeatureLevel(7);
+    /// Makes queue statistics carry the timestamp of the first message.
+    pub const HEAD_TIMESTAMPS: FeatureLevel = FeatureLevel(7);
 }
 
 impl Default for FeatureLevel {

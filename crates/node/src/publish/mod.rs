@@ -5,7 +5,7 @@
 //! for each destination. [`Publisher::flush`] numbers and sends the batches ([`batches`]). The
 //! caller forwards batch outcomes, leader announcements and lost nodes from its inbox, and collects
 //! [`Publisher::outcomes`]. A connection does this itself; [`standalone`] does it for tasks without
-//! a connection, such as the internal publisher ([`courier`]) or a [`single`] publish. Settlements
+//! a connection, such as the internal publisher ([`internal`]) or a [`single`] publish. Settlements
 //! travel in the same batches, so that a leader sees a session's traffic in order.
 //!
 //! Invariant: a tagged publish gets exactly one outcome per destination queue, whether the leader

@@ -13,9 +13,6 @@ use warren_model::{FeatureLevel, QueueId, ShardId};
 use warren_queue::MessageCounts;
 use warren_queue::stats::{Flow, FlowStats, QueueGauges};
 
-/// The feature level from which rows carry the timestamp of the first message.
-const HEAD_TIMESTAMPS: FeatureLevel = FeatureLevel(7);
-
 /// A worker's statistics for one queue.
 pub(crate) type QueueStatsEntry = (QueueId, MessageCounts, QueueStats);
 
@@ -163,7 +160,7 @@ impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
 
 /// Returns the tag of the newest row format that the cluster's feature level allows.
 pub(crate) fn format_tag(level: FeatureLevel) -> Bytes {
-    Bytes::from_static(if level >= HEAD_TIMESTAMPS {
+    Bytes::from_static(if level >= FeatureLevel::HEAD_TIMESTAMPS {
         &[3]
     } else if level >= FeatureLevel::QUEUE_SETTINGS {
         &[2]

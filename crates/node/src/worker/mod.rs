@@ -1,10 +1,10 @@
 //! Queue workers: the tasks that own this node's queues. Each queue belongs to one worker, so
 //! queues need no locks.
 //!
-//! A worker performs the I/O for several [`Leader`]s, which are pure state machines: one for its
-//! non-replicated queues, and one for each of its shards that this node leads. In each iteration
-//! the worker takes the pending messages, passes each to its leader, and executes the leaders'
-//! output. It then sleeps until the next message or the earliest leader deadline.
+//! A worker performs the I/O for several [`QueueLeader`]s, which are pure state machines: one for
+//! its non-replicated queues, and one for each of its shards that this node leads. In each
+//! iteration the worker takes the pending messages, passes each to its leader, and executes the
+//! leaders' output. It then sleeps until the next message or the earliest leader deadline.
 //!
 //! Invariants:
 //! - An iteration never waits for another task, another node or the disk. [`reads`] and

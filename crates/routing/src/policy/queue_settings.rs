@@ -1,5 +1,5 @@
-//! Computes a queue's effective settings ([`Rules`]) from its arguments, policy and operator
-//! policy. The queue's leader enforces them.
+//! Computes a queue's effective settings ([`QueueSettings`]) from its arguments, policy and
+//! operator policy. The queue's leader enforces them.
 //!
 //! [`KEYS`] lists each setting by its policy key. The corresponding argument is that key prefixed
 //! with `x-`. If both are set, the key's [`MergeRule`] picks one, as in RabbitMQ. A value of the
