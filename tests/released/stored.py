@@ -126,7 +126,7 @@ def raw_properties(message: Event) -> bytes:
 def properties_without_counts(message: Event) -> bytes:
     """Returns the properties without the delivery counts, which each `look` at a quorum queue raises."""
     counts = ("x-acquired-count", "x-delivery-count")
-    headers = [(name, message.headers.tags[name], value) for name, value in message.headers.items() if name not in counts]
+    headers = [(name, message.headers.tags[name], value) for name, value in sorted(message.headers.items()) if name not in counts]
     return repr(sorted((message.properties | {"headers": headers}).items())).encode()
 
 
