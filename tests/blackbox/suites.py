@@ -40,6 +40,7 @@ SUITES: dict[str, list[str]] = {
         "admin/test_connections.py::test_a_dead_node_is_shown_as_not_running_*",
         "admin/test_down.py::*",
         "admin/test_logins.py::test_a_right_password_gets_in_whoever_else_fails*",
+        "admin/test_one_down.py::test_*_with_one_node_dead*",
         "admin/test_one_down.py::test_a_dead_node_is_forgotten_and_its_like_refused",
         "admin/test_rabbitmqctl_spellings.py::test_the_common_options",
         "admin/test_routes.py::test_a_node_that_has_lost_the_others_answers_in_time*",

@@ -65,13 +65,14 @@ def lost(request, cluster):
         assert first.put(path, {"pattern": "^none$", "definition": {"max-length": 9}}) in (201, 204)
     for path in ("parameters/c/%2F/w", "global-parameters/w"):
         assert first.put(path, {"value": 1}) in (201, 204)
+    assert first.put("topic-permissions/%2F/guest", {"exchange": "w", "write": ".*", "read": ".*"}) in (201, 204)
     led = leader(cluster)
     dead = next(n for n in cluster.nodes if (n.name == led) == (request.param == "leader"))
     living = [n for n in cluster.nodes if n is not dead]
     dead.kill()
     yield living
     cluster.heal()
-    for path in ("vhosts/od", "users/od", "policies/%2F/w", "operator-policies/%2F/w", "parameters/c/%2F/w", "global-parameters/w", "queues/%2F/w"):
+    for path in ("vhosts/od", "users/od", "topic-permissions/%2F/guest", "policies/%2F/w", "operator-policies/%2F/w", "parameters/c/%2F/w", "global-parameters/w", "queues/%2F/w"):
         first.delete(path)
 
 
