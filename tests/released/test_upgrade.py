@@ -82,6 +82,8 @@ def test_nodes_are_upgraded_one_after_the_other(release: Path, tmp_path: Path) -
         pytest.skip(f"there is no server of {release.name}: run through `cargo xtask test released`")
     with nodes_of(tmp_path, release, binary=server) as cluster:
         fill(cluster)
+        # A quorum queue ignores the priority of requeued messages, so the first read changes their order.
+        look(cluster)
         stored = look(cluster, properties_without_counts)
         with Connection(cluster.amqp(1)) as connection:
             connection.channel().queue_declare("load")
