@@ -116,7 +116,7 @@ export type Queue = QueueOrExchange &
     messages_delayed?: number;
     messages_dead_lettering?: number;
     oldest_message_age_ms?: number;
-    head_message_timestamp?: number | null;
+    head_message_timestamp?: number;
     delivery_limit?: number | "unlimited";
     rules?: QueueSetting[];
     consumer_details?: Consumer[];

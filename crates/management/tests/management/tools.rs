@@ -53,7 +53,7 @@ async fn head_message_timestamp_follows_first_ready_message() {
             consume(&api, name).await;
         }
         let queue = api.get(&path).await;
-        assert_eq!(queue.get("head_message_timestamp"), Some(&Value::Null));
+        assert_eq!(queue.get("head_message_timestamp"), None);
         assert_eq!(queue["message_stats"]["redeliver"], 0);
     }
 }

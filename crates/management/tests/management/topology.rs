@@ -165,7 +165,7 @@ async fn http_queue_declaration_is_equivalent_to_amqp() {
         "name": "a/b%", "vhost": "/", "type": "classic", "durable": true, "auto_delete": false, "exclusive": false, "arguments": arguments, "node": "node1",
         "state": "running", "messages_ready": 0, "messages_unacknowledged": 0, "messages": 0, "message_bytes": 0, "consumers": 0,
         "leader": "node1", "members": ["node1"], "online": ["node1"],
-        "policy": null, "operator_policy": null, "effective_policy_definition": {}, "head_message_timestamp": null, "messages_persistent": 0
+        "effective_policy_definition": {}, "messages_persistent": 0
     });
     assert_eq!(queue, expected);
     assert_eq!(api.get("queues").await, json!([expected]));

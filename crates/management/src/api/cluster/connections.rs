@@ -416,15 +416,13 @@ fn connection_json(conn: &NodeConnection) -> Value {
     if let Some(name) = client_name {
         fields.insert("user_provided_name".into(), name);
     }
-    let tls = info.tls.as_ref();
-    for (name, value) in [
-        ("ssl_protocol", tls.map(|tls| json!(tls.protocol))),
-        ("ssl_cipher", tls.map(|tls| json!(tls.cipher))),
-        ("peer_cert_subject", tls.map(|tls| json!(tls.subject))),
-        ("peer_cert_issuer", tls.map(|tls| json!(tls.issuer))),
-        ("peer_cert_validity", tls.map(|tls| json!(tls.validity))),
-    ] {
-        fields.insert(name.into(), value.unwrap_or_default());
+    // RabbitMQ sends null without TLS, but rabbitmqadmin fails to print a table that contains null.
+    if let Some(tls) = &info.tls {
+        fields.insert("ssl_protocol".into(), json!(tls.protocol));
+        fields.insert("ssl_cipher".into(), json!(tls.cipher));
+        fields.insert("peer_cert_subject".into(), json!(tls.subject));
+        fields.insert("peer_cert_issuer".into(), json!(tls.issuer));
+        fields.insert("peer_cert_validity".into(), json!(tls.validity));
     }
     if let Some(live) = &info.live {
         add_live(&mut fields, live);

@@ -54,7 +54,9 @@ pub(crate) fn put_details(
     ] {
         fields.put(name, || number);
     }
-    fields.put("head_message_timestamp", || details.head_timestamp);
+    if let Some(timestamp) = details.head_timestamp {
+        fields.put("head_message_timestamp", || timestamp);
+    }
     fields.put("paused", || details.paused);
     for name in ["consumer_utilisation", "consumer_capacity"] {
         fields.put(name, || f64::from(u8::from(details.has_capacity)));

@@ -241,8 +241,11 @@ impl QueueRows {
         fields.put("state", || if is_running { "running" } else { "down" });
         if POLICY_FIELDS.iter().any(|field| fields.wants(field)) {
             let effective = table.policy_of_queue(queue.vhost, queue.name, queue.kind);
-            fields.put("policy", || effective.policy);
-            fields.put("operator_policy", || effective.operator_policy);
+            // rabbitmqadmin fails to print a table that contains null.
+            if effective.policy.is_some() || effective.operator_policy.is_some() {
+                fields.put("policy", || effective.policy);
+                fields.put("operator_policy", || effective.operator_policy);
+            }
             fields.put("effective_policy_definition", || {
                 arguments::to_json(&effective.definition)
             });
