@@ -1,8 +1,8 @@
 //! Counters that report both a total and a recent rate.
 //!
 //! A meter is advanced only when it is updated or read, so idle objects need no timer. It keeps two
-//! earlier samples, at least [`PERIOD`] apart, and computes the rate since the older one. While the
-//! meter is updated or read regularly, the rate covers the last 5 to 10 seconds.
+//! earlier samples, at least [`PERIOD`] apart, and computes the rate since the older one. The rate
+//! covers the last 5 to 15 seconds, however rarely the meter is updated or read.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -119,11 +119,19 @@ impl<T: Copy + Default + Sub<Output = T>> Meter<T> {
         }
     }
 
-    /// Takes a sample if [`PERIOD`] has passed since the last one, and returns whether it did. Call
-    /// this before updating the counts.
+    /// Takes the samples that are due, and returns how many it took. Call this before updating the
+    /// counts.
     #[inline]
-    pub(crate) fn tick(&mut self, at: Instant) -> bool {
-        self.window.advance(at, &self.total)
+    pub(crate) fn tick(&mut self, at: Instant) -> usize {
+        let elapsed = at.saturating_duration_since(self.window.last_sampled());
+        if elapsed < PERIOD {
+            return 0;
+        }
+        // All updates since the last sample happened within one period of it, so the counts were
+        // already final a period ago. Without this sample, an old burst would show as a rate.
+        let was_idle = elapsed >= 2 * PERIOD && self.window.advance(at - PERIOD, &self.total);
+        self.window.advance(at, &self.total);
+        1 + usize::from(was_idle)
     }
 
     /// Returns the recent counts and the duration that they cover.
@@ -166,13 +174,18 @@ mod tests {
         assert_eq!(stats["publish"].total, 6000);
         assert!((90.0..=120.0).contains(&stats["publish"].rate), "{stats:?}");
         assert!(!stats.contains_key("ack"), "{stats:?}");
-        // Ten idle minutes without reads, followed by two reads.
-        assert!(meter.stats(at(660))["publish"].rate < 2.0);
-        let idle = CountAndRate {
-            total: 6000,
-            rate: 0.0,
-        };
-        assert_eq!(meter.stats(at(665))["publish"], idle);
+    }
+
+    #[test]
+    fn idle_time_without_reads_does_not_distort_rate() {
+        let start = Instant::now();
+        let mut meter = Meter::new(start);
+        let at = |seconds| start + Duration::from_secs(seconds);
+        meter.total += published(1000);
+        assert_eq!(meter.stats(at(103))["publish"].rate, 0.0);
+        meter.tick(at(700));
+        meter.total += published(60);
+        assert_eq!(meter.stats(at(701))["publish"].rate, 10.0);
     }
 
     #[test]

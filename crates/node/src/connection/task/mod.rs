@@ -136,7 +136,7 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
         () = kill.notified() => "closed by an operator; the client did not respond".to_owned(),
         reason = connection.run() => reason,
     };
-    connection.report_counters();
+    connection.report_counters(Instant::now());
     handles.alarms.account_memory(connection.reported_bytes, 0);
     if handles.registry.remove(id.number) {
         handles
@@ -234,6 +234,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Ok(ready) => ready,
                 Err(error) => return error.to_string(),
             };
+            let now = Instant::now();
+            self.tick(now);
             self.client.refresh();
             let is_reading = self.client_is_reading();
             self.client.set_reading(is_reading);
@@ -241,7 +243,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.handle_message(message);
             }
             if ready.input {
-                self.last_read = Instant::now();
+                self.last_read = now;
             }
             if ready.input || ready.inbox || ready.timer {
                 self.process_input();
@@ -263,7 +265,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.client.dispatch_outcomes(&mut self.session);
             self.session.flush_confirms();
             self.client.update_usage(&self.session);
-            self.report_counters();
+            self.report_counters(now);
             if ready.timer
                 && let Some(reason) = self.check_timeouts()
             {
@@ -283,7 +285,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Adds the session's new counts to the node's counters.
-    fn report_counters(&mut self) {
+    fn report_counters(&mut self, now: Instant) {
         let new = self.traffic.total - self.reported_traffic;
         if new.received + new.sent > 0 {
             self.handles.registry.count_bytes(new.received, new.sent);
@@ -292,8 +294,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.report_memory();
         let counts = self.session.counts();
         if counts != self.reported {
-            let now = Instant::now();
-            self.tick(now);
             self.handles
                 .counters
                 .count_messages(counts - self.reported, now);
@@ -316,7 +316,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     fn tick(&mut self, now: Instant) {
-        if self.traffic.tick(now) {
+        for _ in 0..self.traffic.tick(now) {
             self.session.sample_counts();
         }
     }
