@@ -8,7 +8,7 @@ mod world;
 use warren_model::Command;
 use warren_model::command::{Binding, DeclareExchange};
 use warren_protocol::OwnedValue;
-use warren_routing::{ReachedVia, RouteError};
+use warren_routing::{Publish, ReachedVia, Route, RouteError};
 use world::{
     TableFixture, args, binding, delete_exchange, delete_queue, exchange, exchange_binding, text,
 };
@@ -438,4 +438,41 @@ fn bind_with_missing_source_or_destination_is_refused() {
     // Unbind succeeds even if the source or destination is missing.
     world.run_ok(Command::Unbind(binding("none", "", "q")));
     world.run_ok(Command::Unbind(binding("x", "", "none")));
+}
+
+#[test]
+fn onward_exchanges_count_queues_behind_them() {
+    let mut world = TableFixture::new();
+    world.queues(&["near", "far", "farther"]);
+    for name in ["first", "middle", "last", "dead-end", "unmatched"] {
+        world.exchange(name, "topic");
+    }
+    world
+        .bind("first", "#", "near")
+        .bind_exchange("first", "#", "middle")
+        .bind_exchange("first", "other", "unmatched")
+        .bind_exchange("middle", "#", "last")
+        .bind_exchange("middle", "#", "dead-end")
+        .bind_exchange("last", "#", "first")
+        .bind("middle", "#", "far")
+        .bind("last", "#", "farther")
+        .bind("last", "*", "farther");
+    let mut route = Route::default();
+    let mut onward = |exchange: &'static str| {
+        let publish = Publish {
+            vhost: "/",
+            exchange: exchange.as_bytes(),
+            routing_keys: &[b"k"],
+            properties: &[],
+        };
+        world.table.route(&publish, &mut route).unwrap();
+        let all = world.table.onward_exchanges(&route);
+        let mut all: Vec<_> = all
+            .map(|(name, queues)| format!("{name} {queues}"))
+            .collect();
+        all.sort();
+        all
+    };
+    assert_eq!(onward("first"), ["dead-end 0", "last 1", "middle 2"]);
+    assert!(onward("").is_empty());
 }

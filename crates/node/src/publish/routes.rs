@@ -6,6 +6,7 @@
 //! Cost: a publish with the same exchange and keys as the previous one takes three comparisons, and
 //! any other hit takes a hash and a comparison. Hits do not allocate.
 
+use crate::stats::traffic::OnwardCount;
 use hashbrown::{DefaultHashBuilder, HashTable};
 use smallvec::SmallVec;
 use std::hash::BuildHasher;
@@ -13,7 +14,8 @@ use warren_model::QueueId;
 
 /// Maximum number of cached routes. A miss is cheap: the routing table takes about a microsecond.
 const ROUTES_MAX: usize = 16 * 1024;
-/// Maximum number of destination queues over all cached routes, which is about a megabyte.
+/// Maximum number of destination queues and onward exchanges over all cached routes, which is about
+/// a megabyte.
 const HOPS_MAX: usize = 64 * 1024;
 /// Routes with more bytes of `CC` and `BCC` keys than this are not cached.
 const CC_KEYS_BYTES_MAX: usize = 512;
@@ -47,6 +49,7 @@ struct CacheEntry {
     hops: SmallVec<[Hop; 1]>,
     denied: u32,
     exchange_index: u32,
+    onward: Box<[OnwardCount]>,
 }
 
 /// The destinations of a publish.
@@ -57,6 +60,8 @@ pub(super) struct CachedRoute<'a> {
     pub(super) denied: u32,
     /// The exchange's index in the session's traffic counters.
     pub(super) exchange_index: u32,
+    /// The further exchanges that the message passes through.
+    pub(super) onward: &'a [OnwardCount],
 }
 
 impl CacheEntry {
@@ -84,6 +89,7 @@ impl CacheEntry {
             hops: &self.hops,
             denied: self.denied,
             exchange_index: self.exchange_index,
+            onward: &self.onward,
         }
     }
 }
@@ -132,7 +138,7 @@ impl RouteCache {
         if self.version != version || self.routes.len() >= ROUTES_MAX || self.hops >= HOPS_MAX {
             self.clear(version);
         }
-        self.hops += route.hops.len();
+        self.hops += route.hops.len() + route.onward.len();
         let hash = self.hasher.hash_one(route_key);
         self.last = self.routes.len();
         self.routes.push(CacheEntry {
@@ -142,6 +148,7 @@ impl RouteCache {
             hops: route.hops.into(),
             denied: route.denied,
             exchange_index: route.exchange_index,
+            onward: route.onward.into(),
         });
         let (routes, hasher) = (&self.routes, &self.hasher);
         self.index.insert_unique(hash, self.last as u32, |&i| {
@@ -167,6 +174,7 @@ mod tests {
             hops,
             denied,
             exchange_index: 7,
+            onward: &[],
         }
     }
 

@@ -215,6 +215,7 @@ impl Publisher {
         }
         self.handles.access.denials.count(cached.denied);
         self.traffic.count(cached.exchange_index, cached.hops.len());
+        self.traffic.count_onward(cached.onward);
         self.traffic
             .totals
             .count(message.body.len(), cached.hops.len());
@@ -253,6 +254,9 @@ impl Publisher {
         let exchange_index =
             self.traffic
                 .exchange_index(&handles.counters.traffic, vhost, message.exchange);
+        let onward =
+            self.traffic
+                .onward_counts(&handles.counters.traffic, vhost, &table, &self.route);
         let assignment = handles.cluster.assignment(&table);
         let mut hops = Hops::with_capacity(self.route.queues.len());
         let checks = handles.cluster.settings().queue_write_checks;
@@ -273,11 +277,13 @@ impl Publisher {
                 hops: &hops,
                 denied,
                 exchange_index,
+                onward: &onward,
             };
             self.cache.insert(table.index(), route_key, cached);
         }
         handles.access.denials.count(denied);
         self.traffic.count(exchange_index, hops.len());
+        self.traffic.count_onward(&onward);
         self.traffic.totals.count(message.body.len(), hops.len());
         Ok(hops)
     }

@@ -1,22 +1,24 @@
 //! Per-exchange message counts, like RabbitMQ's `publish_in` and `publish_out`.
 //!
 //! Each session counts locally in a [`SessionTraffic`] and adds to the node's [`ExchangeTraffic`]
-//! once per iteration. A message counts only for the exchange that it was published to, not for
-//! exchanges that it passes through later. Deleting an exchange discards its counts, so a new
-//! exchange of the same name starts at zero.
+//! once per iteration. A message counts for every exchange that it passes through, and so does a
+//! dead letter. Deleting an exchange discards its counts, so a new exchange of the same name starts
+//! at zero.
 //!
-//! Cost: two additions per message, one lock per exchange and iteration, and a few hundred bytes
-//! for each exchange that has been published to.
+//! Cost: two additions per message and exchange, one lock per exchange and iteration, and a few
+//! hundred bytes for each exchange that has received a message.
 
 use crate::stats::meter::{MessageStats, Meter, count_and_rate};
 use crate::stats::publish_totals::PublishTotals;
 use parking_lot::{Mutex, RwLock};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::{AddAssign, Bound, Sub};
 use std::sync::Arc;
 use tokio::time::Instant;
+use warren_routing::{Route, Table};
 
-/// A session's exchange cache is cleared when it exceeds this size.
+/// A session's exchange cache is cleared when it exceeds the longest route by this size.
 const CACHED_EXCHANGES_MAX: usize = 4096;
 
 /// Messages into and out of an exchange. Outgoing messages count once per queue.
@@ -128,6 +130,14 @@ struct SessionExchange {
     unflushed: ExchangeCounts,
 }
 
+/// An exchange on a route, after the one that the message was published to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct OnwardCount {
+    exchange_index: u32,
+    /// Number of queues that the message reaches through the exchange.
+    queues: u32,
+}
+
 /// A session's local publish counts.
 #[derive(Debug, Default)]
 pub(crate) struct SessionTraffic {
@@ -135,6 +145,8 @@ pub(crate) struct SessionTraffic {
     numbers: HashMap<Box<[u8]>, u32>,
     /// Indexes of the exchanges that have unflushed counts.
     dirty: Vec<u32>,
+    /// The largest number of onward exchanges on one route.
+    longest_route: usize,
     /// Totals not yet added to the node's.
     pub(crate) totals: PublishTotals,
 }
@@ -162,6 +174,33 @@ impl SessionTraffic {
         });
         self.numbers.insert(exchange.into(), number);
         number
+    }
+
+    /// Returns what to count for the later exchanges of a route that `table` has just computed.
+    pub(crate) fn onward_counts(
+        &mut self,
+        traffic: &ExchangeTraffic,
+        vhost: &str,
+        table: &Table,
+        route: &Route,
+    ) -> SmallVec<[OnwardCount; 4]> {
+        let counts = table
+            .onward_exchanges(route)
+            .map(|(name, queues)| OnwardCount {
+                exchange_index: self.exchange_index(traffic, vhost, name.as_bytes()),
+                queues: u32::try_from(queues).unwrap_or(u32::MAX),
+            });
+        let counts: SmallVec<_> = counts.collect();
+        self.longest_route = self.longest_route.max(counts.len());
+        counts
+    }
+
+    /// Counts a message for the later exchanges of its route.
+    #[inline]
+    pub(crate) fn count_onward(&mut self, onward: &[OnwardCount]) {
+        for count in onward {
+            self.count(count.exchange_index, count.queues as usize);
+        }
     }
 
     /// Counts a message that `exchange` routed to `queues` queues.
@@ -195,7 +234,7 @@ impl SessionTraffic {
                 None => is_cache_valid = false,
             }
         }
-        if self.exchanges.len() > CACHED_EXCHANGES_MAX {
+        if self.exchanges.len() > CACHED_EXCHANGES_MAX + self.longest_route {
             self.exchanges.clear();
             self.numbers.clear();
             is_cache_valid = false;

@@ -15,6 +15,7 @@
 
 use super::{QueueGroup, WorkerMessage};
 use crate::publish::internal::{self, InternalMessage, InternalPublisher};
+use crate::stats::traffic::SessionTraffic;
 use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -79,7 +80,8 @@ impl InFlightLetter {
     }
 }
 
-/// Routes a dead letter into `route`. Returns `None` if it reaches no queue.
+/// Routes a dead letter into `route`. Returns `None` if routing fails, as it does if the exchange
+/// is missing.
 fn find_targets(
     table: &Table,
     vhost: &str,
@@ -93,8 +95,7 @@ fn find_targets(
         routing_keys: &keys.iter().map(Vec::as_slice).collect::<Vec<_>>(),
         properties: message.properties,
     };
-    table.route_internally(&publish, route).ok()?;
-    (!route.queues.is_empty()).then_some(())
+    table.route_internally(&publish, route).ok()
 }
 
 /// Returns whether dead letters for a queue at `target` must wait until a memory alarm clears.
@@ -203,12 +204,14 @@ impl ForwarderTask {
             if mutant!(DeadLettersReordered) {
                 letters.reverse();
             }
+            let mut traffic = SessionTraffic::default();
             for letter in letters {
                 let routed = self.route(
                     &handles.cluster.metadata().table().read(),
                     &definition,
                     &letter,
                     time_s,
+                    &mut traffic,
                 );
                 match routed {
                     Ok((record, keys)) => self.enqueue(InFlightLetter {
@@ -229,6 +232,8 @@ impl ForwarderTask {
                         .push((letter.position, result)),
                 }
             }
+            // Dead letters have no route cache to invalidate.
+            let _ = traffic.flush(Instant::now());
         }
     }
 
@@ -240,6 +245,7 @@ impl ForwarderTask {
         from: &QueueDefinition,
         dead: &DeadLetter,
         time_s: u64,
+        traffic: &mut SessionTraffic,
     ) -> Result<(Bytes, Vec<Vec<u8>>), DeadLetterOutcome> {
         let to = from
             .settings
@@ -261,6 +267,14 @@ impl ForwarderTask {
             &mut self.route,
         )
         .ok_or(DeadLetterOutcome::Unroutable)?;
+        let meters = &self.handles.counters.traffic;
+        let exchange = traffic.exchange_index(meters, &from.vhost, &to.exchange);
+        traffic.count(exchange, self.route.queues.len());
+        let onward = traffic.onward_counts(meters, &from.vhost, table, &self.route);
+        traffic.count_onward(&onward);
+        if self.route.queues.is_empty() {
+            return Err(DeadLetterOutcome::Unroutable);
+        }
         for name in &letter.excluded_queues {
             let barred = table
                 .queue(&from.vhost, &String::from_utf8_lossy(name))

@@ -46,9 +46,11 @@ pub struct Route {
     pub cacheable: bool,
     /// The destination queues that are reached only through an `x-delayed-message` exchange.
     delayed: Vec<QueueId>,
-    delayed_exchanges: Vec<u32>,
+    delayed_exchanges: Vec<Visit>,
+    /// The exchanges after the first, each listed after the one that passed the message to it.
+    onward: Vec<OnwardExchange>,
     hits: Vec<DestinationSlot>,
-    pending: Vec<u32>,
+    pending: Vec<Visit>,
     visited: NumberSet,
     scratch: Scratch,
 }
@@ -58,6 +60,56 @@ impl Route {
     pub fn is_delayed(&self, queue: QueueId) -> bool {
         self.delayed.binary_search(&queue).is_ok()
     }
+
+    /// Schedules a visit to an exchange that `from` passes the message to, unless it is on the
+    /// route already.
+    fn forward(&mut self, from: Visit, slot: u32) {
+        if !self.visited.insert(slot) {
+            return;
+        }
+        let onward = Some(self.onward.len());
+        self.pending.push(Visit { slot, onward });
+        self.onward.push(OnwardExchange {
+            slot,
+            parent: from.onward,
+            queues: 0,
+        });
+    }
+
+    /// Credits an onward exchange with the distinct queues among the hits from `first` on.
+    fn count_hits(&mut self, visit: Visit, first: usize) {
+        let Some(index) = visit.onward else { return };
+        let hits = &mut self.hits[first..];
+        hits.sort_unstable_by_key(|hit| hit.as_queue());
+        self.onward[index].queues = hits.chunk_by(|a, b| a == b).count();
+    }
+
+    /// Adds the queues of each onward exchange to those of the exchanges before it.
+    fn sum_onward_queues(&mut self) {
+        for index in (0..self.onward.len()).rev() {
+            let OnwardExchange { parent, queues, .. } = self.onward[index];
+            if let Some(parent) = parent {
+                self.onward[parent].queues += queues;
+            }
+        }
+    }
+}
+
+/// An exchange that the message has yet to be matched against.
+#[derive(Clone, Copy, Debug)]
+struct Visit {
+    slot: u32,
+    /// The exchange's index in `Route::onward`; `None` for the first exchange.
+    onward: Option<usize>,
+}
+
+/// An exchange that the message reached through a binding or as an alternate exchange.
+#[derive(Clone, Copy, Debug)]
+struct OnwardExchange {
+    slot: u32,
+    /// The index of the onward exchange that passed the message on, if that was not the first.
+    parent: Option<usize>,
+    queues: usize,
 }
 
 /// A destination queue of a message.
@@ -135,6 +187,19 @@ impl Table {
         self.route_from(self.resolve_any_exchange(publish), publish, out)
     }
 
+    /// Returns the exchanges that a message passed through after the one that it was published to,
+    /// each with the number of queues that it reached from there. An exchange that several paths
+    /// lead to counts towards the first of them. `route` must come from this version of the table.
+    pub fn onward_exchanges<'a>(
+        &'a self,
+        route: &'a Route,
+    ) -> impl Iterator<Item = (&'a str, usize)> {
+        route.onward.iter().map(|onward| {
+            let name = &*self.exchanges[onward.slot].name;
+            (name, onward.queues.min(route.queues.len()))
+        })
+    }
+
     fn route_from(
         &self,
         start: Result<(u32, Option<u32>), RouteError>,
@@ -144,6 +209,7 @@ impl Table {
         out.queues.clear();
         out.delayed.clear();
         out.delayed_exchanges.clear();
+        out.onward.clear();
         out.cacheable = true;
         out.hits.clear();
         let (vhost, first) = start?;
@@ -155,27 +221,31 @@ impl Table {
         out.visited.clear();
         out.visited.insert(first);
         out.pending.clear();
-        out.pending.push(first);
+        out.pending.push(Visit {
+            slot: first,
+            onward: None,
+        });
         let message = Message::new(publish.routing_keys, publish.properties);
-        while let Some(slot) = out.pending.pop() {
-            if matches!(self.exchanges[slot].matcher, Matcher::Delayed(_)) {
-                out.delayed_exchanges.push(slot);
+        while let Some(visit) = out.pending.pop() {
+            if matches!(self.exchanges[visit.slot].matcher, Matcher::Delayed(_)) {
+                out.delayed_exchanges.push(visit);
             } else {
-                self.visit(slot, &message, out)?;
+                self.visit(visit, &message, out)?;
             }
         }
         self.collect_targets(out);
         if !out.delayed_exchanges.is_empty() {
             self.route_delayed(&message, out)?;
         }
+        out.sum_onward_queues();
         Ok(())
     }
 
     fn route_delayed(&self, message: &Message<'_>, out: &mut Route) -> Result<(), RouteError> {
         out.hits.clear();
         out.pending.append(&mut out.delayed_exchanges);
-        while let Some(slot) = out.pending.pop() {
-            self.visit(slot, message, out)?;
+        while let Some(visit) = out.pending.pop() {
+            self.visit(visit, message, out)?;
         }
         let ids = out
             .hits
@@ -225,12 +295,18 @@ impl Table {
 
     /// Matches the message against one exchange. Adds matching queues to `hits` and unvisited
     /// exchanges to `pending`.
-    fn visit(&self, slot: u32, message: &Message<'_>, out: &mut Route) -> Result<(), RouteError> {
-        let exchange = &self.exchanges[slot];
+    fn visit(
+        &self,
+        visit: Visit,
+        message: &Message<'_>,
+        out: &mut Route,
+    ) -> Result<(), RouteError> {
+        let exchange = &self.exchanges[visit.slot];
         let found_before = out.hits.len();
         if exchange.name.is_empty() {
             // Reached as an alternate exchange.
             self.route_by_queue_name(exchange.vhost, message.keys, &mut out.hits);
+            out.count_hits(visit, found_before);
             return Ok(());
         }
         let lookup = MatchContext {
@@ -244,10 +320,8 @@ impl Table {
             .matcher
             .route(&lookup, &mut out.scratch, &mut out.hits)?;
         if out.hits.len() == found_before {
-            if let Some(alternate) = self.alternate(slot)
-                && out.visited.insert(alternate)
-            {
-                out.pending.push(alternate);
+            if let Some(alternate) = self.alternate(visit.slot) {
+                out.forward(visit, alternate);
             }
             return Ok(());
         }
@@ -259,11 +333,11 @@ impl Table {
                     out.hits[kept] = hit;
                     kept += 1;
                 }
-                Some(bound) if out.visited.insert(bound) => out.pending.push(bound),
-                Some(_) => {}
+                Some(bound) => out.forward(visit, bound),
             }
         }
         out.hits.truncate(kept);
+        out.count_hits(visit, found_before);
         Ok(())
     }
 
