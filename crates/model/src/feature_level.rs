@@ -78,6 +78,8 @@ impl FeatureLevel {
     pub const INITIAL_CREDIT: FeatureLevel = FeatureLevel(7);
     /// Makes login tickets encrypt their passwords with an AEAD.
     pub const AEAD_TICKETS: FeatureLevel = FeatureLevel(7);
+    /// Nodes report the message counts of replicas that they do not lead.
+    pub const STORED_COUNTS: FeatureLevel = FeatureLevel(7);
     /// Stores messages that leave the log in chunks, and sends chunks in shard snapshots.
     pub const CHUNKS: FeatureLevel = FeatureLevel(7);
     /// Makes queue statistics carry the timestamp of the first message.

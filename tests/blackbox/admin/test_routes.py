@@ -18,14 +18,15 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
         "health/checks/below-node-connection-limit", "health/checks/ready-to-serve-clients", "health/checks/is-in-service",
         "health/checks/metadata-store/initialized", "health/checks/metadata-store/initialized/with-data", "health/checks/reached-target-cluster-size",
         *(f"health/checks/quorum-queues-without-elected-leaders/{which}" for which in ("all-vhosts", "all-vhosts/pattern/^w", "vhost/%2F", "vhost/%2F/pattern/^w")),
-        "session", "session/permissions/%2F", "history", "topology/%2F", "policy-preview/%2F", "ring/what-if/node1",
+        "session", "session/permissions/%2F", "history", "topology/%2F", "totals/%2F", "policy-preview/%2F", "ring/what-if/node1",
+        "ring/preview/drain/node1", "ring/preview/revive/node1", "ring/preview/rebalance",
         "log", "queues/%2F/w", "queues/%2F/w/bindings", "queues/%2F/w/messages", "queues/%2F/w/parked", "health/checks/parked-messages", "queues/quorum/%2F/w/status", "bindings/%2F/e/amq.topic/q/w", "bindings/%2F/e/amq.topic/q/w/k",
         "policies/%2F/w", "operator-policies/%2F/w", "parameters/c/%2F/w", "global-parameters/w"]
 #: What is answered without a login, as in RabbitMQ.
 OPEN_CHECKS = {f"health/checks/{check}" for check in ("below-node-connection-limit", "ready-to-serve-clients", "is-in-service", "reached-target-cluster-size")}
 #: What says something of the node itself, in whatever state it is.
 OWN = {"whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/node1/memory", "nodes/node1/memory/relative", "deprecated-features", "deprecated-features/used", "auth/attempts/node1", "auth/attempts/node1/source", "extensions", "feature-flags", "connections", "channels", "consumers",
-       "routing/digest", "routing/diff", "ring", "ring/plan", "cluster", "log", "session", "history", "ring/what-if/node1"}
+       "routing/digest", "routing/diff", "ring", "ring/plan", "cluster", "log", "session", "history", "totals/%2F", "ring/what-if/node1"}
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -131,6 +131,16 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
         ("get", "/api/history") => vec![
             text("vhost", "Restrict to this virtual host"),
             text("queue", "Restrict to this queue of the virtual host"),
+            text(
+                "node",
+                "Restrict to this node's clients and the queues that it leads",
+            ),
+            query_param(
+                "seconds",
+                json!({"type": "integer", "minimum": 1, "maximum": 86_400}),
+                "Time span, which determines the resolution; default 600",
+            ),
+            flag("partial", "Include samples that lack a node or a shard"),
         ],
         ("get", "/api/topology/{vhost}") => {
             vec![text("name", "Substring of a name or binding key")]
@@ -335,8 +345,16 @@ fn response_schemas() -> Map<String, Value> {
         ("Token", "token:s seconds:n"),
         ("Session", "name:s tags:a node:s cluster_name:s vhosts:a"),
         ("Permitted", "configure:a write:a read:a"),
-        ("History", "samples:a busiest:a loads:o"),
-        ("Topology", "binding_count:n exchange_count:n exchanges:a"),
+        ("History", "step_ms:n samples:a busiest:a loads:o"),
+        (
+            "Totals",
+            "queue_totals:o message_stats:o partial:b silent_nodes:a unavailable:o",
+        ),
+        ("MovePreview", "moves:a nodes:a"),
+        (
+            "Topology",
+            "binding_count:n exchange_count:n exchanges:a dead_letters:a",
+        ),
         ("Preview", "matched:n outranked:n complete:b items:a"),
         ("Memory", "memory:x"),
         ("Log", "node:s lines:a next:n lost:n"),

@@ -11,7 +11,7 @@ mod cross_site;
 mod samples;
 
 use crate::api::cluster::{
-    connections, diff, feature_flags, log, membership, nodes, overview, replicas, status,
+    connections, diff, feature_flags, log, membership, nodes, overview, replicas, status, totals,
     watermarks,
 };
 use crate::api::definitions::{export, import};
@@ -168,6 +168,7 @@ fn status_routes() -> Router<Arc<Node>> {
         .route("/api/ring", get(status::ring))
         .route("/api/ring/plan", get(status::plan))
         .route("/api/ring/what-if/{node}", get(ui::what_if::get))
+        .route("/api/totals/{vhost}", get(totals::of_vhost))
         .route("/api/history", get(ui::history::get))
         .route(
             "/api/session",
@@ -394,6 +395,18 @@ fn metadata_routes() -> Router<Arc<Node>> {
         .route("/api/cluster/revive/{node}", post(membership::revive))
         .route("/api/cluster/forget/{node}", post(membership::forget))
         .route("/api/routing/explain", get(status::explain))
+        .route(
+            "/api/ring/preview/drain/{node}",
+            get(ui::move_preview::drain),
+        )
+        .route(
+            "/api/ring/preview/revive/{node}",
+            get(ui::move_preview::revive),
+        )
+        .route(
+            "/api/ring/preview/rebalance",
+            get(ui::move_preview::rebalance),
+        )
         .route("/api/topology/{vhost}", get(ui::topology::get))
         .route("/api/policy-preview/{vhost}", get(ui::preview::get))
         .route(

@@ -1,7 +1,8 @@
-//! `GET /api/history?vhost=V&queue=Q`: message rates and queue lengths of the last ten minutes,
-//! restricted to the queues that the user may see.
+//! `GET /api/history`: message rates and queue lengths of up to 24 hours, restricted to the queues
+//! that the user may see.
 
 use crate::NodeState;
+use crate::api::cluster::nodes;
 use crate::api::topology::queues;
 use crate::auth::access::Access;
 use crate::error::Error;
@@ -9,16 +10,19 @@ use crate::server::extract::QueryParams;
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
-use warren_model::QueueId;
+use std::time::Duration;
+use warren_model::{NodeId, QueueId};
 use warren_node::{HistorySample, QueueMetrics};
 use warren_routing::Table;
 
 /// Maximum number of queues listed as the busiest.
 const BUSIEST_QUEUES_MAX: usize = 8;
+const DEFAULT_SPAN_SECONDS: &str = "600";
 
 /// The set of queues that the history sums over.
 pub(crate) enum HistoryScope {
     Cluster,
+    Node(NodeId),
     Vhosts(Vec<String>),
     Queue(QueueId),
 }
@@ -26,6 +30,15 @@ pub(crate) enum HistoryScope {
 impl HistoryScope {
     fn from_query(table: &Table, access: &Access, parameters: &QueryParams) -> Result<Self, Error> {
         let vhost = parameters.get("vhost");
+        if let Some(name) = parameters.get("node") {
+            access.require_monitor()?;
+            if vhost.or(parameters.get("queue")).is_some() {
+                return Err(Error::bad_request(
+                    "the node parameter cannot be combined with vhost or queue",
+                ));
+            }
+            return Ok(Self::Node(nodes::find_node(table, name)?.id));
+        }
         if let Some(vhost) = vhost {
             access.require_vhost_access(table, vhost)?;
         }
@@ -42,11 +55,22 @@ impl HistoryScope {
         }
     }
 
-    /// Returns the scope's metrics in `sample`, or `None` if they are unknown.
+    /// Returns the scope's metrics in `sample`, or `None` unless they are known completely.
     pub(crate) fn figures(&self, sample: &HistorySample) -> Option<QueueMetrics> {
+        self.known_figures(sample)
+            .filter(|_| !self.is_partial(sample))
+    }
+
+    /// Returns whether the scope's metrics may lack the share of a node or shard. A single queue or
+    /// node is either reported or missing.
+    fn is_partial(&self, sample: &HistorySample) -> bool {
+        sample.partial && matches!(self, Self::Cluster | Self::Vhosts(_))
+    }
+
+    /// Returns what the nodes that responded reported about the scope.
+    fn known_figures(&self, sample: &HistorySample) -> Option<QueueMetrics> {
         match self {
-            // An incomplete sample would show a false dip, so leave a gap instead.
-            _ if sample.partial => None,
+            Self::Node(id) => sample.nodes.get(id).copied(),
             Self::Cluster => Some(sample.all),
             Self::Queue(id) => sample.queues.get(&id.0),
             Self::Vhosts(names) => {
@@ -67,9 +91,20 @@ pub(crate) async fn get(
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
     let scope = HistoryScope::from_query(&node.metadata().table().read(), &access, &parameters)?;
-    let history = node.admin().history();
-    let samples = history.iter().filter_map(|sample| {
-        let figures = scope.figures(sample)?;
+    let seconds = parameters.get("seconds").unwrap_or(DEFAULT_SPAN_SECONDS);
+    let span = seconds.parse().ok().filter(|seconds| *seconds > 0);
+    let series = span.and_then(|span| node.admin().history_over(Duration::from_secs(span)));
+    let series = series.ok_or_else(|| {
+        Error::bad_request(format!(
+            "seconds must be between 1 and 86400, not '{seconds}'"
+        ))
+    })?;
+    let samples = series.samples.iter().filter_map(|sample| {
+        // A partial sample would show a false dip to a client that does not expect it.
+        let figures = match parameters.is_true("partial") {
+            true => scope.known_figures(sample)?,
+            false => scope.figures(sample)?,
+        };
         Some(json!({
             // An age, unlike a timestamp, does not depend on the browser's clock.
             "age_ms": sample.at.elapsed().as_millis() as u64,
@@ -77,15 +112,22 @@ pub(crate) async fn get(
             "deliver": figures.deliver,
             "ready": figures.ready,
             "unacked": figures.unacked,
+            "partial": scope.is_partial(sample),
         }))
     });
-    let mut response = json!({"samples": samples.collect::<Vec<_>>(), "busiest": [], "loads": {}});
-    if let Some(last) = history.last() {
+    let mut response = json!({
+        "step_ms": series.step.as_millis() as u64,
+        "samples": samples.collect::<Vec<_>>(),
+        "busiest": [],
+        "loads": {},
+    });
+    if let Some(last) = node.admin().history().last() {
         let table = node.metadata().table().read();
         let vhost_filter = parameters.get("vhost");
         let is_visible = |vhost: &str| {
             access.can_access_vhost(&table, vhost) && vhost_filter.is_none_or(|o| o == vhost)
         };
+        response["latest"] = json!(scope.known_figures(last));
         response["busiest"] = busiest(&table, last, is_visible);
         if access.is_monitor() {
             response["loads"] = loads(&table, last).into();

@@ -5,6 +5,7 @@
 
 pub(crate) mod files;
 pub(crate) mod history;
+pub(crate) mod move_preview;
 pub(crate) mod preview;
 pub(crate) mod session;
 pub(crate) mod topology;

@@ -1,8 +1,8 @@
 //! `GET /api/topology/{vhost}?name=PART`: exchanges and their binding destinations, for the UI's
-//! topology diagram. Only the busiest are returned, so that the diagram stays readable; the others
-//! are counted.
+//! topology diagram, and the queues that dead-letter to them. Only the busiest are returned, so that
+//! the diagram stays readable; the others are counted.
 
-use crate::api::topology::bindings;
+use crate::api::topology::{bindings, queues};
 use crate::json::arguments;
 use crate::server::extract::{PathParams, QueryParams};
 use crate::server::listing::run_blocking;
@@ -13,6 +13,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use warren_model::QueueId;
+use warren_model::queue_settings::DeadLetterTarget;
 use warren_node::{MessageStats, Node, QueueCounts};
 use warren_routing::{BindingCopy, BindingFilter, DELAYED, DELAYED_TYPE, ExchangeView, Table};
 
@@ -21,6 +23,8 @@ const EXCHANGES_MAX: usize = 40;
 const DESTINATIONS_MAX: usize = 40;
 /// Maximum number of binding keys returned per destination.
 const KEYS_MAX: usize = 3;
+/// Maximum number of queues that are returned only because they have a dead-letter exchange.
+const STANDALONE_QUEUES_MAX: usize = 12;
 
 #[derive(Serialize)]
 struct TopologyExchange {
@@ -30,7 +34,7 @@ struct TopologyExchange {
     #[serde(skip)]
     routes_by_headers: bool,
     alternate: Option<String>,
-    /// Messages per second that clients publish to the exchange.
+    /// Messages per second that reach the exchange from any source.
     rate: f64,
     /// Number of destinations that match the filter. `destinations` holds the first of them.
     #[serde(rename = "end_count")]
@@ -51,13 +55,32 @@ struct TopologyDestination {
     messages: u64,
 }
 
+/// A queue that has a dead-letter exchange.
+#[derive(Serialize)]
+struct DeadLetterSource {
+    queue: String,
+    exchange: String,
+    /// The key that replaces a dead letter's own.
+    routing_key: Option<String>,
+    /// Whether the exchange is the default one and `routing_key` names an existing queue.
+    is_direct_to_queue: bool,
+    /// Whether the queue is not among the returned binding destinations.
+    standalone: bool,
+    /// Dead letters per second.
+    rate: f64,
+    /// Messages per second that reach the queue.
+    queue_rate: f64,
+    messages: u64,
+}
+
 pub(crate) async fn get(
     State(node): NodeState,
     PathParams(vhost): PathParams<String>,
     parameters: QueryParams,
 ) -> Json<Value> {
-    let (mut bindings, counts, (published, _)) = tokio::join!(
+    let (mut bindings, dead_letter_targets, counts, (published, _)) = tokio::join!(
         bindings::collect_bindings(&node, &vhost, BindingFilter::All),
+        collect_dead_letter_targets(&node, &vhost),
         node.admin().queue_counts(None, PEER_TIMEOUT),
         node.admin().exchange_stats(None, PEER_TIMEOUT),
     );
@@ -73,11 +96,17 @@ pub(crate) async fn get(
         });
         let by_source = bindings.chunk_by(|a, b| a.source == b.source);
         let by_source: BTreeMap<_, _> = by_source.map(|all| (&*all[0].source, all)).collect();
+        let dead_letter_exchanges: BTreeSet<&[u8]> = dead_letter_targets
+            .iter()
+            .map(|(_, target)| &*target.exchange)
+            .collect();
         exchanges.retain_mut(|exchange| {
             let stats = published.get(&(vhost.clone(), exchange.name.clone()));
             exchange.rate = stats.map_or(0.0, |stats| rate(stats, "publish_in"));
             // Every virtual host has the standard `amq.*` exchanges, and most of them are unused.
-            let is_used = exchange.rate > 0.0 || !exchange.name.starts_with("amq.");
+            let is_used = exchange.rate > 0.0
+                || !exchange.name.starts_with("amq.")
+                || dead_letter_exchanges.contains(exchange.name.as_bytes());
             by_source.contains_key(&*exchange.name) || (is_used && is_match(&exchange.name))
         });
         let exchange_count = exchanges.len();
@@ -90,9 +119,82 @@ pub(crate) async fn get(
             exchange.destination_count = exchange.destinations.len();
             exchange.destinations.truncate(DESTINATIONS_MAX);
         }
-        json!({"binding_count": total, "exchange_count": exchange_count, "exchanges": exchanges})
+        let mut dead_letters =
+            dead_letter_sources(&node, &dead_letter_targets, &exchanges, &counts);
+        dead_letters.retain(|s| !s.standalone || is_match(&s.queue) || is_match(&s.exchange));
+        let bound = dead_letters.partition_point(|source| !source.standalone);
+        let dead_letter_count = dead_letters.len();
+        dead_letters.truncate(bound + STANDALONE_QUEUES_MAX);
+        json!({
+            "binding_count": total,
+            "exchange_count": exchange_count,
+            "exchanges": exchanges,
+            "dead_letter_count": dead_letter_count,
+            "dead_letters": dead_letters,
+        })
     };
     Json(run_blocking(draw).await)
+}
+
+async fn collect_dead_letter_targets(node: &Node, vhost: &str) -> Vec<(QueueId, DeadLetterTarget)> {
+    let mut ids = Vec::new();
+    queues::for_each(node, vhost, |queue| ids.push(queue.id)).await;
+    let mut targets = Vec::new();
+    for chunk in ids.chunks(CHUNK_SIZE) {
+        tokio::task::yield_now().await;
+        let table = node.metadata().table().read();
+        let settings = |id| Some(table.queue_settings(&table.queue_by_id(id)?));
+        targets.extend(
+            chunk
+                .iter()
+                .filter_map(|id| Some((*id, settings(*id)?.dead_letters?))),
+        );
+    }
+    targets
+}
+
+/// Describes the queues that have a dead-letter exchange. The destinations of `exchanges` come
+/// first, followed by the other queues with the most dead letters.
+fn dead_letter_sources(
+    node: &Node,
+    targets: &[(QueueId, DeadLetterTarget)],
+    exchanges: &[TopologyExchange],
+    counts: &QueueCounts,
+) -> Vec<DeadLetterSource> {
+    let destinations = exchanges.iter().flat_map(|exchange| &exchange.destinations);
+    let drawn: BTreeSet<&str> = destinations
+        .filter(|to| !to.is_exchange)
+        .map(|to| &*to.name)
+        .collect();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let describe = |(id, target): &(QueueId, DeadLetterTarget)| {
+        let table = node.metadata().table().read();
+        let queue = table.queue_by_id(*id)?;
+        let counted = counts.queues.get(id);
+        let stats = counted
+            .map(|(_, stats)| stats.messages())
+            .unwrap_or_default();
+        let routing_key = target.routing_key.as_deref().map(text);
+        let names_queue = |key: &String| table.queue(queue.vhost, key).is_some();
+        Some(DeadLetterSource {
+            queue: queue.name.to_owned(),
+            exchange: text(&target.exchange),
+            is_direct_to_queue: target.exchange.is_empty()
+                && routing_key.as_ref().is_some_and(names_queue),
+            routing_key,
+            standalone: !drawn.contains(queue.name),
+            rate: rate(&stats, "dead_letter"),
+            queue_rate: rate(&stats, "publish"),
+            messages: counted.map_or(0, |(counts, _)| counts.ready + counts.unacked),
+        })
+    };
+    let mut sources: Vec<DeadLetterSource> = targets.iter().filter_map(describe).collect();
+    sources.sort_by(|a, b| {
+        a.standalone
+            .cmp(&b.standalone)
+            .then(b.rate.total_cmp(&a.rate))
+    });
+    sources
 }
 
 fn rate(stats: &MessageStats, name: &str) -> f64 {

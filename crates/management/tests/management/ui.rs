@@ -156,3 +156,80 @@ async fn what_if_loss_of_only_node_leaves_no_leader() {
     assert_eq!(after["cluster_has_majority"], false);
     assert_eq!(after["queues_lost"], 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_span_selects_resolution() {
+    let guest = ready().await;
+    for (seconds, step_ms) in [(600, 5000), (601, 60_000), (86_400, 300_000)] {
+        let history = guest.get(&format!("history?seconds={seconds}")).await;
+        assert_eq!(history["step_ms"], step_ms);
+    }
+    for query in [
+        "seconds=0",
+        "seconds=86401",
+        "seconds=18446744073709551615",
+        "seconds=x",
+        "node=node1&vhost=/",
+    ] {
+        assert_eq!(
+            guest.try_get(&format!("history?{query}")).await.0,
+            400,
+            "{query}"
+        );
+    }
+    let outsider = manager(&guest, "p").await;
+    assert_eq!(outsider.try_get("history?node=node1").await.0, 401);
+    assert_eq!(outsider.try_get("totals/%2F").await.0, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exchanges_count_forwarded_messages_and_dead_letters() {
+    let api = ready().await;
+    let alternate = json!({"alternate-exchange": "fallback"});
+    for (name, kind, arguments) in [
+        ("front", "fanout", json!({})),
+        ("inner", "direct", alternate),
+        ("fallback", "fanout", json!({})),
+        ("dlx", "fanout", json!({})),
+    ] {
+        let exchange = json!({"type": kind, "arguments": arguments});
+        api.put(&format!("exchanges/%2F/{name}"), exchange).await;
+    }
+    let expiring = json!({"x-message-ttl": 0, "x-dead-letter-exchange": "dlx"});
+    api.put("queues/%2F/work", json!({"arguments": expiring}))
+        .await;
+    api.put("queues/%2F/dead", json!({})).await;
+    for binding in ["front/e/inner", "fallback/q/work", "dlx/q/dead"] {
+        api.post(&format!("bindings/%2F/e/{binding}"), json!({}))
+            .await;
+    }
+    let message =
+        json!({"routing_key": "k", "properties": {}, "payload": "", "payload_encoding": "string"});
+    api.post("exchanges/%2F/front/publish", message).await;
+    let dead_lettered = async {
+        while api.get("queues/%2F/dead").await["messages"] != 1 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), dead_lettered)
+        .await
+        .unwrap();
+    for name in ["inner", "fallback", "dlx"] {
+        let stats = &api.get(&format!("exchanges/%2F/{name}")).await["message_stats"];
+        assert_eq!(
+            [&stats["publish_in"], &stats["publish_out"]],
+            [1, 1],
+            "{name}"
+        );
+    }
+    let edges = &api.get("topology/%2F").await["dead_letters"];
+    assert_eq!([&edges[0]["queue"], &edges[0]["exchange"]], ["work", "dlx"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_preview_of_only_node_gives_refusal() {
+    let preview = ready().await.get("ring/preview/drain/node1").await;
+    let refusal = preview["refusal"].as_str().unwrap();
+    assert!(refusal.contains("no other node"), "{refusal}");
+    assert_eq!(preview["moves"], json!([]));
+}

@@ -51,6 +51,11 @@ impl QueueCounts {
         }
     }
 
+    /// Returns whether a node responded as the leader of a shard.
+    pub fn has_leader(&self, shard: ShardId) -> bool {
+        self.leaders.contains_key(&shard)
+    }
+
     fn add(&mut self, node: NodeId, report: Option<QueueStatsReport>) {
         let Some(report) = report else {
             self.unresponsive.insert(node);

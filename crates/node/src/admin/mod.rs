@@ -8,6 +8,7 @@ pub(crate) mod counts;
 pub(crate) mod history;
 pub(crate) mod observe;
 pub(crate) mod process;
+pub(crate) mod stored;
 pub(crate) mod table_diff;
 pub(crate) mod vhosts;
 

@@ -236,6 +236,9 @@ pub(crate) async fn execute_request(
             serde_json::to_vec(&admin.placement.local_lags(ShardId(shard))).ok()
         }
         AdminRequest::Vhosts => serde_json::to_vec(&admin.local_vhost_totals().await).ok(),
+        AdminRequest::StoredMessages { shards } => {
+            serde_json::to_vec(&admin.local_stored_messages(&shards).await).ok()
+        }
         AdminRequest::Digest => {
             let digest = table_diff::digest(&admin.cluster.metadata().table().read());
             serde_json::to_vec(&digest).ok()

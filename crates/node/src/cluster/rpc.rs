@@ -68,6 +68,10 @@ pub(crate) enum AdminRequest {
     },
     /// The node's totals per virtual host.
     Vhosts,
+    /// The message counts in the node's replicas of the given shards.
+    StoredMessages {
+        shards: BTreeSet<u16>,
+    },
     /// The routing table's digest.
     Digest,
     /// A checksum for each bucket of routing table records.

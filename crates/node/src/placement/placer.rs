@@ -14,7 +14,7 @@
 //! - A replica is deleted only after the shard leader confirms its removal.
 //! - A node runs one membership change at a time, which paces replica moves.
 
-use crate::cluster::directory::assignment::{RingAssignment, preferred_leader};
+use crate::cluster::directory::assignment::{RingAssignment, preferred_leader, replicas_on};
 use crate::cluster::wire::{LastLogIndex, NodeMessage};
 use crate::placement::PlacementView;
 use crate::placement::hand_over;
@@ -28,7 +28,6 @@ use tokio::time::Instant;
 use warren_consensus::{ChangeError, RollbackStatus, ShardStatus};
 use warren_model::command::Placement;
 use warren_model::{Command, NodeId, ShardId, mutant};
-use warren_placement::REPLICAS;
 use warren_routing::Table;
 
 /// How often the placer runs when it is not woken.
@@ -486,8 +485,7 @@ pub(crate) fn wanted_replicas(
     assignment: &RingAssignment,
     shard: ShardId,
 ) -> Vec<NodeId> {
-    let wanted = usize::try_from(table.group_size(shard)).unwrap_or(usize::MAX);
-    assignment.ring.replicas(shard, REPLICAS.max(wanted))
+    replicas_on(table, &assignment.ring, shard)
 }
 
 fn membership_matches(status: &ShardStatus, placed: &[NodeId]) -> bool {

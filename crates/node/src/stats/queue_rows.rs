@@ -25,6 +25,15 @@ pub(crate) struct QueueStatsReport {
     pub(crate) queues: Vec<QueueStatsEntry>,
 }
 
+/// The messages in one replica of a shard, which need not be its leader.
+#[derive(Debug)]
+pub(crate) struct ReplicaCounts {
+    /// The index of the last applied log entry.
+    pub(crate) applied: u64,
+    /// The number of messages in each queue that has any.
+    pub(crate) queues: Vec<(QueueId, u64)>,
+}
+
 /// A queue's message totals and rates on its current leader, and its current state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct QueueStats(FlowStats);

@@ -3,7 +3,7 @@
 use super::store::{JobResult, StoreId};
 use super::{QueueGroup, ShardReplica};
 use crate::cluster::wire::ToQueueLeader;
-use crate::stats::queue_rows::QueueStatsReport;
+use crate::stats::queue_rows::{QueueStatsReport, ReplicaCounts};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use warren_consensus::{Committed, Leadership};
@@ -48,6 +48,9 @@ pub(crate) enum WorkerMessage {
     ReclaimMemory,
     /// Requests statistics for the given queues, or for all served queues if `None`.
     Counts(Option<Vec<QueueId>>, oneshot::Sender<QueueStatsReport>),
+    /// Requests the message counts in the replica of a shard. The sender is dropped if the worker
+    /// has no such replica.
+    StoredCounts(ShardId, oneshot::Sender<ReplicaCounts>),
 }
 
 /// A message to a worker about one shard.

@@ -226,6 +226,11 @@ impl Worker {
             WorkerMessage::ReclaimMemory => self.reclaim_memory(),
             // The requester may have timed out.
             WorkerMessage::Counts(ids, reply) => drop(reply.send(self.counts(ids.as_deref()))),
+            WorkerMessage::StoredCounts(shard, reply) => {
+                if let Some(replica) = self.replicas.get(&shard) {
+                    drop(reply.send(replica.counts()));
+                }
+            }
         }
     }
 

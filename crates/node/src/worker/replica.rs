@@ -2,6 +2,7 @@
 //! are in the log and which are in the state store.
 
 use super::store::ShardStore;
+use crate::stats::queue_rows::ReplicaCounts;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use warren_queue::shard::ShardState;
@@ -36,6 +37,14 @@ pub(crate) struct ShardReplica {
 }
 
 impl ShardReplica {
+    pub(super) fn counts(&self) -> ReplicaCounts {
+        let queues = self.state.queues().map(|(id, index)| (id, index.live()));
+        ReplicaCounts {
+            applied: self.state.applied(),
+            queues: queues.filter(|(_, messages)| *messages > 0).collect(),
+        }
+    }
+
     /// Updates the cache and the size accounting for an applied entry.
     pub(crate) fn record_applied(&mut self, index: u64, payload: &Bytes, log_bytes_max: u64) {
         let recent_bytes_max = RECENT_BYTES_MAX.min(log_bytes_max / RECENT_DIVISOR);

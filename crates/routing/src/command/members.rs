@@ -296,23 +296,7 @@ impl Table {
             return Ok(());
         }
         if draining {
-            let others = || {
-                let all = self.nodes.values();
-                all.filter(|other| other.id != node && !self.draining.contains(&other.id))
-            };
-            if others().next().is_none() {
-                return Err(Refusal::precondition_failed(format!(
-                    "cannot drain node '{}': no other node can take over its replicas; add or revive a node first",
-                    member.name
-                )));
-            }
-            // A shard would lose its quorum if it moved to nodes that are down.
-            if let Some(down) = others().find(|other| !other.up) {
-                return Err(Refusal::precondition_failed(format!(
-                    "cannot drain node '{}' while node '{}' is down: replicas could move to that node; restart or forget '{}' first",
-                    member.name, down.name, down.name
-                )));
-            }
+            self.check_drain(member)?;
             self.draining.insert(node);
             self.put(
                 applied,
@@ -323,6 +307,31 @@ impl Table {
             self.erase_draining(node, applied);
         }
         self.members_changed(applied);
+        Ok(())
+    }
+
+    /// Checks that the other nodes can take over a member's replicas.
+    ///
+    /// # Errors
+    /// If no other node accepts replicas, or one that does is down.
+    pub fn check_drain(&self, member: &NodeRecord) -> Result<(), Refusal> {
+        let others = || {
+            let all = self.nodes.values();
+            all.filter(|other| other.id != member.id && !self.draining.contains(&other.id))
+        };
+        if others().next().is_none() {
+            return Err(Refusal::precondition_failed(format!(
+                "cannot drain node '{}': no other node can take over its replicas; add or revive a node first",
+                member.name
+            )));
+        }
+        // A shard would lose its quorum if it moved to nodes that are down.
+        if let Some(down) = others().find(|other| !other.up) {
+            return Err(Refusal::precondition_failed(format!(
+                "cannot drain node '{}' while node '{}' is down: replicas could move to that node; restart or forget '{}' first",
+                member.name, down.name, down.name
+            )));
+        }
         Ok(())
     }
 

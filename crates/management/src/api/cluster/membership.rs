@@ -124,6 +124,11 @@ impl ReplicaCounts {
     }
 }
 
+/// Returns whether a node can be drained only with `force=true`.
+pub(crate) fn drain_needs_force(table: &Table, id: NodeId) -> bool {
+    ReplicaCounts::for_drain(table, id).loses_redundancy()
+}
+
 /// Starts moving all replicas and leaderships off a node. Responds immediately; `GET /api/cluster`
 /// shows the progress.
 pub(crate) async fn drain(

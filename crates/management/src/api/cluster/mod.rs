@@ -9,4 +9,5 @@ pub(crate) mod nodes;
 pub(crate) mod overview;
 pub(crate) mod replicas;
 pub(crate) mod status;
+pub(crate) mod totals;
 pub(crate) mod watermarks;

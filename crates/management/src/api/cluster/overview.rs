@@ -1,6 +1,7 @@
 //! Handlers for the cluster overview and the cluster name, in RabbitMQ's format. Fields that have
 //! no equivalent in Warren are omitted.
 
+use crate::api::cluster::totals::QueueTotals;
 use crate::api::cluster::{connections, nodes};
 use crate::api::propose_change;
 use crate::api::topology::vhosts::DEFAULT_QUEUE_TYPE;
@@ -9,7 +10,7 @@ use crate::error::Error;
 use crate::json::growth::{GrowthTracker, RateScope};
 use crate::json::{samples, stats};
 use crate::server::extract::JsonBody;
-use crate::{CHUNK_SIZE, NodeState, PEER_TIMEOUT, check_name};
+use crate::{NodeState, PEER_TIMEOUT, check_name};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -33,25 +34,8 @@ pub(crate) async fn overview(
     );
     let cluster_name = node.cluster_name();
     let vhosts = access.visible_vhosts(&node.metadata().table().read());
-    let (mut ready, mut unacked, mut consumers) = (0, 0, 0);
-    let mut stats = MessageStats::new();
-    let unresponsive = counts.unresponsive;
-    let mut counts = counts.queues.iter().peekable();
-    while counts.peek().is_some() {
-        // Lock per chunk, because the lock delays applying log entries.
-        let table = node.metadata().table().read();
-        for (id, (count, queue_stats)) in counts.by_ref().take(CHUNK_SIZE) {
-            let queue = table.queue_by_id(*id);
-            if queue.is_some_and(|queue| vhosts.iter().any(|vhost| vhost == queue.vhost)) {
-                ready += count.ready;
-                unacked += count.unacked;
-                consumers += u64::from(count.consumers);
-                if !access.is_monitor() {
-                    add_stats(&mut stats, &queue_stats.messages());
-                }
-            }
-        }
-    }
+    let totals = QueueTotals::sum(&node, &counts, &vhosts, !access.is_monitor()).await;
+    let (ready, unacked, mut stats) = (totals.ready, totals.unacked, totals.stats.clone());
     let table = node.metadata().table().read();
     let mut churn = MessageStats::new();
     for (_, process) in &reports.responses {
@@ -60,10 +44,6 @@ pub(crate) async fn overview(
             add_stats(&mut stats, &process.stats);
         }
     }
-    let unresponsive = unresponsive
-        .iter()
-        .filter_map(|id| table.node(*id))
-        .map(|member| member.name.as_str());
     let retention = [samples::RETENTION_SECONDS];
     let mut overview = json!({
         "product_name": "Warren",
@@ -89,11 +69,11 @@ pub(crate) async fn overview(
             "channels": channels,
             "exchanges": vhosts.iter().map(|vhost| table.exchange_count_of(vhost)).sum::<usize>(),
             "queues": vhosts.iter().map(|vhost| table.queue_count_of(vhost)).sum::<usize>(),
-            "consumers": consumers,
+            "consumers": totals.consumers,
         },
         "queue_totals": {"messages": ready + unacked, "messages_ready": ready, "messages_unacknowledged": unacked},
-        "silent_nodes": unresponsive.collect::<Vec<_>>(),
     });
+    totals.add_coverage(&mut overview, &table);
     let scope = RateScope::Overview(access.name.clone());
     for (field, details) in growth.record_and_compute_rates(scope, [ready, unacked], Instant::now())
     {

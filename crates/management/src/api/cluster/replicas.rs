@@ -199,21 +199,24 @@ pub(crate) fn leadership_overrides(
     })
 }
 
+/// Returns the shards that a rebalance would move, each with its new leader.
+pub(crate) async fn rebalance_moves(node: &Node) -> Vec<(ShardId, NodeId)> {
+    // A node that has just failed is still listed as up, and must not be chosen as leader.
+    let reports = node.admin().processes(PEER_TIMEOUT).await;
+    let table = node.metadata().table().read();
+    leadership_overrides(&table)
+        .filter(|(_, _, first_choice)| reports.has_responded(*first_choice))
+        .map(|(shard, _, first_choice)| (shard, first_choice))
+        .collect()
+}
+
 /// Returns each transferred leadership to the ring's first choice, if that node responds. Like
 /// RabbitMQ, responds once the moves are decided; each completes when its new leader has caught up.
 pub(crate) async fn rebalance(
     State(node): NodeState,
     Extension(access): Extension<Access>,
 ) -> Result<StatusCode, Error> {
-    // A node that has just failed is still listed as up, and must not be chosen as leader.
-    let reports = node.admin().processes(PEER_TIMEOUT).await;
-    let moves: Vec<(ShardId, NodeId)> = {
-        let table = node.metadata().table().read();
-        leadership_overrides(&table)
-            .filter(|(_, _, first_choice)| reports.has_responded(*first_choice))
-            .map(|(shard, _, first_choice)| (shard, first_choice))
-            .collect()
-    };
+    let moves = rebalance_moves(&node).await;
     tracing::info!(
         user = access.name,
         shards = moves.len(),

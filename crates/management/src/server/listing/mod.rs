@@ -31,6 +31,10 @@ const PAGE_SIZE_MAX: usize = 500;
 /// Maximum compiled size of the name filter's regular expression.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
+/// Further fields that the name filter matches. Users recognize a connection by its client-provided
+/// name, and a consumer by its tag or queue.
+const NAME_ALIASES: [&str; 3] = ["/user_provided_name", "/consumer_tag", "/queue/name"];
+
 /// The pagination, sorting and column options of a list request.
 #[derive(Debug)]
 pub(crate) struct Listing {
@@ -164,11 +168,11 @@ impl Listing {
     pub(crate) fn apply(&self, rows: Vec<Value>) -> Result<Value, Error> {
         let mut selection = Selection::default();
         for row in rows {
-            let name = row.get("name").and_then(Value::as_str);
-            // Users recognize a connection by its client-provided name.
-            let client_name = row.get("user_provided_name").and_then(Value::as_str);
-            let is_match = self.matches_name(name.unwrap_or_default())
-                || client_name.is_some_and(|n| self.matches_name(n));
+            let mut aliases = NAME_ALIASES
+                .iter()
+                .filter_map(|at| row.pointer(at)?.as_str());
+            let is_match = self.matches_name(row["name"].as_str().unwrap_or_default())
+                || aliases.any(|alias| self.matches_name(alias));
             selection.add(row, is_match);
         }
         self.sort(&mut selection.items);

@@ -1,20 +1,23 @@
-//! The last ten minutes of message rates and queue lengths, for the whole cluster, for virtual
-//! hosts and for individual queues.
+//! The last 24 hours of message rates and queue lengths, for the whole cluster, for nodes, for
+//! virtual hosts and for individual queues.
 //!
 //! Every [`PERIOD`], each node requests a [`reading`] from all nodes and stores their sum, so the
 //! history stays complete when a node dies. Rates are differences of counters, so the area under a
 //! rate equals the number of messages.
 //!
 //! Cost: a node reports only its [`BUSIEST`] queues and virtual hosts, however many it has.
+//! Older samples are merged into coarser ones ([`retention`]), so memory is bounded.
 
 mod reading;
+mod retention;
 
 use crate::admin::Admin;
 use crate::cluster::rpc::AdminRequest;
 use parking_lot::Mutex;
 use reading::{LastReading, NodeReading};
+use retention::RetainedSamples;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::AddAssign;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -22,8 +25,6 @@ use tokio::time::Instant;
 use warren_model::{FeatureLevel, NodeId};
 
 const PERIOD: Duration = Duration::from_secs(5);
-/// Ten minutes of samples, including both endpoints.
-const SAMPLES: usize = 121;
 const BUSIEST: usize = 100;
 const READING_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -111,7 +112,7 @@ pub struct NodeLoad {
     pub round_trips_ms: BTreeMap<String, f32>,
 }
 
-/// The cluster's metrics at one point in time.
+/// The cluster's metrics at one point in time, or their summary over a longer period.
 #[derive(Debug)]
 pub struct HistorySample {
     /// When the sample was taken.
@@ -125,21 +126,56 @@ pub struct HistorySample {
     pub vhosts: TopObjects<String>,
     /// Metrics per queue, keyed by id.
     pub queues: TopObjects<u64>,
-    /// The load of each node that responded.
+    /// Totals of each node that responded: the rates of its clients and the lengths of the queues
+    /// that it leads.
+    pub nodes: BTreeMap<NodeId, QueueMetrics>,
+    /// The load of each node that responded. Empty in a summary.
     pub loads: Vec<(NodeId, NodeLoad)>,
+}
+
+impl HistorySample {
+    fn empty(at: Instant, partial: bool) -> Self {
+        Self {
+            at,
+            partial,
+            all: QueueMetrics::default(),
+            vhosts: TopObjects::default(),
+            queues: TopObjects {
+                busiest: BTreeMap::new(),
+                // A queue that no node reported may belong to a missing leader.
+                is_truncated: partial,
+            },
+            nodes: BTreeMap::new(),
+            loads: Vec::new(),
+        }
+    }
+}
+
+/// Samples at one resolution.
+#[derive(Debug)]
+pub struct HistorySeries {
+    /// The time between two samples.
+    pub step: Duration,
+    /// The samples, oldest first.
+    pub samples: Vec<Arc<HistorySample>>,
 }
 
 #[derive(Default)]
 pub(crate) struct History {
-    samples: Mutex<VecDeque<Arc<HistorySample>>>,
+    samples: Mutex<RetainedSamples>,
     last: tokio::sync::Mutex<LastReading>,
     recorder: tokio::sync::Mutex<()>,
 }
 
 impl Admin {
-    /// Returns the stored samples, oldest first.
+    /// Returns the samples of the last ten minutes, oldest first.
     pub fn history(&self) -> Vec<Arc<HistorySample>> {
-        self.history.samples.lock().iter().cloned().collect()
+        self.history.samples.lock().recent()
+    }
+
+    /// Returns the finest series that covers `span`, or `None` if no series is that long.
+    pub fn history_over(&self, span: Duration) -> Option<HistorySeries> {
+        self.history.samples.lock().covering(span)
     }
 
     /// Records samples until the future is dropped. If there are several callers, only one records
@@ -153,11 +189,7 @@ impl Admin {
             let past_ms = now.unwrap_or_default().as_millis() % PERIOD.as_millis();
             tokio::time::sleep(PERIOD - Duration::from_millis(past_ms as u64)).await;
             let sample = Arc::new(self.sample().await);
-            let mut samples = self.history.samples.lock();
-            if samples.len() == SAMPLES {
-                samples.pop_front();
-            }
-            samples.push_back(sample);
+            self.history.samples.lock().push(sample);
         }
     }
 
@@ -185,16 +217,10 @@ impl Admin {
         led.sort_unstable();
         let cluster = self.cluster.metadata().table().read().cluster();
         let shards = cluster.map_or(0, |(_, shards)| shards);
-        let mut sample = HistorySample {
-            at,
-            partial: !collected.unresponsive.is_empty() || !led.into_iter().eq(0..shards),
-            all: QueueMetrics::default(),
-            vhosts: TopObjects::default(),
-            queues: TopObjects::default(),
-            loads: Vec::new(),
-        };
+        let partial = !collected.unresponsive.is_empty() || !led.into_iter().eq(0..shards);
+        let mut sample = HistorySample::empty(at, partial);
         for (node, reading) in collected.responses {
-            reading.add_to(&mut sample);
+            reading.add_to(node, &mut sample);
             sample.loads.push((node, reading.load));
         }
         sample

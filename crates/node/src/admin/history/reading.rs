@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::QueueId;
+use warren_model::{NodeId, QueueId};
 
 /// A reading is reused for all requests within this time, so that queues are counted once per
 /// period.
@@ -32,7 +32,8 @@ pub(crate) struct NodeReading {
 }
 
 impl NodeReading {
-    pub(super) fn add_to(&self, sample: &mut HistorySample) {
+    pub(super) fn add_to(&self, node: NodeId, sample: &mut HistorySample) {
+        sample.nodes.insert(node, self.all);
         sample.all += self.all;
         sample.vhosts.add(&self.vhosts);
         sample.queues.add(&self.queues);

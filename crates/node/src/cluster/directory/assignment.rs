@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};
-use warren_placement::{Member, Ring};
+use warren_placement::{Member, REPLICAS, Ring};
 use warren_routing::Table;
 
 /// Number of queue workers per node. It must be equal on all nodes, because sessions address remote
@@ -40,7 +40,7 @@ pub(crate) struct RingAssignment {
 
 impl RingAssignment {
     pub(crate) fn from_table(table: &Table) -> Self {
-        let ring = ring_of(table);
+        let ring = ring_of(table, |node| table.is_draining(node));
         let shards = table.cluster().map_or(0, |(_, shards)| shards);
         let up: Vec<_> = table
             .nodes()
@@ -85,8 +85,8 @@ impl RingAssignment {
 }
 
 /// Builds the placement ring. Draining nodes are excluded, unless all nodes are draining.
-fn ring_of(table: &Table) -> Ring {
-    let is_eligible = |node: NodeId| !table.is_draining(node);
+fn ring_of(table: &Table, is_draining: impl Fn(NodeId) -> bool) -> Ring {
+    let is_eligible = |node: NodeId| !is_draining(node);
     let any = table.nodes().any(|n| is_eligible(n.id));
     let members = table.nodes().filter(|n| is_eligible(n.id) || !any);
     Ring::new(members.map(|n| Member {
@@ -94,6 +94,41 @@ fn ring_of(table: &Table) -> Ring {
         name: &n.name,
         up: n.up,
     }))
+}
+
+/// Returns the nodes on which `ring` places a shard's replicas, preferred leader first.
+pub(crate) fn replicas_on(table: &Table, ring: &Ring, shard: ShardId) -> Vec<NodeId> {
+    let wanted = usize::try_from(table.group_size(shard)).unwrap_or(usize::MAX);
+    ring.replicas(shard, REPLICAS.max(wanted))
+}
+
+/// The placement of a shard once all moves have finished.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PlannedShard {
+    /// The nodes that hold replicas.
+    pub replicas: Vec<NodeId>,
+    /// The preferred leader, if a replica is up.
+    pub leader: Option<NodeId>,
+}
+
+/// Predicts the placement of each shard after `node` is drained, or revived if `draining` is false.
+pub fn plan_drain(table: &Table, node: NodeId, draining: bool) -> Vec<PlannedShard> {
+    let is_draining = |id| {
+        if id == node {
+            draining
+        } else {
+            table.is_draining(id)
+        }
+    };
+    let is_up = |id| table.node(id).is_some_and(|record| record.up);
+    let ring = ring_of(table, is_draining);
+    let shards = table.cluster().map_or(0, |(_, shards)| shards);
+    let plan = |shard| {
+        let replicas = replicas_on(table, &ring, shard);
+        let leader = choose_leader(&replicas, table.shard_override(shard), is_up, is_draining);
+        PlannedShard { replicas, leader }
+    };
+    (0..shards).map(ShardId).map(plan).collect()
 }
 
 /// Returns the preferred leader of a placed shard.
@@ -114,12 +149,21 @@ pub fn preferred_leader_among(
     up: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
     let replicas = &table.placement(shard)?.replicas;
+    choose_leader(replicas, table.shard_override(shard), up, |node| {
+        table.is_draining(node)
+    })
+}
+
+fn choose_leader(
+    replicas: &[NodeId],
+    selected: Option<NodeId>,
+    up: impl Fn(NodeId) -> bool,
+    is_draining: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
     let is_up = |node: &NodeId| up(*node);
-    let selected = table
-        .shard_override(shard)
-        .filter(|node| replicas.contains(node) && is_up(node) && !table.is_draining(*node));
-    let is_eligible = |node: &NodeId| is_up(node) && !table.is_draining(*node);
+    let is_eligible = |node: &NodeId| is_up(node) && !is_draining(*node);
     selected
+        .filter(|node| replicas.contains(node) && is_eligible(node))
         .or_else(|| replicas.iter().copied().find(is_eligible))
         .or_else(|| replicas.iter().copied().find(is_up))
 }

@@ -1,0 +1,110 @@
+//! Sums the message counts of virtual hosts, and reports what the sums lack during an outage.
+
+use crate::json::stats;
+use crate::server::extract::PathParams;
+use crate::{CHUNK_SIZE, NodeState, PEER_TIMEOUT};
+use axum::Json;
+use axum::extract::State;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use warren_model::{NodeId, ShardId};
+use warren_node::{MessageStats, Node, QueueCounts, add_stats};
+use warren_routing::Table;
+
+/// Returns a virtual host's totals. Unlike `GET /api/vhosts/{vhost}`, this works without a quorum.
+pub(crate) async fn of_vhost(
+    State(node): NodeState,
+    PathParams(vhost): PathParams<String>,
+) -> Json<Value> {
+    let counts = node.admin().queue_counts(None, PEER_TIMEOUT).await;
+    let totals = QueueTotals::sum(&node, &counts, &[vhost], true).await;
+    let mut response = json!({
+        "queue_totals": {
+            "messages": totals.ready + totals.unacked,
+            "messages_ready": totals.ready,
+            "messages_unacknowledged": totals.unacked,
+        },
+        "message_stats": stats::message_stats_json(&totals.stats),
+    });
+    totals.add_coverage(&mut response, &node.metadata().table().read());
+    Json(response)
+}
+
+/// Sums over the queues whose leaders responded.
+#[derive(Default)]
+pub(crate) struct QueueTotals {
+    pub(crate) ready: u64,
+    pub(crate) unacked: u64,
+    pub(crate) consumers: u64,
+    pub(crate) stats: MessageStats,
+    unresponsive: BTreeSet<NodeId>,
+    /// Number of shards for which no leader responded.
+    leaderless_shards: usize,
+    /// Number of those shards for which no replica responded either.
+    uncounted_shards: usize,
+    /// The messages that the reachable replicas of those shards store.
+    stored_messages: u64,
+}
+
+impl QueueTotals {
+    /// Sums the queues of `vhosts`. `stats` stays empty unless `with_stats` is set.
+    pub(crate) async fn sum(
+        node: &Node,
+        counts: &QueueCounts,
+        vhosts: &[String],
+        with_stats: bool,
+    ) -> Self {
+        let mut totals = Self {
+            unresponsive: counts.unresponsive.clone(),
+            ..Self::default()
+        };
+        let mut queues = counts.queues.iter().peekable();
+        while queues.peek().is_some() {
+            // Lock per chunk, because the lock delays applying log entries.
+            let table = node.metadata().table().read();
+            for (id, (count, queue_stats)) in queues.by_ref().take(CHUNK_SIZE) {
+                let queue = table.queue_by_id(*id);
+                if queue.is_some_and(|queue| vhosts.iter().any(|vhost| vhost == queue.vhost)) {
+                    totals.ready += count.ready;
+                    totals.unacked += count.unacked;
+                    totals.consumers += u64::from(count.consumers);
+                    if with_stats {
+                        add_stats(&mut totals.stats, &queue_stats.messages());
+                    }
+                }
+            }
+        }
+        totals.count_leaderless(node, counts, vhosts).await;
+        totals
+    }
+
+    async fn count_leaderless(&mut self, node: &Node, counts: &QueueCounts, vhosts: &[String]) {
+        let leaderless: BTreeSet<u16> = {
+            let table = node.metadata().table().read();
+            let lacks_leader = |id| table.placement(id).is_some() && !counts.has_leader(id);
+            let shards = 0..node.queue_leaders(&table).shards();
+            shards.filter(|id| lacks_leader(ShardId(*id))).collect()
+        };
+        if leaderless.is_empty() {
+            return;
+        }
+        self.leaderless_shards = leaderless.len();
+        let stored = node.admin().stored_messages(leaderless, PEER_TIMEOUT).await;
+        self.uncounted_shards = self.leaderless_shards.saturating_sub(stored.len());
+        let by_vhost = stored.values().flat_map(|shard| &shard.vhosts);
+        let visible = by_vhost.filter(|(vhost, _)| vhosts.contains(vhost));
+        self.stored_messages = visible.map(|(_, messages)| messages).sum();
+    }
+
+    /// Adds the fields that describe what the totals lack.
+    pub(crate) fn add_coverage(&self, response: &mut Value, table: &Table) {
+        let unresponsive = self.unresponsive.iter().filter_map(|id| table.node(*id));
+        response["silent_nodes"] = unresponsive.map(|member| json!(member.name)).collect();
+        response["partial"] = json!(!self.unresponsive.is_empty() || self.leaderless_shards > 0);
+        response["unavailable"] = json!({
+            "shards": self.leaderless_shards,
+            "messages": self.stored_messages,
+            "uncounted_shards": self.uncounted_shards,
+        });
+    }
+}

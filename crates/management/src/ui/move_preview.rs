@@ -1,0 +1,113 @@
+//! `GET /api/ring/preview/…`: predicts the moves that a drain, a revive or a rebalance would cause.
+//! Nothing is changed.
+
+use crate::NodeState;
+use crate::api::cluster::{membership, nodes, replicas};
+use crate::error::Error;
+use crate::server::extract::PathParams;
+use axum::Json;
+use axum::extract::State;
+use serde_json::{Value, json};
+use warren_model::{NodeId, ShardId};
+use warren_node::{Node, PlannedShard, plan_drain};
+use warren_routing::Table;
+
+/// Previews a drain. `refusal` is the reason why the drain would fail even if forced.
+pub(crate) async fn drain(
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+) -> Result<Json<Value>, Error> {
+    membership::wait_for_failure_detection(&node).await;
+    let table = node.metadata().table().read();
+    let member = nodes::find_node(&table, &name)?;
+    let before = current_placement(&node, &table);
+    let refusal = table
+        .check_drain(member)
+        .err()
+        .filter(|_| !table.is_draining(member.id));
+    let after = match refusal {
+        Some(_) => before.clone(),
+        None => plan_drain(&table, member.id, true),
+    };
+    let (exclusive, non_durable) = table.count_node_local_queues(member.id);
+    let mut response = preview_json(&table, &before, &after);
+    response["refusal"] = json!(refusal.map(|refusal| refusal.text));
+    response["needs_force"] = json!(membership::drain_needs_force(&table, member.id));
+    response["queues_in_memory"] = json!(exclusive + non_durable);
+    Ok(Json(response))
+}
+
+pub(crate) async fn revive(
+    State(node): NodeState,
+    PathParams(name): PathParams<String>,
+) -> Result<Json<Value>, Error> {
+    let table = node.metadata().table().read();
+    let after = plan_drain(&table, nodes::find_node(&table, &name)?.id, false);
+    let before = current_placement(&node, &table);
+    Ok(Json(preview_json(&table, &before, &after)))
+}
+
+pub(crate) async fn rebalance(State(node): NodeState) -> Json<Value> {
+    let moves = replicas::rebalance_moves(&node).await;
+    let table = node.metadata().table().read();
+    let before = current_placement(&node, &table);
+    let mut after = before.clone();
+    for (shard, to) in moves {
+        if let Some(planned) = after.get_mut(usize::from(shard.0)) {
+            planned.leader = Some(to);
+        }
+    }
+    Json(preview_json(&table, &before, &after))
+}
+
+/// Returns the placement that the cluster is converging to, so that moves which are already in
+/// progress are not attributed to the previewed action.
+fn current_placement(node: &Node, table: &Table) -> Vec<PlannedShard> {
+    let leaders = node.queue_leaders(table);
+    let shards = leaders.preferred().zip((0..).map(ShardId));
+    let current = shards.map(|(leader, shard)| PlannedShard {
+        replicas: table
+            .placement(shard)
+            .map(|placed| placed.replicas.clone())
+            .unwrap_or_default(),
+        leader,
+    });
+    current.collect()
+}
+
+/// Lists the moves in the format of `GET /api/ring`, and each node's share before and after them.
+fn preview_json(table: &Table, before: &[PlannedShard], after: &[PlannedShard]) -> Value {
+    let name = |id: Option<NodeId>| id.and_then(|id| table.node(id)).map(|node| &node.name);
+    let mut moves = Vec::new();
+    for (shard, (old, new)) in before.iter().zip(after).enumerate() {
+        let mut add = |what: &str, from, to| {
+            moves.push(json!({"shard": shard, "what": what, "from": name(from), "to": name(to)}));
+        };
+        if old.leader != new.leader {
+            add("leadership", old.leader, new.leader);
+        }
+        for added in new.replicas.iter().filter(|id| !old.replicas.contains(id)) {
+            add("replica", None, Some(*added));
+        }
+        for removed in old.replicas.iter().filter(|id| !new.replicas.contains(id)) {
+            add("replica", Some(*removed), None);
+        }
+    }
+    let mut members: Vec<_> = table.nodes().collect();
+    members.sort_by_key(|member| &member.name);
+    let shares = members.into_iter().map(|member| {
+        let count = |is_counted: &dyn Fn(&&PlannedShard) -> bool| {
+            [before, after].map(|shards| shards.iter().filter(is_counted).count())
+        };
+        json!({
+            "name": member.name,
+            "leaders": count(&|shard| shard.leader == Some(member.id)),
+            "replicas": count(&|shard| shard.replicas.contains(&member.id)),
+        })
+    });
+    json!({
+        "moves": moves,
+        "nodes": shares.collect::<Vec<_>>(),
+        "fewest_replicas": after.iter().map(|shard| shard.replicas.len()).filter(|count| *count > 0).min(),
+    })
+}
