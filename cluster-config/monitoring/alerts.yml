@@ -1,10 +1,12 @@
 # Prometheus alerting rules for Warren. Each alert gives its meaning and the first step to take.
+# The rules work with any job name, and with several clusters in one Prometheus.
 
 groups:
   - name: warren
     rules:
+      # A target counts as a Warren node if it has reported Warren's metrics in the last week.
       - alert: WarrenNodeDown
-        expr: up{job="warren"} == 0
+        expr: up == 0 and on (job, instance) last_over_time(warren_links[7d])
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -20,11 +22,11 @@ groups:
           description: "The node cannot reach a majority or has not caught up, so it refuses publishes. Check the warren_links metric and UDP connectivity between the nodes."
 
       - alert: WarrenNoLeader
-        expr: sum(warren_raft_is_leader) < 1
+        expr: sum by (rabbitmq_cluster, rabbitmq_cluster_permanent_id) (warren_raft_is_leader * on (job, instance) group_left (rabbitmq_cluster, rabbitmq_cluster_permanent_id) rabbitmq_identity_info{rabbitmq_endpoint="aggregated"}) < 1
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "The cluster has no leader"
+          summary: "Cluster {{ $labels.rabbitmq_cluster }} has no leader"
           description: "Declarations and other changes fail, and nodes stop routing. Make sure that a majority of the voters are up and can reach each other."
 
       - alert: WarrenShardsWithoutLeader
@@ -43,7 +45,7 @@ groups:
           description: "The node's storage has failed. Check its log and its disk. The other replicas keep serving."
 
       - alert: WarrenLinksMissing
-        expr: warren_links < scalar(count(up{job="warren"})) - 1
+        expr: warren_links < warren_ring_members - 1
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -51,7 +53,7 @@ groups:
           description: "Each node should have a link to every other node. Check whether a node is down or UDP traffic between nodes is blocked."
 
       - alert: WarrenQuorumCritical
-        expr: sum(up{job="warren"}) <= floor(count(up{job="warren"}) / 2) + 1 and count(up{job="warren"}) > 2
+        expr: warren_ring_members_up <= floor(warren_ring_members / 2) + 1 and warren_ring_members > 2 and warren_raft_is_leader == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -81,6 +83,20 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is filling up"
           description: "Free space is low, or will run out within six hours at the rate of the last hour. Free up space or consume queued messages."
+
+      - alert: WarrenCertificateExpiresSoon
+        expr: 0 < warren_certificate_expiry_timestamp_seconds - time() < 21 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Renew it; `warrenctl cert generate` renews the certificates that it created. The node reloads its client certificate when the file changes, and needs a restart for its peer certificate."
+
+      - alert: WarrenCertificateExpired
+        expr: warren_certificate_expiry_timestamp_seconds <= time()
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} has expired"
+          description: "New TLS connections fail. Renew the certificate; `warrenctl cert generate` renews those that it created. The node reloads its client certificate when the file changes, and needs a restart for its peer certificate."
 
       - alert: WarrenFileDescriptorsScarce
         expr: rabbitmq_process_open_fds > 0.8 * rabbitmq_process_max_fds

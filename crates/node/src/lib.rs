@@ -59,6 +59,7 @@ mod worker;
 
 pub use admin::Admin;
 pub use admin::browse;
+pub use admin::certificates::{Certificate, CertificateUse};
 pub use admin::counts::QueueCounts;
 pub use admin::history::{HistorySample, HistorySeries, NodeLoad, QueueMetrics, TopObjects};
 pub use admin::process::{LinkStatus, LinkTraffic, NodeInfo};
@@ -74,7 +75,7 @@ pub use cluster::directory::assignment::{PlannedShard, plan_drain, preferred_lea
 pub use cluster::directory::leader_directory::LeaderDirectory;
 pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkAmount, WatermarkUpdate};
 pub use config::{Config, FreeDiskProbe, ProcessFiles, Settings, ShardLogLimits};
-pub use connection::registry::{Certificate, ConnectionInfo, ConnectionOrigin, TlsPeer};
+pub use connection::registry::{ConnectionInfo, ConnectionOrigin, TlsPeer};
 pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
 pub use node::{Node, NodeError, publish};
 pub use placement::PlacementView;

@@ -14,6 +14,7 @@ mod start;
 mod wiring;
 
 use crate::admin::Admin;
+use crate::admin::certificates::Certificate;
 use crate::alarms::Alarms;
 use crate::auth::AccessControl;
 use crate::auth::audit::Actor;
@@ -24,8 +25,8 @@ use crate::cluster::directory::leader_directory::LeaderDirectory;
 use crate::cluster::messaging::Messenger;
 use crate::config::{Config, Settings};
 use crate::connection::ConnectionHandles;
+use crate::connection::registry::ConnectionOrigin;
 use crate::connection::registry::Registry;
-use crate::connection::registry::{Certificate, ConnectionOrigin};
 use crate::connection::sockets::SocketBudget;
 use crate::placement::PlacementView;
 use crate::publish::OutgoingMessage;
@@ -35,7 +36,7 @@ use crate::recovery::RecoveryAction;
 use crate::recovery::supervisor::{self, Faults, RecoveryEvent, RecoveryHost};
 use crate::stats::Counters;
 use crate::worker::WorkerInboxes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -88,7 +89,6 @@ pub struct Node {
     connections: Arc<ConnectionHandles>,
     /// The action required after a data rollback. It is set at most once per process.
     recovery_action: Arc<OnceLock<RecoveryAction>>,
-    certificates: RwLock<Vec<Certificate>>,
     incarnations: Mutex<IncarnationTracker>,
 }
 
@@ -225,12 +225,12 @@ impl Node {
 
     /// Returns the certificates last passed to [`Node::set_certificates`].
     pub fn certificates(&self) -> Vec<Certificate> {
-        self.certificates.read().clone()
+        self.admin.certificates.read().clone()
     }
 
     /// Records the certificates that this node presents, replacing the previous list.
     pub fn set_certificates(&self, certificates: Vec<Certificate>) {
-        *self.certificates.write() = certificates;
+        *self.admin.certificates.write() = certificates;
     }
 
     /// Returns the node's counters since startup.

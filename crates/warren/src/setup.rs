@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use warren_node::{
-    Certificate, Config, FreeDiskProbe, Limits, PasswordHashing, ProcessFiles, Settings,
-    ShardLogLimits,
+    Certificate, CertificateUse, Config, FreeDiskProbe, Limits, PasswordHashing, ProcessFiles,
+    Settings, ShardLogLimits,
 };
 use warren_transport::{PeerAddress, Tls};
 
@@ -25,7 +25,7 @@ pub(crate) fn link_certificates(file: &ConfigFile, config: Option<&Path>) -> Vec
     let chain = CertificateDer::pem_file_iter(&path);
     // Errors in the file were already reported when it was loaded.
     let chain: Vec<_> = chain.into_iter().flatten().flatten().collect();
-    tls::describe(&chain, &path)
+    tls::describe(CertificateUse::Peer, &chain, &path)
 }
 
 /// Loads the TLS configuration for clients, if there is one.

@@ -9,6 +9,7 @@
 //! A scrape makes one pass over this node's queues and connections, and reads the size of each file
 //! in the data directory.
 
+mod certificates;
 mod links;
 mod storage;
 
@@ -144,6 +145,7 @@ pub(crate) async fn aggregated(State(node): NodeState) -> Response {
     write_shard_replicas(&mut out, &node);
     storage::write(&mut out, &node).await;
     links::write(&mut out, &node);
+    certificates::write(&mut out, &node);
     out.into_response()
 }
 
@@ -466,6 +468,8 @@ fn write_routing_table(out: &mut Exposition, node: &Node) {
         "Epoch of the placement ring",
         ownership.epoch(),
     );
+    let help = "Nodes in the cluster, whether up or down";
+    out.gauge("warren_ring_members", help, table.nodes().count());
     let members = table.nodes().filter(|n| n.up).count();
     out.gauge(
         "warren_ring_members_up",

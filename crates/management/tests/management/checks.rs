@@ -4,7 +4,7 @@ use crate::common::{Api, ready, ready_with, start};
 use axum::http::Method;
 use serde_json::json;
 use std::time::{Duration, SystemTime};
-use warren_node::{Certificate, Settings};
+use warren_node::{Certificate, CertificateUse, Settings};
 
 const ALL: [&str; 17] = [
     "alarms",
@@ -98,7 +98,8 @@ async fn missing_listener_fails_and_invalid_arguments_are_rejected() {
 async fn expiration_check_lists_expiring_certificates() {
     let api = ready().await;
     api.node.set_certificates(vec![Certificate {
-        description: "amqp server.pem".into(),
+        usage: CertificateUse::Client,
+        file: "server.pem".into(),
         subject: "CN=localhost".into(),
         not_after: SystemTime::now() + Duration::from_secs(10 * 24 * 60 * 60),
     }]);

@@ -4,6 +4,7 @@
 //! collect data from all nodes on demand, and [`history`] does so periodically.
 
 pub mod browse;
+pub(crate) mod certificates;
 pub(crate) mod counts;
 pub(crate) mod history;
 pub(crate) mod observe;
@@ -20,7 +21,9 @@ use crate::placement::PlacementView;
 use crate::publish::PublishHandles;
 use crate::stats::Counters;
 use crate::worker::WorkerInboxes;
+use certificates::Certificate;
 use history::History;
+use parking_lot::RwLock;
 use std::sync::Arc;
 use warren_consensus::Shards;
 use warren_storage::Storage;
@@ -38,4 +41,5 @@ pub struct Admin {
     pub(crate) workers: WorkerInboxes,
     pub(crate) placement: Arc<PlacementView>,
     pub(crate) history: History,
+    pub(crate) certificates: RwLock<Vec<Certificate>>,
 }

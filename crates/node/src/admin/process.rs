@@ -1,6 +1,7 @@
 //! Information about a node's process and peer links, for the admin API.
 
 use crate::admin::Admin;
+use crate::admin::certificates::Certificate;
 use crate::config::{FreeDiskProbe, ProcessFiles};
 use crate::placement::moves::ReplicaMove;
 use crate::stats::meter::MessageStats;
@@ -77,6 +78,8 @@ pub struct NodeInfo {
     pub links: Vec<LinkTraffic>,
     /// Paths that the process reads and writes.
     pub files: ProcessFiles,
+    /// The certificates that the node presents.
+    pub certificates: Vec<Certificate>,
 }
 
 /// Traffic on one peer link.
@@ -190,6 +193,7 @@ impl Admin {
             disk_free_limit: self.alarms.watermarks.disk_free_limit(),
             links: self.link_traffic(),
             files: self.cluster.local.config.files.clone(),
+            certificates: self.certificates.read().clone(),
         }
     }
 }

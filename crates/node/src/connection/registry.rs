@@ -52,17 +52,6 @@ pub struct TlsPeer {
     pub user: Option<String>,
 }
 
-/// A certificate that the node presents, as listed by the admin API.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Certificate {
-    /// The certificate's purpose and file.
-    pub description: String,
-    /// The certificate's subject.
-    pub subject: String,
-    /// The end of the certificate's validity period.
-    pub not_after: SystemTime,
-}
-
 /// A client connection.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

@@ -252,6 +252,7 @@ impl Node {
             workers: workers.clone(),
             placement: placement.clone(),
             history: History::default(),
+            certificates: RwLock::default(),
         });
         Self {
             cluster,
@@ -269,7 +270,6 @@ impl Node {
             admin,
             connections,
             recovery_action: Arc::default(),
-            certificates: RwLock::default(),
             incarnations: Mutex::default(),
         }
     }

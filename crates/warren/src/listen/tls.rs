@@ -23,7 +23,7 @@ use std::time::{Duration, SystemTime};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
-use warren_node::{Certificate, Node, TlsPeer};
+use warren_node::{Certificate, CertificateUse, Node, TlsPeer};
 
 /// A client that does not complete the handshake within this time is disconnected.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -202,7 +202,7 @@ fn read(section: &ClientTlsSection, config_dir: &Path) -> Result<LoadedTls, Clie
         TlsVersion::V1_2 => &[&TLS13, &TLS12],
         TlsVersion::V1_3 => &[&TLS13],
     };
-    let described = describe(&own.cert, &path);
+    let described = describe(CertificateUse::Client, &own.cert, &path);
     let config = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(versions)
         .map_err(ClientTlsError::Pair)?
@@ -238,13 +238,18 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, St
 }
 
 /// Summarizes the certificates of a file for display and expiry checks.
-pub fn describe(chain: &[CertificateDer<'_>], path: &Path) -> Vec<Certificate> {
+pub fn describe(
+    usage: CertificateUse,
+    chain: &[CertificateDer<'_>],
+    path: &Path,
+) -> Vec<Certificate> {
     let known = chain
         .iter()
         .filter_map(|certificate| subject::read(certificate));
     known
         .map(|names| Certificate {
-            description: path.display().to_string(),
+            usage,
+            file: path.display().to_string(),
             subject: names.subject,
             not_after: names.not_after,
         })

@@ -13,7 +13,7 @@ use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use warren_node::{Node, NodeInfo, NodeResponses};
+use warren_node::{Certificate, Node, NodeInfo, NodeResponses};
 use warren_routing::{NodeRecord, Table};
 
 /// The exchange types that can be declared.
@@ -259,6 +259,7 @@ fn process_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value
             stats::put_counter(fields, name, *count);
         }
     }
+    row["certificates"] = process.certificates.iter().map(certificate_json).collect();
     if let Some(free) = process.disk_free {
         row["disk_free"] = json!(free);
     }
@@ -269,6 +270,15 @@ fn process_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value
         row["proc_total"] = json!(limit);
     }
     row
+}
+
+fn certificate_json(certificate: &Certificate) -> Value {
+    json!({
+        "use": certificate.usage.name(),
+        "not_after": certificate.not_after_unix(),
+        "subject": certificate.subject,
+        "file": certificate.file,
+    })
 }
 
 /// Returns the process size at which queued messages reach their limit and publishers are blocked.

@@ -120,11 +120,8 @@ pub(crate) async fn certificate_expiration(
         .into_iter()
         .filter(|certificate| certificate.not_after <= end)
         .map(|certificate| {
-            let not_after = certificate
-                .not_after
-                .duration_since(SystemTime::UNIX_EPOCH)
-                .map_or(0, |since| since.as_secs());
-            json!({"name": certificate.description, "subject": certificate.subject, "not_after": not_after})
+            let not_after = certificate.not_after_unix();
+            json!({"name": certificate.file, "subject": certificate.subject, "not_after": not_after})
         })
         .collect();
     Ok(if expired.is_empty() {
