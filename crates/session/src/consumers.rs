@@ -61,7 +61,9 @@ pub(crate) struct ConsumerEntry {
     pub(crate) queue_lost: bool,
     /// Whether this entry tracks basic.get deliveries, which are exempt from prefetch limits.
     getter: bool,
-    unacked: u32,
+    pub(crate) unacked: u32,
+    /// The time of the last settlement, or of the first delivery after all were settled.
+    pub(crate) progress_ms: u64,
     credit_due: u32,
     /// Prefetch permits that were granted and are neither used nor returned.
     granted: u32,
@@ -82,6 +84,7 @@ impl ConsumerEntry {
             queue_lost: false,
             getter: false,
             unacked: 0,
+            progress_ms: 0,
             credit_due: 0,
             granted: 0,
             waiting: false,
@@ -217,6 +220,7 @@ impl SessionCore {
             return;
         };
         entry.unacked = entry.unacked.saturating_sub(1);
+        entry.progress_ms = host.now_ms();
         if !entry.getter {
             prefetch.used = prefetch.used.saturating_sub(1);
             if !entry.active && entry.unacked == 0 {
@@ -256,6 +260,9 @@ impl Session {
             channel
                 .unacked
                 .push(tag, d.consumer, d.position, host.now_ms());
+            if entry.unacked == 0 {
+                entry.progress_ms = host.now_ms();
+            }
             entry.unacked += 1;
             channel.global_prefetch.used += 1;
         }

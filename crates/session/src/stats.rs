@@ -143,6 +143,11 @@ pub struct ConsumerStatus<'a> {
     pub arguments: &'a [u8],
     /// Whether the consumer is in no-ack mode.
     pub no_ack: bool,
+    /// Deliveries that wait for an acknowledgement.
+    pub unacked: u32,
+    /// The time, from [`crate::Host::now_ms`], since which the consumer has had unacked deliveries
+    /// without settling any.
+    pub stalled_since_ms: Option<u64>,
 }
 
 impl Session {
@@ -194,6 +199,8 @@ impl Session {
                 tag: &entry.tag,
                 arguments: &entry.arguments,
                 no_ack: entry.no_ack,
+                unacked: entry.unacked,
+                stalled_since_ms: (entry.unacked > 0).then_some(entry.progress_ms),
             })
     }
 }

@@ -82,6 +82,8 @@ pub(crate) struct TransportState {
     last_link: AtomicU64,
     /// The last error reported for each peer. Repeats are logged at debug level.
     reported_errors: Mutex<BTreeMap<String, String>>,
+    /// The reason for each peer, by name, whose last dial was refused by either side.
+    refusals: Mutex<BTreeMap<String, String>>,
     loopback: Arc<Loopback>,
 }
 
@@ -142,6 +144,7 @@ impl Transport {
             install_lock: tokio::sync::Mutex::new(false),
             last_link: AtomicU64::new(0),
             reported_errors: Mutex::default(),
+            refusals: Mutex::default(),
         });
         inner.runtime.spawn(handshake::accept_loop(inner.clone()));
         peers::set(&inner, config.peers);
@@ -211,6 +214,11 @@ impl Transport {
     /// Returns whether a link to the node is established.
     pub fn is_linked(&self, to: NodeId) -> bool {
         self.inner.link(to).is_some()
+    }
+
+    /// Returns the reason if the last attempt to dial the named peer was refused by either side.
+    pub fn refusal(&self, name: &str) -> Option<String> {
+        self.inner.refusals.lock().get(name).cloned()
     }
 
     /// Returns the established links, sorted by node id.
@@ -428,7 +436,17 @@ impl TransportState {
         true
     }
 
+    /// Records why the last dial of a peer was refused, or with `None` that it was not.
+    pub(crate) fn set_refusal(&self, name: &str, reason: Option<String>) {
+        let mut refusals = self.refusals.lock();
+        match reason {
+            Some(reason) => refusals.insert(name.to_owned(), reason),
+            None => refusals.remove(name),
+        };
+    }
+
     fn clear_errors(&self, name: &str) {
+        self.set_refusal(name, None);
         let (to, from) = (format!("to {name}"), format!("from node {name:?} "));
         self.reported_errors
             .lock()

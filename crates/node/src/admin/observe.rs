@@ -65,8 +65,14 @@ impl Admin {
     /// Returns process information from all nodes that respond within `timeout`.
     pub async fn processes(&self, timeout: Duration) -> NodeResponses<NodeInfo> {
         let until = Instant::now() + timeout;
+        // Without a lease the table may be stale, and without a quorum a node that has returned
+        // cannot be marked up. The links then show best which nodes are running.
+        let linked = match self.cluster.metadata().may_route() {
+            true => Vec::new(),
+            false => self.cluster.linked_peers(),
+        };
         self.cluster
-            .request_all(|node| async move {
+            .request_all_and(&linked, |node| async move {
                 self.cluster
                     .admin_request(node, &AdminRequest::Node, until)
                     .await

@@ -3,10 +3,13 @@
 use crate::admin::Admin;
 use crate::admin::certificates::Certificate;
 use crate::config::{FreeDiskProbe, ProcessFiles};
+use crate::placement::lag::ReplicaLag;
 use crate::placement::moves::ReplicaMove;
 use crate::stats::meter::MessageStats;
+use crate::stats::unroutable::UnroutableMessages;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use tokio::time::Instant;
 use warren_transport::{ClassTraffic, Transport};
 
 /// The state and resource usage of a node's process.
@@ -62,6 +65,11 @@ pub struct NodeInfo {
     pub shards_led: u64,
     /// Replicas of those shards that are not yet where the ring places them.
     pub replica_moves: Vec<ReplicaMove>,
+    /// Replicas of those shards that lack log entries; `None` from a release that does not report
+    /// them.
+    pub replica_lags: Option<Vec<ReplicaLag>>,
+    /// Exchanges to which the node's clients recently published unroutable messages.
+    pub unroutable: Vec<UnroutableMessages>,
     /// Warren version.
     pub version: String,
     /// Number of threads.
@@ -137,6 +145,12 @@ impl Admin {
             .collect()
     }
 
+    /// Returns why the last attempt to link to the named peer was refused, by either side. Returns
+    /// `None` if the peer is linked or did not respond at all.
+    pub fn link_refusal(&self, peer: &str) -> Option<String> {
+        self.cluster.transport()?.refusal(peer)
+    }
+
     fn link_traffic(&self) -> Vec<LinkTraffic> {
         let links = self
             .cluster
@@ -179,6 +193,8 @@ impl Admin {
             replicas: unopened.map(|more| (self.shards.shards().len() + more) as u64),
             shards_led: self.cluster.leaders().led_by(self.cluster.id()).len() as u64,
             replica_moves: self.placement.replica_moves(),
+            replica_lags: Some(self.placement.replica_lags()),
+            unroutable: self.counters.unroutable.recent(Instant::now()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             threads: threads().unwrap_or(0),
             threads_total: resource_limit("Max processes").or_else(host_thread_limit),

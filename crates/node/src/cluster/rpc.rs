@@ -159,9 +159,19 @@ impl Cluster {
         &self,
         request: impl Fn(NodeId) -> F,
     ) -> NodeResponses<T> {
+        self.request_all_and(&[], request).await
+    }
+
+    /// Like `request_all`, but also includes the members in `also` if they are marked down.
+    pub(crate) async fn request_all_and<T, F: Future<Output = Option<T>>>(
+        &self,
+        also: &[NodeId],
+        request: impl Fn(NodeId) -> F,
+    ) -> NodeResponses<T> {
         let up: Vec<NodeId> = {
             let table = self.metadata().table().read();
-            let others = table.nodes().filter(|n| n.up && n.id != self.id());
+            let others = table.nodes().filter(|n| n.id != self.id());
+            let others = others.filter(|n| n.up || also.contains(&n.id));
             // Always include this node, even if the table marks it down.
             std::iter::once(self.id())
                 .chain(others.map(|n| n.id))

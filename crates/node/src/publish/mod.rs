@@ -34,6 +34,7 @@ use crate::cluster::messaging::Messenger;
 use crate::cluster::wire::{PublishItem, SettlementItem, ToQueueLeader};
 use crate::stats::Counters;
 use crate::stats::traffic::SessionTraffic;
+use crate::stats::unroutable::UnroutableBatch;
 use batches::{OutgoingBatch, ShardBatches, WorkerInFlight};
 use replies::Recipients;
 use routes::{Hop, RouteCache};
@@ -101,6 +102,7 @@ pub(crate) struct Publisher {
     id: SessionId,
     cache: RouteCache,
     traffic: SessionTraffic,
+    unroutable: UnroutableBatch,
     route: Route,
     /// The next batch for each target that was ever used. Entries are never removed, because hops
     /// refer to them by index.
@@ -123,6 +125,7 @@ impl Publisher {
             id,
             cache: RouteCache::default(),
             traffic: SessionTraffic::default(),
+            unroutable: UnroutableBatch::default(),
             route: Route::default(),
             outgoing: Vec::new(),
             in_flight: BTreeMap::new(),

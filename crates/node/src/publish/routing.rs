@@ -52,7 +52,13 @@ impl Publisher {
             message,
             |publisher, message, hops, header_routing| {
                 publisher.traffic.totals.to_confirm += u64::from(tag.is_some());
-                publisher.dispatch(publishing_user.vhost, message, hops, header_routing, tag)
+                let vhost = publishing_user.vhost;
+                let receivers = publisher.dispatch(vhost, message, hops, header_routing, tag);
+                if receivers == 0 {
+                    let unroutable = &mut publisher.unroutable;
+                    unroutable.record(vhost, message.exchange, message.routing_key);
+                }
+                receivers
             },
         )
     }
@@ -183,6 +189,8 @@ impl Publisher {
         self.handles
             .counters
             .add_publish_totals(std::mem::take(&mut self.traffic.totals));
+        let counters = &self.handles.counters;
+        counters.unroutable.add(&mut self.unroutable, at);
         if !self.traffic.flush(at) {
             self.cache = RouteCache::default();
         }

@@ -28,8 +28,12 @@ impl Publisher {
         self.with_route(
             publishing_user,
             message,
-            |_, message, hops, HeaderRouting { cc_keys, flags }| {
+            |publisher, message, hops, HeaderRouting { cc_keys, flags }| {
                 let receivers = hops.len() + reply_addresses(message, cc_keys).len();
+                if receivers == 0 {
+                    let unroutable = &mut publisher.unroutable;
+                    unroutable.record(publishing_user.vhost, message.exchange, message.routing_key);
+                }
                 let staged = || StagedMessage {
                     exchange: message.exchange.into(),
                     routing_key: message.routing_key.into(),

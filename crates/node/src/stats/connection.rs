@@ -83,4 +83,8 @@ pub struct ConsumerInfo {
     pub single_active: Option<bool>,
     /// The acknowledgement timeout, if the consumer sets its own.
     pub timeout_ms: Option<u64>,
+    /// Deliveries not yet acknowledged.
+    pub unacked: u32,
+    /// How long the consumer has had unacked deliveries without settling any; 0 if it has none.
+    pub stalled_ms: u64,
 }

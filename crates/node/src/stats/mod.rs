@@ -7,6 +7,7 @@ pub(crate) mod meter;
 pub(crate) mod publish_totals;
 pub(crate) mod queue_rows;
 pub(crate) mod traffic;
+pub(crate) mod unroutable;
 
 use churn::Churn;
 use latency::{CommitLatency, Latency};
@@ -16,6 +17,7 @@ use publish_totals::PublishTotals;
 use std::sync::Arc;
 use tokio::time::Instant;
 use traffic::ExchangeTraffic;
+use unroutable::UnroutableLog;
 use warren_session::MessageCounts;
 
 /// A node's counters since startup.
@@ -24,6 +26,7 @@ pub struct Counters {
     pub(crate) commits: Arc<CommitLatency>,
     /// Publish counts per exchange.
     pub(crate) traffic: ExchangeTraffic,
+    pub(crate) unroutable: UnroutableLog,
     messages: Mutex<Meter<MessageCounts>>,
     publish_totals: Mutex<PublishTotals>,
 }
@@ -34,6 +37,7 @@ impl Counters {
             churn: Churn::new(now),
             commits: Arc::default(),
             traffic: ExchangeTraffic::default(),
+            unroutable: UnroutableLog::default(),
             messages: Mutex::new(Meter::new(now)),
             publish_totals: Mutex::default(),
         }

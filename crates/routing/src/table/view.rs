@@ -197,6 +197,12 @@ impl Table {
             .map(|slot| self.exchange_view(slot))
     }
 
+    /// Returns the name of an exchange's alternate exchange, which need not exist.
+    pub fn alternate_name(&self, vhost: &str, name: &str) -> Option<&str> {
+        let slot = self.find_exchange(self.find_vhost(vhost)?, name.as_bytes())?;
+        self.exchanges[slot].alternate()
+    }
+
     /// Returns a virtual host's exchanges whose names sort after `after`. This never includes the
     /// default exchange.
     pub fn exchanges_after<'a>(

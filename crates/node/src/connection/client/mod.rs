@@ -387,6 +387,7 @@ impl Client {
 
     /// Lists the session's consumers for the admin API.
     pub(crate) fn consumers(&self, session: &Session) -> Vec<ConsumerInfo> {
+        let now_ms = self.handles.cluster.local.started.elapsed().as_millis() as u64;
         let consumers = session.consumers();
         consumers
             .filter_map(|consumer| {
@@ -402,6 +403,9 @@ impl Client {
                     active: attachment.address.is_some(),
                     single_active: attachment.single_active,
                     timeout_ms: attachment.terms.timeout_ms,
+                    unacked: consumer.unacked,
+                    stalled_ms: (consumer.stalled_since_ms)
+                        .map_or(0, |since_ms| now_ms.saturating_sub(since_ms)),
                 })
             })
             .collect()
