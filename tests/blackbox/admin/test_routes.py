@@ -12,7 +12,7 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
         "consumers", "consumers/%2F", "exchanges", "exchanges/%2F", "exchanges/%2F/amq.topic", "exchanges/%2F/amq.topic/bindings/source",
         "exchanges/%2F/amq.topic/bindings/destination", "queues", "queues/detailed", "queues/%2F", "bindings", "bindings/%2F", "vhosts", "vhosts/%2F", "vhosts/%2F/permissions",
         "vhosts/%2F/connections", "vhosts/%2F/channels", "users", "users/without-permissions", "users/guest", "users/guest/permissions", "users/guest/connections", "permissions",
-        "permissions/%2F/guest", "topic-permissions", "topic-permissions/%2F/guest", "users/guest/topic-permissions", "vhosts/%2F/topic-permissions", "policies", "policies/%2F", "operator-policies", "operator-policies/%2F", "vhost-limits", "vhost-limits/%2F", "user-limits", "user-limits/guest", "parameters", "parameters/shovel", "parameters/shovel/%2F", "global-parameters", "connections/username/guest", "routing/digest", "routing/diff", "routing/explain", "ring", "ring/plan", "cluster", "aliveness-test/%2F",
+        "permissions/%2F/guest", "topic-permissions", "topic-permissions/%2F/guest", "users/guest/topic-permissions", "vhosts/%2F/topic-permissions", "policies", "policies/%2F", "operator-policies", "operator-policies/%2F", "vhost-limits", "vhost-limits/%2F", "user-limits", "user-limits/guest", "parameters", "parameters/shovel", "parameters/shovel/%2F", "global-parameters", "connections/username/guest", "routing/digest", "routing/diff", "routing/explain", "ring", "ring/plan", "cluster", "doctor", "aliveness-test/%2F",
         "health/checks/alarms", "health/checks/local-alarms", "health/checks/certificate-expiration/1/days", "health/checks/protocol-listener/amqp",
         "health/checks/virtual-hosts", "health/checks/node-is-quorum-critical", "health/checks/node-is-mirror-sync-critical",
         "health/checks/below-node-connection-limit", "health/checks/ready-to-serve-clients", "health/checks/is-in-service",
@@ -26,7 +26,7 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
 OPEN_CHECKS = {f"health/checks/{check}" for check in ("below-node-connection-limit", "ready-to-serve-clients", "is-in-service", "reached-target-cluster-size")}
 #: What says something of the node itself, in whatever state it is.
 OWN = {"whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/node1/memory", "nodes/node1/memory/relative", "deprecated-features", "deprecated-features/used", "auth/attempts/node1", "auth/attempts/node1/source", "extensions", "feature-flags", "connections", "channels", "consumers",
-       "routing/digest", "routing/diff", "ring", "ring/plan", "cluster", "log", "session", "history", "totals/%2F", "ring/what-if/node1"}
+       "routing/digest", "routing/diff", "ring", "ring/plan", "cluster", "doctor", "log", "session", "history", "totals/%2F", "ring/what-if/node1"}
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod definitions;
+pub(crate) mod doctor;
 pub(crate) mod health;
 pub(crate) mod messages;
 pub(crate) mod topology;

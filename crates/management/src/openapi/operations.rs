@@ -388,6 +388,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     delete("/api/user-limits/{user}/{name}", Administrator, "Clear a user limit"),
 
     get("/api/cluster", Monitor, "Get this node's view of the metadata group and its members", One("Cluster")),
+    get("/api/doctor", User, "List the cluster's problems with their remedies, most severe first", One("Findings")),
     post("/api/cluster/drain/{node}", Administrator, "Drain a node of its replicas and leaderships", None, One("Membership")),
     post("/api/cluster/revive/{node}", Administrator, "Revive a drained node so that it receives replicas again", None, One("Membership")),
     post("/api/cluster/forget/{node}", Administrator, "Permanently remove a node that is down from the cluster", None, One("Membership")),

@@ -95,6 +95,11 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
             "health",
             "Include the health of each member that responds",
         )],
+        ("get", "/api/doctor") => vec![text(
+            "vhost",
+            "Examine only the queues and exchanges of this virtual host",
+        )],
+        ("get", "/api/ring") => vec![flag("queues", "Count the queues of each shard")],
         ("get", "/api/log") => {
             let integer = |name, description| {
                 query_param(name, json!({"type": "integer", "minimum": 0}), description)
@@ -331,12 +336,13 @@ fn response_schemas() -> Map<String, Value> {
         ("Membership", "name:s node:s"),
         (
             "Cluster",
-            "node:s term:n applied_index:n level:n lease_held:b authorities:a members:a",
+            "node:s term:n applied_index:n level:n lease_held:b authorities:a members:a verdict:o",
         ),
         (
             "Ring",
             "epoch:n shards:n members:a owners:a placements:a moves:a given:a",
         ),
+        ("Findings", "findings:a partial:b"),
         ("Plan", "epoch:n moves:a"),
         (
             "WhatIf",

@@ -11,8 +11,8 @@ mod cross_site;
 mod samples;
 
 use crate::api::cluster::{
-    connections, diff, feature_flags, log, membership, nodes, overview, replicas, status, totals,
-    watermarks,
+    connections, diff, feature_flags, log, membership, nodes, overview, replicas, ring, status,
+    totals, watermarks,
 };
 use crate::api::definitions::{export, import};
 use crate::api::health::{checks, quorum};
@@ -21,7 +21,7 @@ use crate::api::topology::{
     bindings, exchanges, globals, limits, parameters, policies, queue_details, queues, vhosts,
 };
 use crate::api::users::{logins, permissions, topic_permissions};
-use crate::api::{messages, users};
+use crate::api::{doctor, messages, users};
 use crate::error::Error;
 use crate::json::growth::GrowthTracker;
 use crate::json::samples::SampleStore;
@@ -88,6 +88,7 @@ pub fn router(node: Arc<Node>) -> Router {
             bounds::track_parsed_json,
         ))
         .layer(Extension(bounds))
+        .layer(Extension(doctor::Doctor::new()))
         .layer(Extension(SampleStore::default()))
         .layer(Extension(GrowthTracker::default()))
         .layer(from_fn(ui::session::suppress_login_dialog))
@@ -165,8 +166,8 @@ fn status_routes() -> Router<Arc<Node>> {
         )
         .route("/api/routing/digest", get(status::digest))
         .route("/api/routing/diff", get(diff::diff))
-        .route("/api/ring", get(status::ring))
-        .route("/api/ring/plan", get(status::plan))
+        .route("/api/ring", get(ring::ring))
+        .route("/api/ring/plan", get(ring::plan))
         .route("/api/ring/what-if/{node}", get(ui::what_if::get))
         .route("/api/totals/{vhost}", get(totals::of_vhost))
         .route("/api/history", get(ui::history::get))
@@ -177,6 +178,7 @@ fn status_routes() -> Router<Arc<Node>> {
                 .merge(delete(ui::session::revoke)),
         )
         .route("/api/cluster", get(status::cluster))
+        .route("/api/doctor", get(doctor::get))
         .route("/api/log", get(log::tail))
         .route("/api/extensions", get(checks::empty_list))
         .route("/api/feature-flags", get(feature_flags::list))

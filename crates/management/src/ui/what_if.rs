@@ -20,7 +20,7 @@ pub(crate) async fn get(
     let voters: Vec<NodeId> = members.iter().filter(|m| m.voter).map(|m| m.node).collect();
     let table = node.metadata().table().read();
     let toggled = nodes::find_node(&table, &name)?.id;
-    let is_up = |id: NodeId| table.node(id).is_some_and(|n| n.up) && reports.has_responded(id);
+    let is_up = |id: NodeId| reports.has_responded(id);
     let would_be_up = |id: NodeId| is_up(id) != (id == toggled);
     let has_majority =
         |group: &[NodeId]| group.iter().filter(|id| would_be_up(**id)).count() * 2 > group.len();

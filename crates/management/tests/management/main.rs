@@ -11,6 +11,7 @@ mod browse;
 mod checks;
 mod common;
 mod connections;
+mod doctor;
 mod export_import;
 mod fields;
 mod limits;

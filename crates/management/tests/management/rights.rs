@@ -29,7 +29,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get health/checks/quorum-queues-without-elected-leaders/all-vhosts/pattern/{pattern},
         get healthchecks/node, get healthchecks/node/{node}, get connections, get channels, get consumers, get vhosts,
         get exchanges, get queues, get queues/detailed, get bindings, get policies, get operator-policies, get vhost-limits,
-        get routing/digest, get routing/explain, get history, get session, post session, delete session",
+        get routing/digest, get routing/explain, get doctor, get history, get session, post session, delete session",
     ),
     // Users who may see cluster-wide status and other users' activity.
     (

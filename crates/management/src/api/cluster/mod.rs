@@ -1,5 +1,6 @@
 //! Handlers for the cluster, its nodes and their client connections.
 
+pub(crate) mod availability;
 pub(crate) mod connections;
 pub(crate) mod diff;
 pub(crate) mod feature_flags;
@@ -8,6 +9,7 @@ pub(crate) mod membership;
 pub(crate) mod nodes;
 pub(crate) mod overview;
 pub(crate) mod replicas;
+pub(crate) mod ring;
 pub(crate) mod status;
 pub(crate) mod totals;
 pub(crate) mod watermarks;

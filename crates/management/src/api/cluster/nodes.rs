@@ -207,7 +207,7 @@ fn node_json(member: &NodeRecord, table: &Table, reports: &NodeResponses<NodeInf
     let mut row = json!({
         "name": member.name,
         "type": "disc",
-        "running": member.up && process.is_some(),
+        "running": process.is_some(),
         "being_drained": table.is_draining(member.id),
         "node_id": member.id.to_string(),
         "incarnation": member.incarnation.0,

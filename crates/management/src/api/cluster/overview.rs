@@ -90,7 +90,7 @@ pub(crate) async fn overview(
 
 /// Returns the listeners and the HTTP contexts of the nodes that responded.
 fn addresses(table: &Table, reports: &NodeResponses<NodeInfo>) -> (Vec<Value>, Vec<Value>) {
-    let is_up = |member: &&NodeRecord| member.up && reports.has_responded(member.id);
+    let is_up = |member: &&NodeRecord| reports.has_responded(member.id);
     let mut all_listeners: Vec<Value> = table.nodes().filter(is_up).flat_map(listeners).collect();
     let mut contexts = Vec::new();
     for (id, process) in &reports.responses {

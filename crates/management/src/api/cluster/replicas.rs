@@ -61,7 +61,9 @@ pub(crate) async fn status(
 fn shard_status_json(node: &Node, table: &Table, shard: ShardId) -> Value {
     let ownership = node.queue_leaders(table);
     let number = usize::from(shard.0);
+    // The loss of a leader is not announced, so the directory may still name a node that is down.
     let leader = ownership.shard_leaders().nth(number).flatten();
+    let leader = leader.filter(|id| table.node(*id).is_some_and(|member| member.up));
     let preferred = ownership.preferred().nth(number).flatten();
     let name_of = |id: NodeId| table.node(id).map(|member| member.name.as_str());
     let local_status = node.shard_status(shard);

@@ -1,29 +1,27 @@
-//! Warren's own status routes: node health, the routing table's digest, routing explanations, the
-//! placement ring and the metadata Raft group.
-//!
-//! The placement ring assigns each shard (a Raft group that stores many durable queues) its
-//! replicas and preferred leader.
+//! Warren's own status routes: node health, the routing table's digest, routing explanations and
+//! the metadata Raft group.
 
-use crate::api::cluster::{membership, replicas};
+use crate::NodeState;
+use crate::api::cluster::availability::Availability;
+use crate::api::cluster::membership;
+use crate::api::doctor;
 use crate::api::health::quorum;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::arguments;
 use crate::server::extract::QueryParams;
-use crate::{NodeState, PEER_TIMEOUT};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
+use warren_model::Refusal;
 use warren_model::command::Destination;
-use warren_model::{NodeId, Refusal, ShardId};
-use warren_node::{LeaderDirectory, Node, NodeInfo, NodeResponses, RollbackStatus};
+use warren_node::{Node, NodeInfo, RollbackStatus};
 use warren_protocol::{OwnedTable, Properties, Table as FieldTable, reply_name};
-use warren_routing::{BindingExplanation, Publish, ReachedVia, RouteError, RouteStep, Table};
+use warren_routing::{BindingExplanation, Publish, ReachedVia, RouteError, RouteStep};
 
 /// Reports whether this node is serving clients, for load balancers and readiness checks. Requires
 /// no authentication.
@@ -49,7 +47,7 @@ pub(crate) fn unhealthy_reason(node: &Node) -> Option<String> {
 }
 
 /// Explains why this node is not serving clients.
-fn not_ready_reason(node: &Node) -> String {
+pub(crate) fn not_ready_reason(node: &Node) -> String {
     let (status, rollback_status) = (node.metadata().status(), node.metadata().rollback_status());
     let awaited = node.metadata().awaited_peers().join(", ");
     let reason = if node.is_stopping() {
@@ -81,119 +79,7 @@ pub(crate) async fn digest(State(node): NodeState) -> Json<Value> {
     )
 }
 
-/// Returns the ring's members and each shard's replicas, leader and preferred leader, as known to
-/// this node.
-///
-/// A member is up if the routing table says so and it responds. A leader is shown only while it and
-/// a majority of the shard's replicas are up, because the loss of a leader is never announced.
-pub(crate) async fn ring(State(node): NodeState) -> Result<Json<Value>, Error> {
-    let reports = node.admin().processes(PEER_TIMEOUT).await;
-    let table = node.metadata().table().read();
-    let ownership = node.queue_leaders(&table);
-    let is_up = |id: &NodeId| table.node(*id).is_some_and(|n| n.up) && reports.has_responded(*id);
-    let has_majority = |shard| {
-        let replicas = table.placement(shard).map(|placed| &placed.replicas);
-        replicas.is_none_or(|all| 2 * all.iter().filter(|id| is_up(id)).count() > all.len())
-    };
-    let leaders: Vec<Option<NodeId>> = (ownership.shard_leaders().zip((0..).map(ShardId)))
-        .map(|(leader, shard)| leader.filter(|id| is_up(id) && has_majority(shard)))
-        .collect();
-    let mut shards_led: BTreeMap<NodeId, u32> = BTreeMap::new();
-    for leader in leaders.iter().flatten() {
-        *shards_led.entry(*leader).or_default() += 1;
-    }
-    let members = table.nodes().map(|member| {
-        json!({
-            "node": member.id.to_string(),
-            "name": member.name,
-            "address": member.address,
-            "up": is_up(&member.id),
-            "incarnation": member.incarnation.0,
-            "shards_owned": shards_led.get(&member.id).copied().unwrap_or(0),
-        })
-    });
-    let name = |id: NodeId| table.node(id).map(|node| node.name.as_str());
-    let leader_names = leaders.iter().map(|leader| leader.and_then(name));
-    let shards = leaders
-        .iter()
-        .zip(ownership.preferred())
-        .zip((0..).map(ShardId))
-        .map(|((leader, preferred), shard)| {
-            let placed = table.placement(shard);
-            let replicas = placed.map(|p| p.replicas.iter().map(|id| name(*id)));
-            json!({
-                "shard": shard.0,
-                "leader": leader.and_then(name),
-                "preferred_leader": preferred.and_then(name),
-                "replicas": replicas.map(|names| names.collect::<Vec<_>>()),
-            })
-        });
-    let overrides = replicas::leadership_overrides(&table).map(|(shard, from, to)| {
-        json!({
-            "shard": shard.0,
-            "what": "leadership",
-            "from": name(from),
-            "to": name(to),
-        })
-    });
-    Ok(Json(json!({
-        "epoch": ownership.epoch(),
-        "shards": ownership.shards(),
-        "members": members.collect::<Vec<_>>(),
-        "owners": leader_names.collect::<Vec<_>>(),
-        "placements": shards.collect::<Vec<_>>(),
-        "moves": pending_moves(&table, &ownership, &reports),
-        "given": overrides.collect::<Vec<_>>(),
-    })))
-}
-
-/// Returns the pending replica and leadership moves.
-pub(crate) async fn plan(State(node): NodeState) -> Result<Json<Value>, Error> {
-    let reports = node.admin().processes(PEER_TIMEOUT).await;
-    let table = node.metadata().table().read();
-    let ownership = node.queue_leaders(&table);
-    Ok(Json(
-        json!({"epoch": ownership.epoch(), "moves": pending_moves(&table, &ownership, &reports)}),
-    ))
-}
-
-/// Lists the replica moves in progress, as reported by the shard leaders, and the leaderships that
-/// will move to their preferred node once it has caught up.
-fn pending_moves(
-    table: &Table,
-    ownership: &LeaderDirectory,
-    reports: &NodeResponses<NodeInfo>,
-) -> Vec<Value> {
-    let row = |shard: u16, kind: &str, from: Option<NodeId>, to: Option<NodeId>| {
-        // A forgotten node has no name, so show its id.
-        let name = |id: NodeId| {
-            let record = table.node(id);
-            record.map_or_else(|| id.to_string(), |node| node.name.clone())
-        };
-        json!({"shard": shard, "what": kind, "from": from.map(name), "to": to.map(name)})
-    };
-    let node_reports = reports.responses.iter();
-    let replicas = node_reports.flat_map(|(_, process)| &process.replica_moves);
-    let replicas = replicas.map(|replica| {
-        let node = Some(NodeId(replica.node));
-        let (from, to) = if replica.is_incoming {
-            (None, node)
-        } else {
-            (node, None)
-        };
-        row(replica.shard, "replica", from, to)
-    });
-    let leaderships = ownership
-        .shard_leaders()
-        .zip(ownership.preferred())
-        .zip(0u16..)
-        .filter(|((leader, preferred), _)| preferred.is_some() && leader != preferred)
-        .map(|((leader, preferred), shard)| row(shard, "leadership", leader, preferred));
-    replicas.chain(leaderships).collect()
-}
-
-/// Returns this node's view of the metadata group. A member is up if the routing table says so and
-/// it responds.
+/// Returns this node's view of the metadata group, with a verdict on the cluster's availability.
 pub(crate) async fn cluster(
     State(node): NodeState,
     parameters: QueryParams,
@@ -205,25 +91,27 @@ pub(crate) async fn cluster(
         }
     };
     // Run both concurrently, because each may wait for an unresponsive node.
-    let (reports, critical) = tokio::join!(node.admin().processes(PEER_TIMEOUT), critical);
+    let (cluster, critical) = tokio::join!(Availability::observe(&node), critical);
+    let verdict = doctor::verdict(&node, &cluster);
     let status = node.metadata().status();
     let table = node.metadata().table().read();
     let members = status.members.iter().map(|member| {
         let record = table.node(member.node);
+        let process = cluster.reports.get(member.node);
         let mut entry = json!({
             "name": member.name,
             "node": member.node.to_string(),
             "address": record.map(|record| &record.address),
             "amqp": record.map(|record| reachable_address(&record.amqp, &record.address)),
             "http": record.map(|record| reachable_address(&record.http, &record.address)),
-            "up": member.up && reports.has_responded(member.node),
+            "up": process.is_some(),
+            "serves_clients": process.is_some_and(|process| process.is_serving),
             "linked": member.linked,
             "voter": member.voter,
             "level": member.max_level.map(|level| level.0),
             "incarnation": record.map(|record| record.incarnation.0),
             "last_seen_ms": member.last_seen.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
         });
-        let process = reports.get(member.node);
         if let Some((process, critical)) = process.zip(critical.as_ref()) {
             entry["health"] = member_health_json(process, critical.contains(&member.node));
             if member.node == node.id() && !process.is_serving && process.storage_failure.is_none() {
@@ -232,14 +120,16 @@ pub(crate) async fn cluster(
         }
         let replicas = process.and_then(|process| process.replicas);
         membership::add_share_fields(&mut entry, &node, &table, member.node, replicas);
+        entry["shards_led"] = json!(cluster.shards_led(member.node));
         entry
     });
-    let leader = status
+    let leader = cluster
         .leader
         .and_then(|leader| status.members.iter().find(|member| member.node == leader));
     Ok(Json(json!({
         "cluster": status.cluster.map(|cluster| format!("{cluster:032x}")),
         "node": status.name,
+        "verdict": verdict,
         "leader": leader.map(|leader| &leader.name),
         "term": status.term,
         "applied_index": status.applied_index,

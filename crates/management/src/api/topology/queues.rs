@@ -258,7 +258,7 @@ impl QueueRows {
         }
         if let QueueLocation::Shard(shard) = queue.place {
             self.put_replicas(shard, table, fields);
-            fields.put("leader", || node);
+            fields.put("leader", || node.filter(|_| is_running));
         }
         if is_running && self.detail != StatsDetail::Disabled {
             self.put_counts(queue, fields);

@@ -106,7 +106,7 @@ impl VhostStats {
         let mut row = vhost_json(table, name);
         let totals = self.totals.get(name).cloned().unwrap_or_default();
         let states = table.nodes().map(|member| {
-            let is_running = member.up && self.reports.has_responded(member.id);
+            let is_running = self.reports.has_responded(member.id);
             let state = if is_running { "running" } else { "nodedown" };
             (member.name.clone(), json!(state))
         });

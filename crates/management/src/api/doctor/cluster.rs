@@ -1,0 +1,291 @@
+//! Checks of nodes, peer links and quorums.
+
+use super::finding::{Check, Finding, Findings};
+use super::text::{count, list, quote};
+use crate::api::cluster::availability::{Availability, Member, ShardState};
+use crate::api::cluster::status;
+use warren_node::{Node, NodeInfo};
+
+pub(super) fn check(node: &Node, cluster: &Availability, findings: &mut Findings) {
+    if !cluster.has_quorum {
+        findings.add(quorum_lost(node.name(), cluster));
+    }
+    check_shards(cluster, findings);
+    for member in cluster.down() {
+        // A refusal means that the process runs, so advice to start it would mislead.
+        let refusal = node.admin().link_refusal(&member.name);
+        findings.add(match refusal.filter(|_| findings.is_for_monitor) {
+            Some(reason) => link_refused(node.name(), &member.name, &reason),
+            None => node_down(node.name(), cluster, member),
+        });
+    }
+    for (member, report) in cluster.running() {
+        check_serving(node, cluster, member, report, findings);
+        if findings.is_for_monitor {
+            check_links(cluster, member, report, findings);
+            check_lag(cluster, member, findings);
+            check_drain(cluster, member, findings);
+        }
+    }
+}
+
+fn quorum_lost(me: &str, cluster: &Availability) -> Finding {
+    let voters = cluster.members.iter().filter(|m| m.is_voter).count();
+    let down = cluster.down().filter(|member| member.is_voter);
+    let down: Vec<&str> = down.map(|member| member.name.as_str()).collect();
+    let (up, needed) = (voters - down.len(), voters / 2 + 1);
+    let summary = format!(
+        "{me} has lost quorum: it reaches {up} of {voters} voting nodes and needs {needed}, with no \
+         response from {}. It cannot route messages or change definitions.",
+        list(&down)
+    );
+    let remedy = format!(
+        "Start {} with the existing data, or restore UDP connectivity on the cluster port; service \
+         resumes by itself. If this is a network partition, connect clients to the majority side. \
+         Do not delete any data directory. If the data is lost, see \"Backup and disaster \
+         recovery\" in the manual.",
+        list(&down)
+    );
+    Finding::error(Check::QuorumLost, summary, remedy).on_node(me)
+}
+
+fn check_shards(cluster: &Availability, findings: &mut Findings) {
+    let all = count(cluster.shards.len() as u64, "shard");
+    let without_quorum: Vec<_> = cluster.shards_in(ShardState::NoQuorum).collect();
+    if !without_quorum.is_empty() {
+        let is_needed = |member: &&Member| {
+            let mut shards = without_quorum.iter();
+            shards.any(|shard| shard.replicas.contains(&member.id))
+        };
+        let needed = cluster.down().filter(is_needed);
+        let needed = list(&needed.map(|m| m.name.as_str()).collect::<Vec<_>>());
+        let summary = format!(
+            "The durable queues in {} of {all} are unavailable: without {needed}, too few of their \
+             replicas are up.",
+            without_quorum.len()
+        );
+        let remedy = format!(
+            "Start {needed} with the existing data, which keeps all confirmed messages. \
+             `warrenctl ring show` lists the shards."
+        );
+        findings.add(Finding::error(Check::ShardsUnavailable, summary, remedy));
+    }
+    let without_leader = cluster.shards_in(ShardState::NoLeader).count();
+    if without_leader > 0 {
+        let summary = format!(
+            "The durable queues in {without_leader} of {all} are unavailable: enough replicas are \
+             up, but they have not elected a leader."
+        );
+        let remedy = "An election takes about a second. If this persists, find the shards with \
+             `warrenctl ring show` and read the logs of their nodes.";
+        findings.add(Finding::error(Check::ShardsUnavailable, summary, remedy));
+    }
+}
+
+fn node_down(me: &str, cluster: &Availability, member: &Member) -> Finding {
+    let name = &member.name;
+    let mut without_quorum = cluster.shards_in(ShardState::NoQuorum);
+    let is_needed =
+        !cluster.has_quorum || without_quorum.any(|shard| shard.replicas.contains(&member.id));
+    let remedy = if is_needed {
+        format!(
+            "Start {name} with its data directory; it cannot be replaced without a quorum. If it \
+             is running, read its log and check the network."
+        )
+    } else {
+        format!(
+            "Start {name}, and stop no other node until it is back. If it is running, read its log \
+             and check the network. If it is lost for good, run `warrenctl cluster forget {}`.",
+            quote(name)
+        )
+    };
+    let summary = format!("{name} is down, or unreachable from {me}.");
+    Finding::error(Check::NodeDown, summary, remedy).on_node(name)
+}
+
+fn link_refused(me: &str, peer: &str, reason: &str) -> Finding {
+    let summary = format!("{peer} is running, but the link from {me} to it is refused: {reason}.");
+    let remedy = format!(
+        "Run `warrenctl doctor` on both nodes. If a certificate has expired or comes from another \
+         CA, renew it with `warrenctl cert generate NODE --folder CA_DIRECTORY`, copy it to the \
+         node and restart that node. Otherwise correct the [cluster] section of {peer}."
+    );
+    Finding::error(Check::LinkRefused, summary, remedy).on_node(peer)
+}
+
+fn check_serving(
+    node: &Node,
+    cluster: &Availability,
+    member: &Member,
+    report: &NodeInfo,
+    findings: &mut Findings,
+) {
+    let name = &member.name;
+    if let Some(failure) = (report.storage_failure.as_ref()).or(report.replica_failure.as_ref()) {
+        let cause = findings.for_monitor(format!(": {failure}"));
+        let remedy = match report.storage_failure {
+            Some(_) => {
+                "Check the node's disk. If it is full, enlarge it or delete files outside the data \
+                 directory; the node then restarts by itself."
+            }
+            None => "Read the node's log for the cause, check its disk, then restart it.",
+        };
+        let summary = format!("Storage has failed on {name}{cause}.");
+        findings.add(Finding::error(Check::StorageFailed, summary, remedy).on_node(name));
+    } else if !report.is_serving && cluster.has_quorum {
+        let reason = match member.id == node.id() {
+            true => status::not_ready_reason(node),
+            false => "it is starting, stopping or cut off from the metadata leader".to_owned(),
+        };
+        let summary = format!("{name} is running but not serving clients: {reason}.");
+        let remedy =
+            format!("Connect clients to another node. If this persists, read the log of {name}.");
+        findings.add(Finding::error(Check::NodeNotServing, summary, remedy).on_node(name));
+    }
+}
+
+fn check_links(
+    cluster: &Availability,
+    member: &Member,
+    report: &NodeInfo,
+    findings: &mut Findings,
+) {
+    // Each pair of nodes is checked once, from the side with the lower name.
+    let others = cluster.running().map(|(other, _)| other.name.as_str());
+    let is_linked = |other: &str| report.links.iter().any(|link| link.peer == other);
+    let missing = others.filter(|other| **other > *member.name && !is_linked(other));
+    let missing: Vec<&str> = missing.collect();
+    if !missing.is_empty() {
+        let summary = format!("{} has no link to {}.", member.name, list(&missing));
+        let remedy = "Allow UDP traffic in both directions between their cluster ports, and look \
+             for a refused link in their logs.";
+        findings.add(Finding::warning(Check::LinkMissing, summary, remedy).on_node(&member.name));
+    }
+}
+
+fn check_lag(cluster: &Availability, member: &Member, findings: &mut Findings) {
+    let reports = cluster.running().map(|(_, report)| report);
+    let lags = reports.flat_map(|report| report.replica_lags.iter().flatten());
+    let lags = lags.filter(|lag| lag.node == member.id.0 && lag.is_behind);
+    let lags: Vec<u64> = lags.map(|lag| lag.entries).collect();
+    let Some(&worst) = lags.iter().max() else {
+        return;
+    };
+    let name = &member.name;
+    let summary = format!(
+        "{name} lags behind the leader in {}, by up to {worst} log entries.",
+        count(lags.len() as u64, "shard")
+    );
+    let remedy = format!(
+        "Stop no other node until `warrenctl ring show` shows no lag. If the lag does not shrink, \
+         check the disk, CPU and network of {name}."
+    );
+    let finding = Finding::warning(Check::ReplicaLagging, summary, remedy);
+    findings.add(finding.on_node(name).with_weight(worst));
+}
+
+fn check_drain(cluster: &Availability, member: &Member, findings: &mut Findings) {
+    if !member.is_draining {
+        return;
+    }
+    let name = &member.name;
+    let replicas = cluster.reports.get(member.id).and_then(|r| r.replicas);
+    let (summary, remedy) = match replicas {
+        Some(0) => (
+            format!("{name} is drained and holds no replicas."),
+            format!(
+                "After maintenance, run `warrenctl cluster revive {}`.",
+                quote(name)
+            ),
+        ),
+        Some(_) | None => (
+            format!("{name} is being drained."),
+            "Keep it running until `warrenctl ring plan` shows no pending moves.".to_owned(),
+        ),
+    };
+    findings.add(Finding::warning(Check::NodeDrained, summary, remedy).on_node(name));
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use warren_model::NodeId;
+    use warren_node::{LinkTraffic, NodeResponses, ReplicaLag};
+
+    /// Builds a cluster of running nodes named `node1`, `node2` and so on.
+    pub(in super::super) fn running(reports: Vec<NodeInfo>) -> Availability {
+        let responses: Vec<_> = (1..).map(NodeId).zip(reports).collect();
+        let members = responses.iter().map(|(id, _)| Member {
+            id: *id,
+            name: format!("node{}", id.0),
+            is_voter: true,
+            is_draining: false,
+        });
+        Availability {
+            members: members.collect(),
+            reports: NodeResponses {
+                responses,
+                unresponsive: Vec::new(),
+            },
+            has_quorum: true,
+            leader: None,
+            shards: Vec::new(),
+        }
+    }
+
+    fn summaries(findings: Findings) -> Vec<String> {
+        let all = findings.into_sorted().into_iter();
+        all.map(|finding| finding.summary).collect()
+    }
+
+    #[test]
+    fn lag_is_reported_per_node_and_ignores_entries_in_flight() {
+        let lag = |shard, node, entries, is_behind| ReplicaLag {
+            shard,
+            node,
+            entries,
+            is_behind,
+        };
+        let leader = NodeInfo {
+            replica_lags: Some(vec![
+                lag(0, 2, 900, true),
+                lag(1, 2, 70, true),
+                lag(0, 3, 5, false),
+            ]),
+            ..NodeInfo::default()
+        };
+        let cluster = running(vec![leader, NodeInfo::default(), NodeInfo::default()]);
+        let mut findings = Findings::new(true);
+        for member in &cluster.members {
+            check_lag(&cluster, member, &mut findings);
+        }
+        assert_eq!(
+            summaries(findings),
+            ["node2 lags behind the leader in 2 shards, by up to 900 log entries."]
+        );
+    }
+
+    #[test]
+    fn missing_link_is_reported_once() {
+        let linked_to = |peers: &[&str]| {
+            let links = peers.iter().map(|peer| LinkTraffic {
+                peer: (*peer).to_owned(),
+                ..LinkTraffic::default()
+            });
+            NodeInfo {
+                links: links.collect(),
+                ..NodeInfo::default()
+            }
+        };
+        let cluster = running(vec![
+            linked_to(&["node2", "node3"]),
+            linked_to(&["node1"]),
+            linked_to(&["node1"]),
+        ]);
+        let mut findings = Findings::new(true);
+        for (member, report) in cluster.running() {
+            check_links(&cluster, member, report, &mut findings);
+        }
+        assert_eq!(summaries(findings), ["node2 has no link to node3."]);
+    }
+}

@@ -1,0 +1,186 @@
+//! The checks, their findings, and the bounded collection that the checks report to.
+
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// Maximum number of findings listed for one check. One more finding counts the rest.
+const LISTED_PER_CHECK_MAX: usize = 20;
+
+/// A kind of problem. Within one severity findings are listed in this order, which puts causes
+/// before their effects. The serialized names are part of the HTTP API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Check {
+    CertificateExpired,
+    LinkRefused,
+    QuorumLost,
+    StorageFailed,
+    ShardsUnavailable,
+    DiskAlarm,
+    MemoryAlarm,
+    NodeDown,
+    NodeNotServing,
+    LinkMissing,
+    ReplicaLagging,
+    DiskSpaceLow,
+    FileLimitLow,
+    CertificateExpiring,
+    ConsumerStuck,
+    RedeliveryLoop,
+    UnroutableMessages,
+    DeadLetterExchangeMissing,
+    AlternateExchangeMissing,
+    MessagesParked,
+    QueueWithoutConsumers,
+    QueuePaused,
+    NodeDrained,
+    DefaultCredentials,
+}
+
+/// How urgent a finding is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Severity {
+    /// A node or a service has failed, or is open to anyone.
+    Error,
+    /// The cluster is serving, but messages are at risk or a failure is approaching.
+    Warning,
+}
+
+/// One problem, its remedy, and the objects that it concerns.
+#[derive(Debug, Serialize)]
+pub(super) struct Finding {
+    pub(super) check: Check,
+    pub(super) severity: Severity,
+    pub(super) summary: String,
+    pub(super) remedy: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    vhost: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    queue: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exchange: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node: Option<String>,
+    /// Ranks the findings of one check, such as by the number of messages affected.
+    #[serde(skip)]
+    weight: u64,
+}
+
+impl Finding {
+    pub(super) fn error(check: Check, summary: String, remedy: impl Into<String>) -> Self {
+        Self {
+            check,
+            severity: Severity::Error,
+            summary,
+            remedy: remedy.into(),
+            vhost: None,
+            queue: None,
+            exchange: None,
+            node: None,
+            weight: 0,
+        }
+    }
+
+    pub(super) fn warning(check: Check, summary: String, remedy: impl Into<String>) -> Self {
+        Self {
+            severity: Severity::Warning,
+            ..Self::error(check, summary, remedy)
+        }
+    }
+
+    pub(super) fn on_node(mut self, name: &str) -> Self {
+        self.node = Some(name.to_owned());
+        self
+    }
+
+    pub(super) fn on_queue(mut self, vhost: &str, name: &str) -> Self {
+        (self.vhost, self.queue) = (Some(vhost.to_owned()), Some(name.to_owned()));
+        self
+    }
+
+    pub(super) fn on_exchange(mut self, vhost: &str, name: &str) -> Self {
+        (self.vhost, self.exchange) = (Some(vhost.to_owned()), Some(name.to_owned()));
+        self
+    }
+
+    pub(super) fn with_weight(mut self, weight: u64) -> Self {
+        self.weight = weight;
+        self
+    }
+}
+
+/// The findings for one user. Keeps the heaviest of each check, and counts the others.
+pub(super) struct Findings {
+    /// Whether the user may see the addresses and resource usage of nodes.
+    pub(super) is_for_monitor: bool,
+    /// For each check, the listed findings in order and the number omitted.
+    by_check: BTreeMap<Check, (Vec<Finding>, u64)>,
+}
+
+impl Findings {
+    pub(super) fn new(is_for_monitor: bool) -> Self {
+        Self {
+            is_for_monitor,
+            by_check: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn add(&mut self, finding: Finding) {
+        let (listed, omitted) = self.by_check.entry(finding.check).or_default();
+        let rank = listed.partition_point(|other| other.weight >= finding.weight);
+        listed.insert(rank, finding);
+        if listed.len() > LISTED_PER_CHECK_MAX {
+            listed.pop();
+            *omitted += 1;
+        }
+    }
+
+    /// Returns `detail` if the user has the monitoring tag, and otherwise an empty string.
+    pub(super) fn for_monitor(&self, detail: String) -> String {
+        if self.is_for_monitor {
+            detail
+        } else {
+            String::new()
+        }
+    }
+
+    /// Returns the findings, most severe first.
+    pub(super) fn into_sorted(self) -> Vec<Finding> {
+        let mut all = Vec::new();
+        for (check, (listed, omitted)) in self.by_check {
+            let severity = listed.last().map(|finding| finding.severity);
+            all.extend(listed);
+            if let Some(severity) = severity.filter(|_| omitted > 0) {
+                let summary = format!("Findings of this kind that are not listed: {omitted}.");
+                let remedy = "Resolve the listed ones, then check again.";
+                all.push(Finding {
+                    severity,
+                    ..Finding::error(check, summary, remedy)
+                });
+            }
+        }
+        all.sort_by_key(|finding| finding.severity);
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_come_first_and_each_check_keeps_its_heaviest_findings() {
+        let mut findings = Findings::new(true);
+        for weight in 0..1000 {
+            let finding = Finding::warning(Check::QueuePaused, weight.to_string(), "");
+            findings.add(finding.with_weight(weight));
+        }
+        findings.add(Finding::error(Check::DefaultCredentials, "e".into(), ""));
+        let all = findings.into_sorted();
+        let summaries: Vec<&str> = all.iter().map(|finding| &*finding.summary).collect();
+        assert_eq!(summaries.len(), LISTED_PER_CHECK_MAX + 2);
+        assert_eq!(summaries[..3], ["e", "999", "998"]);
+        assert!(summaries[summaries.len() - 1].ends_with("not listed: 980."));
+    }
+}

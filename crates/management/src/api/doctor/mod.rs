@@ -1,0 +1,150 @@
+//! `GET /api/doctor`: lists the cluster's problems, each with its remedy.
+//!
+//! `warrenctl doctor` and the management UI display these findings unchanged, and [`verdict`]
+//! summarizes the most severe ones for `GET /api/cluster`. To add a check, add a variant to
+//! [`finding::Check`] and report it from the module that has the data.
+//!
+//! Invariants:
+//! - The route needs no quorum. It reads the local routing table and the nodes that respond, and
+//!   marks the result as partial if either may be incomplete.
+//! - The response is bounded, and contains only what the user may see elsewhere in the API.
+//!
+//! Cost: one request to each node for its process, its queues and its consumers, and one pass over
+//! the queues and exchanges of the user's virtual hosts.
+
+mod cluster;
+mod credentials;
+mod finding;
+mod queues;
+mod resources;
+mod routing;
+mod text;
+
+use crate::api::cluster::availability::{Availability, ShardState};
+use crate::auth::access::Access;
+use crate::error::Error;
+use crate::server::extract::QueryParams;
+use crate::{NodeState, PEER_TIMEOUT};
+use axum::extract::State;
+use axum::{Extension, Json};
+use credentials::DefaultPasswordCache;
+use finding::{Check, Findings, Severity};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tokio::sync::Semaphore;
+use warren_node::{ConnectionDetail, Node};
+
+/// Maximum number of requests that examine the cluster at the same time. Others wait.
+const CONCURRENT_REQUESTS_MAX: usize = 4;
+/// A leadership transfer leaves a shard without a leader for less than this, which is not worth
+/// reporting.
+const HANDOVER_GRACE: Duration = Duration::from_millis(300);
+
+/// State shared by all requests to the route.
+pub(crate) struct Doctor {
+    permits: Semaphore,
+    default_password: DefaultPasswordCache,
+}
+
+impl Doctor {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            permits: Semaphore::new(CONCURRENT_REQUESTS_MAX),
+            default_password: DefaultPasswordCache::default(),
+        })
+    }
+}
+
+/// Returns the findings, most severe first. The parameter `vhost` restricts those about queues and
+/// exchanges to one virtual host.
+pub(crate) async fn get(
+    State(node): NodeState,
+    Extension(doctor): Extension<Arc<Doctor>>,
+    Extension(access): Extension<Access>,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    let vhosts: BTreeSet<String> = {
+        let (table, named) = (node.metadata().table().read(), parameters.get("vhost"));
+        if let Some(vhost) = named {
+            access.require_vhost_access(&table, vhost)?;
+        }
+        access.listed_vhosts(&table, named).into_iter().collect()
+    };
+    // The semaphore is never closed.
+    let _permit = doctor.permits.acquire().await;
+    // Run the queries concurrently, because each may wait for an unresponsive node.
+    let (cluster, counts, connections) = tokio::join!(
+        observe_after_handovers(&node),
+        node.admin().queue_counts(None, PEER_TIMEOUT),
+        (node.admin()).connections(ConnectionDetail::Consumers, PEER_TIMEOUT),
+    );
+
+    let mut findings = Findings::new(access.is_monitor());
+    cluster::check(&node, &cluster, &mut findings);
+    resources::check(&cluster, SystemTime::now(), &mut findings);
+    if access.is_administrator() {
+        credentials::check(&node, &doctor.default_password, &mut findings).await;
+    }
+    queues::check_traffic(&node, &counts, &vhosts, &mut findings).await;
+    queues::check_consumers(&node, &connections, &vhosts, &access, &mut findings).await;
+    routing::check_unroutable(&node, &cluster, &vhosts, &mut findings);
+    for vhost in &vhosts {
+        routing::check_dead_letter_exchanges(&node, vhost, &mut findings).await;
+        routing::check_alternate_exchanges(&node, vhost, &mut findings).await;
+    }
+
+    let partial = cluster.down().next().is_some()
+        || cluster.shards.iter().any(|shard| shard.leader.is_none())
+        || !counts.unresponsive.is_empty()
+        || !connections.unresponsive.is_empty()
+        || !node.metadata().may_route();
+    let findings = findings.into_sorted();
+    Ok(Json(json!({"findings": findings, "partial": partial})))
+}
+
+async fn observe_after_handovers(node: &Node) -> Availability {
+    let cluster = Availability::observe(node).await;
+    if cluster.shards_in(ShardState::NoLeader).next().is_none() {
+        return cluster;
+    }
+    tokio::time::sleep(HANDOVER_GRACE).await;
+    Availability::from_reports(node, cluster.reports)
+}
+
+/// Summarizes what is unavailable, with the errors that explain it. Only for users with the
+/// monitoring tag.
+pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Value {
+    let mut findings = Findings::new(true);
+    cluster::check(node, cluster, &mut findings);
+    resources::check(cluster, SystemTime::now(), &mut findings);
+    let mut errors = findings.into_sorted();
+    errors.retain(|finding| finding.severity == Severity::Error);
+    let has = |check| errors.iter().any(|finding| finding.check == check);
+    let shards = cluster.shards.len();
+    let leaderless = cluster.shards.iter().filter(|shard| shard.leader.is_none());
+    let leaderless = leaderless.count();
+
+    let (state, summary) = if !cluster.has_quorum || !node.metadata().may_route() {
+        let summary = format!(
+            "Clients of {} cannot publish, consume or declare.",
+            node.name()
+        );
+        ("unavailable", summary)
+    } else if leaderless > 0 {
+        let summary =
+            format!("The durable queues in {leaderless} of {shards} shards are unavailable.");
+        ("unavailable", summary)
+    } else if has(Check::DiskAlarm) || has(Check::MemoryAlarm) {
+        let summary = "Publishers are blocked on all nodes. Consumers keep running.";
+        ("blocked", summary.to_owned())
+    } else if !errors.is_empty() {
+        let summary = "All durable queues are available, but the cluster needs attention.";
+        ("degraded", summary.to_owned())
+    } else {
+        let summary = "All nodes are up, and all queues are available.";
+        ("available", summary.to_owned())
+    };
+    json!({"state": state, "summary": summary, "findings": errors})
+}

@@ -1,0 +1,187 @@
+//! Checks for messages that reach no queue, and for settings that name a missing exchange.
+
+use super::finding::{Check, Finding, Findings};
+use super::text::{command, count, duration, list};
+use crate::CHUNK_SIZE;
+use crate::api::cluster::availability::Availability;
+use std::collections::{BTreeMap, BTreeSet};
+use warren_node::{Node, UnroutableMessages};
+use warren_routing::{BindingFilter, BindingScan, Publish, Route, Table};
+
+pub(super) fn check_unroutable(
+    node: &Node,
+    cluster: &Availability,
+    vhosts: &BTreeSet<String>,
+    findings: &mut Findings,
+) {
+    // Each exchange has the total of all nodes, and the most recent message of any node.
+    let mut exchanges: BTreeMap<(&str, &str), (u64, &UnroutableMessages)> = BTreeMap::new();
+    let reported = cluster.running().flat_map(|(_, report)| &report.unroutable);
+    for messages in reported.filter(|messages| vhosts.contains(&messages.vhost)) {
+        let key = (messages.vhost.as_str(), messages.exchange.as_str());
+        let (total, last) = exchanges.entry(key).or_insert((0, messages));
+        *total += messages.count;
+        if messages.age_ms < last.age_ms {
+            *last = messages;
+        }
+    }
+    for (total, last) in exchanges.into_values() {
+        let table = node.metadata().table().read();
+        if is_still_unroutable(&table, last) {
+            findings.add(unroutable(&table, total, last));
+        }
+    }
+}
+
+/// Routes the last key again, so that the finding disappears as soon as the binding is fixed.
+fn is_still_unroutable(table: &Table, last: &UnroutableMessages) -> bool {
+    let publish = Publish {
+        vhost: &last.vhost,
+        exchange: last.exchange.as_bytes(),
+        routing_keys: &[last.routing_key.as_bytes()],
+        properties: &[0, 0],
+    };
+    let mut route = Route::default();
+    table.route(&publish, &mut route).is_ok() && route.queues.is_empty()
+}
+
+fn unroutable(table: &Table, total: u64, last: &UnroutableMessages) -> Finding {
+    let (vhost, exchange, key) = (&*last.vhost, &*last.exchange, &*last.routing_key);
+    let (subject, cause, fix) = match exchange {
+        "" => (
+            "The default exchange".to_owned(),
+            "No queue has that name.".to_owned(),
+            "Declare the queue, or correct the publisher's routing key.",
+        ),
+        _ => (
+            format!("Exchange '{exchange}'"),
+            describe_bindings(table, vhost, exchange),
+            "Correct the binding or the publisher's routing key, or add an alternate exchange.",
+        ),
+    };
+    let summary = format!(
+        "{subject} in vhost '{vhost}' routed {} to no queue, most recently {} ago with routing key \
+         '{key}'. {cause}",
+        count(total, "message"),
+        duration(last.age_ms / 1000),
+    );
+    let explain = command("routing explain", vhost, &[exchange, key]);
+    let remedy = format!("{fix} {explain} shows how the key is routed.");
+    Finding::warning(Check::UnroutableMessages, summary, remedy)
+        .on_exchange(vhost, exchange)
+        .with_weight(total)
+}
+
+/// Names an exchange's binding keys, which usually reveals a mistake in one of them.
+fn describe_bindings(table: &Table, vhost: &str, exchange: &str) -> String {
+    let mut scan = BindingScan::new(vhost, BindingFilter::From(exchange));
+    let has_more = table.copy_bindings(&mut scan, CHUNK_SIZE);
+    let bindings = scan.into_bindings();
+    let keys = bindings.iter().map(|b| String::from_utf8_lossy(&b.key));
+    let keys: BTreeSet<String> = keys.map(|key| format!("'{key}'")).collect();
+    let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+    let matches_headers = table
+        .exchange(vhost, exchange)
+        .is_some_and(|e| e.kind == "headers");
+    match keys[..] {
+        _ if has_more => "None of its bindings leads to a queue.".to_owned(),
+        [] => "It has no bindings.".to_owned(),
+        _ if matches_headers => "It routes by headers.".to_owned(),
+        [only] => format!("Its only binding key is {only}."),
+        _ => format!("Its binding keys are {}.", list(&keys)),
+    }
+}
+
+/// The objects that refer to each missing exchange: their number, and the first one's name. One
+/// policy may affect thousands of objects, which is still one mistake.
+#[derive(Default)]
+struct MissingExchanges(BTreeMap<String, (u64, String)>);
+
+impl MissingExchanges {
+    fn add_if_missing(&mut self, table: &Table, vhost: &str, exchange: &str, referrer: &str) {
+        if table.exchange(vhost, exchange).is_none() {
+            let entry = self.0.entry(exchange.to_owned());
+            entry.or_insert_with(|| (0, referrer.to_owned())).0 += 1;
+        }
+    }
+}
+
+/// Names the first of `number` objects, and counts the others.
+fn describe_referrers(noun: &str, first: &str, number: u64) -> String {
+    match number {
+        1 => format!("{noun} '{first}'"),
+        _ => format!("{noun} '{first}' and {} more", number - 1),
+    }
+}
+
+pub(super) async fn check_dead_letter_exchanges(node: &Node, vhost: &str, findings: &mut Findings) {
+    let mut missing = MissingExchanges::default();
+    scan_by_name(node, |table, after| {
+        let queues = table.queues_after(vhost, after).take(CHUNK_SIZE);
+        let queues = queues.inspect(|queue| {
+            if let Some(target) = table.queue_settings(queue).dead_letters {
+                let exchange = String::from_utf8_lossy(&target.exchange);
+                missing.add_if_missing(table, vhost, &exchange, queue.name);
+            }
+        });
+        queues.last().map(|queue| queue.name.to_owned())
+    })
+    .await;
+    for (exchange, (number, first)) in missing.0 {
+        let summary = format!(
+            "Exchange '{exchange}' in vhost '{vhost}' does not exist, but it is the dead-letter \
+             exchange of {}. Dead letters are dropped or parked.",
+            describe_referrers("queue", &first, number)
+        );
+        let remedy = format!(
+            "Declare it with {} and bind a queue to it, or correct the dead-letter-exchange \
+             setting; {} shows its source.",
+            command("exchange declare --type fanout", vhost, &[&exchange]),
+            command("queue show", vhost, &[&first]),
+        );
+        let finding = Finding::warning(Check::DeadLetterExchangeMissing, summary, remedy);
+        // The finding links to the queue, because the exchange cannot be shown.
+        findings.add(finding.on_queue(vhost, &first).with_weight(number));
+    }
+}
+
+pub(super) async fn check_alternate_exchanges(node: &Node, vhost: &str, findings: &mut Findings) {
+    let mut missing = MissingExchanges::default();
+    scan_by_name(node, |table, after| {
+        let exchanges = table.exchanges_after(vhost, after).take(CHUNK_SIZE);
+        let exchanges = exchanges.inspect(|exchange| {
+            if let Some(alternate) = table.alternate_name(vhost, exchange.name) {
+                missing.add_if_missing(table, vhost, alternate, exchange.name);
+            }
+        });
+        exchanges.last().map(|exchange| exchange.name.to_owned())
+    })
+    .await;
+    for (alternate, (number, first)) in missing.0 {
+        let summary = format!(
+            "Exchange '{alternate}' in vhost '{vhost}' does not exist, but it is the alternate \
+             exchange of {}. Unroutable messages are dropped or returned.",
+            describe_referrers("exchange", &first, number)
+        );
+        let remedy = format!(
+            "Declare it with {} and bind a queue to it, or correct the alternate-exchange argument \
+             or policy.",
+            command("exchange declare --type fanout", vhost, &[&alternate]),
+        );
+        let finding = Finding::warning(Check::AlternateExchangeMissing, summary, remedy);
+        findings.add(finding.on_exchange(vhost, &first).with_weight(number));
+    }
+}
+
+/// Calls `visit_chunk` with the last name that it returned until it returns `None`, releasing the
+/// table lock between calls.
+async fn scan_by_name(node: &Node, mut visit_chunk: impl FnMut(&Table, &str) -> Option<String>) {
+    let mut after = String::new();
+    loop {
+        let Some(last) = visit_chunk(&node.metadata().table().read(), &after) else {
+            return;
+        };
+        after = last;
+        tokio::task::yield_now().await;
+    }
+}
