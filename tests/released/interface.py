@@ -22,6 +22,8 @@ def interface(target: Target, programs: list[Path], configuration: str) -> set[s
 def command_line(program: Path, *words: str) -> Iterator[str]:
     """What --help says of a command, and of all below it."""
     run = subprocess.run([program, *words, "--help"], capture_output=True, text=True, timeout=20, check=True)
+    if f"`{program.name} help all`" in run.stdout:  # The grouped help omits the rabbitmqctl commands.
+        run = subprocess.run([program, "help", "all"], capture_output=True, text=True, timeout=20, check=True)
     name = " ".join([program.name, *words])
     yield f"command {name}"
     section = ""

@@ -15,7 +15,8 @@ use crate::commands::cluster::{check, log, node, ring};
 use crate::commands::local::{cert, completions, config, manual};
 use crate::commands::topology::{binding, exchange, limit, parameter, policy, queue, vhost};
 use crate::commands::users::{password, permission, topic_permission, user};
-use crate::commands::{cluster, definitions, message, rabbitmqctl, routing};
+use crate::commands::{cluster, definitions, doctor, message, rabbitmqctl, routing};
+use crate::{help, vhost_option};
 
 /// Inspect and manage a Warren cluster through the HTTP API of any node.
 #[derive(Debug, Parser)]
@@ -24,8 +25,9 @@ pub struct Arguments {
     /// Node address and credentials.
     #[command(flatten)]
     pub connection: ConnectionOptions,
-    /// Output format.
-    #[arg(long, global = true, value_enum, default_value_t = Format::Table)]
+    /// Output format: table, wide (all columns, nothing shortened), json or csv.
+    #[arg(long, short, global = true, value_enum, default_value_t = Format::Table)]
+    #[arg(value_name = "FORMAT", hide_possible_values = true)]
     pub output: Format,
     /// Show only these columns of a list, in this order.
     #[arg(long, global = true, value_delimiter = ',', value_name = "NAME,…")]
@@ -42,8 +44,7 @@ pub struct Arguments {
     /// Repeat every SECONDS until interrupted (read-only commands).
     #[arg(long, global = true, value_name = "SECONDS", value_parser = seconds)]
     pub watch: Option<Duration>,
-    /// Timeout for connecting and for the first response byte [default: 2; 15 for changes, 130 for
-    /// definitions].
+    /// Timeout for connecting and for the first response byte [default: 2; 15 for changes].
     #[arg(long, global = true, value_name = "SECONDS", value_parser = seconds)]
     pub deadline: Option<Duration>,
     /// Additional options of the rabbitmqctl-compatible commands.
@@ -58,8 +59,10 @@ pub struct Arguments {
     pub noun: Noun,
 }
 
-const EXIT_CODES: &str = "Exit codes: 0 success, 64 usage error, 65 invalid request, 69 node or API unavailable, 70 server error or violated \
-invariant, 66 cannot read input, 74 cannot write output, 76 not Warren's API, 77 login or permission refused, 78 invalid address or profile.
+const EXIT_CODES: &str = "\
+Exit codes: 0 success, 64 usage error, 65 invalid request, 66 cannot read input, 69 node unavailable
+or check failed, 70 server error or violated invariant, 74 cannot write output, 76 not Warren's API,
+77 login or permission refused, 78 invalid address or profile.
 
 Example: warrenctl --url http://127.0.0.1:15673 cluster status";
 
@@ -91,7 +94,13 @@ pub fn rank_suggestions(mut error: clap::Error) -> clap::Error {
 
 /// Builds the complete clap command, including the rabbitmqctl options.
 pub fn command() -> clap::Command {
-    rabbitmqctl::add_common_options(Arguments::command()).mut_subcommands(add_timeout_alias)
+    help::group_commands(ungrouped_command())
+}
+
+/// Like [`command`], but its help lists every subcommand in one section.
+pub fn ungrouped_command() -> clap::Command {
+    let command = rabbitmqctl::add_common_options(Arguments::command());
+    help::complete(vhost_option::add(command).mut_subcommands(add_timeout_alias))
 }
 
 /// Argument id of the `--timeout` that is an alias of `--deadline`.
@@ -139,6 +148,7 @@ fn timeout_alias(matches: &clap::ArgMatches) -> Option<Duration> {
 impl Arguments {
     /// Extracts the arguments from parsed matches.
     pub fn from_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
+        vhost_option::reject_unused(matches)?;
         let mut arguments = Self::from_arg_matches(matches)?;
         // The top-level `--timeout` is one of the rabbitmqctl options unless it is an alias here.
         let mut leading = rabbitmqctl::Options::from_arg_matches(matches)?;
@@ -159,17 +169,16 @@ impl Arguments {
 /// The node to connect to and the credentials to use.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ConnectionOptions {
-    /// HTTP address of any node of the cluster [default: http://127.0.0.1:15672].
+    /// HTTP address of any node [default: http://127.0.0.1:15672].
     #[arg(long, global = true, env = "WARREN_URL")]
     pub url: Option<String>,
     /// User name [default: guest].
     #[arg(long, global = true, env = "WARREN_USER")]
     pub user: Option<String>,
-    /// Password [default: guest]; use the environment variable or a profile to keep it out of the
-    /// process list.
+    /// Password; other users can see it in the process list [default: guest].
     #[arg(long, global = true, env = "WARREN_PASSWORD", hide_env_values = true)]
     pub password: Option<String>,
-    /// PEM file with the CA that signed the nodes' certificates; required for https.
+    /// PEM file with the CA of the nodes' certificates, for https.
     #[arg(long, global = true, env = "WARREN_CA", value_name = "FILE")]
     pub ca: Option<std::path::PathBuf>,
     /// Read unspecified connection options from this profile.
@@ -183,8 +192,10 @@ pub struct ConnectionOptions {
 /// Output formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// Aligned columns.
+    /// Aligned columns that fit 120 characters.
     Table,
+    /// Aligned columns, including those of less interest, with nothing shortened.
+    Wide,
     /// JSON as returned by the API.
     Json,
     /// Comma-separated values with a header row.
@@ -197,6 +208,8 @@ pub enum Format {
 /// Top-level subcommands. Each noun's verbs are defined in its own module.
 #[derive(Debug, Subcommand)]
 pub enum Noun {
+    /// List the cluster's problems, each with its remedy.
+    Doctor(doctor::Options),
     /// Create a cluster, show its status, and add, drain or remove nodes.
     #[command(subcommand)]
     Cluster(cluster::Verb),
@@ -307,7 +320,8 @@ mod tests {
 
     /// Parses a command line and returns the name of its innermost subcommand.
     fn parse_verb(line: &str) -> Result<String, clap::Error> {
-        let matches = command().try_get_matches_from(shell_words(line))?;
+        let words = shell_words(line).into_iter().map(Into::into).collect();
+        let matches = command().try_get_matches_from(vhost_option::relocate(&command(), words))?;
         Arguments::from_matches(&matches)?;
         Ok(crate::verb(&matches).to_owned())
     }
@@ -350,7 +364,9 @@ mod tests {
                 // The manual may name a noun without a verb to refer to the whole command group.
                 let names_a_noun =
                     error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
-                assert!(names_a_noun, "`{line}`: {error}");
+                let is_help =
+                    line == "warrenctl help all" || error.kind() == ErrorKind::DisplayHelp;
+                assert!(names_a_noun || is_help, "`{line}`: {error}");
             }
         }
     }

@@ -5,6 +5,9 @@
 //! prints the response as a table, JSON or CSV. Every error is a `Failure`, which [`failure`] maps
 //! to one message and one `sysexits.h` exit code.
 //!
+//! To add a verb, extend its noun's `Verb` enum and `run` function. A new noun also needs a variant
+//! of `cli::Noun`, an arm in `commands::run_once` and a place in the groups of [`help`].
+//!
 //! The program keeps no state between runs. Destructive commands prompt for confirmation, except
 //! under their rabbitmqctl names.
 //!
@@ -16,18 +19,27 @@ mod client;
 mod commands;
 mod escape;
 mod failure;
+mod help;
 mod output;
 mod profile;
 mod text;
+mod vhost_option;
 
 use std::process::ExitCode;
 
 use clap::ArgMatches;
 
 fn main() -> ExitCode {
-    let (command, words) = (cli::command(), std::env::args_os().collect());
+    let words: Vec<_> = std::env::args_os().collect();
+    if help::wants_all_commands(&words) {
+        // A reader such as `head` may close the pipe early, which is not a failure.
+        let _ = cli::ungrouped_command().print_help();
+        return ExitCode::SUCCESS;
+    }
+    let command = cli::command();
     let is_set = |name: &str| std::env::var_os(name).is_some();
     let words = commands::rabbitmqctl::normalize_command_line(&command, words, is_set);
+    let words = vhost_option::relocate(&command, words);
     let matches = command
         .try_get_matches_from(words)
         .map_err(cli::rank_suggestions);

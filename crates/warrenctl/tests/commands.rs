@@ -96,7 +96,7 @@ const CLUSTER: &str = r#"{"cluster":"warren","leader":2,"term":3,"level":2,"appl
 #[test]
 fn cluster_status_shows_leader_and_nodes() {
     let server = MockServer::start([("/api/cluster", 200, CLUSTER)]);
-    let output = server.run(&["cluster", "status"]);
+    let output = server.run(&["cluster", "status", "-o", "wide"]);
     let shown = text(&output.stdout);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     assert!(
@@ -201,10 +201,7 @@ fn explain_encodes_query_parameters() {
         "--header",
         "y=a=b",
     ]);
-    assert_eq!(
-        text(&output.stdout),
-        "ring_epoch  4\nqueues\n  name  node\n  q     node1\n"
-    );
+    assert_eq!(text(&output.stdout), "Routed to 1 queue.\n");
     let requests = server.request_log();
     for part in [
         "vhost=%2F",

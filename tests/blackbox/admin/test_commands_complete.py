@@ -21,7 +21,7 @@ CTL = Path(os.environ.get("WARRENCTL", REPOSITORY / "target/release/warrenctl"))
 
 
 def usage(*command: str) -> str:
-    result = subprocess.run([str(CTL), *command, "--help"], capture_output=True, text=True, timeout=20, stdin=subprocess.DEVNULL)
+    result = subprocess.run([str(CTL), *((*command, "--help") if command else ("help", "all"))], capture_output=True, text=True, timeout=20, stdin=subprocess.DEVNULL)
     assert result.returncode == 0, result.stderr
     return result.stdout
 
@@ -81,6 +81,7 @@ USER, VHOST = "user declare gone --new-password p", "vhost declare gone"
 CASES = {
     "cluster status": Case(), "cluster health": Case(code=UNAVAILABLE), "cluster join": Case("node9 --address 127.0.0.1:9"), "cluster drain": Case("node2 --yes", DATA),
     "cluster revive": Case("node2"), "cluster forget": Case("nobody --yes", **NONE), "cluster await-ready": Case("--nodes 3 --timeout 1", UNAVAILABLE),
+    "doctor": Case(code=UNAVAILABLE), "cluster prepare-join": Case("node9 --address 127.0.0.1:9"),
     "ring show": Case(), "ring plan": Case(), "ring rebalance": Case(),
     "routing digest": Case(code=UNAVAILABLE), "routing diff": Case(code=UNAVAILABLE), "routing explain": Case("amq.topic k"),
     "exchange list": Case(), "exchange show": Case("amq.topic"), "exchange declare": Case(f"e {IN}"), "exchange delete": Case(f"gone --yes {IN}", first=(EXCHANGE,)),

@@ -544,7 +544,7 @@ def test_a_node_that_is_down_takes_its_share_when_it_is_back(cluster):
 
 def test_status_and_ring_show_a_node_that_is_down(cluster, eventually):
     status = cluster.run("cluster", "status").stdout
-    assert status.startswith("cluster ") and all(f"node{n}" in status for n in (1, 2, 3))
+    assert status.startswith("AVAILABLE: ") and all(f"node{n}" in status for n in (1, 2, 3))
     assert all(m["up"] for m in json.loads(cluster.run("cluster", "status", "--output", "json").stdout)["members"])
     ring = json.loads(cluster.run("ring", "show", "--output", "json").stdout)
     assert ring["shards"] == 12 and {m["name"] for m in ring["members"]} == {"node1", "node2", "node3"}

@@ -15,19 +15,21 @@ pub struct ListOptions {
     pub vhost: Option<String>,
 }
 
-/// Prints the result of `GET /api/{kind}[/{vhost}]` with the given columns.
+/// Prints the result of `GET /api/{kind}[/{vhost}]` with the given columns, of which the default
+/// table omits those in `wide_only`.
 pub fn list(
     context: &Context,
     kind: &str,
     options: &ListOptions,
     columns: &[&str],
+    wide_only: &[&str],
 ) -> Result<(), Failure> {
     let path = match &options.vhost {
         Some(vhost) => format!("/api/{kind}/{}", segment(vhost)),
         None => format!("/api/{kind}"),
     };
     let response = context.client.get(&path, &[])?;
-    context.print_list(&response, &path, columns)
+    context.print_narrowed_list(&response, &path, columns, wide_only)
 }
 
 /// Arguments that identify a resource in a virtual host.

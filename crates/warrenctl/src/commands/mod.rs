@@ -8,6 +8,7 @@ pub mod arguments;
 pub mod clients;
 pub mod cluster;
 pub mod definitions;
+pub mod doctor;
 mod listing;
 pub mod local;
 pub mod message;
@@ -17,6 +18,7 @@ pub mod topology;
 pub mod users;
 
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -25,6 +27,7 @@ use serde_json::Value;
 use crate::cli::{Arguments, Format, Noun};
 use crate::client::{Client, Method, Request};
 use crate::failure::Failure;
+use crate::output::Table;
 use crate::{escape, output, profile};
 use clients::{channel, connection, consumer};
 use cluster::{check, log, new_cluster, node, ring};
@@ -44,6 +47,8 @@ pub struct Context {
     /// Whether lists are printed with a header row.
     headings: bool,
     yes: bool,
+    /// Whether a table that is about to be printed has shortened cells.
+    has_shortened_cells: AtomicBool,
 }
 
 impl Context {
@@ -55,6 +60,17 @@ impl Context {
         path: &str,
         columns: &[&str],
     ) -> Result<(), Failure> {
+        self.print_narrowed_list(response, path, columns, &[])
+    }
+
+    /// Like `print_list`, but the default table omits the columns in `wide_only`.
+    pub fn print_narrowed_list(
+        &self,
+        response: &Value,
+        path: &str,
+        columns: &[&str],
+        wide_only: &[&str],
+    ) -> Result<(), Failure> {
         let mut rows = listing::rows(response, path)?.to_vec();
         let mut static_columns = rabbitmqctl::api_fields(path);
         static_columns.extend(columns);
@@ -64,6 +80,20 @@ impl Context {
         }
         if let Some(sort) = &self.sort {
             output::sort(&mut rows, sort);
+        }
+        if self.format == Format::Table && self.columns.is_empty() {
+            // Show the column that explains the order of the rows.
+            let sorted_by = self.sort.as_deref().map(output::sort_column);
+            let (mut columns, mut wide_only) = (columns.to_vec(), wide_only.to_vec());
+            wide_only.retain(|column| Some(*column) != sorted_by);
+            columns.extend(sorted_by.filter(|by| !columns.contains(by) && !self.quiet));
+            let table = self.table(&columns, &wide_only, &rows);
+            let lines = table
+                .split_inclusive('\n')
+                .skip(usize::from(!self.headings));
+            output::write(&lines.collect::<String>())?;
+            self.mention_shortened_cells();
+            return Ok(());
         }
         let chosen: Vec<&str> = if self.columns.is_empty() {
             columns.to_vec()
@@ -77,6 +107,37 @@ impl Context {
             !self.columns.is_empty(),
             self.headings,
         )
+    }
+
+    /// Formats a table. The default format omits the columns in `wide_only` and shortens long cells.
+    /// With `--quiet` it does neither, because a script may be reading the fields by position.
+    pub fn table(&self, columns: &[&str], wide_only: &[&str], rows: &[Value]) -> String {
+        if self.format != Format::Table || self.quiet {
+            return Table::from_objects(columns, rows).to_string();
+        }
+        let mut columns = columns.to_vec();
+        columns.retain(|column| !wide_only.contains(column));
+        let mut table = Table::from_objects(&columns, rows);
+        self.has_shortened_cells
+            .fetch_or(table.fit(), Ordering::Relaxed);
+        table.to_string()
+    }
+
+    /// Prints `response` as JSON or CSV, or else the result of `text`, which may call `table`.
+    pub fn print_text(
+        &self,
+        response: &Value,
+        text: impl FnOnce() -> String,
+    ) -> Result<(), Failure> {
+        output::print(self.format, response, text)?;
+        self.mention_shortened_cells();
+        Ok(())
+    }
+
+    fn mention_shortened_cells(&self) {
+        if self.has_shortened_cells.swap(false, Ordering::Relaxed) {
+            self.print_status("some values are shortened; -o wide shows them in full");
+        }
     }
 
     /// Prints one object, as an indented tree in the table formats.
@@ -173,7 +234,8 @@ impl Context {
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Read-only verbs, which `--watch` may repeat.
-const READ_ONLY_VERBS: [&str; 10] = [
+const READ_ONLY_VERBS: &[&str] = &[
+    "doctor",
     "list",
     "show",
     "status",
@@ -257,8 +319,10 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
         quiet: arguments.quiet,
         headings: !arguments.quiet,
         yes: arguments.yes,
+        has_shortened_cells: AtomicBool::new(false),
     };
     let result = match &arguments.noun {
+        Noun::Doctor(options) => doctor::run(&context, options),
         Noun::Cluster(verb) => cluster::run(&context, verb),
         Noun::Ring(verb) => ring::run(&context, verb),
         Noun::Routing(verb) => routing::run(&context, verb),

@@ -19,6 +19,7 @@ pub const COLUMNS: [&str; 9] = [
     "messages_unconfirmed",
     "prefetch_count",
 ];
+const WIDE_ONLY: [&str; 3] = ["node", "confirm", "messages_unconfirmed"];
 
 /// Subcommands of `warrenctl channel`.
 #[derive(Debug, Subcommand)]
@@ -56,5 +57,5 @@ pub fn list(context: &Context, vhost: Option<&str>, columns: &[&str]) -> Result<
         None => "/api/channels".to_owned(),
     };
     let response = context.client.get(&path, &[])?;
-    context.print_list(&response, &path, columns)
+    context.print_narrowed_list(&response, &path, columns, &WIDE_ONLY)
 }

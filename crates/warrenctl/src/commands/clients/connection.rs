@@ -17,6 +17,7 @@ const COLUMNS: [&str; 9] = [
     "send_oct",
     "user_provided_name",
 ];
+const WIDE_ONLY: [&str; 2] = ["recv_oct", "send_oct"];
 
 /// Subcommands of `warrenctl connection`.
 #[derive(Debug, Subcommand)]
@@ -88,7 +89,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
                 (None, None) => "/api/connections".to_owned(),
             };
             let response = context.client.get(&path, &[])?;
-            context.print_list(&response, &path, &COLUMNS)
+            context.print_narrowed_list(&response, &path, &COLUMNS, &WIDE_ONLY)
         }
         Verb::Show(ConnectionArg { name }) => {
             let path = format!("/api/connections/{}", segment(name));

@@ -19,6 +19,7 @@ pub const COLUMNS: [&str; 9] = [
     "prefetch_count",
     "active",
 ];
+const WIDE_ONLY: [&str; 3] = ["channel_details.node", "ack_required", "exclusive"];
 
 /// Subcommands of `warrenctl consumer`.
 #[derive(Debug, Subcommand)]
@@ -42,5 +43,5 @@ pub fn list(context: &Context, vhost: Option<&str>, columns: &[&str]) -> Result<
         None => "/api/consumers".to_owned(),
     };
     let response = context.client.get(&path, &[])?;
-    context.print_list(&response, &path, columns)
+    context.print_narrowed_list(&response, &path, columns, &WIDE_ONLY)
 }

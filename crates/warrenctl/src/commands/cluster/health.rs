@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::client::{Client, Method, Request};
 use crate::commands::{Context, cluster};
 use crate::failure::Failure;
-use crate::output::{self, Table};
+use crate::output;
 
 const COLUMNS: [&str; 7] = [
     "name",
@@ -68,12 +68,12 @@ pub fn run(context: &Context) -> Result<(), Failure> {
     let (reasons, mut warnings) = evaluate_health(&response, &shards, &nodes);
     warnings.extend(parked);
     let shown = json!({"healthy": reasons.is_empty(), "reasons": reasons, "warnings": warnings, "nodes": nodes});
-    output::print(context.format, &shown, || {
+    context.print_text(&shown, || {
         let mut text: String = reasons.iter().map(|line| format!("{line}\n")).collect();
         if !reasons.is_empty() {
             text.push('\n');
         }
-        text.push_str(&Table::from_objects(&COLUMNS, &nodes).to_string());
+        text.push_str(&context.table(&COLUMNS, &[], &nodes));
         if !warnings.is_empty() {
             let lines = warnings.iter().map(|line| format!("  {line}\n"));
             text.push_str(&format!("\nwarnings:\n{}", lines.collect::<String>()));

@@ -1,4 +1,5 @@
-//! `warrenctl cluster join`: validates a new node against the cluster and writes its configuration.
+//! `warrenctl cluster prepare-join`: validates a new node against the cluster and writes its
+//! configuration.
 //!
 //! The command does not change the cluster. A node joins on startup if it has the cluster's name,
 //! the names and addresses of some members, and a certificate signed by the cluster's CA. The
@@ -15,7 +16,7 @@ use crate::commands::{Context, cluster};
 use crate::failure::Failure;
 use crate::output;
 
-/// Arguments of `cluster join`.
+/// Arguments of `cluster prepare-join`.
 #[derive(Debug, clap::Args)]
 pub struct Join {
     /// Node name: a new one, or the name of a permanently lost node to replace.

@@ -83,7 +83,7 @@ fn print_lines(context: &Context, client: &Client, query: &[(&str, &str)]) -> Re
     }
     let text = |line: &Value| match context.format {
         Format::Json => format!("{line}\n"),
-        Format::Table | Format::Csv | Format::Tabs => {
+        Format::Table | Format::Wide | Format::Csv | Format::Tabs => {
             let text = line.get("text").and_then(Value::as_str).unwrap_or_default();
             // Log lines may contain client input, so strip control characters that a terminal would
             // interpret.

@@ -11,6 +11,7 @@ pub mod log;
 pub mod new_cluster;
 pub mod node;
 pub mod ring;
+mod status;
 
 use std::time::{Duration, Instant};
 
@@ -22,29 +23,12 @@ use super::{Context, listing};
 use crate::cli::Format;
 use crate::client::{Client, Method, Request, segment};
 use crate::failure::Failure;
-use crate::output::{self, Table};
-
-/// Columns of the member table in `cluster status`.
-const MEMBER_COLUMNS: [&str; 13] = [
-    "name",
-    "node",
-    "up",
-    "voter",
-    "level",
-    "draining",
-    "shards_placed",
-    "shards_led",
-    "incarnation",
-    "last_seen_ms",
-    "address",
-    "amqp",
-    "http",
-];
+use crate::output;
 
 /// Subcommands of `warrenctl cluster`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Show the members, the metadata leader and this node's applied index.
+    /// Show whether the cluster is available and what to do if not, then its members.
     #[command(after_help = "Example: warrenctl cluster status --output json")]
     Status,
     /// Check the cluster's health: each node's state, alarms and peer links, and any problems.
@@ -57,11 +41,13 @@ Example: warrenctl cluster health --output json")]
         after_help = "Example: warrenctl cluster new --nodes a=10.0.0.1,b=10.0.0.2,c=10.0.0.3"
     )]
     New(new_cluster::Options),
-    /// Check that a node can join, or replace a lost one, and write its configuration. The node
-    /// joins when it starts.
+    /// Write the configuration of a new or replacement node, which joins when it is started.
     #[command(
-        after_help = "Example: warrenctl cluster join node4 --address 10.0.0.4:7671 --amqp 10.0.0.4:5672 --http 10.0.0.4:15672 --out node4.toml"
+        after_help = "Example: warrenctl cluster prepare-join node4 --address 10.0.0.4:7671 --amqp 10.0.0.4:5672 --http 10.0.0.4:15672 --out node4.toml"
     )]
+    PrepareJoin(Join),
+    /// Former name of prepare-join.
+    #[command(after_help = "Example: warrenctl cluster join node4 --address 10.0.0.4:7671")]
     Join(Join),
     /// Move all replicas and leaderships off a node so that it can be stopped safely. The node
     /// keeps running and serving its connections.
@@ -133,10 +119,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Runs a `cluster` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::Status => status(context),
+        Verb::Status => status::run(context),
         Verb::Health => health::run(context),
         Verb::New(options) => new_cluster::run(options, context.quiet),
-        Verb::Join(options) => join::join(context, options),
+        Verb::PrepareJoin(options) => join::join(context, options),
+        Verb::Join(options) => {
+            context.print_status("`cluster join` is now `cluster prepare-join`: it only writes a configuration, and the node joins when it is started");
+            join::join(context, options)
+        }
         Verb::Drain(Drain { leaving, force }) => drain_node(context, leaving, *force),
         Verb::Revive(options) => revive(context, options),
         Verb::Forget(Forget { node, force }) => {
@@ -329,7 +319,7 @@ fn post_membership_change(
 
 /// Prints the result of a drain or revive. `--quiet` suppresses it in table format only.
 fn print_result(context: &Context, response: &Value) -> Result<(), Failure> {
-    if context.quiet && context.format == Format::Table {
+    if context.quiet && matches!(context.format, Format::Table | Format::Wide) {
         return Ok(());
     }
     context.print_object(response)
@@ -439,46 +429,12 @@ pub fn poll_until(
     }
 }
 
-fn status(context: &Context) -> Result<(), Failure> {
-    let mut response = context.client.get("/api/cluster", &[])?;
-    if let Some(members) = response["members"].as_array_mut() {
-        output::sort(members, "name");
-    }
-    let members = members(&response)?;
-    output::print(context.format, &response, || {
-        let field = |name: &str| output::cell(response.get(name).unwrap_or(&Value::Null));
-        format!(
-            "cluster {}, leader {}, term {}, level {}, applied index {}, this node may route: {}\n\n{}",
-            field("cluster"),
-            leader_name(&response, members),
-            field("term"),
-            field("level"),
-            field("applied_index"),
-            field("lease_held"),
-            Table::from_objects(&MEMBER_COLUMNS, members)
-        )
-    })
-}
-
 /// Returns the members in a response from `/api/cluster`.
 pub fn members(response: &Value) -> Result<&[Value], Failure> {
     listing::rows(
         response.get("members").unwrap_or(&Value::Null),
         "/api/cluster (members)",
     )
-}
-
-/// Returns the leader's name, resolving a node id if the response has one instead.
-fn leader_name(response: &Value, members: &[Value]) -> String {
-    let leader = response.get("leader").unwrap_or(&Value::Null);
-    let named = members
-        .iter()
-        .find(|member| !leader.is_null() && member.get("node") == Some(leader));
-    match named.and_then(|member| member.get("name")) {
-        Some(name) => output::cell(name),
-        None if leader.is_null() => "none".to_owned(),
-        None => output::cell(leader),
-    }
 }
 
 #[cfg(test)]
@@ -495,16 +451,5 @@ mod tests {
         assert_eq!(warning(3, 3), None);
         assert!(warning(2, 3).is_some_and(|text| text.contains("have 2 replicas")));
         assert!(warning(1, 2).is_some_and(|text| text.contains("have 1 replica")));
-    }
-
-    #[test]
-    fn leader_id_resolves_to_name() {
-        let members = [
-            json!({"node": 1, "name": "node1"}),
-            json!({"node": 2, "name": "node2"}),
-        ];
-        assert_eq!(leader_name(&json!({"leader": 2}), &members), "node2");
-        assert_eq!(leader_name(&json!({"leader": "node1"}), &members), "node1");
-        assert_eq!(leader_name(&json!({"leader": null}), &members), "none");
     }
 }

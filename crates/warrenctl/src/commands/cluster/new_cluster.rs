@@ -133,7 +133,7 @@ fn validate_options(
     }
     if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Failure::Data(format!(
-            "{} is not empty; choose another directory with --folder, or add a node with `cluster join`",
+            "{} is not empty; choose another directory with --folder, or add a node with `cluster prepare-join`",
             dir.display()
         )));
     }

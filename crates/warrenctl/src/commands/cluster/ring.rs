@@ -4,12 +4,13 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use crate::cli::Format;
 use crate::client::Method;
 use crate::commands::{Context, cluster, listing};
 use crate::failure::Failure;
-use crate::output::{self, Table};
+use crate::output;
 
 const MEMBER_COLUMNS: [&str; 6] = [
     "name",
@@ -20,14 +21,27 @@ const MEMBER_COLUMNS: [&str; 6] = [
     "address",
 ];
 
+const MEMBER_WIDE_ONLY: [&str; 2] = ["node", "incarnation"];
+
+const SHARD_COLUMNS: [&str; 7] = [
+    "shard",
+    "state",
+    "leader",
+    "preferred_leader",
+    "replicas",
+    "lag",
+    "queues",
+];
+const SHARD_WIDE_ONLY: [&str; 1] = ["preferred_leader"];
+
 const MOVE_COLUMNS: [&str; 5] = ["shard", "what", "from", "to", "when"];
 
 /// Subcommands of `warrenctl ring`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Show the ring's epoch, its members and how many shards each one leads.
+    /// Show the members, and each shard's state, leader, replicas, lag and number of queues.
     #[command(
-        after_help = "Example: warrenctl ring show\nUse --output json to list the leader of every shard."
+        after_help = "The lag is the number of log entries that the slowest running replica lacks.\n\nExample: warrenctl ring show"
     )]
     Show,
     /// Show the replicas and leaderships that are moving, and those that a rebalance would move.
@@ -82,13 +96,63 @@ fn planned_moves(response: &Value) -> Result<Vec<Value>, Failure> {
 fn plan(context: &Context) -> Result<(), Failure> {
     let response = context.client.get("/api/ring", &[])?;
     let moves = planned_moves(&response)?;
-    output::print(context.format, &Value::Array(moves.clone()), || {
-        if moves.is_empty() {
-            return "no moves pending: every shard has its replicas and its preferred leader\n"
-                .to_owned();
+    let obstacles = obstacles(&response);
+    context.print_text(&Value::Array(moves.clone()), || {
+        let plan = match (moves.is_empty(), obstacles.is_empty()) {
+            (true, true) => {
+                "no moves pending: every shard has its replicas and its preferred leader\n"
+                    .to_owned()
+            }
+            (true, false) => "no moves in progress\n".to_owned(),
+            (false, _) => context.table(&MOVE_COLUMNS, &[], &moves),
+        };
+        let obstacles = obstacles.iter().map(|text| output::wrap("", text) + "\n");
+        obstacles.chain([plan]).collect()
+    })?;
+    if matches!(context.format, Format::Json | Format::Csv) {
+        obstacles.iter().for_each(|text| context.print_status(text));
+    }
+    Ok(())
+}
+
+/// Describes the outages that keep shards from their placement. No move remedies them, so an empty
+/// plan alone would suggest that all is well.
+fn obstacles(ring: &Value) -> Vec<String> {
+    let mut all = Vec::new();
+    if let stuck @ 1.. = count_without_quorum(ring) {
+        all.push(format!(
+            "{stuck} of {} shards have no quorum: their queues are unavailable, and they cannot move until enough of their nodes return.",
+            output::cell(&ring["shards"])
+        ));
+    }
+    let mut down: Vec<&Value> = down_members(ring).collect();
+    down.sort_by_key(|name| name.as_str());
+    for name in down {
+        let has_replica = |shard: &&Value| rows(&shard["replicas"]).any(|replica| replica == name);
+        if let replicas @ 1.. = rows(&ring["placements"]).filter(has_replica).count() {
+            all.push(format!(
+                "{} is down, with replicas of {}. They are not moved automatically: start the node, or see `warrenctl doctor`.",
+                output::cell(name),
+                output::count(replicas, "shard")
+            ));
         }
-        Table::from_objects(&MOVE_COLUMNS, &moves).to_string()
-    })
+    }
+    all
+}
+
+fn count_without_quorum(ring: &Value) -> usize {
+    let shards = rows(&ring["placements"]);
+    shards.filter(|shard| shard["state"] == "no-quorum").count()
+}
+
+/// Returns the names of the members that are down.
+fn down_members(ring: &Value) -> impl Iterator<Item = &Value> {
+    let down = rows(&ring["members"]).filter(|member| member["up"] == false);
+    down.map(|member| &member["name"])
+}
+
+fn rows(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
 }
 
 fn rebalance(context: &Context, options: &Rebalance) -> Result<(), Failure> {
@@ -100,7 +164,11 @@ fn rebalance(context: &Context, options: &Rebalance) -> Result<(), Failure> {
     context.client.send(Method::Post, path, None)?;
     let goal = "every shard has its preferred leader";
     cluster::poll_until(context, Duration::from_secs(options.timeout), goal, || {
-        let moves = planned_moves(&context.client.get("/api/ring", &[])?)?;
+        let response = context.client.get("/api/ring", &[])?;
+        if let stuck @ 1.. = count_without_quorum(&response) {
+            return Ok(Some(format!("{stuck} shards have no quorum")));
+        }
+        let moves = planned_moves(&response)?;
         let left = moves.iter().filter(|row| row["what"] == "leadership");
         let left = left.count();
         Ok((left > 0).then(|| format!("{left} leaderships are still moving")))
@@ -108,20 +176,32 @@ fn rebalance(context: &Context, options: &Rebalance) -> Result<(), Failure> {
 }
 
 fn show(context: &Context) -> Result<(), Failure> {
-    let response = context.client.get("/api/ring", &[])?;
-    let members = listing::rows(
-        response.get("members").unwrap_or(&Value::Null),
-        "/api/ring (members)",
-    )?;
-    let mut members = members.to_vec();
+    let response = context.client.get("/api/ring", &[("queues", "true")])?;
+    let mut members = listing::rows(&response["members"], "/api/ring (members)")?.to_vec();
     output::sort(&mut members, "name");
-    output::print(context.format, &response, || {
-        let field = |name: &str| output::cell(response.get(name).unwrap_or(&Value::Null));
+    let replica = |name: &Value| match down_members(&response).any(|down| down == name) {
+        true => format!("{}(down)", name.as_str().unwrap_or("?")),
+        false => name.as_str().unwrap_or("?").to_owned(),
+    };
+    let shards = rows(&response["placements"]).filter(|shard| shard.is_object());
+    let shards = shards.map(|shard| {
+        let replicas: Vec<String> = rows(&shard["replicas"]).map(replica).collect();
+        let mut row = shard.clone();
+        row["replicas"] = json!((!replicas.is_empty()).then(|| replicas.join(",")));
+        row
+    });
+    let mut shards: Vec<Value> = shards.collect();
+    if let Some(sort) = &context.sort {
+        listing::validate_column(output::sort_column(sort), &shards, &SHARD_COLUMNS)?;
+        output::sort(&mut shards, sort);
+    }
+    context.print_text(&response, || {
         format!(
-            "ring epoch {}, {} shards\n\n{}",
-            field("epoch"),
-            field("shards"),
-            Table::from_objects(&MEMBER_COLUMNS, &members)
+            "ring epoch {}, {} shards\n\n{}\n{}",
+            output::cell(&response["epoch"]),
+            output::cell(&response["shards"]),
+            context.table(&MEMBER_COLUMNS, &MEMBER_WIDE_ONLY, &members),
+            context.table(&SHARD_COLUMNS, &SHARD_WIDE_ONLY, &shards)
         )
     })
 }

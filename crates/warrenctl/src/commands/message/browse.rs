@@ -23,6 +23,7 @@ const COLUMNS: [&str; 7] = [
     "properties",
     "reason",
 ];
+const WIDE_ONLY: [&str; 1] = ["properties"];
 
 /// Arguments of `message peek`.
 #[derive(Debug, clap::Args)]
@@ -130,7 +131,7 @@ fn show(
     let response = context
         .client
         .get(&path, &[("count", &count), ("truncate", &truncate)])?;
-    context.print_list(&response, &path, columns)
+    context.print_narrowed_list(&response, &path, columns, &WIDE_ONLY)
 }
 
 /// Shows, moves, returns or deletes parked messages.

@@ -10,11 +10,14 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
+use super::listing;
 use super::listing::VhostResource;
 use super::topology::queue;
 use super::{Context, arguments};
+use crate::cli::Format;
 use crate::client::{Method, exchange_segment, segment, shell_quote};
 use crate::failure::Failure;
+use crate::output;
 
 const COLUMNS: [&str; 7] = [
     "routing_key",
@@ -25,6 +28,7 @@ const COLUMNS: [&str; 7] = [
     "payload",
     "properties",
 ];
+const WIDE_ONLY: [&str; 2] = ["message_count", "properties"];
 
 /// Subcommands of `warrenctl message`.
 #[derive(Debug, Subcommand)]
@@ -105,7 +109,15 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             }
             let path = format!("{}/get", options.queue.path("queues"));
             let response = context.client.send(Method::Post, &path, Some(&body))?;
-            context.print_list(&response, &path, &COLUMNS)
+            if options.take && context.format == Format::Table && context.columns.is_empty() {
+                // The messages are gone, so the command cannot be repeated with wider output.
+                let mut rows = listing::rows(&response, &path)?.to_vec();
+                if let Some(sort) = &context.sort {
+                    output::sort(&mut rows, sort);
+                }
+                return output::print_list(Format::Wide, &rows, &COLUMNS, false, context.headings);
+            }
+            context.print_narrowed_list(&response, &path, &COLUMNS, &WIDE_ONLY)
         }
         Verb::Peek(options) => browse::peek(context, options),
         Verb::Move(options) => browse::move_to(context, options),

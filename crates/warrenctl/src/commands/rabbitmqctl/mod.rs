@@ -18,6 +18,8 @@ use columns::Listing;
 pub use columns::api_fields;
 pub use command::Command;
 use command::*;
+#[cfg(test)]
+pub use options::command_names;
 pub use options::{Options, add_common_options, parse_common_options};
 pub use spellings::normalize_command_line;
 
@@ -272,7 +274,7 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         }
         Command::SetDiskFreeLimit(Watermark { limit }) => watermarks::set_disk_free(context, limit),
         Command::JoinCluster(_) => unsupported(
-            "a node joins automatically when it starts; write its configuration with `warrenctl cluster join NAME --address HOST:PORT --out FILE`",
+            "a node joins automatically when it starts; write its configuration with `warrenctl cluster prepare-join NAME --address HOST:PORT --out FILE`",
         ),
         Command::StopApp => unsupported(
             "to stop a node, run `warrenctl cluster drain NODE --wait`, then stop the process with SIGTERM or `systemctl stop`",

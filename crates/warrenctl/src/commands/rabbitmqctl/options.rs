@@ -65,7 +65,8 @@ pub fn add_common_options(command: clap::Command) -> clap::Command {
     })
 }
 
-pub(super) fn command_names() -> Vec<String> {
+/// Returns the names of the rabbitmqctl-compatible commands.
+pub fn command_names() -> Vec<String> {
     let all = Command::augment_subcommands(clap::Command::new("rabbitmqctl"));
     let names = all.get_subcommands().map(|c| c.get_name().to_owned());
     names.collect()
@@ -136,7 +137,7 @@ impl Options {
             Some(Formatter::Json) => Format::Json,
             Some(Formatter::Csv) => Format::Csv,
             Some(Formatter::Table) => Format::Tabs,
-            Some(Formatter::PrettyTable) => Format::Table,
+            Some(Formatter::PrettyTable) => Format::Wide,
         };
         Ok(Context {
             client,
@@ -146,6 +147,7 @@ impl Options {
             quiet: context.quiet || self.silent,
             headings: !(self.silent || self.no_table_headers),
             yes: true,
+            has_shortened_cells: false.into(),
         })
     }
 

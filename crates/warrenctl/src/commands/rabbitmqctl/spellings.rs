@@ -6,6 +6,7 @@
 use std::ffi::OsString;
 
 use super::options::command_names;
+use crate::vhost_option::takes_value;
 
 /// Returns `words`, a whole command line, in the form that `command` parses. `is_set` tells whether
 /// an environment variable is set.
@@ -19,7 +20,7 @@ pub fn normalize_command_line(
         if !word.starts_with('-') {
             break;
         }
-        let has_separate_value = matches!(word, "-p" | "--vhost") || takes_value(command, word);
+        let has_separate_value = takes_value(command, word);
         let is_vhost = word.starts_with("-p") || is_option(&words[at], "--vhost");
         let end = words.len().min(at + 1 + usize::from(has_separate_value));
         let group = if is_vhost { &mut vhost } else { &mut leading };
@@ -39,15 +40,6 @@ pub fn normalize_command_line(
         rename_user_option(&leading, &mut trailing, is_set);
     }
     [&words[..1], &leading, &words[at..], &vhost, &trailing].concat()
-}
-
-/// Returns whether `word` is exactly an option of `command` whose value is the next word.
-fn takes_value(command: &clap::Command, word: &str) -> bool {
-    command.get_arguments().any(|arg| {
-        let long = arg.get_long().map(|long| format!("--{long}"));
-        let short = arg.get_short().map(|short| format!("-{short}"));
-        arg.get_action().takes_values() && [long, short].iter().flatten().any(|name| name == word)
-    })
 }
 
 /// Returns whether `word` is the long option `name`, with or without `=VALUE`.

@@ -14,7 +14,7 @@ use super::digest::{self, DigestVerdict, compare_digests, verdict_to_result};
 use super::{Context, RETRY_DELAY};
 use crate::client::{Method, Request};
 use crate::failure::Failure;
-use crate::output::{self, Table};
+use crate::output;
 
 const PATH: &str = "/api/routing/diff";
 /// Response timeout. Comparing large tables that differ takes seconds.
@@ -44,7 +44,8 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         std::thread::sleep(RETRY_DELAY);
     };
     let (nodes, differences) = (rows(&shown, "nodes")?, rows(&shown, "differences")?);
-    output::print(context.format, &shown, || table(nodes, differences))?;
+    let format = |columns: &[&str], rows: &[Value]| context.table(columns, &[], rows);
+    context.print_text(&shown, || table(format, nodes, differences))?;
     if shown["more"] == true {
         context.print_status("more differences exist than are shown");
     }
@@ -59,10 +60,14 @@ pub(super) fn fetch_diff(context: &Context) -> Result<Value, Failure> {
     })
 }
 
-fn table(nodes: &[Value], differences: &[Value]) -> String {
+fn table(
+    format: impl Fn(&[&str], &[Value]) -> String,
+    nodes: &[Value],
+    differences: &[Value],
+) -> String {
     let mut nodes = nodes.to_vec();
     output::sort(&mut nodes, "node");
-    let nodes = Table::from_objects(&["node", "applied_index", "digest", "error"], &nodes);
+    let nodes = format(&["node", "applied_index", "digest", "error"], &nodes);
     if differences.is_empty() {
         return format!("{nodes}\nno differences found\n");
     }
@@ -79,7 +84,7 @@ fn table(nodes: &[Value], differences: &[Value]) -> String {
             json!({"kind": row["kind"], "object": row["object"], "present_on": on, "absent_on": off})
         })
         .collect();
-    format!("{nodes}\n{}", Table::from_objects(&columns, &differences))
+    format!("{nodes}\n{}", format(&columns, &differences))
 }
 
 pub(super) fn rows<'a>(response: &'a Value, key: &str) -> Result<&'a [Value], Failure> {
@@ -188,6 +193,7 @@ mod tests {
     fn difference_table_lists_nodes() {
         let response = response();
         let shown = table(
+            |columns, rows| output::Table::from_objects(columns, rows).to_string(),
             rows(&response, "nodes").unwrap(),
             rows(&response, "differences").unwrap(),
         );

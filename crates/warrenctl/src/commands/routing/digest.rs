@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{Context, RETRY_DELAY, diff};
 use crate::failure::Failure;
-use crate::output::{self, Table};
+use crate::output;
 
 /// API path of a node's own digest.
 pub const PATH: &str = "/api/routing/digest";
@@ -53,19 +53,16 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         std::thread::sleep(RETRY_DELAY);
     };
     let shown = json!({"equal": verdict == DigestVerdict::Equal, "nodes": rows});
-    output::print(context.format, &shown, || {
-        Table::from_objects(
-            &[
-                "node",
-                "http",
-                "applied_index",
-                "ring_epoch",
-                "digest",
-                "error",
-            ],
-            &rows,
-        )
-        .to_string()
+    context.print_text(&shown, || {
+        let columns = [
+            "node",
+            "http",
+            "applied_index",
+            "ring_epoch",
+            "digest",
+            "error",
+        ];
+        context.table(&columns, &["http"], &rows)
     })?;
     verdict_to_result(verdict, options.wait)
 }

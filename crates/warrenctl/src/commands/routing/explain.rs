@@ -1,6 +1,7 @@
 //! `warrenctl routing explain`: shows how the node would route a message, without publishing it.
 
-use super::Context;
+use super::{Context, route_tree};
+use crate::cli::Format;
 use crate::failure::Failure;
 
 /// Arguments of `routing explain`.
@@ -45,7 +46,8 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
             .map(|header| ("header", header.as_str())),
     );
     let response = context.client.get("/api/routing/explain", &query)?;
-    context.print_object(&response)?;
+    let is_wide = context.format == Format::Wide;
+    context.print_text(&response, || route_tree::format(&response, is_wide))?;
     match response["error"].as_str().and_then(|e| e.split_once(" - ")) {
         Some(("NOT_FOUND", detail)) => Err(Failure::Data(format!(
             "{detail}; see `warrenctl exchange list --vhost {}`",

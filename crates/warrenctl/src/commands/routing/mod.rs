@@ -4,6 +4,7 @@
 mod diff;
 mod digest;
 mod explain;
+mod route_tree;
 
 use std::time::Duration;
 

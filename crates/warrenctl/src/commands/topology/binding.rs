@@ -79,7 +79,7 @@ impl BindingArgs {
 /// Runs a `binding` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::List(options) => listing::list(context, "bindings", options, &COLUMNS),
+        Verb::List(options) => listing::list(context, "bindings", options, &COLUMNS, &[]),
         Verb::Declare(binding) => {
             let body = json!({
                 "routing_key": binding.key,

@@ -18,6 +18,7 @@ const COLUMNS: [&str; 7] = [
     "internal",
     "arguments",
 ];
+const WIDE_ONLY: [&str; 1] = ["arguments"];
 
 /// Subcommands of `warrenctl exchange`.
 #[derive(Debug, Subcommand)]
@@ -82,7 +83,7 @@ fn path(exchange: &VhostResource) -> String {
 /// Runs an `exchange` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::List(options) => listing::list(context, "exchanges", options, &COLUMNS),
+        Verb::List(options) => listing::list(context, "exchanges", options, &COLUMNS, &WIDE_ONLY),
         Verb::Show(exchange) => context.print_object(&context.client.get(&path(exchange), &[])?),
         Verb::Declare(declare) => {
             let body = json!({

@@ -29,6 +29,7 @@ const COLUMNS: [&str; 11] = [
     "node",
     "arguments",
 ];
+const WIDE_ONLY: [&str; 3] = ["exclusive", "auto_delete", "arguments"];
 
 /// Subcommands of `warrenctl queue`.
 #[derive(Debug, Subcommand)]
@@ -219,7 +220,7 @@ fn transfer_leader(context: &Context, options: &TransferLeader) -> Result<(), Fa
 /// Runs a `queue` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::List(options) => listing::list(context, "queues", options, &COLUMNS),
+        Verb::List(options) => listing::list(context, "queues", options, &COLUMNS, &WIDE_ONLY),
         Verb::Show(queue) => context.print_object(&context.client.get(&queue.path("queues"), &[])?),
         Verb::Declare(declare) => {
             let body = json!({

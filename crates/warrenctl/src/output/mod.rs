@@ -4,8 +4,9 @@
 //! `--output json`. Cells never wrap, and control characters are escaped. A closed standard output
 //! is not an error; see `stdout_closed`.
 
-use std::io::{self, Write};
+mod table;
 
+use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::Value;
@@ -13,6 +14,10 @@ use serde_json::Value;
 use crate::cli::Format;
 use crate::escape;
 use crate::failure::Failure;
+pub use table::Table;
+
+/// The width at which sentences are wrapped.
+const PROSE_WIDTH: usize = 100;
 
 /// Set once a write to standard output has failed with a broken pipe.
 static STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
@@ -21,80 +26,6 @@ static STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
 /// this to stop.
 pub fn stdout_closed() -> bool {
     STDOUT_CLOSED.load(Ordering::Relaxed)
-}
-
-/// A table that is filled row by row and then printed with its columns aligned.
-#[derive(Debug, Default)]
-pub struct Table {
-    columns: Vec<String>,
-    numeric: Vec<bool>,
-    rows: Vec<Vec<String>>,
-}
-
-impl Table {
-    /// Creates an empty table with the given column names.
-    pub fn new(columns: &[&str]) -> Self {
-        Self {
-            columns: columns.iter().map(ToString::to_string).collect(),
-            numeric: vec![true; columns.len()],
-            rows: Vec::new(),
-        }
-    }
-
-    /// Creates a table with one row per JSON object. Each column names a field of the objects.
-    pub fn from_objects(columns: &[&str], objects: &[Value]) -> Self {
-        let mut table = Self::new(columns);
-        for object in objects {
-            table.push_row(
-                columns
-                    .iter()
-                    .map(|column| field(object, column).unwrap_or(&Value::Null)),
-            );
-        }
-        table
-    }
-
-    /// Adds a row. A column is right-aligned if all its cells are numbers.
-    pub fn push_row<'a>(&mut self, cells: impl IntoIterator<Item = &'a Value>) {
-        let cells: Vec<&Value> = cells.into_iter().collect();
-        for (numeric, cell) in self.numeric.iter_mut().zip(&cells) {
-            *numeric &= cell.is_number();
-        }
-        let named = self.columns.iter().zip(cells);
-        self.rows.push(
-            named
-                .map(|(name, value)| cell_with_units(name, value))
-                .collect(),
-        );
-    }
-}
-
-impl std::fmt::Display for Table {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let width = |column: usize| {
-            let cells = self.rows.iter().filter_map(|row| row.get(column));
-            cells
-                .chain(self.columns.get(column))
-                .map(|cell| cell.chars().count())
-                .max()
-                .unwrap_or(0)
-        };
-        let widths: Vec<usize> = (0..self.columns.len()).map(width).collect();
-        for row in std::iter::once(&self.columns).chain(&self.rows) {
-            let mut line = String::new();
-            for ((cell, width), numeric) in row.iter().zip(&widths).zip(&self.numeric) {
-                let padding = " ".repeat(width - cell.chars().count());
-                let (before, after) = if *numeric && !self.rows.is_empty() {
-                    (padding.as_str(), "")
-                } else {
-                    ("", padding.as_str())
-                };
-                line.push_str(&format!("{before}{cell}{after}  "));
-            }
-            writeln!(f, "{}", line.trim_end())?;
-        }
-        Ok(())
-    }
 }
 
 /// Formats a value as a table cell: booleans as `yes` or `no`, null and empty collections as `-`,
@@ -163,6 +94,36 @@ fn escaped(c: char) -> Vec<char> {
     } else {
         vec![c]
     }
+}
+
+/// Formats a count with a regular noun: `1 queue`, `2 queues`.
+pub fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Wraps `text` into lines that start with `prefix` or are indented to match it. A command between
+/// backticks stays on one line, so that it can be copied.
+pub fn wrap(prefix: &str, text: &str) -> String {
+    let mut is_in_command = false;
+    let words = text.split(|c| {
+        is_in_command ^= c == '`';
+        c == ' ' && !is_in_command
+    });
+    let indent = prefix.chars().count();
+    let (mut out, mut column) = (prefix.to_owned(), indent);
+    for (index, word) in words.enumerate() {
+        let width = word.chars().count();
+        if index > 0 && column + 1 + width > PROSE_WIDTH {
+            out.push_str(&format!("\n{:indent$}", ""));
+            column = indent;
+        } else if index > 0 {
+            out.push(' ');
+            column += 1;
+        }
+        out.push_str(word);
+        column += width;
+    }
+    out + "\n"
 }
 
 /// Formats arbitrary JSON as an indented tree.
@@ -265,7 +226,7 @@ pub fn print_list(
             });
             format!("{:#}\n", Value::Array(narrowed.collect()))
         }
-        Format::Table => {
+        Format::Table | Format::Wide => {
             let table = Table::from_objects(columns, rows).to_string();
             let headed = table.split_inclusive('\n');
             headed.skip(usize::from(!headings)).collect()
@@ -367,7 +328,7 @@ fn tabs(columns: &[&str], rows: &[Value], headings: bool) -> String {
 pub fn print(format: Format, value: &Value, table: impl FnOnce() -> String) -> Result<(), Failure> {
     let text = match format {
         Format::Json => format!("{value:#}\n"),
-        Format::Table | Format::Tabs => table(),
+        Format::Table | Format::Wide | Format::Tabs => table(),
         Format::Csv => match value {
             Value::Object(fields) => {
                 let pairs = fields.iter().map(|(name, value)| {
@@ -493,6 +454,15 @@ mod tests {
         let expected = "a,b.c,d,e\r\n\"x,\"\"y\"\"\",1,true,\r\n\"1\n2\",,,\r\n";
         assert_eq!(csv(&["a", "b.c", "d", "e"], &rows, false), expected);
         assert_eq!(csv(&["d"], &rows[..1], true), "true\r\n");
+    }
+
+    #[test]
+    fn wrapping_keeps_commands_on_one_line() {
+        let start = "x".repeat(80);
+        assert_eq!(
+            wrap("Fix: ", &format!("{start} run `warrenctl queue list` now")),
+            format!("Fix: {start} run\n     `warrenctl queue list` now\n")
+        );
     }
 
     #[test]

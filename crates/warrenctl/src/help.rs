@@ -1,0 +1,167 @@
+//! The layout of `--help`: the top-level commands grouped by task, and the global options under
+//! their own heading.
+//!
+//! A new top-level command needs an entry in [`GROUPS`]; a test fails without it. The
+//! rabbitmqctl-compatible commands are too many for one screen, so only `warrenctl help all` lists
+//! them.
+
+use std::ffi::OsString;
+use std::fmt::Write as _;
+
+/// The headings of the top-level help, each with its commands.
+const GROUPS: &[(&str, &[&str])] = &[
+    ("Diagnose problems", &["doctor", "check", "routing", "log"]),
+    ("Operate the cluster", &["cluster", "node", "ring"]),
+    (
+        "Manage queues and routing",
+        &[
+            "queue",
+            "exchange",
+            "binding",
+            "message",
+            "policy",
+            "operator-policy",
+        ],
+    ),
+    ("Inspect clients", &["connection", "channel", "consumer"]),
+    (
+        "Control access",
+        &[
+            "vhost",
+            "user",
+            "permission",
+            "topic-permission",
+            "limit",
+            "password",
+        ],
+    ),
+    (
+        "Set up and migrate",
+        &[
+            "definitions",
+            "parameter",
+            "config",
+            "cert",
+            "completions",
+            "manual",
+        ],
+    ),
+];
+
+/// The heading of the options that every command accepts.
+pub const GLOBAL_OPTIONS: &str = "Global options";
+
+const MORE_COMMANDS: &str =
+    "rabbitmqctl's commands work too, such as list_queues, add_user and set_policy.
+Run `warrenctl help all` to list them, and `warrenctl COMMAND --help` for details and an example.";
+
+/// Returns whether the command line is `warrenctl help all`.
+pub fn wants_all_commands(words: &[OsString]) -> bool {
+    matches!(words, [_, help, all] if help == "help" && all == "all")
+}
+
+/// Moves the global options to their own heading, and gives each group of subcommands the example
+/// of its first one.
+pub fn complete(command: clap::Command) -> clap::Command {
+    let set_apart = |arg: clap::Arg| match arg.is_global_set() {
+        true => arg.help_heading(GLOBAL_OPTIONS),
+        false => arg,
+    };
+    command.mut_args(set_apart).mut_subcommands(|group| {
+        let helps = group
+            .get_subcommands()
+            .filter_map(|verb| verb.get_after_help());
+        let helps: Vec<String> = helps.map(ToString::to_string).collect();
+        let mut lines = helps.iter().flat_map(|help| help.lines());
+        match lines.find(|line| line.starts_with("Example: ")) {
+            Some(example) if group.get_after_help().is_none() => {
+                group.after_help(example.to_owned())
+            }
+            Some(_) | None => group,
+        }
+    })
+}
+
+/// Replaces the flat list of top-level commands with [`GROUPS`].
+pub fn group_commands(command: clap::Command) -> clap::Command {
+    let style = *command.get_styles().get_header();
+    let heading = |text: &str| format!("{style}{text}:{style:#}");
+    let names = GROUPS.iter().flat_map(|(_, names)| *names);
+    let width = names.map(|name| name.len()).max().unwrap_or(0);
+    let mut template = "{about}\n\n{usage-heading} {usage}\n\n".to_owned();
+    // Writing to a string cannot fail.
+    for (title, names) in GROUPS {
+        let _ = writeln!(template, "{}", heading(title));
+        for name in *names {
+            let about = command.find_subcommand(name).and_then(|c| c.get_about());
+            let _ = writeln!(
+                template,
+                "  {name:width$}  {}",
+                about.cloned().unwrap_or_default()
+            );
+        }
+        template.push('\n');
+    }
+    let options = heading(GLOBAL_OPTIONS);
+    let _ = write!(
+        template,
+        "{MORE_COMMANDS}\n\n{options}\n{{options}}{{after-help}}"
+    );
+    command.help_template(template)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli;
+    use crate::commands::rabbitmqctl::command_names;
+
+    #[test]
+    fn every_native_command_is_in_one_group() {
+        let (command, compatible) = (cli::command(), command_names());
+        let names = command.get_subcommands().map(clap::Command::get_name);
+        let mut native: Vec<&str> = names
+            .filter(|n| !compatible.iter().any(|c| c == n))
+            .collect();
+        let mut grouped: Vec<&str> = GROUPS
+            .iter()
+            .flat_map(|(_, names)| *names)
+            .copied()
+            .collect();
+        native.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, native);
+    }
+
+    #[test]
+    fn top_level_help_fits_80_lines_of_120_columns() {
+        let help = cli::command().try_get_matches_from(["warrenctl", "--help"]);
+        let help = help.err().map(|help| help.to_string()).unwrap_or_default();
+        assert!(help.contains("\nDiagnose problems:\n  doctor "), "{help}");
+        assert!(help.lines().count() <= 80, "{help}");
+        assert!(
+            help.lines().all(|line| line.chars().count() <= 120),
+            "{help}"
+        );
+    }
+
+    #[test]
+    fn every_help_has_example_and_lists_global_options_apart() {
+        fn check(command: &mut clap::Command) {
+            let help = command.render_help().to_string();
+            let (own, global) = help.split_once("\nGlobal options:\n").unwrap_or_default();
+            assert!(
+                global.contains("--url <") && !own.contains("--url <"),
+                "{help}"
+            );
+            assert!(global.contains("\nExample: warrenctl "), "{help}");
+            let subcommands = command.get_subcommands_mut();
+            subcommands
+                .filter(|c| c.get_name() != "help")
+                .for_each(check);
+        }
+        let mut command = cli::command();
+        command.build();
+        check(&mut command);
+    }
+}

@@ -1,0 +1,156 @@
+//! Tables with aligned columns, which can be fitted to the width of a terminal.
+
+use serde_json::Value;
+
+use super::{cell_with_units, field};
+
+/// The width that default tables fit.
+const WIDTH_MAX: usize = 120;
+/// No column is shortened to less than this.
+const SHORTENED_MIN: usize = 8;
+const GAP: &str = "  ";
+
+/// A table that is filled row by row and then printed with its columns aligned.
+#[derive(Debug, Default)]
+pub struct Table {
+    columns: Vec<String>,
+    numeric: Vec<bool>,
+    rows: Vec<Vec<String>>,
+}
+
+impl Table {
+    /// Creates an empty table with the given column names.
+    pub fn new(columns: &[&str]) -> Self {
+        Self {
+            columns: columns.iter().map(ToString::to_string).collect(),
+            numeric: vec![true; columns.len()],
+            rows: Vec::new(),
+        }
+    }
+
+    /// Creates a table with one row per JSON object. Each column names a field of the objects.
+    pub fn from_objects(columns: &[&str], objects: &[Value]) -> Self {
+        let mut table = Self::new(columns);
+        for object in objects {
+            table.push_row(
+                columns
+                    .iter()
+                    .map(|column| field(object, column).unwrap_or(&Value::Null)),
+            );
+        }
+        table
+    }
+
+    /// Adds a row. A column is right-aligned if all its cells are numbers.
+    pub fn push_row<'a>(&mut self, cells: impl IntoIterator<Item = &'a Value>) {
+        let cells: Vec<&Value> = cells.into_iter().collect();
+        for (numeric, cell) in self.numeric.iter_mut().zip(&cells) {
+            *numeric &= cell.is_number();
+        }
+        let named = self.columns.iter().zip(cells);
+        self.rows.push(
+            named
+                .map(|(name, value)| cell_with_units(name, value))
+                .collect(),
+        );
+    }
+
+    /// Shortens the cells of the widest text columns until the table fits [`WIDTH_MAX`]. Returns
+    /// whether any cell was shortened. Headings and numbers always stay whole.
+    pub fn fit(&mut self) -> bool {
+        let natural = self.widths();
+        let mut widths = natural.clone();
+        let total = widths.iter().sum::<usize>() + GAP.len() * widths.len().saturating_sub(1);
+        let mut excess = total.saturating_sub(WIDTH_MAX);
+        let can_shrink = |column: usize, width: usize| {
+            !self.numeric[column] && width > self.columns[column].chars().count().max(SHORTENED_MIN)
+        };
+        // This bounds the loop below, however long a cell is.
+        for width in widths.iter_mut().filter(|width| **width > WIDTH_MAX) {
+            excess -= *width - WIDTH_MAX;
+            *width = WIDTH_MAX;
+        }
+        for _ in 0..excess {
+            let shrinkable = (0..widths.len()).filter(|&column| can_shrink(column, widths[column]));
+            match shrinkable.max_by_key(|&column| widths[column]) {
+                Some(widest) => widths[widest] -= 1,
+                None => break,
+            }
+        }
+        for row in &mut self.rows {
+            for (cell, width) in row.iter_mut().zip(&widths) {
+                shorten(cell, *width);
+            }
+        }
+        widths != natural
+    }
+
+    fn widths(&self) -> Vec<usize> {
+        let width = |column: usize| {
+            let cells = self.rows.iter().filter_map(|row| row.get(column));
+            let cells = cells.chain(self.columns.get(column));
+            cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+        };
+        (0..self.columns.len()).map(width).collect()
+    }
+}
+
+/// Replaces the middle of a cell with an ellipsis, because names often differ only at their ends.
+fn shorten(cell: &mut String, width: usize) {
+    let length = cell.chars().count();
+    if length > width {
+        let (head, tail) = (width / 2, (width - 1) / 2);
+        let (head, tail) = (cell.chars().take(head), cell.chars().skip(length - tail));
+        *cell = head.chain(['…']).chain(tail).collect();
+    }
+}
+
+impl std::fmt::Display for Table {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let widths = self.widths();
+        for row in std::iter::once(&self.columns).chain(&self.rows) {
+            let mut line = String::new();
+            for ((cell, width), numeric) in row.iter().zip(&widths).zip(&self.numeric) {
+                let padding = " ".repeat(width - cell.chars().count());
+                let (before, after) = if *numeric && !self.rows.is_empty() {
+                    (padding.as_str(), "")
+                } else {
+                    ("", padding.as_str())
+                };
+                line.push_str(&format!("{before}{cell}{after}{GAP}"));
+            }
+            writeln!(f, "{}", line.trim_end())?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn widest_cells_are_shortened_in_the_middle_until_table_fits() {
+        let long = |letter: &str, end: &str| format!("{}{end}", letter.repeat(300));
+        let rows = [
+            json!({"name": long("é", ".1"), "node": "node1", "note": long("x", ""), "n": u64::MAX}),
+            json!({"name": long("é", ".2"), "node": "node1", "note": "short", "n": 1}),
+        ];
+        let mut table = Table::from_objects(&["name", "node", "note", "n"], &rows);
+        assert!(table.fit());
+        let text = table.to_string();
+        let widths: Vec<usize> = text.lines().map(|line| line.chars().count()).collect();
+        assert_eq!(widths, [WIDTH_MAX; 3], "{text}");
+        for whole in [
+            "é…é",
+            "é.1  node1",
+            "é.2  node1  short",
+            &u64::MAX.to_string(),
+        ] {
+            assert!(text.contains(whole), "{whole} in {text}");
+        }
+        assert!(!table.fit(), "a table that fits is left alone");
+    }
+}

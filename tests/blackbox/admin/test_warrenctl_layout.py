@@ -1,0 +1,105 @@
+"""warrenctl's output for people: table widths, option positions, the shard table and the doctor's findings about queues."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any, Callable, Iterator
+
+import pytest
+
+if TYPE_CHECKING:
+    from .conftest import Cluster
+
+USAGE, UNAVAILABLE = 64, 69
+VHOST = "layout"
+LONG_NAME = "orders." * 30 + "last"
+
+
+@pytest.fixture
+def vhost(cluster: Cluster) -> Iterator[str]:
+    cluster.run("vhost", "declare", VHOST)
+    yield VHOST
+    cluster.run("vhost", "delete", VHOST, "--yes")
+
+
+def test_default_tables_fit_120_columns_and_wide_shows_the_rest(cluster: Cluster, vhost: str) -> None:
+    channel = cluster[1].connect(vhost=vhost, client_properties={"connection_name": LONG_NAME}).channel()
+    channel.queue_declare(LONG_NAME, durable=True, arguments={"x-dead-letter-exchange": "amq.fanout", "x-max-length": 1000})
+    channel.exchange_declare(LONG_NAME, "topic")
+    channel.queue_bind(LONG_NAME, LONG_NAME, LONG_NAME)
+    channel.basic_consume(LONG_NAME, lambda *_: None, consumer_tag=LONG_NAME)
+    cluster.run("policy", "declare", LONG_NAME, "-p", vhost, "--pattern", LONG_NAME, "--set", "max-length=5")
+    lists = [(noun, "list") for noun in ("queue", "exchange", "binding", "policy", "connection", "channel", "consumer", "node", "vhost", "permission")]
+    for command in (*lists, ("cluster", "status"), ("cluster", "health"), ("ring", "show"), ("routing", "digest")):
+        lines = cluster.run(*command, check=False).stdout.splitlines()
+        assert len(lines) > 1 and max(map(len, lines)) <= 120, (command, lines)
+
+    narrow = cluster.run("queue", "list", "-p", vhost)
+    assert "…" in narrow.stdout and "orders.last" in narrow.stdout and "x-max-length" not in narrow.stdout and "-o wide" in narrow.stderr
+    for options in (("-o", "wide"), ("-o", "csv"), ("--quiet",), ("--columns", "name,arguments")):
+        whole = cluster.run("queue", "list", "-p", vhost, *options)
+        assert LONG_NAME in whole.stdout and "x-max-length" in whole.stdout and not whole.stderr, options
+
+
+def test_taken_messages_are_never_shortened(cluster: Cluster, vhost: str) -> None:
+    cluster.run("queue", "declare", "q", "-p", vhost)
+    cluster.run("message", "publish", "--key", "q", "--payload", LONG_NAME, "-p", vhost)
+    assert LONG_NAME not in cluster.run("message", "peek", "q", "-p", vhost).stdout
+    assert LONG_NAME in cluster.run("message", "get", "q", "--take", "-p", vhost).stdout
+
+
+def test_vhost_and_output_options_are_accepted_anywhere(cluster: Cluster, vhost: str) -> None:
+    cluster.run("-p", vhost, "queue", "declare", "q")
+    for line in ("-p V -o json queue list", "queue -p V -ojson list", "queue list -o json -p V", "--vhost=V queue list -o json", "-o json -p V list_queues"):
+        rows = json.loads(cluster.run(*line.replace("V", vhost).split()).stdout)
+        assert [(row["vhost"], row["name"]) for row in rows] == [(vhost, "q")], line
+    refused = cluster.run("-p", vhost, "user", "delete", "nobody", "--yes", check=False)
+    assert refused.returncode == USAGE and "does not apply to a single virtual host" in refused.stderr
+
+
+def test_ring_show_lists_each_shard(cluster: Cluster, vhost: str, eventually: Callable[..., Any]) -> None:
+    def shards() -> list[list[str]]:
+        header, *rows = [line.split() for line in cluster.run("ring", "show").stdout.split("\n\n")[-1].splitlines()]
+        assert header == ["shard", "state", "leader", "replicas", "lag", "queues"]
+        return rows
+
+    before = [int(row[5]) for row in shards()]
+    cluster.run("queue", "declare", "q", "-p", vhost)
+    shard = cluster[1].get(f"queues/quorum/{vhost}/q/status").json["shard"]
+    assert [int(row[5]) for row in shards()] == [count + (number == shard) for number, count in enumerate(before)]
+
+    def is_settled() -> bool:
+        return all(state == "running" and leader in replicas.split(",") and lag == "0" for _, state, leader, replicas, lag, _ in shards())
+
+    eventually(is_settled, "every shard is running without lag")
+    cluster[3].kill()
+    eventually(lambda: all(row[1] == "degraded" and row[2] != "node3" and "node3(down)" in row[3] for row in shards()), "every shard lacks node3")
+    status = cluster.run("cluster", "status").stdout
+    assert status.startswith("DEGRADED: ") and "`warrenctl cluster forget node3`" in status
+
+
+def test_join_names_the_command_that_says_what_it_does(cluster: Cluster) -> None:
+    new = cluster.run("cluster", "prepare-join", "node9", "--address", "127.0.0.1:9")
+    old = cluster.run("cluster", "join", "node9", "--address", "127.0.0.1:9")
+    assert 'name = "node9"' in new.stdout and old.stdout == new.stdout
+    assert "cluster prepare-join" in old.stderr and "cluster prepare-join" not in new.stderr
+
+
+def test_doctor_reports_backlog_and_redelivery_loop(cluster: Cluster, vhost: str, eventually: Callable[..., Any]) -> None:
+    channel = cluster[2].connect(vhost=vhost).channel()
+    for queue, arguments, count in (("unread", {}, 1000), ("delay", {"x-message-ttl": 600_000}, 1000), ("poison", {}, 1)):
+        channel.queue_declare(queue, durable=True, arguments=arguments)
+        for _ in range(count):
+            channel.basic_publish("", queue, b"")
+        eventually(lambda: channel.queue_declare(queue, passive=True).method.message_count == count, "the messages have arrived")
+
+    def requeue_then_examine() -> bool:
+        for _ in range(20):
+            channel.basic_nack(eventually(lambda: channel.basic_get("poison")[0], "the message is ready").delivery_tag)
+        result = cluster.run("doctor", "-p", vhost, "-o", "json", check=False)
+        found = {(finding["check"], finding["queue"]) for finding in json.loads(result.stdout)["findings"] if "queue" in finding}
+        assert found == {("queue-without-consumers", "unread"), ("redelivery-loop", "poison")}
+        return result.returncode == UNAVAILABLE
+
+    eventually(requeue_then_examine, "the doctor reports both queues")
+    eventually(lambda: "WARNING" in cluster.run("doctor", "-p", vhost, "--fail-on", "error").stdout, "warnings alone exit with 0")
