@@ -175,7 +175,7 @@ pub struct ConnectionOptions {
     /// User name [default: guest].
     #[arg(long, global = true, env = "WARREN_USER")]
     pub user: Option<String>,
-    /// Password; other users can see it in the process list [default: guest].
+    /// Password; safer in the environment or a profile [default: guest].
     #[arg(long, global = true, env = "WARREN_PASSWORD", hide_env_values = true)]
     pub password: Option<String>,
     /// PEM file with the CA of the nodes' certificates, for https.

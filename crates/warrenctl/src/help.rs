@@ -64,7 +64,8 @@ pub fn wants_all_commands(words: &[OsString]) -> bool {
 /// of its first one.
 pub fn complete(command: clap::Command) -> clap::Command {
     let set_apart = |arg: clap::Arg| match arg.is_global_set() {
-        true => arg.help_heading(GLOBAL_OPTIONS),
+        // The values of environment variables would make the lines arbitrarily long.
+        true => arg.help_heading(GLOBAL_OPTIONS).hide_env_values(true),
         false => arg,
     };
     command.mut_args(set_apart).mut_subcommands(|group| {
