@@ -288,6 +288,11 @@ fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Fail
         )));
     }
     let ring = context.client.get("/api/ring", &[])?;
+    // The response omits the moves to a node that has stopped responding since the first request.
+    let mut ring_members = ring["members"].as_array().into_iter().flatten();
+    if let Some(down) = ring_members.find(|member| member["up"] == false) {
+        return Ok(Some(format!("{} is down", output::cell(&down["name"]))));
+    }
     let leaders = listing::rows(ring.get("owners").unwrap_or(&Value::Null), "/api/ring")?;
     let led = leaders.iter().filter(|leader| !leader.is_null()).count();
     if led < leaders.len() {
