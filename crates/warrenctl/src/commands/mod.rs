@@ -109,8 +109,8 @@ impl Context {
         )
     }
 
-    /// Formats a table. The default format omits the columns in `wide_only` and shortens long cells.
-    /// With `--quiet` it does neither, because a script may be reading the fields by position.
+    /// Formats a table. The default format omits the columns in `wide_only` and shortens long
+    /// cells. With `--quiet` it does neither, because a script may read the fields by position.
     pub fn table(&self, columns: &[&str], wide_only: &[&str], rows: &[Value]) -> String {
         if self.format != Format::Table || self.quiet {
             return Table::from_objects(columns, rows).to_string();
