@@ -11,6 +11,8 @@ export type Page<T> = {
   total_count: number;
   /** Set by the UI, not the API: why the node rejected the search. */
   errorMessage?: string;
+  /** Set by the UI from a response header: the nodes whose rows or counts are missing. */
+  silentNodes?: string | null;
 };
 export type Session = {
   name: string;
@@ -27,20 +29,28 @@ export type Totals = {
   messages_unacknowledged?: number;
   message_stats?: Stats;
 };
-export type Overview = {
-  product_version: string;
-  message_stats: Stats;
-  queue_totals: Totals;
-  object_totals: Record<string, number>;
+/** What cluster-wide totals lack during an outage. */
+export type Coverage = {
+  partial: boolean;
   silent_nodes: string[];
+  unavailable: { shards: number; messages: number; uncounted_shards: number };
+};
+export type Sums = Coverage & { message_stats: Stats; queue_totals: Totals };
+export type Overview = Sums & {
+  product_version: string;
+  object_totals: Record<string, number>;
   listeners?: Listener[];
 };
 export type Listener = { node: string; protocol: string; port: number };
 export type Metrics = Record<"publish" | "deliver" | "ready" | "unacked", number>;
-export type Sample = Metrics & { age_ms: number };
+export type Sample = Metrics & { age_ms: number; partial: boolean };
 export type Load = { processors_used: number; round_trips_ms: Record<string, number> };
 export type History = {
+  /** Set by the UI, not the API: the span that was requested. */
+  span: { seconds: number; label: string; axis: string[] };
+  step_ms: number;
   samples: Sample[];
+  latest?: Metrics | null;
   busiest: (Named & Metrics & { consumers: number })[];
   loads: Record<string, Load | undefined>;
 };
@@ -61,17 +71,50 @@ export type Member = {
   disk_free_alarm: boolean;
   fd_used: number;
   fd_total: number;
+  sockets_used: number;
+  sockets_total: number;
   cluster_links: { name: string }[];
+  message_stats?: Stats;
+  os_pid: string;
+  applications: { version: string }[];
+  config_files: string[];
+  log_files: string[];
+  db_dir?: string;
 };
 
-export type Cluster = { members: { name: string; voter: boolean }[] };
+export type Finding = {
+  check: string;
+  severity: "error" | "warning";
+  summary: string;
+  remedy: string;
+  vhost?: string;
+  queue?: string;
+  exchange?: string;
+  node?: string;
+};
+export type Diagnosis = { findings: Finding[]; partial: boolean };
 
-export type Placement = { shard: number; leader: string | null; replicas: string[] | null };
+export type Placement = {
+  shard: number;
+  leader: string | null;
+  replicas: string[] | null;
+  lag?: number | null;
+  queues?: number;
+};
 export type Move = { shard: number; what: string; from: string | null; to: string | null };
 export type Ring = {
   members: { name: string; up: boolean }[];
   placements: Placement[];
   moves: Move[];
+};
+/** Each node's counts are given before and after the moves. */
+export type MovePreview = {
+  moves: Move[];
+  nodes: { name: string; leaders: number[]; replicas: number[] }[];
+  fewest_replicas: number | null;
+  refusal?: string | null;
+  needs_force?: boolean;
+  queues_in_memory?: number;
 };
 export type WhatIf = {
   node: string;
@@ -171,8 +214,8 @@ export type Consumer = {
   queue: Named;
   ack_required: boolean;
   prefetch_count: number;
-  active: boolean;
-  channel_details: { name: string };
+  activity_status: string;
+  channel_details: { name: string; user: string; node: string };
 };
 
 export type Vhost = Totals & {
@@ -232,7 +275,23 @@ export type Source = {
   end_count: number;
   ends: Destination[];
 };
-export type Topology = { binding_count: number; exchange_count: number; exchanges: Source[] };
+export type DeadLetterSource = {
+  queue: string;
+  exchange: string;
+  routing_key: string | null;
+  is_direct_to_queue: boolean;
+  standalone: boolean;
+  rate: number;
+  queue_rate: number;
+  messages: number;
+};
+export type Topology = {
+  binding_count: number;
+  exchange_count: number;
+  exchanges: Source[];
+  dead_letter_count: number;
+  dead_letters: DeadLetterSource[];
+};
 export type BindingMatch = {
   matched: boolean;
   why: string;

@@ -25,6 +25,12 @@ export const GROUPS = [
       icon: "M1 9h3l2-6 4 10 2-4h3",
     },
     {
+      name: "doctor",
+      title: "Doctor",
+      all: async () => (await import("./views/doctor.js")).DoctorView,
+      icon: "M6 2h4v4h4v4h-4v4H6v-4H2V6h4z",
+    },
+    {
       name: "queues",
       title: "Queues",
       all: async () => (await import("./views/queues.js")).QueuesView,
@@ -43,6 +49,14 @@ export const GROUPS = [
       title: "Topology",
       all: async () => (await import("./views/topology.js")).TopologyView,
       icon: "M1 6h4v4H1zM11 2h4v4h-4zM11 10h4v4h-4zM5 8h3M11 4H8v8h3",
+    },
+    {
+      name: "nodes",
+      title: "Nodes",
+      all: async () => (await import("./views/nodes.js")).NodesView,
+      one: async () => (await import("./views/nodes.js")).NodeView,
+      tag: "monitoring",
+      icon: "M2 2h12v5H2zM2 9h12v5H2zM5 4.5h.1M5 11.5h.1",
     },
     {
       name: "ring",
@@ -66,6 +80,12 @@ export const GROUPS = [
       all: async () => (await import("./views/channels.js")).ChannelsView,
       one: async () => (await import("./views/channels.js")).ChannelView,
       icon: "M2 6h12l-3-3M14 10H2l3 3",
+    },
+    {
+      name: "consumers",
+      title: "Consumers",
+      all: async () => (await import("./views/consumers.js")).ConsumersView,
+      icon: "M8 2v8M5 7l3 3 3-3M2 10v4h12v-4",
     },
   ],
   [

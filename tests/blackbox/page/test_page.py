@@ -24,6 +24,8 @@ VIEWS = {
     "overview": ([""], "shipping.express"), "queues": (["queues"], MARKUP),
     "queue": (["queues", "/", "billing"], re.compile(r"Acknowledged[\d.]+ per second.*billing-worker")),
     "exchanges": (["exchanges"], "amq.default"), "exchange": (["exchanges", "/", "notify"], MARKUP), "topology": (["topology"], "10 of 10 bindings"),
+    "doctor": (["doctor"], "default-credentials"), "nodes": (["nodes"], "3 of 3 nodes running"), "node": (["nodes", "node2"], "File descriptors"),
+    "consumers": (["consumers"], "billing-worker"),
     "ring": (["ring"], "node3"), "connections": (["connections"], MARKUP), "channels": (["channels"], "(1)"), "policies": (["policies"], "catch-all"),
     "limits": (["limits"], "No limits"), "vhosts": (["vhosts"], "1 virtual host"), "users": (["users"], "administrator"),
     "permissions": (["permissions"], ".*"), "definitions": (["definitions"], "dry run"), "log": (["log"], "INFO"),
@@ -194,7 +196,7 @@ def test_messages_are_looked_at_returned_and_moved(api, vhost, tab):
     tab.press("Pause")
     holds(api, vhost, "work", paused=True, messages=1)
     expect(tab.notice("The queue is paused")).to_be_visible()
-    tab.press("Browse")
+    tab.press("Get messages")
     expect(tab.card("Messages").locator("pre")).to_have_text(MARKUP)
     expect(tab.card("Messages")).to_contain_text("9007199254740993")
     expect(tab.card("Messages")).to_contain_text(re.compile(r"\d m?s old"))
@@ -228,11 +230,10 @@ def test_parked_messages_are_told_of_and_dealt_with(api, vhost, tab):
         tab.page.reload()
 
     park_one()
-    tab.main.get_by_role("link", name="their queues").click()
-    expect(tab.main.locator("h1")).to_have_text("Queues")
-    tab.rows().first.get_by_role("link", name="work").click()
+    tab.go("doctor")
+    tab.main.locator(".notice", has_text="1 parked message").get_by_role("link", name="work").click()
     parked = tab.card("Parked messages")
-    tab.press("Browse", parked)
+    tab.press("Get messages", parked)
     expect(parked).to_contain_text("rejected")
     tab.press("Return to the queue")
     holds(api, vhost, "work", messages_parked=0, messages_ready=2)
@@ -489,7 +490,7 @@ def test_the_overview_has_the_load_memory_disk_and_links_of_each_node(cluster, a
         tab.refresh()
         shown = facts(tab.card(node.name))
         assert re.fullmatch(r"[\d.]+% of \d+ cores?", shown.get("CPU", "")), shown
-        assert re.findall(r"(node\d) · [\d.,]+ ms", shown["Links"]) == [other.name for other in cluster.nodes if other is not node]
+        assert re.findall(r"(node\d) · [\d.,]+ ms", shown["Cluster links"]) == [other.name for other in cluster.nodes if other is not node]
         [resident_kib] = re.findall(r"VmRSS:\s*(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())
         assert size(shown["Memory"]) == pytest.approx(1024 * int(resident_kib), rel=0.1)
         assert size(shown["Disk space"]) == pytest.approx(shutil.disk_usage(node.folder).free, rel=0.1)
@@ -509,7 +510,7 @@ def test_the_overview_has_the_load_memory_disk_and_links_of_each_node(cluster, a
     card = tab.card("node2")
     expect(card.locator(".gauge")).to_have_text(["25% of 8 cores", "900 MiB of 1 GiB"])
     assert facts(card)["Disk space"] == "2.5 TiB free"
-    expect(card.locator("dt:text-is('Links') + dd .badge")).to_have_text(["node1 · 0.5 ms", "node3 · 120 ms"])
+    expect(card.locator("dt:text-is('Cluster links') + dd .badge")).to_have_text(["node1 · 0.5 ms", "node3 · 120 ms"])
     assert card.locator("progress").evaluate_all("all => all.map(bar => [bar.position, bar.className])") == [[2 / 8, ""], [900 / 1024, "warn"]]
 
 

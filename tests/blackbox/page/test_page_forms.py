@@ -76,9 +76,9 @@ def test_binary_long_and_many_messages_and_dead_letters_by_their_reason(api, vho
     api.delete("queues", vhost, "gone")
 
     messages = tab.card("Messages").locator("article")
-    tab.press("Browse")
+    tab.press("Get messages")
     expect(messages).to_have_count(10)
-    tab.press("Browse 100")
+    tab.press("Get 100")
     expect(messages).to_have_count(11)
     expect(messages.first.locator(".badge, pre")).to_contain_text(["2 B", "base64", binary])
     expect(messages.first).to_contain_text("delivery_mode1")

@@ -51,7 +51,7 @@ def test_a_look_follows_what_is_done_to_the_messages(api, vhost, tab):
     publish(api, vhost, "work", "returned", expiration="0")
     eventually(lambda: api.get("queues", vhost, "dead")["messages"] == 3, 30)
     tab.go("queues", vhost, "dead")
-    tab.press("Browse")
+    tab.press("Get messages")
     messages, payloads = tab.card("Messages").locator("article"), tab.card("Messages").locator("pre")
     expect(messages).to_contain_text([re.compile(r"timestamp11/1[45]/2023, .* \(1700000000\)"), "timestamp1700000000000", re.compile(r"time: \d+/\d+/20\d\d, ")])
     tab.shoot("queue-dead-letters")
@@ -80,14 +80,14 @@ def test_exchanges_that_are_named_but_not_there_are_told_of(api, vhost, tab):
     tab.shoot("queue-without-dead-letter-exchange")
 
     parked = tab.card("Parked messages")
-    tab.press("Browse", parked)
+    tab.press("Get messages", parked)
     expect(parked.locator("pre")).to_have_text(["one", "two"])
     tab.destroy("Discard", "2 parked messages")
     expect(parked).to_have_count(0)
     publish(api, vhost, "work", "three")
     eventually(lambda: api.get("queues", vhost, "work")["messages_parked"] == 1, 30)
     tab.refresh()
-    expect(parked).to_contain_text("Browsing does not consume or modify messages")
+    expect(parked).to_contain_text("Getting messages here does not consume or requeue them")
 
     api.put("exchanges", vhost, MARKUP, body={"type": "fanout"})
     tab.refresh()
@@ -107,26 +107,6 @@ def test_publish_drops_no_property(api, vhost, tab):
     tab.submit(Properties="\n".join(f"{name} = {value}" for name, value in every.items()))
     [message] = api.get("queues", vhost, "q", "messages")
     assert every.items() <= message["properties"].items()
-
-
-def test_a_node_is_to_be_forgotten_only_where_that_can_work(api, tab):
-    def pretend(running, voters, replicas):
-        names = [f"node{n}" for n in range(1, 8)]
-        tab.pretend("nodes", [{**real, "name": name, "running": n in running} for n, name in enumerate(names, 1)])
-        tab.pretend("cluster", {"members": [{"name": name, "voter": n in voters} for n, name in enumerate(names, 1)]})
-        members = [{"name": name, "up": n in running} for n, name in enumerate(names, 1)]
-        tab.pretend("ring", {"members": members, "moves": [], "placements": [{"shard": 0, "leader": "node1", "replicas": [f"node{n}" for n in replicas]}]})
-        tab.refresh()
-
-    real, lost = api.get("nodes", "node1"), tab.notice("This node cannot reach a majority of the cluster")
-    # Four of seven nodes run, but only two of the five that vote.
-    pretend(running={1, 2, 6, 7}, voters={1, 2, 3, 4, 5}, replicas={1, 2, 3})
-    expect(lost).to_contain_text(re.compile("with their data directories.*restore all nodes from one backup", re.S))
-    expect(tab.main).not_to_contain_text("cluster forget")
-    pretend(running={1, 2, 6, 7}, voters={1, 2, 3, 6, 7}, replicas={1, 3, 4})
-    expect(tab.notice("node5 is down")).to_contain_text("warrenctl cluster forget node5")
-    expect(tab.notice("node3 is down")).to_contain_text("with its data directory")
-    expect(lost).to_have_count(0)
 
 
 def test_a_view_that_the_cluster_cannot_answer_has_a_heading_and_a_way_on(tab):

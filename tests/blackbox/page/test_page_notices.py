@@ -13,8 +13,6 @@ from targets import eventually
 
 pytestmark = pytest.mark.alone("a browser takes a whole processor")
 
-CERTIFICATES = "health/checks/certificate-expiration/2/weeks"
-
 
 @pytest.fixture
 def tenant(api, vhost, new_tab):
@@ -42,56 +40,54 @@ def test_all_is_well_until_a_disk_is_full(vhost, tab, tenant, fill_disk):
     # Queues that other tests have left are not this one's trouble.
     tab.fill(tab.page.locator("aside"), Virtual_host=vhost)
     expect(tab.main.locator(".heading")).to_contain_text(f"Messages in {vhost}")
-    for each, well in ((tab, "All nodes are running"), (tenant, "This node is serving clients")):
+    for each in (tab, tenant):
         # The tests' certificates last for two days.
-        expect(each.notice("A certificate of this node expires within two weeks")).to_contain_text("Renew it")
+        expect(each.notice(re.compile("certificate of node1.*expires"))).to_contain_text("Renew it")
         expect(each.notice("No problems detected")).to_have_count(0)
-        each.pretend(CERTIFICATES, {"status": "ok"})
+        each.pretend("doctor*", {"findings": [], "partial": False})
         each.refresh()
-        expect(each.main.locator(".notice")).to_have_text([re.compile(f"No problems detected{well}")])
+        expect(each.main.locator(".notice")).to_have_text([re.compile("No problems detected")])
+        each.page.unroute_all()
     tab.shoot("overview-well")
 
     fill_disk()
     tab.refresh()
     tenant.refresh()
-    expect(tab.main.locator(".notice")).to_have_text([re.compile("node2 is low on disk space: publishers are blocked.*more than 900 TiB is available")])
+    expect(tab.main.locator(".notice").first).to_have_text(re.compile(r"node2 has a disk alarm.*the limit is 900.0 TiB.*Publishers are blocked"))
     expect(tab.card("node2").locator(".state")).to_have_text("alarm")
-    expect(tenant.main.locator(".notice")).to_have_text([re.compile("Publishers are blocked.*notify an operator")])
+    expect(tenant.main.locator(".notice").first).to_have_text(re.compile("node2 has a disk alarm. Publishers are blocked"))
+    expect(tenant.main.get_by_role("link", name="node2")).to_have_count(0)
     tenant.shoot("overview-tenant")
 
 
 def test_a_tenant_is_told_that_numbers_lack_a_node(cluster, tenant):
     # A node is silent only from its death until the others have noticed it.
-    tenant.pretend("overview", {**cluster.api(1, "tenant", "p").get("overview"), "silent_nodes": ["node3"]})
+    tenant.pretend("overview", {**cluster.api(1, "tenant", "p").get("overview"), "silent_nodes": ["node3"], "partial": True})
     tenant.refresh()
-    expect(tenant.notice("A node is not responding")).to_contain_text("The totals exclude its queues")
+    expect(tenant.card("Queued messages")).to_contain_text(re.compile("partial.*No response from node3"))
 
 
 def test_each_trouble_of_a_node_is_named_and_the_worst_comes_first(api, tab):
-    one, two, three = nodes = api.get("nodes")
-    one["cluster_links"] = [link for link in one["cluster_links"] if link["name"] != "node3"]
-    three["cluster_links"] = [link for link in three["cluster_links"] if link["name"] != "node1"]
-    one.update(fd_used=900, fd_total=1000)
-    two.update(fd_used=901, fd_total=1000, serves_clients=False)
-    three["mem_alarm"] = True
+    _, two, three = nodes = api.get("nodes")
+    two["serves_clients"], three["mem_alarm"] = False, True
+    findings = [{"check": f"check-{n}", "severity": "warning" if n else "error", "summary": f"{n} {MARKUP}", "remedy": f"Run `{MARKUP}`.", "node": "node3"} for n in range(6)]
     tab.pretend("nodes", nodes)
+    tab.pretend("doctor*", {"findings": findings, "partial": False})
     tab.refresh()
-    told = {
-        "node3 is low on memory: publishers are blocked": "raise the node's memory limit",
-        "node1 has no link to node3": "Check that UDP traffic is allowed",
-        "node2 is catching up or partitioned": "check its log",
-        "node2 is running out of file descriptors": "Raise its open file limit",
-    }
     titles = tab.main.locator(".notice strong")
-    expect(titles.filter(has_text=re.compile(r"^node\d"))).to_have_text(list(told))
-    expect(titles.first).to_contain_text("node3 is low on memory")
-    for title, remedy in told.items():
-        expect(tab.notice(title)).to_contain_text(remedy)
+    expect(titles).to_have_text([finding["summary"] for finding in findings[:4]])
+    expect(tab.main.locator(".notice.bad code")).to_have_text([MARKUP])
     for node, state in (("node1", "running"), ("node2", "not serving"), ("node3", "alarm")):
         expect(tab.card(node).locator(".state")).to_have_text(state)
     tab.shoot("overview-troubles")
     tab.page.set_viewport_size({"width": 390, "height": 800})
     tab.shoot("overview-troubles-phone")
+    tab.main.get_by_role("link", name="2 more problems").click()
+    expect(titles).to_have_text([finding["summary"] for finding in findings])
+
+    tab.page.route("**/api/doctor*", lambda route: route.fulfill(status=408, json={"reason": "request timed out"}))
+    tab.go("")
+    expect(tab.main.locator(".notice")).to_have_text([re.compile("Failed to check for problems.*request timed out")])
 
 
 def test_messages_that_nobody_gets_lead_to_their_cause(cluster, api, vhost, tab):
@@ -100,18 +96,11 @@ def test_messages_that_nobody_gets_lead_to_their_cause(cluster, api, vhost, tab)
         channel = connection.channel()
         for _ in range(1000):
             channel.basic_publish("", MARKUP, b"")
-        tab.fill(tab.page.locator("aside"), Virtual_host=vhost)
-        dropped = tab.notice(re.compile(r"Unroutable messages are being dropped: [\d.]+ per second"))
-        waiting = tab.notice("1,000 messages are ready in a queue with no consumers")
-
-        def drop_until(check, what):
-            """A rate lasts only as long as its messages come."""
-            eventually(lambda: channel.basic_publish("amq.direct", "typo", b"") or check(), 30, what)
-
-        drop_until(lambda: any((q["vhost"], q["ready"]) == (vhost, 1000) for q in api.get("history")["busiest"]), "the queue is among the busiest")
-        tab.refresh()
-        drop_until(dropped.get_by_role("link", name="topology").is_visible, "drops are told of")
+        channel.basic_publish("amq.direct", "typo", b"")
+    tab.go("doctor")
+    expect(tab.notice(re.compile(f"Exchange 'amq.direct' in vhost '{vhost}'.*'typo'"))).to_contain_text("binding")
+    waiting = tab.notice(re.compile("has no consumers and 1,?000 ready messages"))
     expect(waiting).to_contain_text("Start a consumer")
-    tab.shoot("overview-messages")
+    tab.shoot("doctor-messages")
     waiting.get_by_role("link").click()
     expect(tab.main.locator("h1")).to_have_text(MARKUP)

@@ -66,7 +66,7 @@ def test_moves_under_way_are_listed_and_marked(api, tab):
         {"shard": leaves, "what": "replica", "from": "node3", "to": None},
         *({"shard": shard, "what": "leadership", "from": "node3", "to": "node1"} for shard in led),
     ]
-    tab.pretend("ring", ring)
+    tab.pretend("ring*", ring)
     tab.go("ring")
     expect(tab.card("Moves in progress").locator("td")).to_have_text(
         [*("new replica", "–", "node2", str(arrives)), *("old replica", "node3", "–", str(leaves)), *("leadership", "node3", "node1", ", ".join(map(str, led)))]
@@ -87,16 +87,16 @@ def drain(cluster, api):
 
 def test_a_node_is_called_drained_only_when_its_shards_have_left(cluster, api, tab, drain):
     # The ring of before the drain stands for one whose moves take long.
-    tab.pretend("ring", api.get("ring"))
+    tab.pretend("ring*", api.get("ring"))
     drain()
     tab.refresh()
-    expect(tab.notice("node3 is being drained")).to_contain_text("Keep it running")
     expect(tab.card("node3").locator(".state")).to_have_text("draining")
-    tab.page.unroute(f"{tab.origin}api/ring")
+    tab.page.unroute(f"{tab.origin}api/ring*")
     cluster.settle(replicas=2)
     tab.refresh()
-    expect(tab.notice("node3 is drained")).to_contain_text("warrenctl cluster revive node3")
     expect(tab.card("node3").locator(".state")).to_have_text("drained")
+    tab.go("nodes", "node3")
+    expect(tab.notice("node3 is drained and holds no replicas.")).to_contain_text("warrenctl cluster revive node3")
     tab.go("ring")
     expect(column(tab, "Nodes", "Replicas")).to_have_text(["12", "12", "0"])
     expect(column(tab, "Nodes", "Leaders").last).to_have_text("0")

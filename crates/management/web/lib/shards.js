@@ -21,19 +21,7 @@ export function effectivePlacements({ members, placements }) {
 const namesUp = (members) => new Set(members.filter(({ up }) => up).map(({ name }) => name));
 
 /** @param {Set<string>} up @param {string[]} group */
-export const isMajority = (up, group) =>
-  group.filter((node) => up.has(node)).length * 2 > group.length;
-
-/**
- * Whether a node hosts a replica of a shard that has lost its quorum.
- * @param {Ring | undefined} ring @param {string} node
- */
-export function isNeededForQuorum(ring, node) {
-  const up = namesUp(ring?.members ?? []);
-  return !!ring?.placements.some(
-    ({ replicas }) => replicas?.includes(node) && !isMajority(up, replicas),
-  );
-}
+const isMajority = (up, group) => group.filter((node) => up.has(node)).length * 2 > group.length;
 
 /**
  * Counts shards without a leader. `ring` is undefined without the monitoring tag.

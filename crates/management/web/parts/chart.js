@@ -1,27 +1,36 @@
-// Line chart of the last ten minutes. The pointer or the arrow keys select a single sample.
+// Line chart of a history. The pointer or the arrow keys select a single sample. Partial samples
+// are drawn dashed.
 
-/** @import { Metrics, Sample } from "../api.js" */
+/** @import { History, Metrics, Sample } from "../api.js" */
 import { fill, h, svg, update } from "../lib/dom.js";
 import { compact, number } from "../lib/format.js";
 
-const SPAN_MS = 600_000;
-const STEP_MS = 5000;
-/** Samples further apart than this are not joined, because there is no data between them. */
-const GAP_MS = 8000;
+/** Samples more steps apart than this are not joined, because there is no data between them. */
+const GAP_STEPS = 1.6;
 
-/** @typedef {{samples: Sample[], series: {key: keyof Metrics, label: string}[]}} Plot */
+/** @typedef {{history: History, series: {key: keyof Metrics, label: string}[]}} Plot */
 
 /** @param {Plot} plot */
 export function chart(plot) {
-  const label = `${plot.series.map(({ label }) => label).join(" and ")}, last ten minutes`;
-  return fill(new Chart(), { plot, tabindex: 0, role: "group", "aria-label": label }, []);
+  const label = `${plot.series.map(({ label }) => label).join(" and ")}, ${plot.history.span.label.toLowerCase()}`;
+  return fill(new Chart(plot), { plot, tabindex: 0, role: "group", "aria-label": label }, []);
 }
 
 class Chart extends HTMLElement {
   /** @type {Plot} */
-  #plot = { samples: [], series: [] };
+  #plot;
   /** @type {number | undefined} */
   #pointedAgeMs;
+
+  /** @param {Plot} plot */
+  constructor(plot) {
+    super();
+    this.#plot = plot;
+  }
+
+  get #spanMs() {
+    return this.#plot.history.span.seconds * 1000;
+  }
 
   /** @param {Plot} plot */
   set plot(plot) {
@@ -32,11 +41,11 @@ class Chart extends HTMLElement {
   connectedCallback() {
     this.onpointermove = (/** @type {PointerEvent} */ { clientX }) => {
       const { right, width } = this.getBoundingClientRect();
-      this.#point(((right - clientX) / width) * SPAN_MS);
+      this.#point(((right - clientX) / width) * this.#spanMs);
     };
     this.onkeydown = (/** @type {KeyboardEvent} */ { key }) => {
-      const step = { ArrowLeft: STEP_MS, ArrowRight: -STEP_MS }[key];
-      if (step) this.#point(Math.min(SPAN_MS, Math.max(0, (this.#pointedAgeMs ?? 0) + step)));
+      const step = ({ ArrowLeft: 1, ArrowRight: -1 }[key] ?? 0) * this.#plot.history.step_ms;
+      if (step) this.#point(Math.min(this.#spanMs, Math.max(0, (this.#pointedAgeMs ?? 0) + step)));
     };
     this.onpointerleave = this.onblur = () => this.#point(undefined);
     this.#draw();
@@ -49,16 +58,18 @@ class Chart extends HTMLElement {
   }
 
   #draw() {
-    const { series } = this.#plot;
-    const samples = this.#plot.samples.filter(({ age_ms }) => age_ms <= SPAN_MS);
+    const { series, history } = this.#plot;
+    const samples = history.samples.filter(({ age_ms }) => age_ms <= this.#spanMs);
+    const x = (/** @type {Sample} */ { age_ms }) =>
+      (100 - (100 * age_ms) / this.#spanMs).toFixed(2);
     const top = axisMax(Math.max(0, ...series.flatMap(({ key }) => samples.map((s) => s[key]))));
     const age = this.#pointedAgeMs ?? Infinity;
-    const pointed = samples.find(({ age_ms }) => Math.abs(age_ms - age) <= STEP_MS * 0.6);
+    const pointed = samples.find(({ age_ms }) => Math.abs(age_ms - age) <= history.step_ms * 0.6);
     const lines = series.map(({ key }) =>
       svg(
         "g",
         key,
-        runs(samples).map((run) => line(run, key, top)),
+        runs(samples, history.step_ms).map((run) => line(run, key, top, x)),
       ),
     );
     const cursor = pointed && svg("path", { class: "cursor", d: `M${x(pointed)} 0v100` });
@@ -73,20 +84,21 @@ class Chart extends HTMLElement {
         svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" }, lines, cursor),
       ),
       values
-        ? h("div", "axis pointed", [time, ...values].join(" · "))
+        ? h(
+            "div",
+            "axis pointed",
+            [time, ...values, ...(pointed.partial ? ["partial"] : [])].join(" · "),
+          )
         : h(
             "div",
             "axis",
-            ["10 min ago", samples.length ? "5 min ago" : "no samples", "now"].map((text) =>
-              h("span", "", text),
+            [history.span.axis[0], samples.length ? history.span.axis[1] : "no samples", "now"].map(
+              (text) => h("span", "", text),
             ),
           ),
     );
   }
 }
-
-/** @param {Sample} sample */
-const x = (sample) => (100 - (100 * sample.age_ms) / SPAN_MS).toFixed(2);
 
 /**
  * Rounds up to an axis maximum whose half is also a round number.
@@ -106,20 +118,29 @@ function gridLine(share, top) {
   ];
 }
 
-/** @param {Sample[]} samples */
-function runs(samples) {
+/**
+ * Splits the samples at gaps, and where they change between complete and partial.
+ * @param {Sample[]} samples @param {number} stepMs
+ */
+function runs(samples, stepMs) {
   /** @type {Sample[][]} */
   const all = [];
   for (const [index, sample] of samples.entries()) {
-    if (!index || samples[index - 1].age_ms - sample.age_ms > GAP_MS) all.push([]);
+    const before = samples[index - 1];
+    const isGap = !before || before.age_ms - sample.age_ms > GAP_STEPS * stepMs;
+    if (isGap || before.partial !== sample.partial) all.push([]);
     all.at(-1)?.push(sample);
   }
   return all;
 }
 
-/** @param {Sample[]} run @param {keyof Metrics} key @param {number} top */
-function line(run, key, top) {
+/**
+ * @param {Sample[]} run @param {keyof Metrics} key @param {number} top
+ * @param {(sample: Sample) => string} x
+ */
+function line(run, key, top, x) {
   const d = `M${run.map((s) => `${x(s)} ${(100 - (100 * s[key]) / top).toFixed(2)}`).join("L")}h0`;
+  if (run[0].partial) return [svg("path", { class: "line partial", d })];
   return [
     svg("path", { class: "area", d: `${d}V100H${x(run[0])}z` }),
     svg("path", { class: "line", d }),

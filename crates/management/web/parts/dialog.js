@@ -17,15 +17,17 @@ const TOAST_MS = 6000;
  * @property {Content} body
  * @property {string} verb
  * @property {boolean} [destroys]
+ * @property {boolean} [isRefused] Whether the body explains why the action is not possible.
  * @property {(values: Record<string, string>) => Promise<string>} act Returns a status message.
  * @property {(values: Record<string, string>) => Promise<Content>} [preview] Runs on input.
  */
 
 /** @param {DialogOptions} question */
-export function openDialog({ title, body, verb, destroys, act, preview }) {
+export function openDialog({ title, body, verb, destroys, isRefused, act, preview }) {
   const failure = h("p", { class: "failure", role: "alert" });
   const previewArea = h("div", { class: "preview", "aria-live": "polite" });
   const submit = h("button", destroys ? "primary danger" : "primary", verb);
+  submit.disabled = !!isRefused;
   const footer = h(
     "footer",
     "row",

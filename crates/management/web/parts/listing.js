@@ -4,12 +4,13 @@
 /** @import { Page } from "../api.js" */
 /** @import { View } from "../lib/view.js" */
 /** @import { Column } from "./table.js" */
-import { ApiError, get } from "../lib/api.js";
+import { ApiError, get, search, send } from "../lib/api.js";
 import { h, withValue } from "../lib/dom.js";
 import { number } from "../lib/format.js";
 import { scope } from "../lib/session.js";
 import { TYPING_MS } from "../lib/view.js";
 import { table } from "./table.js";
+import { badge } from "./widgets.js";
 
 /** @template Row */
 export class Listing {
@@ -39,8 +40,7 @@ export class Listing {
   async load(target) {
     const [name, page] = [this.#queryParam("name"), this.#queryParam("page")];
     try {
-      /** @type {Page<Row>} */
-      const found = await get(target, {
+      const query = search({
         page: page ?? 1,
         page_size: this.size,
         name,
@@ -48,6 +48,10 @@ export class Listing {
         sort: this.#queryParam("sort"),
         sort_reverse: this.#queryParam("reverse"),
       });
+      const response = await send("GET", target + query);
+      /** @type {Page<Row>} */
+      const found = await response.json();
+      found.silentNodes = response.headers.get("warren-silent-nodes");
       if (found.items.length || !page) return found;
     } catch (error) {
       if (!(error instanceof ApiError && error.status === 400)) throw error;
@@ -63,11 +67,24 @@ export class Listing {
   }
 
   /**
+   * Returns the current page of rows that are already loaded.
+   * @param {Row[]} rows @returns {Page<Row>}
+   */
+  paginate(rows) {
+    const page_count = Math.ceil(rows.length / this.size);
+    const page = Math.max(1, Math.min(page_count, Number(this.#queryParam("page")) || 1));
+    const items = rows.slice((page - 1) * this.size, page * this.size);
+    return { items, page, page_count, filtered_count: rows.length, total_count: rows.length };
+  }
+
+  /**
    * @param {Page<Row>} page @param {string} noun @param {(Column<Row> | false)[]} columns
    * @param {string} [by] The fields that the filter matches, where "name" would be misleading.
    */
   card(page, noun, columns, by) {
-    const head = h("header", "", this.search(by ? `by ${by}` : noun), this.pager(page));
+    const partial =
+      page.silentNodes && badge(`partial: no response from ${page.silentNodes}`, "warn");
+    const head = h("header", "", this.search(by ? `by ${by}` : noun), partial, this.pager(page));
     return h("section", "card", head, this.table(page, noun, columns));
   }
 

@@ -12,6 +12,7 @@ import { empty } from "./widgets.js";
  * @property {string} title
  * @property {(row: Row) => Content} [cell]
  * @property {(row: Row) => number | undefined} [count] Numeric alternative to `cell`.
+ * @property {(row: Row) => number | undefined} [rate] Like `count`, for a number per second.
  * @property {string} [sort] API field to sort by.
  * @property {boolean} [wide] Whether the column is hidden on phones.
  * @property {boolean} [end] Whether the column is right-aligned, like numeric columns.
@@ -64,14 +65,17 @@ export function table(rows, emptyText, wanted, order) {
 }
 
 /** @template Row @param {Column<Row>} column */
-const classes = ({ count, end, wide }) => `${count || end ? "end" : ""} ${wide ? "wide" : ""}`;
+const classes = ({ count, rate, end, wide }) =>
+  `${count || rate || end ? "end" : ""} ${wide ? "wide" : ""}`;
 
 /** @template Row @param {Column<Row>} column @param {Row} row */
 function cell(column, row) {
-  const value = column.count?.(row);
-  const content = column.count ? number(value) : column.cell?.(row);
+  const numeric = column.count ?? column.rate;
+  const value = numeric?.(row);
+  const unit = column.rate && value !== undefined ? "/s" : "";
+  const content = numeric ? number(value) + unit : column.cell?.(row);
   const isWhole = typeof content === "string" && !LONG_WORD.test(content);
-  const kind = `${classes(column)} ${column.count && !value ? "muted" : ""} ${isWhole ? "whole" : ""}`;
+  const kind = `${classes(column)} ${numeric && !value ? "muted" : ""} ${isWhole ? "whole" : ""}`;
   return h("td", { class: kind, "data-title": column.title || null }, content);
 }
 
@@ -82,7 +86,7 @@ function head(column, order) {
   const direction = order.by === sort && (order.reverse ? "descending" : "ascending");
   // Numeric columns start in descending order, since the largest values matter most.
   const onclick = () =>
-    order.change(sort, direction ? !order.reverse : !!(column.count || column.end));
+    order.change(sort, direction ? !order.reverse : !!(column.count || column.rate || column.end));
   return h(
     "th",
     { class: classes(column), "aria-sort": direction },

@@ -60,8 +60,8 @@ export const exchangeLink = (vhost, name) => link("exchanges", vhost, exchangeNa
 
 /** @param {string} [name] */
 export function state(name = "unknown") {
-  const isHealthy = ["running", "leader", "follower", "active"].includes(name);
-  const isBad = ["down", "alarm"].includes(name);
+  const isHealthy = ["running", "leader", "follower", "up", "single active"].includes(name);
+  const isBad = ["down", "alarm", "unavailable"].includes(name);
   return h("span", `state ${isHealthy ? "good" : isBad ? "bad" : "warn"}`, name);
 }
 
@@ -107,16 +107,36 @@ export function pairs(all) {
   );
 }
 
-/** @param {QueueOrExchange} of */
+/** RabbitMQ's abbreviations for arguments. */
+const ARGUMENT_LABELS = {
+  "x-message-ttl": "TTL",
+  "x-expires": "Exp",
+  "x-max-length": "Lim",
+  "x-max-length-bytes": "Lim B",
+  "x-overflow": "Ovfl",
+  "x-dead-letter-exchange": "DLX",
+  "x-dead-letter-routing-key": "DLK",
+  "x-max-priority": "Pri",
+  "x-single-active-consumer": "SAC",
+  "alternate-exchange": "AE",
+};
+
+/**
+ * Shows flags and arguments with RabbitMQ's abbreviations, which a tooltip spells out.
+ * @param {QueueOrExchange} of
+ */
 export function features(of) {
+  /** @type {(label: string, title: string) => Element} */
+  const feature = (label, title) => h("abbr", { class: "badge", title }, label);
+  const set = Object.entries(ARGUMENT_LABELS).filter(([name]) => name in of.arguments);
   return h(
     "span",
     "row",
-    badge(of.type),
-    !of.durable && badge("transient"),
-    of.auto_delete && badge("auto-delete"),
-    of.exclusive && badge("exclusive"),
-    of.internal && badge("internal"),
+    of.durable && feature("D", "durable: true"),
+    of.auto_delete && feature("AD", "auto-delete: true"),
+    of.exclusive && feature("Excl", "exclusive: true"),
+    of.internal && feature("I", "internal: true"),
+    set.map(([name, label]) => feature(label, `${name}: ${plain(of.arguments[name])}`)),
     of.policy && badge(of.policy, "accent"),
   );
 }

@@ -4,6 +4,7 @@
 import { svg } from "../lib/dom.js";
 import { shortened } from "../lib/format.js";
 import { address } from "../lib/view.js";
+import { isDeadLetter } from "./graph.js";
 import { Layout, PORT } from "./layout.js";
 
 const MARGIN = 20;
@@ -12,6 +13,8 @@ const COLUMN_MIN = 370;
 /** Length of the straight final segment of an edge, which carries the label. */
 const KEY_WIDTH = 125;
 const STROKE_MAX = 14;
+/** Dead letters enter an exchange below the point where its bindings leave it. */
+const DEAD_LETTER_OFFSET = 14;
 
 /**
  * @typedef {object} PictureOptions
@@ -33,12 +36,13 @@ export function picture(boxes, options) {
   const busiest = Math.max(1, ...edges.map((edge) => layout.traffic(edge)));
   const drawn = edges.map((edge) => {
     const [x, y] = [left(edge.to), port(edge, layout)];
-    const start = [left(edge.from) + EXCHANGE_WIDTH, layout.of(edge.from).y];
+    const offset = isDeadLetter(edge) ? DEAD_LETTER_OFFSET : 0;
+    const start = [left(edge.from) + EXCHANGE_WIDTH + offset / 2, layout.of(edge.from).y + offset];
     // A box's row is empty to the right of its parent, so the edge can join the row there.
     const parent = layout.of(edge.to).parent ?? edge.from;
     const bendX = Math.max(left(edge.from), left(parent)) + step - KEY_WIDTH;
     const d = x > start[0] ? forward(start, bendX, [x, y]) : backward(start, [x, y]);
-    return edgeShape(edge, d, [x, y], layout.traffic(edge) / busiest);
+    return edgeShape(edge, d, start, [x, y], layout.traffic(edge) / busiest);
   });
   return svg(
     "svg",
@@ -80,9 +84,20 @@ function backward([x0, y0], [x, y]) {
   return `M${x0} ${y0}C${x0 + 20} ${y0} ${x0 + 20} ${below} ${x0} ${below}H${x}C${x - 20} ${below} ${x - 20} ${y} ${x} ${y}`;
 }
 
-/** @param {Edge} edge @param {string} d @param {number[]} end @param {number} share */
-function edgeShape({ from, to, label, why, highlighted, dashed }, d, [x, y], share) {
-  const classes = ["edge", highlighted && "lit", dashed && "dashed", share > 0 && "flowing"];
+/**
+ * @param {Edge} edge @param {string} d @param {number[]} start @param {number[]} end
+ * @param {number} share
+ */
+function edgeShape(edge, d, [x0, y0], [x, y], share) {
+  const { label, why, highlighted, dashed } = edge;
+  const isDead = isDeadLetter(edge);
+  const [from, to] = isDead ? [edge.to, edge.from] : [edge.from, edge.to];
+  const classes = [
+    "edge",
+    highlighted && "lit",
+    dashed && "dashed",
+    isDead ? "dead-letter" : share > 0 && "flowing",
+  ];
   const key = shortened(label, 16);
   const width = [...key].length * 6.7 + 10;
   return svg(
@@ -90,6 +105,7 @@ function edgeShape({ from, to, label, why, highlighted, dashed }, d, [x, y], sha
     classes.filter(Boolean).join(" "),
     svg("title", {}, `${from.label} → ${to.label}\n${why}`),
     svg("path", { d, "stroke-width": (highlighted ? 2.5 : 1.5) + STROKE_MAX * share }),
+    isDead && svg("polygon", { points: `${x0 - 10},${y0} ${x0},${y0 - 5} ${x0},${y0 + 5}` }),
     key &&
       x > KEY_WIDTH && [
         svg("rect", { x: x - 8 - width, y: y - 9, width, height: 18, rx: 5 }),

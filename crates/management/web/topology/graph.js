@@ -1,7 +1,7 @@
 // Builds the boxes and edges of the topology graph. Collapses large exchanges to a readable size
 // and highlights the route of a traced message.
 
-/** @import { Destination, Explanation, Source, Step, Topology, BindingMatch } from "../api.js" */
+/** @import { DeadLetterSource, Destination, Explanation, Source, Step, Topology, BindingMatch } from "../api.js" */
 import { exchangeName, number, pluralize } from "../lib/format.js";
 
 /** Maximum destinations shown for a collapsed and for an expanded exchange. */
@@ -26,6 +26,8 @@ const [FOLDED, UNFOLDED] = [6, 40];
  * @property {string} why
  * @property {boolean} highlighted
  * @property {boolean} dashed
+ * @property {number} [deadLetterRate] Set if the edge carries dead letters. They travel against its
+ * direction, from the queue to the exchange, so that all queues can stay in one column.
  */
 
 export class Graph {
@@ -36,7 +38,7 @@ export class Graph {
 
   /**
    * @param {Topology} topology @param {Explanation | undefined} trace @param {Set<string>} unfolded
-   * @param {string[]} missing Alternate exchanges that do not exist.
+   * @param {string[]} missing Alternate and dead-letter exchanges that do not exist.
    */
   constructor(topology, trace, unfolded, missing) {
     const steps = new Map(trace?.steps.slice(0, UNFOLDED).map((step) => [step.exchange, step]));
@@ -61,6 +63,30 @@ export class Graph {
         highlighted: !!diverting?.includes(name),
       });
     }
+    for (const source of topology.dead_letters) {
+      if (source.standalone || this.boxes.has(`queue ${source.queue}`))
+        this.#addDeadLetters(source, missing);
+    }
+  }
+
+  /** @param {DeadLetterSource} source @param {string[]} missing */
+  #addDeadLetters(source, missing) {
+    const { routing_key: key } = source;
+    const queue = this.#box("queue", source.queue);
+    queue.rate = source.queue_rate;
+    queue.note = withRate(pluralize(source.messages, "message"), queue.rate);
+    const exchange = this.#box("exchange", exchangeName(source.exchange));
+    if (missing.includes(source.exchange)) exchange.note = "does not exist";
+    connect(exchange, queue, {
+      label: "← dead letters",
+      dashed: true,
+      why: `Dead letters with ${key === null ? "their original routing key" : `routing key ${key}`}`,
+      deadLetterRate: source.rate,
+    });
+    if (!source.is_direct_to_queue || key === null) return;
+    const target = this.#box("queue", key);
+    const isBinding = (/** @type {Edge} */ edge) => edge.to === target && !isDeadLetter(edge);
+    if (!exchange.outgoing.some(isBinding)) connect(exchange, target, { label: key, why: key });
   }
 
   /**
@@ -166,6 +192,9 @@ function condition(type, end, result) {
   // Omit the default `x-match`, which would crowd out the headers that distinguish the bindings.
   return text.replace('x-match="all"', "").trim();
 }
+
+/** @param {Edge} edge */
+export const isDeadLetter = (edge) => edge.deadLetterRate !== undefined;
 
 /** @param {Destination} end */
 const kindOf = (end) => (end.is_exchange ? "exchange" : "queue");

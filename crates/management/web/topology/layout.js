@@ -4,6 +4,7 @@
 // their children. No edges of that tree cross. A box's column is its longest path from a root.
 
 /** @import { Box, Edge } from "./graph.js" */
+import { isDeadLetter } from "./graph.js";
 
 const HEIGHT = 42;
 const GAP = 10;
@@ -16,8 +17,6 @@ export const PORT = 20;
  * @property {number} y
  * @property {number} height
  * @property {Box} [parent]
- * @property {number} supply
- * @property {number} demand
  */
 
 export class Layout {
@@ -54,23 +53,22 @@ export class Layout {
 
   /**
    * Estimates the message rate of an edge. Nodes count messages per exchange and per queue, not per
-   * binding, so this is an upper bound: the lower of the rate into the source and the rate into the
-   * queues downstream.
+   * binding, so this is an upper bound: the lower of the rates into its two ends.
    * @param {Edge} edge
    */
-  traffic({ from, to }) {
-    return Math.min(this.of(from).supply, this.of(to).demand);
+  traffic({ from, to, deadLetterRate }) {
+    return deadLetterRate ?? Math.min(from.rate, to.rate);
   }
 
   /** @param {Box} box @param {Box} [parent] */
   #walk(box, parent) {
     const [top, height] = [this.height, Math.max(HEIGHT, box.incoming.length * PORT + 4)];
-    const [supply, demand] = box.kind === "exchange" ? [box.rate, 0] : [0, box.rate];
-    const position = { column: 0, y: 0, height, parent, supply, demand };
+    const position = { column: 0, y: 0, height, parent };
     this.#positions.set(box, position);
-    for (const { to } of box.outgoing) {
-      if (!this.#positions.has(to)) this.#walk(to, box);
-      position.demand += this.of(to).demand;
+    for (const edge of box.outgoing) {
+      // A queue belongs next to the exchange that feeds it, if it has one.
+      const isPlacedElsewhere = isDeadLetter(edge) && !edge.to.incoming.every(isDeadLetter);
+      if (!isPlacedElsewhere && !this.#positions.has(edge.to)) this.#walk(edge.to, box);
     }
     this.height = Math.max(this.height, top + height + GAP);
     position.y = (top + this.height - GAP) / 2;
@@ -83,7 +81,6 @@ export class Layout {
       done.add(box);
       for (const { to } of box.outgoing.filter(({ to }) => !done.has(to))) {
         this.of(to).column = Math.max(this.of(to).column, this.of(box).column + 1);
-        this.of(to).supply += this.of(box).supply;
       }
     }
   }

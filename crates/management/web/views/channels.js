@@ -23,15 +23,21 @@ export const channelColumns = () => [
   { title: "Mode", cell: mode, wide: true },
   { title: "Consumers", count: (c) => c.consumer_count, sort: "consumer_count", wide: true },
   { title: "Prefetch", count: (c) => c.prefetch_count, sort: "prefetch_count", wide: true },
+  {
+    title: "Unconfirmed",
+    count: (c) => c.messages_unconfirmed,
+    sort: "messages_unconfirmed",
+    wide: true,
+  },
   { title: "Unacked", count: (c) => c.messages_unacknowledged, sort: "messages_unacknowledged" },
   {
-    title: "Publish/s",
-    count: (c) => rate(c.message_stats, "publish"),
+    title: "Publish",
+    rate: (c) => rate(c.message_stats, "publish"),
     sort: "message_stats.publish_details.rate",
   },
   {
-    title: "Deliver/s",
-    count: (c) => rate(c.message_stats, "deliver_get"),
+    title: "Deliver / get",
+    rate: (c) => rate(c.message_stats, "deliver_get"),
     sort: "message_stats.deliver_get_details.rate",
   },
 ];

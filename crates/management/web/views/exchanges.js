@@ -9,11 +9,13 @@ import { address, View } from "../lib/view.js";
 import { Bindings, namesIn } from "../parts/bindings.js";
 import { destroyButton, openDialog } from "../parts/dialog.js";
 import { checkbox, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
+import { Findings } from "../parts/findings.js";
 import { Listing } from "../parts/listing.js";
 import { publishButton } from "../parts/publish.js";
 import { missingExchanges } from "../parts/queue-settings.js";
 import { vhostColumn } from "../parts/table.js";
 import {
+  badge,
   button,
   card,
   exchangeLink,
@@ -45,15 +47,16 @@ export class ExchangesView extends View {
       this.#listing.card(page, "exchanges", [
         { title: "Name", cell: (e) => exchangeLink(e.vhost, e.name), sort: "name" },
         vhostColumn(),
-        { title: "Features", cell: features, sort: "type", wide: true },
+        { title: "Type", cell: (e) => e.type, sort: "type", wide: true },
+        { title: "Features", cell: features, wide: true },
         {
-          title: "In/s",
-          count: (e) => rate(e.message_stats, "publish_in"),
+          title: "Message rate in",
+          rate: (e) => rate(e.message_stats, "publish_in"),
           sort: "message_stats.publish_in_details.rate",
         },
         {
-          title: "Out/s",
-          count: (e) => rate(e.message_stats, "publish_out"),
+          title: "Message rate out",
+          rate: (e) => rate(e.message_stats, "publish_out"),
           sort: "message_stats.publish_out_details.rate",
         },
       ]),
@@ -74,9 +77,11 @@ export class ExchangesView extends View {
 export class ExchangeView extends View {
   #from = new Bindings(this, "source");
   #to = new Bindings(this, "destination");
+  #findings = new Findings(this);
 
   async load() {
     const [vhost, name] = this.names;
+    this.#findings.reload(vhost);
     const [exchange, from, to] = await Promise.all([
       get(path`exchanges/${vhost}/${name}`),
       this.#from.load(),
@@ -98,7 +103,7 @@ export class ExchangeView extends View {
     return [
       heading(
         name,
-        [`Exchange in ${vhost}`, features(exchange)],
+        [`Exchange in ${vhost}`, badge(exchange.type), features(exchange)],
         allowed.write.includes(name) && !exchange.internal && publishButton(vhost, name),
         h("a", { class: "button", href }, "Trace a message"),
         allowed.configure.includes(name) &&
@@ -118,6 +123,7 @@ export class ExchangeView extends View {
           `Alternate exchange “${missing[0]}” does not exist`,
           "Messages that match no binding are unroutable until the alternate exchange is declared.",
         ),
+      this.#findings.about({ vhost, exchange: exchange.name }),
       card(
         "Details",
         facts({

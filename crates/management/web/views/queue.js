@@ -4,10 +4,12 @@
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, duration, number, rate } from "../lib/format.js";
+import { loadHistory } from "../lib/history.js";
 import { permitted } from "../lib/session.js";
 import { View } from "../lib/view.js";
 import { Bindings, namesIn } from "../parts/bindings.js";
 import { consumersCard } from "../parts/consumers.js";
+import { Findings } from "../parts/findings.js";
 import { Messages } from "../parts/messages.js";
 import { messageActions, parkedActions, queueActions } from "../parts/queue-actions.js";
 import {
@@ -19,6 +21,7 @@ import {
 import { table } from "../parts/table.js";
 import { traffic } from "../parts/traffic.js";
 import {
+  badge,
   card,
   empty,
   facts,
@@ -45,6 +48,7 @@ export class QueueView extends View {
   #bindings = new Bindings(this, "queue");
   #ready = new Messages(this, "messages");
   #parked = new Messages(this, "parked");
+  #findings = new Findings(this);
 
   #reloadMessages = () => {
     this.#ready.reload();
@@ -63,9 +67,10 @@ export class QueueView extends View {
 
   async load() {
     const [vhost, name] = this.names;
+    this.#findings.reload(vhost);
     const [queue, history, bindings] = await Promise.all([
       get(path`queues/${vhost}/${name}`),
-      get("history", { vhost, queue: name }),
+      loadHistory({ vhost, queue: name }),
       this.#bindings.load(),
     ]);
     const [allowed, replicas, missing] = await Promise.all([
@@ -84,6 +89,7 @@ export class QueueView extends View {
     const reads = allowed.read.includes(queue.name) && !queue.exclusive;
     const about = [
       `Queue in ${queue.vhost}`,
+      badge(queue.type),
       features(queue),
       state(queue.paused ? "paused" : queue.state),
     ];
@@ -96,7 +102,8 @@ export class QueueView extends View {
           "The queue is paused",
           "It accepts messages but does not deliver any until it is resumed.",
         ),
-      traffic(queue, history),
+      this.#findings.about({ vhost: queue.vhost, queue: queue.name }),
+      traffic(this, queue, history),
       h(
         "div",
         "columns narrow",
@@ -118,7 +125,7 @@ export class QueueView extends View {
 function unreadableCard({ exclusive }) {
   const why = exclusive
     ? "Only the connection that declared an exclusive queue can read or change it."
-    : "Browsing, moving and purging messages require read permission on this queue.";
+    : "Getting, moving and purging messages require read permission on this queue.";
   return card("Messages", empty(why));
 }
 

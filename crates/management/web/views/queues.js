@@ -43,6 +43,7 @@ export class QueuesView extends View {
       this.#listing.card(page, "queues", [
         { title: "Name", cell: (q) => link("queues", q.vhost, q.name), sort: "name" },
         vhostColumn(),
+        { title: "Type", cell: (q) => q.type, sort: "type", wide: true },
         { title: "Features", cell: features, wide: true },
         { title: "Node", cell: (q) => q.node, sort: "node", wide: true },
         {
@@ -58,6 +59,7 @@ export class QueuesView extends View {
           sort: "messages_unacknowledged",
           wide: true,
         },
+        { title: "Total", count: (q) => q.messages, sort: "messages", wide: true },
         page.items.some((q) => q.messages_parked) && {
           title: "Parked",
           count: (q) => q.messages_parked,
@@ -65,14 +67,20 @@ export class QueuesView extends View {
         },
         { title: "Consumers", count: (q) => q.consumers, sort: "consumers", wide: true },
         {
-          title: "Incoming/s",
-          count: (q) => knownRate(q, "publish"),
+          title: "Incoming",
+          rate: (q) => knownRate(q, "publish"),
           sort: "message_stats.publish_details.rate",
         },
         {
-          title: "Deliver/s",
-          count: (q) => knownRate(q, "deliver_get"),
+          title: "Deliver / get",
+          rate: (q) => knownRate(q, "deliver_get"),
           sort: "message_stats.deliver_get_details.rate",
+        },
+        {
+          title: "Ack",
+          rate: (q) => knownRate(q, "ack"),
+          sort: "message_stats.ack_details.rate",
+          wide: true,
         },
       ]),
     ];

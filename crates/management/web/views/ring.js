@@ -1,15 +1,16 @@
 // The ring view: shard leaders, moves in progress, and a simulation of the moves that the loss or
 // return of a node would cause.
 
+import { rebalanceButton } from "../cluster/node-actions.js";
+import { ringPicture } from "../cluster/ring-diagram.js";
+import { movesTable, shardsCard } from "../cluster/shards.js";
 /** @import { Move, Placement, Ring, WhatIf } from "../api.js" */
-/** @import { Scene } from "../parts/ring-diagram.js" */
+/** @import { Scene } from "../cluster/ring-diagram.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { number, pluralize } from "../lib/format.js";
 import { effectivePlacements, leaderlessCount } from "../lib/shards.js";
 import { View } from "../lib/view.js";
-import { leaderlessNotice } from "../parts/problems.js";
-import { ringPicture } from "../parts/ring-diagram.js";
 import { table } from "../parts/table.js";
 import { badge, button, card, heading, notice } from "../parts/widgets.js";
 
@@ -21,7 +22,10 @@ export class RingView extends View {
 
   async load() {
     const node = this.query.get("if");
-    return Promise.all([get("ring"), node ? get(path`ring/what-if/${node}`) : undefined]);
+    return Promise.all([
+      get("ring", { queues: true }),
+      node ? get(path`ring/what-if/${node}`) : undefined,
+    ]);
   }
 
   /** @param {[Ring, WhatIf | undefined]} data */
@@ -48,6 +52,7 @@ export class RingView extends View {
       heading(
         "Ring",
         "Each durable queue belongs to a shard and is served by that shard's leader.",
+        rebalanceButton(),
       ),
       leaderlessCount(ring) > 0 && leaderlessNotice(leaderlessCount(ring)),
       h(
@@ -65,6 +70,7 @@ export class RingView extends View {
           card(whatIf ? "Expected moves" : "Moves in progress", movesTable(moves)),
         ),
       ),
+      shardsCard(this, ring),
     ];
   }
 
@@ -107,6 +113,15 @@ function movesOf(now, { leaders }) {
   return all.filter(({ from, to }) => from !== to);
 }
 
+/** @param {number} shards */
+function leaderlessNotice(shards) {
+  return notice(
+    "bad",
+    `${pluralize(shards, "shard")} without a leader`,
+    "Queues in these shards cannot accept or deliver messages. If this persists, start the nodes that are down: a shard needs a majority of its replicas.",
+  );
+}
+
 /** @param {WhatIf} whatIf */
 function impactNotice({ event, leaders, cluster_has_majority, queues_lost, connections_lost }) {
   if (!cluster_has_majority)
@@ -122,24 +137,4 @@ function impactNotice({ event, leaders, cluster_has_majority, queues_lost, conne
       : `${pluralize(connections_lost, "connection")} would be closed, and ${pluralize(queues_lost, "queue")} in its memory would be lost.`;
   if (lost) return notice("bad", `${pluralize(lost, "shard")} would have no quorum`, cost);
   return notice(queues_lost ? "warn" : "good", "All durable queues would be available", cost);
-}
-
-/** @param {Move[]} moves */
-function movesTable(moves) {
-  const alike = Map.groupBy(moves, ({ what, from, to }) => JSON.stringify([what, from, to]));
-  const none = (/** @type {Move} */ { what }) => (what === "leadership" ? "none" : "–");
-  return table([...alike.values()], "No moves.", [
-    { title: "Type", cell: ([move]) => kindOf(move) },
-    { title: "From", cell: ([move]) => move.from ?? none(move) },
-    { title: "To", cell: ([move]) => move.to ?? none(move) },
-    { title: "Shards", cell: (all) => all.map(({ shard }) => shard).join(", ") },
-  ]);
-}
-
-/**
- * Labels a move. Adding a replica and removing one are separate moves.
- * @param {Move} move
- */
-function kindOf({ what, to }) {
-  return what === "replica" ? `${to ? "new" : "old"} replica` : what;
 }

@@ -134,6 +134,7 @@ export class TopologyView extends View {
     const drawn = graph.boxes.size > 0 && picture([...graph.boxes.values()], options);
     const isCut = drawn && Number(drawn.getAttribute("width")) > this.clientWidth;
     const quiet = topology.exchange_count - topology.exchanges.length;
+    const omitted = topology.dead_letter_count - topology.dead_letters.length;
     const label = "Filter by name or key";
     return h(
       "section",
@@ -152,6 +153,7 @@ export class TopologyView extends View {
           "muted",
           `${number(graph.bindings)} of ${pluralize(topology.binding_count, "binding")} shown`,
           quiet > 0 && `; ${pluralize(quiet, "less active exchange")} hidden`,
+          omitted > 0 && `; ${pluralize(omitted, "queue")} with a dead-letter exchange hidden`,
         ),
         isCut && badge("Scroll sideways for the rest →", "accent"),
       ),
@@ -159,19 +161,24 @@ export class TopologyView extends View {
       h(
         "footer",
         "muted",
-        "Line width shows traffic, estimated from the rates at both ends. The default exchange and unbound queues are not shown.",
+        "Line width shows traffic, estimated from the rates at both ends. Red lines lead from a queue to its dead-letter exchange. The default exchange and unbound queues are shown only as part of such a route.",
       ),
     );
   }
 }
 
 /**
- * Returns the alternate exchanges that the response omits. They are either hidden or do not exist.
+ * Returns the alternate and dead-letter exchanges that the response omits. They are either hidden
+ * or do not exist.
  * @param {Topology} topology
  */
-function unlisted({ exchanges }) {
+function unlisted({ exchanges, dead_letters }) {
   const listed = new Set(exchanges.map(({ name }) => name));
-  return exchanges.flatMap(({ alternate }) => alternate ?? []).filter((name) => !listed.has(name));
+  const named = [
+    ...exchanges.flatMap(({ alternate }) => alternate ?? []),
+    ...dead_letters.map(({ exchange }) => exchange),
+  ];
+  return named.filter((name) => !listed.has(name));
 }
 
 /**

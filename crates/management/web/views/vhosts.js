@@ -34,8 +34,8 @@ export class VhostsView extends View {
         { title: "Name", cell: (v) => [v.name, h("small", "", v.description)], sort: "name" },
         { title: "Ready", count: (v) => v.messages_ready, sort: "messages_ready" },
         { title: "Unacked", count: (v) => v.messages_unacknowledged, wide: true },
-        { title: "Publish/s", count: (v) => rate(v.message_stats, "publish"), wide: true },
-        { title: "Deliver/s", count: (v) => rate(v.message_stats, "deliver_get"), wide: true },
+        { title: "Publish", rate: (v) => rate(v.message_stats, "publish"), wide: true },
+        { title: "Deliver / get", rate: (v) => rate(v.message_stats, "deliver_get"), wide: true },
         allowed && {
           title: "",
           cell: (v) => [button("Edit", () => edit(v)), deleteButton(v)],

@@ -31,18 +31,18 @@ export function ringPicture(scene) {
       role: "img",
       "aria-label": `${big} ${small}`,
     },
-    scene.shards.map((placement) => sector(placement, scene)),
+    scene.shards.map((placement, position) => sector(placement, position, scene)),
     svg("text", { class: "big", y: -10 }, big),
     svg("text", { y: 26 }, small),
   );
 }
 
-/** @param {Placement} placement @param {Scene} scene */
-function sector({ shard, leader, replicas }, { shards, markers, dimUnmarked, isUp, tone }) {
+/** @param {Placement} placement @param {number} position @param {Scene} scene */
+function sector({ shard, leader, replicas }, position, { shards, markers, dimUnmarked, isUp, tone }) {
   const gap = Math.min(0.1, shards.length / 700);
   /** @type {(radius: number, share: number) => number[]} */
   const at = (radius, share) => {
-    const angle = (2 * Math.PI * (shard + share)) / shards.length;
+    const angle = (2 * Math.PI * (position + share)) / shards.length;
     return [radius * Math.sin(angle), -radius * Math.cos(angle)];
   };
   /** @type {(radius: number, width: number, kind: string) => Element} */
