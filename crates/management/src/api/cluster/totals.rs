@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use warren_model::command::QueueLocation;
 use warren_model::{NodeId, ShardId};
 use warren_node::{MessageStats, Node, QueueCounts, add_stats};
 use warren_routing::Table;
@@ -38,7 +39,7 @@ pub(crate) struct QueueTotals {
     pub(crate) consumers: u64,
     pub(crate) stats: MessageStats,
     unresponsive: BTreeSet<NodeId>,
-    /// Number of shards for which no leader responded.
+    /// Number of shards that have no working leader.
     leaderless_shards: usize,
     /// Number of those shards for which no replica responded either.
     uncounted_shards: usize,
@@ -58,12 +59,16 @@ impl QueueTotals {
             unresponsive: counts.unresponsive.clone(),
             ..Self::default()
         };
+        let leaderless = leaderless_shards(node, counts);
         let mut queues = counts.queues.iter().peekable();
         while queues.peek().is_some() {
             // Lock per chunk, because the lock delays applying log entries.
             let table = node.metadata().table().read();
             for (id, (count, queue_stats)) in queues.by_ref().take(CHUNK_SIZE) {
-                let queue = table.queue_by_id(*id);
+                let queue = table.queue_by_id(*id).filter(|queue| match queue.place {
+                    QueueLocation::Shard(shard) => !leaderless.contains(&shard.0),
+                    QueueLocation::Node(..) => true,
+                });
                 if queue.is_some_and(|queue| vhosts.iter().any(|vhost| vhost == queue.vhost)) {
                     totals.ready += count.ready;
                     totals.unacked += count.unacked;
@@ -74,17 +79,16 @@ impl QueueTotals {
                 }
             }
         }
-        totals.count_leaderless(node, counts, vhosts).await;
+        totals.count_leaderless(node, leaderless, vhosts).await;
         totals
     }
 
-    async fn count_leaderless(&mut self, node: &Node, counts: &QueueCounts, vhosts: &[String]) {
-        let leaderless: BTreeSet<u16> = {
-            let table = node.metadata().table().read();
-            let lacks_leader = |id| table.placement(id).is_some() && !counts.has_leader(id);
-            let shards = 0..node.queue_leaders(&table).shards();
-            shards.filter(|id| lacks_leader(ShardId(*id))).collect()
-        };
+    async fn count_leaderless(
+        &mut self,
+        node: &Node,
+        leaderless: BTreeSet<u16>,
+        vhosts: &[String],
+    ) {
         if leaderless.is_empty() {
             return;
         }
@@ -107,4 +111,21 @@ impl QueueTotals {
             "uncounted_shards": self.uncounted_shards,
         });
     }
+}
+
+/// Returns the shards for which no leader responded, or too few replicas. A leader that has lost its
+/// quorum keeps reporting its queues, but cannot deliver from them.
+fn leaderless_shards(node: &Node, counts: &QueueCounts) -> BTreeSet<u16> {
+    let table = node.metadata().table().read();
+    let is_up = |id: &&NodeId| {
+        table.node(**id).is_some_and(|member| member.up) && !counts.unresponsive.contains(*id)
+    };
+    let is_leaderless = |shard: ShardId| {
+        table.placement(shard).is_some_and(|placed| {
+            let up = placed.replicas.iter().filter(is_up).count();
+            !counts.has_leader(shard) || 2 * up <= placed.replicas.len()
+        })
+    };
+    let shards = 0..node.queue_leaders(&table).shards();
+    shards.filter(|id| is_leaderless(ShardId(*id))).collect()
 }
