@@ -38,7 +38,11 @@ export function ringPicture(scene) {
 }
 
 /** @param {Placement} placement @param {number} position @param {Scene} scene */
-function sector({ shard, leader, replicas }, position, { shards, markers, dimUnmarked, isUp, tone }) {
+function sector(
+  { shard, leader, replicas },
+  position,
+  { shards, markers, dimUnmarked, isUp, tone },
+) {
   const gap = Math.min(0.1, shards.length / 700);
   /** @type {(radius: number, share: number) => number[]} */
   const at = (radius, share) => {
