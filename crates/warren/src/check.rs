@@ -3,42 +3,25 @@
 //!
 //! The check writes nothing and opens no port, so it can run while the node is running.
 
-use crate::config::{ConfigFile, line_of};
+use crate::config::{ConfigError, ConfigFile};
 use crate::listen::tls::{ClientTls, ClientTlsError, read_certificates};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use warren_transport::{Tls, TlsError};
 
-/// A configuration key whose value cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[error("{location}: {key}: {problem}")]
-pub(crate) struct CheckError {
-    /// The configuration file's path and the key's line number.
-    location: String,
-    key: String,
-    problem: String,
-}
-
-/// Runs the checks that [`ConfigFile::load`] does not, on the `file` that it read from `path`.
-pub(crate) fn check_config(file: &ConfigFile, path: &Path) -> Result<(), CheckError> {
-    let config_dir = crate::setup::config_dir(Some(path));
-    let first_problem = check_peer_tls(file, &config_dir)
-        .or_else(|| check_client_tls(file, &config_dir))
+/// Runs the checks that [`ConfigFile::load`] does not.
+pub(crate) fn check_config(file: &ConfigFile) -> Result<(), ConfigError> {
+    let config_dir = file.sources.dir();
+    let first_problem = check_peer_tls(file, config_dir)
+        .or_else(|| check_client_tls(file, config_dir))
         .or_else(|| check_listeners(file))
         .or_else(|| check_peers(file))
-        .or_else(|| check_paths(file, &config_dir));
-    let Some((key, problem)) = first_problem else {
-        return Ok(());
-    };
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    let line = line_of(&text, &key).map_or_else(String::new, |line| format!(":{line}"));
-    let location = format!("{}{line}", path.display());
-    Err(CheckError {
-        location,
-        key,
-        problem,
-    })
+        .or_else(|| check_paths(file, config_dir));
+    match first_problem {
+        Some((key, problem)) => Err(file.sources.key_error(&key, problem)),
+        None => Ok(()),
+    }
 }
 
 /// The first invalid key and a description of its problem, if any.
@@ -89,17 +72,10 @@ fn check_client_tls(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
 
 /// Finds two listeners that would bind the same TCP port.
 fn check_listeners(file: &ConfigFile) -> KeyProblem {
-    let all = [
-        ("amqp.listen", Some(file.amqp.listen)),
-        ("amqp.tls_listen", file.amqp.tls_listen),
-        ("http.listen", Some(file.http.listen)),
-        ("http.tls_listen", file.http.tls_listen),
-    ];
+    let listeners = file.listeners().into_iter();
+    let all = listeners.flat_map(|(key, _, addresses)| addresses.iter().map(move |a| (key, *a)));
     let mut earlier: Vec<(&str, SocketAddr)> = Vec::new();
-    for (key, address) in all {
-        let Some(address) = address.filter(|address| address.port() != 0) else {
-            continue;
-        };
+    for (key, address) in all.filter(|(_, address)| address.port() != 0) {
         let collides = |(_, other): &&(&str, SocketAddr)| {
             let is_any = address.ip().is_unspecified() || other.ip().is_unspecified();
             let overlaps =

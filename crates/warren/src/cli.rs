@@ -7,17 +7,17 @@ use std::path::PathBuf;
 #[derive(Parser)]
 #[command(
     version,
-    after_help = "Example: warren --config cluster-config/node1.toml\nWithout --config, runs a single node on 127.0.0.1:5672 with its data in ./warren-data"
+    after_help = "Example: warren --config cluster-config/node1.toml\nWithout --config, runs a single node on 127.0.0.1:5672 with its data in ./warren-data\nEnvironment variables override the keys: WARREN_AMQP_LISTEN sets amqp.listen"
 )]
 pub(crate) struct Arguments {
     /// Configuration file (TOML).
-    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(long, global = true, value_name = "FILE", env = "WARREN_CONFIG")]
     pub(crate) config: Option<PathBuf>,
     /// Data directory; overrides node.data_dir in the configuration.
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     /// Validate the configuration and its certificates, then exit.
-    #[arg(long, requires = "config")]
+    #[arg(long)]
     pub(crate) check: bool,
     /// Without a subcommand, runs a node.
     #[command(subcommand)]

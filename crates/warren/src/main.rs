@@ -21,6 +21,7 @@ mod recover;
 mod run;
 mod setup;
 mod telemetry;
+mod text_file;
 
 use clap::{CommandFactory as _, Parser as _};
 use cli::{Arguments, Command};
@@ -85,28 +86,14 @@ fn main() -> ExitCode {
         return fail(EX_CONFIG, &error);
     }
     let arguments = Arguments::parse();
-    let file = match &arguments.config {
-        None => Ok(ConfigFile::default()),
-        Some(path) => ConfigFile::load(path),
-    };
-    let mut file = match file {
+    let environment = std::env::vars_os().collect();
+    let path = arguments.config.as_deref();
+    let file = match ConfigFile::load(path, &environment, arguments.data_dir) {
         Ok(file) => file,
         Err(error) => return fail(EX_CONFIG, &error),
     };
-    if let Some(dir) = arguments.data_dir {
-        file.node.data_dir = dir;
-    }
-    if let Some(path) = arguments.config.as_ref().filter(|_| arguments.check) {
-        if let Err(check_error) = check::check_config(&file, path) {
-            return fail(EX_CONFIG, &check_error);
-        }
-        let verdict = if file.is_empty {
-            EMPTY_CONFIG_WARNING
-        } else {
-            "is valid"
-        };
-        println!("{} {verdict}", path.display());
-        return ExitCode::SUCCESS;
+    if arguments.check {
+        return check(&file, path);
     }
     if let Some(Command::Manual { dir }) = &arguments.command {
         let written = std::fs::create_dir_all(dir)
@@ -134,7 +121,10 @@ fn main() -> ExitCode {
         );
         return fail(EX_UNAVAILABLE, &message);
     }
-    if file.is_empty {
+    for warning in &file.sources.warnings {
+        tracing::warn!("{warning}");
+    }
+    if file.sources.is_empty_file() {
         let path = arguments.config.as_deref().unwrap_or(Path::new(""));
         tracing::warn!(config = %path.display(), "configuration file {EMPTY_CONFIG_WARNING}");
     }
@@ -163,6 +153,24 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(EX_UNAVAILABLE, &*error),
     }
+}
+
+/// Runs `warren --check`.
+fn check(file: &ConfigFile, path: Option<&Path>) -> ExitCode {
+    for warning in &file.sources.warnings {
+        eprintln!("warren: {warning}");
+    }
+    if let Err(error) = check::check_config(file) {
+        return fail(EX_CONFIG, &error);
+    }
+    let verdict = if file.sources.is_empty_file() {
+        EMPTY_CONFIG_WARNING
+    } else {
+        "is valid"
+    };
+    let subject = path.map_or("the configuration".into(), Path::to_string_lossy);
+    println!("{subject} {verdict}");
+    ExitCode::SUCCESS
 }
 
 fn fail(code: u8, error: &(impl std::fmt::Display + ?Sized)) -> ExitCode {

@@ -34,10 +34,10 @@ pub(crate) async fn run(
     // SIGHUP reloads certificates. Register a handler now, so that the signal does not terminate
     // the process when the certificate watcher is not running.
     let _hangup = signal(SignalKind::hangup())?;
-    let listener = listener::bind(file.amqp.listen)?;
-    let http = listener::bind(file.http.listen)?;
-    let amqps = file.amqp.tls_listen.map(listener::bind).transpose()?;
-    let https = file.http.tls_listen.map(listener::bind).transpose()?;
+    let amqp = listener::bind_all(&file.amqp.listen)?;
+    let http = listener::bind_all(&file.http.listen)?;
+    let amqps = listener::bind_all(&file.amqp.tls_listen)?;
+    let https = listener::bind_all(&file.http.tls_listen)?;
     permissions::restrict(&file.node.data_dir);
     quarantine::finish_interrupted(&file.node.data_dir)?;
     let mut storage_settings = RocksSettings {
@@ -83,20 +83,24 @@ pub(crate) async fn run(
             tracing::warn!(%error, "failed to create the local socket in the data directory; `warren recover-admin` is unavailable on this machine");
         }
     }
-    serving.spawn_on(
-        listener::serve(node.clone(), listener, ListenerKind::Plain),
-        work,
-    );
-    api.spawn_on(warren_management::serve(node.clone(), http), work);
+    for amqp in amqp {
+        serving.spawn_on(
+            listener::serve(node.clone(), amqp, ListenerKind::Plain),
+            work,
+        );
+    }
+    for http in http {
+        api.spawn_on(warren_management::serve(node.clone(), http), work);
+    }
     match client_tls {
         None => node.set_certificates(links),
         Some(tls) => {
             tls.report_certificates(&node);
-            if let Some(amqps) = amqps {
+            for amqps in amqps {
                 let kind = ListenerKind::Tls(tls.clone());
                 serving.spawn_on(listener::serve(node.clone(), amqps, kind), work);
             }
-            if let Some(https) = https {
+            for https in https {
                 let handshake = tls.clone();
                 let handshake = move |stream| {
                     let tls = handshake.clone();

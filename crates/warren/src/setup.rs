@@ -1,6 +1,6 @@
 //! Turns the configuration file into the settings and certificates that a node starts with.
 
-use crate::config::{self, ConfigFile};
+use crate::config::{self, ConfigFile, ListenAddresses};
 use crate::data_dir::{copy_marker, quarantine};
 use crate::listen::tls::{self, ClientTls};
 use crate::memory;
@@ -51,14 +51,21 @@ pub(crate) fn config_dir(config: Option<&Path>) -> PathBuf {
 
 /// Returns the protocol and address of each TLS listener.
 pub(crate) fn tls_listeners(file: &ConfigFile) -> Vec<(String, String)> {
-    let all = [
-        ("amqp/ssl", file.amqp.tls_listen),
-        ("https", file.http.tls_listen),
-    ];
-    let listens = all.into_iter();
-    listens
-        .filter_map(|(protocol, address)| Some((protocol.to_owned(), address?.to_string())))
-        .collect()
+    let mut listeners = other_listeners(file);
+    listeners.retain(|(protocol, _)| !["amqp", "http"].contains(&protocol.as_str()));
+    listeners
+}
+
+/// Returns the protocol and address of each listener that the node's record in the routing table
+/// lacks. The record has room for one AMQP and one HTTP address.
+fn other_listeners(file: &ConfigFile) -> Vec<(String, String)> {
+    let listeners = file.listeners().into_iter();
+    let others = listeners.flat_map(|(_, protocol, addresses)| {
+        let recorded = usize::from(["amqp", "http"].contains(&protocol));
+        let addresses = addresses.iter().skip(recorded);
+        addresses.map(move |address| (protocol.to_owned(), address.to_string()))
+    });
+    others.collect()
 }
 
 /// Returns the absolute paths of the files that this process uses, for display.
@@ -98,14 +105,16 @@ pub(crate) fn node_config(file: &ConfigFile, files: ProcessFiles, tls: Tls) -> C
         file.cluster.peers.iter().map(address).collect()
     };
     let limits = &file.limits;
+    let first = |all: &ListenAddresses| all.first().map(ToString::to_string).unwrap_or_default();
+    let disk = disk_bytes(&file.node.data_dir);
     Config {
         name: file.node.name.clone(),
         cluster_name: file.cluster.name.clone(),
         bind: file.cluster.listen,
         address: own.address,
-        amqp: file.amqp.listen.to_string(),
-        http: file.http.listen.to_string(),
-        listeners: tls_listeners(file),
+        amqp: first(&file.amqp.listen),
+        http: first(&file.http.listen),
+        listeners: other_listeners(file),
         files,
         peers,
         rejoins: quarantine::has_quarantined_data(&file.node.data_dir),
@@ -128,14 +137,14 @@ pub(crate) fn node_config(file: &ConfigFile, files: ProcessFiles, tls: Tls) -> C
             quorum_default_prefetch: limits.quorum_default_prefetch,
             snapshot_bytes_per_second: limits.snapshot_bytes_per_second,
             memory_bytes: memory::available(),
-            memory_limit_bytes: (memory::available() as f64 * limits.memory_watermark) as u64,
-            disk_free_limit_bytes: limits.disk_free_bytes_min,
+            memory_limit_bytes: limits.memory_watermark.of(memory::available()),
+            disk_free_limit_bytes: limits.disk_free_bytes_min.of(disk.unwrap_or_default()),
             loopback_users: limits.loopback_users.clone(),
             password_hashing: PasswordHashing::Argon2id,
             login_failures_per_minute: limits.login_failures_per_minute,
             queue_write_checks: file.authorization.queue_write_checks,
             metrics_objects_max: file.http.metrics_objects_max,
-            logs: disk_bytes(&file.node.data_dir).map_or_else(ShardLogLimits::default, |bytes| {
+            logs: disk.map_or_else(ShardLogLimits::default, |bytes| {
                 ShardLogLimits::for_disk(bytes, file.cluster.shards)
             }),
         },
@@ -192,7 +201,7 @@ fn self_signed_tls(name: &str) -> anyhow::Result<Tls> {
 /// would fill it as soon as it was released.
 pub(crate) fn reserve_bytes(file: &ConfigFile) -> u64 {
     const BYTES_MAX: u64 = 64 << 20;
-    if file.limits.disk_free_bytes_min == 0 {
+    if file.limits.disk_free_bytes_min.is_zero() {
         return 0;
     }
     // The data directory does not exist before the first start.

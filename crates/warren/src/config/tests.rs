@@ -2,11 +2,16 @@
 
 use super::*;
 
-fn error(text: &str) -> String {
+fn load(text: &str, variables: &[(&str, &str)]) -> Result<ConfigFile, ConfigError> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node.toml");
     std::fs::write(&path, text).unwrap();
-    ConfigFile::load(&path).unwrap_err().to_string()
+    let environment = variables.iter().copied().collect();
+    ConfigFile::load(Some(&path), &environment, Some(dir.path().join("data")))
+}
+
+fn error(text: &str) -> String {
+    load(text, &[]).unwrap_err().to_string()
 }
 
 /// The example files must parse, also with their commented-out keys enabled, and must list every
@@ -16,7 +21,7 @@ fn example_files_list_every_limit_with_its_default() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-config");
     for name in ["node1", "node2", "node3", "single", "package/warren"] {
         let path = dir.join(name).with_extension("toml");
-        ConfigFile::load(&path).unwrap();
+        load(&std::fs::read_to_string(&path).unwrap(), &[]).unwrap();
         let is_key = |text: &str| text.bytes().all(|b| b == b'_' || b.is_ascii_lowercase());
         let uncomment = |line: &str| {
             let commented = line.strip_prefix("# ").filter(|text| {
@@ -48,8 +53,8 @@ fn example_files_list_every_limit_with_its_default() {
 #[test]
 fn listen_address_accepts_host_name() {
     let file: ConfigFile = toml::from_str("[amqp]\nlisten = \"localhost:5672\"").unwrap();
-    assert_eq!(file.amqp.listen, SocketAddr::from(([127, 0, 0, 1], 5672)));
-    assert_eq!(file.amqp.tls_listen, None);
+    assert_eq!(file.amqp.listen, ListenAddresses::loopback(5672));
+    assert!(file.amqp.tls_listen.is_empty());
     let wrong = error("[amqp]\nlisten = \"localhost\"");
     assert!(
         wrong.contains("\"localhost\" is not a valid listen address"),
@@ -60,16 +65,12 @@ fn listen_address_accepts_host_name() {
 
 #[test]
 fn empty_file_is_detected() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("node.toml");
     for (text, is_empty) in [("", true), ("# [node]\n", true), ("[log]\n", false)] {
-        std::fs::write(&path, text).unwrap();
-        assert_eq!(
-            ConfigFile::load(&path).unwrap().is_empty,
-            is_empty,
-            "{text}"
-        );
+        let file = load(text, &[]).unwrap();
+        assert_eq!(file.sources.is_empty_file(), is_empty, "{text}");
     }
+    let file = load("", &[("WARREN_LOG_LEVEL", "warn")]).unwrap();
+    assert!(!file.sources.is_empty_file());
 }
 
 #[test]
@@ -175,4 +176,113 @@ fn errors_name_file_line_key_and_allowed_values() {
         peer.contains("node.name") && peer.contains("must be one of cluster.peers: a"),
         "{peer}"
     );
+}
+
+#[test]
+fn variables_and_their_file_forms_are_unambiguous() {
+    let keys = schema::keys::<ConfigFile>();
+    let names = keys.iter().map(schema::Key::variable);
+    let names = names.flat_map(|name| [format!("{name}_FILE"), name]);
+    let names: std::collections::BTreeSet<String> = names.collect();
+    assert_eq!(names.len(), 2 * keys.len());
+    assert!(names.contains("WARREN_CLIENT_TLS_MIN_VERSION"));
+}
+
+#[test]
+fn variables_override_every_kind_of_value() {
+    let file = load(
+        "[node]\nname = \"a\"\n[limits]\nchannel_max = 1\nframe_max = 9000\n",
+        &[
+            ("WARREN_NODE_NAME", "007"),
+            ("WARREN_NODE_AWAIT_ALL_AT_START", "True"),
+            ("WARREN_AMQP_LISTEN", "[::]:1, 127.0.0.1:2"),
+            ("WARREN_CLUSTER_PEERS", "007=10.0.0.1:1,b.example.org:2"),
+            ("WARREN_TLS_CA", "ca.pem"),
+            ("WARREN_TLS_CERTIFICATE", "true"),
+            ("WARREN_TLS_KEY", "[]"),
+            ("WARREN_LIMITS_CHANNEL_MAX", "5"),
+            ("WARREN_LIMITS_FRAME_MAX", ""),
+            ("WARREN_LIMITS_LOOPBACK_USERS", "[]"),
+            ("WARREN_LIMITS_MEMORY_WATERMARK", "0.25"),
+            ("WARREN_LOG_LEVEL", "DEBUG"),
+        ],
+    )
+    .unwrap();
+    assert!(file.node.name == "007" && file.node.await_all_at_start);
+    assert_eq!(file.amqp.listen.to_string(), "[::]:1,127.0.0.1:2");
+    let peers = file.cluster.peers.iter().map(|p| (&*p.name, &*p.address));
+    assert!(peers.eq([("007", "10.0.0.1:1"), ("b", "b.example.org:2")]));
+    assert_eq!(file.tls.unwrap().key, Path::new("[]"));
+    assert_eq!((file.limits.channel_max, file.limits.frame_max), (5, 9000));
+    assert!(file.limits.loopback_users.is_empty());
+    assert_eq!(file.limits.memory_watermark, Amount::Fraction(0.25));
+    assert_eq!(file.log.level, LogLevel::Debug);
+}
+
+#[test]
+fn error_in_variable_names_variable() {
+    for (variable, value, words) in [
+        ("WARREN_CLUSTER_SHARDS", "many", "\"many\""),
+        ("WARREN_CLUSTER_SHARDS", "0", "1 to 4096"),
+        ("WARREN_CLUSTER_PEERS", "10.0.0.1:1", "write each peer"),
+        ("WARREN_CLUSTER_PEERS", "[{ name = 'a' }]", "`address`"),
+        ("WARREN_LOG_LEVEL", "loud", "`debug`"),
+        ("WARREN_TLS_CA", "ca.pem", "missing field `certificate`"),
+        ("WARREN_HTTP_LISTEN", "[]", "must have an address"),
+        ("WARREN_NODE_NAME_FILE", "/dev/zero", "larger than"),
+        ("WARREN_NODE_NAME_FILE", "/dev/null", "empty"),
+    ] {
+        let message = load("[cluster]\nshards = 2\n", &[(variable, value)]);
+        let message = message.unwrap_err().to_string();
+        assert!(
+            message.starts_with(&format!("{variable}: ")) && message.contains(words),
+            "{message}"
+        );
+    }
+}
+
+#[test]
+fn sizes_and_durations_accept_units() {
+    let limits = |key: &str, value: &str| {
+        load(&format!("limits.{key} = {value}"), &[]).map(|file| file.limits)
+    };
+    for (value, bytes) in [
+        ("7", 7),
+        ("'7B'", 7),
+        ("'2kB'", 2000),
+        ("'2k'", 2048),
+        ("'1.5 mib'", 3 << 19),
+        ("'2Gi'", 2 << 30),
+        ("'1_000'", 1000),
+    ] {
+        let limits = limits("snapshot_bytes_per_second", value).unwrap();
+        assert_eq!(limits.snapshot_bytes_per_second, bytes, "{value}");
+    }
+    assert_eq!(limits("heartbeat_s", "'1.5m'").unwrap().heartbeat_s, 90);
+    let wait = limits("unroutable_wait_ms", "'30s'").unwrap();
+    assert_eq!(wait.unroutable_wait_ms, 30_000);
+    for (value, amount) in [
+        ("1", Amount::Fraction(1.0)),
+        ("'40%'", Amount::Fraction(0.4)),
+        ("'2GB'", Amount::Bytes(2_000_000_000)),
+    ] {
+        let limits = limits("memory_watermark", value).unwrap();
+        assert_eq!(limits.memory_watermark, amount);
+    }
+    for (key, values) in [
+        (
+            "heartbeat_s",
+            &["'500ms'", "'1d'", "-1", "'1kB'", "'s'"][..],
+        ),
+        ("memory_watermark", &["40", "'101%'", "'0B'", "nan", "-0.1"]),
+        (
+            "disk_free_bytes_min",
+            &["0.5", "'200%'", "'1,5GB'", "'1Gbit'"],
+        ),
+        ("frame_max", &["'4GiB'", "'99999999999TB'", "'1é'", "''"]),
+    ] {
+        for value in values {
+            assert!(limits(key, value).is_err(), "{key} = {value}");
+        }
+    }
 }

@@ -13,14 +13,29 @@ use warren_node::{ConnectionOrigin, Node, SocketKind, SocketPermit};
 /// Maximum connections waiting to be accepted.
 const BACKLOG: i32 = 4096;
 
-/// Binds a TCP listener. The error names the address.
-pub fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
+/// Binds a TCP socket for each address of a listener. The error names the address.
+pub fn bind_all(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
+    let sockets = addresses.iter().map(|address| {
+        // `[::]` also accepts IPv4 by default, and would then conflict with an IPv4 address.
+        let shares_port = |other: &SocketAddr| other.is_ipv4() && other.port() == address.port();
+        bind(
+            *address,
+            address.is_ipv6() && addresses.iter().any(shares_port),
+        )
+    });
+    sockets.collect()
+}
+
+fn bind(address: SocketAddr, only_ipv6: bool) -> anyhow::Result<TcpListener> {
     let listen = || -> std::io::Result<TcpListener> {
         let socket = Socket::new(
             Domain::for_address(address),
             Type::STREAM,
             Some(Protocol::TCP),
         )?;
+        if only_ipv6 {
+            socket.set_only_v6(true)?;
+        }
         socket.set_reuse_address(true)?;
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;

@@ -1,0 +1,183 @@
+//! Checks the ranges of values and the rules that relate several keys.
+
+use super::{ConfigError, ConfigFile, VerifyMode};
+
+impl ConfigFile {
+    pub(super) fn validate(&self) -> Result<(), ConfigError> {
+        self.validate_cluster()?;
+        self.validate_listeners()?;
+        self.validate_tracing()?;
+        self.validate_limits()
+    }
+
+    fn validate_cluster(&self) -> Result<(), ConfigError> {
+        let name = &self.node.name;
+        if name.is_empty() || name.len() > 255 {
+            return self.invalid(
+                "node.name",
+                format!("\"{name}\""),
+                "must be 1 to 255 bytes long".into(),
+            );
+        }
+        let peers = &self.cluster.peers;
+        if !peers.is_empty() && !peers.iter().any(|p| p.name == *name) {
+            let names: Vec<&str> = peers.iter().map(|p| p.name.as_str()).collect();
+            return self.invalid(
+                "node.name",
+                format!("\"{name}\""),
+                format!(
+                    "the name must be one of cluster.peers: {}",
+                    names.join(", ")
+                ),
+            );
+        }
+        for (i, peer) in peers.iter().enumerate() {
+            if peers[..i].iter().any(|p| p.name == peer.name) {
+                return self.invalid(
+                    "cluster.peers",
+                    format!("\"{}\"", peer.name),
+                    "node names must be unique".into(),
+                );
+            }
+            if peer
+                .address
+                .rsplit_once(':')
+                .is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err())
+            {
+                return self.invalid(
+                    "cluster.peers",
+                    format!("\"{}\"", peer.address),
+                    "the address must have the form host:port".into(),
+                );
+            }
+        }
+        if !(1..=4096).contains(&self.cluster.shards) {
+            return self.invalid(
+                "cluster.shards",
+                self.cluster.shards.to_string(),
+                "must be in the range 1 to 4096".into(),
+            );
+        }
+        if peers.len() > 1 && self.tls.is_none() {
+            return self.invalid(
+                "tls",
+                "(missing)".into(),
+                "peer links require TLS; set ca, certificate and key in [tls]".into(),
+            );
+        }
+        Ok(())
+    }
+
+    fn validate_listeners(&self) -> Result<(), ConfigError> {
+        if self.amqp.listen.is_empty() && self.amqp.tls_listen.is_empty() {
+            let allowed = "must have an address unless amqp.tls_listen has one";
+            return self.invalid("amqp.listen", "[]".into(), allowed.into());
+        }
+        if self.http.listen.is_empty() {
+            let allowed = "must have an address; use 127.0.0.1:15672 to keep plain HTTP local";
+            return self.invalid("http.listen", "[]".into(), allowed.into());
+        }
+        for (key, _, addresses) in self.listeners() {
+            if key.ends_with("tls_listen") && !addresses.is_empty() && self.client_tls.is_none() {
+                return self.invalid(
+                    key,
+                    format!("\"{addresses}\""),
+                    "a TLS listener requires a certificate; set certificate and key in [client_tls]"
+                        .into(),
+                );
+            }
+        }
+        if let Some(section) = &self.client_tls
+            && section.verify == VerifyMode::Required
+            && section.ca.is_none()
+        {
+            return self.invalid(
+                "client_tls.verify",
+                "\"required\"".into(),
+                "verifying client certificates requires client_tls.ca".into(),
+            );
+        }
+        Ok(())
+    }
+
+    fn validate_tracing(&self) -> Result<(), ConfigError> {
+        if let Some(endpoint) = &self.tracing.otlp_endpoint
+            && !crate::telemetry::traces::is_valid_endpoint(endpoint)
+        {
+            return self.invalid(
+                "tracing.otlp_endpoint",
+                format!("\"{endpoint}\""),
+                "must be a URL of the form http://host:port or https://host:port".into(),
+            );
+        }
+        let is_https = |endpoint: &String| endpoint.starts_with("https:");
+        let with_tls = self.tracing.otlp_endpoint.as_ref().is_some_and(is_https);
+        if with_tls != self.tracing.otlp_ca.is_some() {
+            let value = match &self.tracing.otlp_ca {
+                Some(ca) => format!("\"{}\"", ca.display()),
+                None => "missing".into(),
+            };
+            return self.invalid(
+                "tracing.otlp_ca",
+                value,
+                "must be set if otlp_endpoint has the form https://host:port, and only then".into(),
+            );
+        }
+        Ok(())
+    }
+
+    fn validate_limits(&self) -> Result<(), ConfigError> {
+        let limits = &self.limits;
+        if !(4096..=131_072).contains(&limits.initial_frame_max) {
+            return self.invalid(
+                "limits.initial_frame_max",
+                limits.initial_frame_max.to_string(),
+                "must be in the range 4096 to 131072 bytes".into(),
+            );
+        }
+        if limits.frame_max != 0 && limits.frame_max < 8192 {
+            return self.invalid(
+                "limits.frame_max",
+                limits.frame_max.to_string(),
+                "must be 0 (unlimited) or at least 8192 bytes".into(),
+            );
+        }
+        if limits.message_bytes_max == 0 || limits.message_bytes_max > 512 << 20 {
+            return self.invalid(
+                "limits.message_bytes_max",
+                limits.message_bytes_max.to_string(),
+                "must be in the range 1 to 536870912 bytes".into(),
+            );
+        }
+        let memory = limits.memory_watermark;
+        if memory.is_zero() || !memory.is_at_most_total() {
+            return self.invalid(
+                "limits.memory_watermark",
+                memory.to_string(),
+                "must be above 0 and at most 1 (100%), or a size with a unit such as 2GiB".into(),
+            );
+        }
+        if !limits.disk_free_bytes_min.is_at_most_total() {
+            return self.invalid(
+                "limits.disk_free_bytes_min",
+                limits.disk_free_bytes_min.to_string(),
+                "must be at most 100%".into(),
+            );
+        }
+        Ok(())
+    }
+
+    fn invalid(
+        &self,
+        key: &'static str,
+        value: String,
+        allowed: String,
+    ) -> Result<(), ConfigError> {
+        Err(ConfigError::Value {
+            origin: self.sources.origin(key),
+            key,
+            value,
+            allowed,
+        })
+    }
+}
