@@ -1,7 +1,7 @@
 //! Runs a node: opens its storage, starts its listeners and stops it again.
 
 use crate::config::ConfigFile;
-use crate::data_dir::{copy_marker, permissions, quarantine};
+use crate::data_dir::{copy_marker, name_file, permissions, quarantine};
 use crate::listen::listener::{self, ListenerKind};
 use crate::listen::local;
 use crate::listen::tls::ClientTls;
@@ -53,6 +53,7 @@ pub(crate) async fn run(
         }
         opened => Arc::new(opened?),
     };
+    name_file::record(&file.node.data_dir, &file.node.name);
     let node = Node::start(
         node_config(&file, files.clone(), tls),
         storage.clone(),

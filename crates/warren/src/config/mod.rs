@@ -5,6 +5,7 @@
 
 mod addresses;
 mod environment;
+mod node_name;
 mod schema;
 mod sources;
 #[cfg(test)]
@@ -101,7 +102,8 @@ pub struct ConfigFile {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct NodeSection {
-    /// The node's name, which must be unique in the cluster.
+    /// The node's name, which must be unique in the cluster. [`ConfigFile::load`] chooses one if
+    /// it is not configured.
     pub name: String,
     /// The data directory, relative to the working directory.
     pub data_dir: PathBuf,
@@ -112,7 +114,7 @@ pub struct NodeSection {
 impl Default for NodeSection {
     fn default() -> Self {
         Self {
-            name: "node1".into(),
+            name: node_name::FORMER_DEFAULT.into(),
             data_dir: "warren-data".into(),
             await_all_at_start: false,
         }
@@ -411,6 +413,7 @@ impl ConfigFile {
         let (mut file, sources) = Sources::read::<Self>(path, environment)?;
         file.sources = sources;
         file.node.data_dir = data_dir.unwrap_or(file.node.data_dir);
+        file.resolve_node_name(node_name::host_name)?;
         file.validate()?;
         Ok(file)
     }

@@ -1,6 +1,7 @@
-//! The data directory, apart from the storage inside it: file permissions, the marker that detects
-//! a copied directory, and the quarantine for unusable data.
+//! The data directory, apart from the storage inside it: file permissions, the node's name, the
+//! marker that detects a copied directory, and the quarantine for unusable data.
 
 pub(crate) mod copy_marker;
+pub(crate) mod name_file;
 pub(crate) mod permissions;
 pub(crate) mod quarantine;

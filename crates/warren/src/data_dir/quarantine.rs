@@ -12,7 +12,7 @@ use std::fs;
 use std::path::Path;
 
 /// The quarantine directory, within the data directory.
-const QUARANTINE_DIR: &str = "damaged";
+pub(super) const QUARANTINE_DIR: &str = "damaged";
 /// The quarantine directory's name until all data has been moved.
 const PARTIAL_DIR: &str = "damaged.part";
 /// The directory that `fsck` needs at the root of a volume. It belongs to root.
