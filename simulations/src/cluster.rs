@@ -471,6 +471,7 @@ impl Cluster {
             free_disk: Some(FreeDiskProbe::new(free_bytes)),
             max_feature_level: self.inner.supported_levels.borrow()[number],
             first_user: Some(("guest".into(), "guest".into())),
+            first_vhost: "/".into(),
         }
     }
 }

@@ -87,6 +87,11 @@ impl Error {
         self.status == StatusCode::NOT_FOUND
     }
 
+    /// Returns whether the status is 503, so that a retry may succeed.
+    pub(crate) fn is_unavailable(&self) -> bool {
+        self.status == StatusCode::SERVICE_UNAVAILABLE
+    }
+
     /// 401: the user is not authenticated or not authorized.
     pub(crate) fn not_authorised(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, "not_authorised", reason)

@@ -48,6 +48,7 @@ mod server;
 mod ui;
 
 pub use api::cluster::log::LogWriter;
+pub use api::definitions::startup::{DefinitionsError, DefinitionsFile, import_files};
 pub use router::router;
 pub use serve::{serve, serve_with};
 

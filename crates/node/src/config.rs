@@ -50,8 +50,11 @@ pub struct Config {
     pub free_disk: Option<FreeDiskProbe>,
     /// Limits and timeouts that apply to clients.
     pub settings: Settings,
-    /// Name and password of a user that is created at bootstrap with full permissions on vhost `/`.
+    /// Name and password of an administrator that is created at bootstrap, with full permissions
+    /// on `first_vhost`.
     pub first_user: Option<(String, String)>,
+    /// The virtual host that is created at bootstrap.
+    pub first_vhost: String,
 }
 
 /// Absolute paths of the files that a node's process uses.

@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use warren_model::{Incarnation, NodeId, SessionId};
 use warren_storage::{Space, Storage, StorageError, Write};
@@ -21,6 +22,8 @@ pub(crate) struct LocalNode {
     /// The seeded generator. Simulations replay only if the order of draws stays the same.
     pub(crate) random: Mutex<StdRng>,
     pub(crate) started: Instant,
+    /// Whether clients must wait for definitions that are imported at startup.
+    pub(crate) importing_definitions: watch::Sender<bool>,
     incarnation: AtomicU64,
     stopping: AtomicBool,
 }
@@ -39,6 +42,7 @@ impl LocalNode {
             runtime,
             random: Mutex::new(random),
             started: Instant::now(),
+            importing_definitions: watch::Sender::new(false),
             incarnation: AtomicU64::new(incarnation.0),
             stopping: AtomicBool::new(false),
         }

@@ -146,6 +146,24 @@ impl Node {
         self.cluster.local.is_stopping()
     }
 
+    /// Marks the start or the end of the import of definitions at startup. The node is not ready
+    /// in between.
+    pub fn set_importing_definitions(&self, is_importing: bool) {
+        (self.cluster.local.importing_definitions).send_replace(is_importing);
+    }
+
+    /// Returns whether definitions are being imported at startup.
+    pub fn is_importing_definitions(&self) -> bool {
+        *self.cluster.local.importing_definitions.borrow()
+    }
+
+    /// Waits until [`Node::is_importing_definitions`] is false.
+    pub async fn wait_for_definitions(&self) {
+        let mut importing = self.cluster.local.importing_definitions.subscribe();
+        // The sender lives as long as the node.
+        let _ = importing.wait_for(|is_importing| !is_importing).await;
+    }
+
     /// Returns the node's id.
     pub fn id(&self) -> NodeId {
         self.cluster.id()

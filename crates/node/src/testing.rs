@@ -74,6 +74,7 @@ pub(crate) async fn start_at_level(max_level: FeatureLevel) -> Arc<Node> {
         free_disk: None,
         max_feature_level: max_level,
         first_user: Some(("guest".into(), "guest".into())),
+        first_vhost: "/".into(),
     };
     let node = Node::start(
         config,

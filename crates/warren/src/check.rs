@@ -4,6 +4,7 @@
 //! The check writes nothing and opens no port, so it can run while the node is running.
 
 use crate::config::{ConfigError, ConfigFile};
+use crate::definitions::StartupDefinitions;
 use crate::listen::tls::{ClientTls, ClientTlsError, read_certificates};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,7 +21,7 @@ pub(crate) fn check_config(file: &ConfigFile) -> Result<(), ConfigError> {
         .or_else(|| check_paths(file, config_dir));
     match first_problem {
         Some((key, problem)) => Err(file.sources.key_error(&key, problem)),
-        None => Ok(()),
+        None => StartupDefinitions::read(file).map(drop),
     }
 }
 
@@ -33,7 +34,7 @@ fn check_peer_tls(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
         [&section.certificate, &section.key, &section.ca].map(|path| config_dir.join(path));
     let error = match Tls::load(&certificate, &key, &ca) {
         Ok(tls) => {
-            let checks_names = section.check_names && file.cluster.peers.len() > 1;
+            let checks_names = section.check_names && file.cluster.size() > 1;
             let problem = format!(
                 "the certificate does not contain the node name \"{name}\", so other nodes would reject it"
             );

@@ -14,6 +14,8 @@ mod check;
 mod cli;
 mod config;
 mod data_dir;
+mod definitions;
+mod discovery;
 mod listen;
 mod memory;
 mod open_files;
@@ -25,7 +27,7 @@ mod text_file;
 
 use clap::{CommandFactory as _, Parser as _};
 use cli::{Arguments, Command};
-use config::ConfigFile;
+use config::{ConfigError, ConfigFile};
 use run::run;
 use setup::{client_tls, config_dir, files, link_certificates, peer_tls};
 use std::path::Path;
@@ -151,6 +153,7 @@ fn main() -> ExitCode {
     }
     match result {
         Ok(()) => ExitCode::SUCCESS,
+        Err(error) if error.is::<ConfigError>() => fail(EX_CONFIG, &*error),
         Err(error) => fail(EX_UNAVAILABLE, &*error),
     }
 }

@@ -2,6 +2,8 @@
 
 use crate::config::ConfigFile;
 use crate::data_dir::{copy_marker, name_file, permissions, quarantine};
+use crate::definitions::StartupDefinitions;
+use crate::discovery;
 use crate::listen::listener::{self, ListenerKind};
 use crate::listen::local;
 use crate::listen::tls::ClientTls;
@@ -11,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use warren_node::{Certificate, Node, NodeError, ProcessFiles, RecoveryEvent, RecoveryHost};
-use warren_storage::{Storage as _, StorageError};
+use warren_storage::{Space, Storage as _, StorageError};
 use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 use warren_transport::{Tls, TokioNetwork};
 
@@ -23,7 +25,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs a node until a stop signal arrives. If its storage needs recovery, restarts the process.
 pub(crate) async fn run(
-    file: ConfigFile,
+    mut file: ConfigFile,
     files: ProcessFiles,
     tls: Tls,
     client_tls: Option<Arc<ClientTls>>,
@@ -34,6 +36,7 @@ pub(crate) async fn run(
     // SIGHUP reloads certificates. Register a handler now, so that the signal does not terminate
     // the process when the certificate watcher is not running.
     let _hangup = signal(SignalKind::hangup())?;
+    let definitions = StartupDefinitions::read(&file)?;
     let amqp = listener::bind_all(&file.amqp.listen)?;
     let http = listener::bind_all(&file.http.listen)?;
     let amqps = listener::bind_all(&file.amqp.tls_listen)?;
@@ -54,8 +57,21 @@ pub(crate) async fn run(
         opened => Arc::new(opened?),
     };
     name_file::record(&file.node.data_dir, &file.node.name);
+    let mut stop = std::pin::pin!(stop_signal());
+    if let Some(name) = &file.cluster.peers_dns {
+        // Unreadable data counts as none here; starting the node reports the error.
+        let is_member =
+            (storage.state().scan(Space::Table)).is_ok_and(|mut table| table.next().is_some());
+        file.cluster.peers = tokio::select! {
+            peers = discovery::find_peers(name, &file, is_member) => peers,
+            signal = &mut stop => {
+                tracing::info!(signal = signal?, "stopping");
+                return Ok(());
+            }
+        };
+    }
     let node = Node::start(
-        node_config(&file, files.clone(), tls),
+        node_config(&file, files.clone(), tls, &definitions),
         storage.clone(),
         Arc::new(TokioNetwork::default()),
         work.clone(),
@@ -74,6 +90,8 @@ pub(crate) async fn run(
     let mut serving = JoinSet::new();
     let mut api = JoinSet::new();
     let work = &work;
+    let mut import = JoinSet::new();
+    import.spawn_on(definitions.import(node.clone()), work);
     let marker_renewal = copy_marker::renew_when_complete(node.clone(), file.node.data_dir.clone());
     serving.spawn_on(marker_renewal, work);
     match local::open(&file.node.data_dir) {
@@ -126,20 +144,27 @@ pub(crate) async fn run(
     for (protocol, address) in tls_listeners(&file) {
         tracing::info!(protocol, address, "listening with TLS");
     }
+    let mut result = Ok(());
     let recovery = tokio::select! {
-        signal = stop_signal() => {
+        signal = &mut stop => {
             tracing::info!(signal = signal?, "stopping");
             None
         }
         event = node.wait_for_recovery(&file) => Some(event),
+        () = discovery::wait_for_other_peers(&file, &node) => Some(RecoveryEvent::Restart),
+        Some(Ok(Err(refused))) = import.join_next() => {
+            result = Err(refused.into());
+            None
+        }
     };
+    import.abort_all();
     serving.abort_all();
     match recovery {
         None => {
             node.shutdown().await;
             api.abort_all();
             copy_marker::renew_if_complete(node, file.node.data_dir).await;
-            Ok(())
+            result
         }
         Some(RecoveryEvent::Restart) => {
             // The storage may not respond, and the node may no longer vote or acknowledge entries.
@@ -156,7 +181,7 @@ pub(crate) async fn run(
 
 impl RecoveryHost for ConfigFile {
     fn has_peers(&self) -> bool {
-        self.cluster.peers.len() >= 2
+        self.cluster.peers.len().max(self.cluster.size()) >= 2
     }
 
     fn has_quarantined_data(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use crate::config::{self, ConfigFile, ListenAddresses};
 use crate::data_dir::{copy_marker, quarantine};
+use crate::definitions::StartupDefinitions;
 use crate::listen::tls::{self, ClientTls};
 use crate::memory;
 use rustls::pki_types::CertificateDer;
@@ -84,7 +85,12 @@ pub(crate) fn files(file: &ConfigFile, config: Option<&Path>) -> ProcessFiles {
     }
 }
 
-pub(crate) fn node_config(file: &ConfigFile, files: ProcessFiles, tls: Tls) -> Config {
+pub(crate) fn node_config(
+    file: &ConfigFile,
+    files: ProcessFiles,
+    tls: Tls,
+    definitions: &StartupDefinitions,
+) -> Config {
     let address = |peer: &config::Peer| PeerAddress {
         name: peer.name.clone(),
         address: peer.address.clone(),
@@ -149,7 +155,8 @@ pub(crate) fn node_config(file: &ConfigFile, files: ProcessFiles, tls: Tls) -> C
             }),
         },
         max_feature_level: warren_model::FeatureLevel::NEWEST,
-        first_user: Some(("guest".into(), "guest".into())),
+        first_user: file.default.first_user(definitions.has_users()),
+        first_vhost: file.default.vhost.as_deref().unwrap_or("/").to_owned(),
     }
 }
 

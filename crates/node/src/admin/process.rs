@@ -187,7 +187,9 @@ impl Admin {
             sent_bytes,
             stats: self.counters.message_stats(),
             listeners: self.cluster.local.config.listeners.clone(),
-            is_serving: self.cluster.metadata().may_route() && !self.cluster.local.is_stopping(),
+            is_serving: self.cluster.metadata().may_route()
+                && !*self.cluster.local.importing_definitions.borrow()
+                && !self.cluster.local.is_stopping(),
             storage_failure: self.storage.failure().map(|error| error.to_string()),
             replica_failure: self.placement.replica_failure(),
             replicas: unopened.map(|more| (self.shards.shards().len() + more) as u64),

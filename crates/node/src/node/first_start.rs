@@ -1,5 +1,5 @@
 //! The node's persistent identity and incarnation, and the commands that create a new cluster's
-//! first user.
+//! first user and virtual host.
 
 use super::NodeError;
 use crate::local::store_incarnation;
@@ -46,9 +46,21 @@ pub(super) fn load_identity(
     Ok((id, incarnation))
 }
 
+/// Returns the commands that replace the virtual host `/`, which every new routing table has.
+pub(super) fn first_vhost_commands(vhost: &str) -> Vec<Command> {
+    if vhost == "/" {
+        return Vec::new();
+    }
+    vec![
+        Command::PutVhost { name: vhost.into() },
+        Command::DeleteVhost { name: "/".into() },
+    ]
+}
+
 pub(super) fn first_user_commands(
     name: &str,
     password: &str,
+    vhost: &str,
     hashing: PasswordHashing,
     random: &mut StdRng,
 ) -> Vec<Command> {
@@ -64,7 +76,7 @@ pub(super) fn first_user_commands(
         }),
         Command::SetPermission(Permission {
             user: name.to_owned(),
-            vhost: "/".into(),
+            vhost: vhost.to_owned(),
             configure: all(),
             write: all(),
             read: all(),

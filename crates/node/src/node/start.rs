@@ -1,7 +1,7 @@
 //! Node startup: loads the identity, opens the metadata group, and starts the queue workers, peer
 //! links and background tasks.
 
-use super::first_start::{first_user_commands, load_identity};
+use super::first_start::{first_user_commands, first_vhost_commands, load_identity};
 use super::wiring::NodeCallbacks;
 use super::{Node, NodeError};
 use crate::admin::Admin;
@@ -79,7 +79,7 @@ impl Node {
             config.seed.map(|_| random_bytes(&mut random)),
         );
         let hashing = config.settings.password_hashing;
-        let first_commands = match &config.first_user {
+        let user_commands = match &config.first_user {
             // A node that already has a routing table will not bootstrap, so skip the expensive
             // hash.
             Some(_)
@@ -88,9 +88,12 @@ impl Node {
             {
                 Vec::new()
             }
-            Some((name, password)) => first_user_commands(name, password, hashing, &mut random),
+            Some((name, password)) => {
+                first_user_commands(name, password, &config.first_vhost, hashing, &mut random)
+            }
             None => Vec::new(),
         };
+        let first_commands = [first_vhost_commands(&config.first_vhost), user_commands].concat();
         // Not taken from the node's seeded generator; no observable behaviour depends on this key.
         let login_key = random_bytes(&mut StdRng::from_os_rng());
         let blocking = match config.seed {

@@ -15,10 +15,10 @@ mod validate;
 
 pub use addresses::{ListenAddresses, Peer};
 pub use environment::Environment;
+pub use sources::Sources;
 pub use units::Amount;
 
 use serde::Deserialize;
-use sources::Sources;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -83,6 +83,10 @@ pub struct ConfigFile {
     pub tls: Option<TlsSection>,
     /// Certificates for client connections; required if a `tls_listen` is set.
     pub client_tls: Option<ClientTlsSection>,
+    /// The user and virtual host of a new cluster.
+    pub default: DefaultSection,
+    /// Definitions to import at startup.
+    pub definitions: DefinitionsSection,
     /// Protocol and resource limits.
     pub limits: LimitsSection,
     /// Restrictions on clients in addition to RabbitMQ's permissions.
@@ -173,6 +177,10 @@ pub struct ClusterSection {
     pub listen: SocketAddr,
     /// The nodes that bootstrap the cluster, including this one. Empty for a standalone node.
     pub peers: Vec<Peer>,
+    /// A DNS name whose SRV records list the nodes, in place of `peers`.
+    pub peers_dns: Option<String>,
+    /// How many nodes `peers_dns` must list before a new node bootstraps or joins a cluster.
+    pub initial_size: Option<usize>,
     /// The number of shards, from 1 to 4096. It is fixed when the cluster is bootstrapped.
     pub shards: u16,
 }
@@ -183,9 +191,49 @@ impl Default for ClusterSection {
             name: "warren".into(),
             listen: ([127, 0, 0, 1], 7671).into(),
             peers: Vec::new(),
+            peers_dns: None,
+            initial_size: None,
             shards: 12,
         }
     }
+}
+
+impl ClusterSection {
+    /// Returns the number of nodes that the configuration expects; 0 or 1 for a standalone node.
+    pub fn size(&self) -> usize {
+        self.initial_size.unwrap_or(self.peers.len())
+    }
+}
+
+/// `[default]`: used only when the cluster is bootstrapped.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct DefaultSection {
+    /// The first administrator's name, in place of `guest`.
+    pub user: Option<String>,
+    /// That user's password, in place of `guest`.
+    pub password: Option<String>,
+    /// The first virtual host, in place of `/`.
+    pub vhost: Option<String>,
+}
+
+impl DefaultSection {
+    /// Returns the name and password of the first administrator. Definitions with users replace
+    /// `guest`, but not a user that is configured here.
+    pub fn first_user(&self, definitions_have_users: bool) -> Option<(String, String)> {
+        let is_configured = self.user.is_some() || self.password.is_some();
+        let or_guest = |text: &Option<String>| text.as_deref().unwrap_or("guest").to_owned();
+        (is_configured || !definitions_have_users)
+            .then(|| (or_guest(&self.user), or_guest(&self.password)))
+    }
+}
+
+/// `[definitions]`
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct DefinitionsSection {
+    /// A definitions file or a directory of them, relative to the configuration file.
+    pub file: Option<PathBuf>,
 }
 
 /// `[tls]`: paths are relative to the configuration file.
@@ -415,6 +463,16 @@ impl ConfigFile {
         file.node.data_dir = data_dir.unwrap_or(file.node.data_dir);
         file.resolve_node_name(node_name::host_name)?;
         file.validate()?;
+        if file
+            .default
+            .user
+            .as_ref()
+            .is_some_and(|user| user != "guest")
+            && file.default.password.is_none()
+        {
+            let warning = "default.user is set without default.password, so a new cluster gives that user the password \"guest\"";
+            file.sources.warnings.push(warning.to_owned());
+        }
         Ok(file)
     }
 

@@ -59,8 +59,8 @@ impl ConfigFile {
 
     /// Whether a release whose default name was [`FORMER_DEFAULT`] could run with this configuration.
     fn is_valid_with_former_default(&mut self) -> bool {
-        let is_shared =
-            (self.certificate_paths()).any(|path| path.to_string_lossy().contains(PLACEHOLDER));
+        let is_shared = self.cluster.peers_dns.is_some()
+            || (self.certificate_paths()).any(|path| path.to_string_lossy().contains(PLACEHOLDER));
         let peers = &self.cluster.peers;
         !is_shared && (peers.is_empty() || peers.iter().any(|peer| peer.name == FORMER_DEFAULT))
     }
@@ -119,6 +119,7 @@ mod tests {
             (peers, "mq", &[], "node1"),
             (peers, "node2", &stored, "node1"),
             (shared, "node2", &stored, "node2"),
+            ("cluster.peers_dns = 'mq'", "mq-0", &stored, "mq-0"),
             // Validation then refuses the name, instead of letting this host pose as node1.
             (shared, "mq", &[], "mq"),
         ] {

@@ -105,7 +105,7 @@ impl Quantity<'_> {
             "" | "i" | "ib" => 1024,
             _ => return None,
         };
-        let factor = base.pow("kmgt".find(prefix)? as u32 + 1);
+        let factor = base.pow("kmgtp".find(prefix)? as u32 + 1);
         let (numerator, denominator) = self.ratio()?;
         u64::try_from(numerator.checked_mul(factor)? / denominator).ok()
     }

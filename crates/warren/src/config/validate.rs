@@ -4,10 +4,59 @@ use super::{ConfigError, ConfigFile, VerifyMode};
 
 impl ConfigFile {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
+        self.validate_discovery()?;
         self.validate_cluster()?;
+        self.validate_defaults()?;
         self.validate_listeners()?;
         self.validate_tracing()?;
         self.validate_limits()
+    }
+
+    fn validate_discovery(&self) -> Result<(), ConfigError> {
+        let cluster = &self.cluster;
+        let Some(name) = &cluster.peers_dns else {
+            return cluster.initial_size.map_or(Ok(()), |size| {
+                let allowed = "applies only to cluster.peers_dns";
+                self.invalid("cluster.initial_size", size.to_string(), allowed.into())
+            });
+        };
+        let allowed = if !cluster.peers.is_empty() {
+            "set either cluster.peers or cluster.peers_dns, not both"
+        } else if name.is_empty() || simple_dns::Name::new(name).is_err() {
+            "must be a DNS name with SRV records, without a port"
+        } else if cluster.size() == 0 {
+            "set cluster.initial_size to the number of nodes that form the new cluster"
+        } else {
+            return Ok(());
+        };
+        self.invalid("cluster.peers_dns", format!("{name:?}"), allowed.into())
+    }
+
+    fn validate_defaults(&self) -> Result<(), ConfigError> {
+        let default = &self.default;
+        for (key, name) in [
+            ("default.user", &default.user),
+            ("default.vhost", &default.vhost),
+        ] {
+            if let Some(name) = name
+                .as_ref()
+                .filter(|name| !(1..=255).contains(&name.len()))
+            {
+                return self.invalid(
+                    key,
+                    format!("{name:?}"),
+                    "must be 1 to 255 bytes long".into(),
+                );
+            }
+        }
+        if default.password.as_deref() == Some("") {
+            return self.invalid(
+                "default.password",
+                "\"\"".into(),
+                "must not be empty".into(),
+            );
+        }
+        Ok(())
     }
 
     fn validate_cluster(&self) -> Result<(), ConfigError> {
@@ -58,7 +107,7 @@ impl ConfigFile {
                 "must be in the range 1 to 4096".into(),
             );
         }
-        if peers.len() > 1 && self.tls.is_none() {
+        if (peers.len() > 1 || self.cluster.peers_dns.is_some()) && self.tls.is_none() {
             return self.invalid(
                 "tls",
                 "(missing)".into(),

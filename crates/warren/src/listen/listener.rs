@@ -62,6 +62,7 @@ pub async fn serve(node: Arc<Node>, listener: TcpListener, kind: ListenerKind) {
     while !node.metadata().wait_routable(Duration::from_secs(10)).await {
         tracing::info!("not accepting clients yet: waiting for a cluster quorum");
     }
+    node.wait_for_definitions().await;
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {

@@ -41,6 +41,8 @@ pub(crate) fn unhealthy_reason(node: &Node) -> Option<String> {
         ))
     } else if !node.metadata().may_route() || node.is_stopping() {
         Some(not_ready_reason(node))
+    } else if node.is_importing_definitions() {
+        Some("this node is importing definitions.file".into())
     } else {
         node.placement().replica_failure()
     }

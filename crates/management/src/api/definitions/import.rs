@@ -140,7 +140,7 @@ fn add_importer_permissions(node: &Node, user: &str, definitions: &mut Vec<Defin
     definitions.extend(permissions.map(Definition::Permission));
 }
 
-fn check_queue_count(definitions: &Definitions) -> Result<(), Error> {
+pub(super) fn check_queue_count(definitions: &Definitions) -> Result<(), Error> {
     let is_queue = |definition: &&Definition| matches!(definition, Definition::Queue(_));
     let queues = definitions.all.iter().filter(is_queue).count();
     if queues <= IMPORTED_QUEUES_MAX {
@@ -151,7 +151,7 @@ fn check_queue_count(definitions: &Definitions) -> Result<(), Error> {
     )))
 }
 
-async fn commit_import(
+pub(super) async fn commit_import(
     node: &Arc<Node>,
     actor: Actor,
     definitions: Definitions,

@@ -13,6 +13,7 @@ pub(crate) mod parse;
 mod refusals;
 mod report;
 pub(crate) mod skip;
+pub(crate) mod startup;
 pub(crate) mod validate;
 
 use crate::error::Error;

@@ -41,6 +41,14 @@ const LISTS_WITH_SOURCE_VHOST: [&str; 2] = ["policies", "parameters"];
 /// Global parameters that describe one specific RabbitMQ cluster. The cluster name is not among
 /// them: users set it, and it moves with the definitions.
 const CLUSTER_IDENTITY_PARAMETERS: [&str; 2] = ["internal_cluster_id", "cluster_tags"];
+/// The prefix of the global parameters that record which files a cluster imported at startup. They
+/// describe one cluster too.
+pub(super) const IMPORT_MARKER_PREFIX: &str = "imported_definitions_";
+
+/// Whether an import reads the list `name`.
+pub(super) fn is_known_list(name: &str) -> bool {
+    CLUSTER_WIDE.contains(&name) || PER_VHOST.contains(&name)
+}
 
 /// The definitions to import, in dependency order.
 #[derive(Debug, Default)]
@@ -121,7 +129,8 @@ pub(super) fn parse_definitions(
         parse_binding(node, body).map(Definition::Binding)
     });
     for (name, value) in parser.parse_list("global_parameters", globals::parse_global_parameter) {
-        let is_cluster_identity = CLUSTER_IDENTITY_PARAMETERS.contains(&name.as_str());
+        let is_cluster_identity = CLUSTER_IDENTITY_PARAMETERS.contains(&name.as_str())
+            || name.starts_with(IMPORT_MARKER_PREFIX);
         let global = Definition::GlobalParameter { name, value };
         if is_cluster_identity {
             let dropped = (global.to_string(), "not imported".to_owned());
@@ -223,8 +232,7 @@ impl ImportParser<'_> {
     /// Refuses a file that is not a definitions export, such as a saved error response. `{}` is
     /// accepted, as in RabbitMQ, because templates start out empty.
     fn check_has_lists(&mut self) {
-        let mut known = CLUSTER_WIDE.iter().chain(&PER_VHOST);
-        if !self.lists.is_empty() && !known.any(|list| self.lists.contains_key(*list)) {
+        if !self.lists.is_empty() && !self.lists.keys().any(|list| is_known_list(list)) {
             let found: Vec<&str> = self.lists.keys().take(5).map(String::as_str).collect();
             let reason = format!(
                 "not a definitions file: expected lists such as queues or users, found {}",

@@ -85,6 +85,7 @@ async fn start_with(peers: &[&str], settings: Settings) -> Arc<Node> {
         free_disk: None,
         max_feature_level: warren_model::FeatureLevel::NEWEST,
         first_user: Some(("guest".into(), "guest".into())),
+        first_vhost: "/".into(),
     };
     Node::start(
         config,

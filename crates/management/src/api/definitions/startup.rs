@@ -1,0 +1,173 @@
+//! Imports definitions files when a node starts, once per cluster and content.
+//!
+//! Each import also sets a global parameter that is named after the file's digest, in the same
+//! command. A file whose parameter exists is skipped, so a restart does not undo later changes, and
+//! a node that still has the previous file during a rolling update does not bring it back.
+//!
+//! Nodes that start together take turns, beginning with the metadata leader. If an import outlasts
+//! its turn, the next node repeats it, which changes nothing.
+
+use super::import::{check_queue_count, commit_import};
+use super::parse::{self, is_known_list};
+use super::skip::skip_definitions;
+use super::validate::validate_import;
+use crate::error::Error;
+use crate::server::bounds::import_body_max;
+use crate::server::extract::JsonBody;
+use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use warren_model::Definition;
+use warren_node::Node;
+use warren_node::audit::Actor;
+
+/// How long a node leaves an import to the node whose turn precedes its own.
+const TURN: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A definitions file that is malformed, or that the cluster refuses.
+#[derive(Debug, thiserror::Error)]
+#[error("{file}: {reason}")]
+pub struct DefinitionsError {
+    file: String,
+    reason: String,
+}
+
+/// A parsed definitions file.
+#[derive(Debug)]
+pub struct DefinitionsFile {
+    /// The path, for messages.
+    name: String,
+    lists: Map<String, Value>,
+    /// The global parameter that records the import.
+    marker: String,
+}
+
+impl DefinitionsFile {
+    /// The size limit of a file, which equals that of an import over HTTP.
+    pub const BYTES_MAX: u64 = import_body_max() as u64;
+
+    /// Parses the JSON `text` of the file `name`.
+    ///
+    /// # Errors
+    /// Fails if the text is not a JSON object. Its entries are checked by the import.
+    pub fn parse(name: String, text: &str) -> Result<Self, DefinitionsError> {
+        let lists: Map<String, Value> =
+            serde_json::from_str(text).map_err(|error| DefinitionsError {
+                file: name.clone(),
+                reason: format!("not a JSON object: {error}"),
+            })?;
+        // Hash the compact form, so that indentation, line endings and encoding do not count.
+        let digest = Sha256::digest(serde_json::to_vec(&lists).unwrap_or_default());
+        let digest: String = digest[..16].iter().map(|b| format!("{b:02x}")).collect();
+        Ok(Self {
+            name,
+            lists,
+            marker: format!("{}{digest}", parse::IMPORT_MARKER_PREFIX),
+        })
+    }
+
+    /// Whether the file defines at least one user.
+    pub fn has_users(&self) -> bool {
+        let users = self.lists.get("users").and_then(Value::as_array);
+        users.is_some_and(|users| !users.is_empty())
+    }
+
+    fn is_imported(&self, node: &Node) -> bool {
+        let table = node.metadata().table().read();
+        table.global_parameter(&self.marker).is_some()
+    }
+
+    async fn import(&self, node: &Arc<Node>) -> Result<(), Error> {
+        // Nobody is there to repeat the import with `ignore`, so warn about unknown lists instead.
+        let lists = self.lists.iter();
+        let unknown = lists.filter(|(name, list)| list.get(0).is_some() && !is_known_list(name));
+        let unknown: Vec<&str> = unknown.map(|(name, _)| name.as_str()).collect();
+        let body = JsonBody(self.lists.clone());
+        let (mut definitions, mut refusals) = parse::parse_definitions(node, body, None, &unknown);
+        check_queue_count(&definitions)?;
+        skip_definitions(node, &mut definitions).await;
+        if !refusals.is_empty() {
+            validate_import(node, &definitions.all, &mut refusals).await;
+        }
+        refusals.into_result()?;
+        let (file, count) = (self.name.as_str(), definitions.all.len());
+        let dropped = std::mem::take(&mut definitions.dropped);
+        definitions.all.push(Definition::GlobalParameter {
+            name: self.marker.clone(),
+            value: json!({"file": file, "node": node.name()}).to_string(),
+        });
+        let actor = Actor {
+            user: "definitions.file".into(),
+            peer: node.name().into(),
+            via: "startup",
+        };
+        commit_import(node, actor, definitions).await?;
+        for list in unknown {
+            tracing::warn!(file, list, "skipped an unsupported list of definitions");
+        }
+        for (object, reason) in dropped {
+            tracing::warn!(file, object, reason, "skipped a definition or part of it");
+        }
+        tracing::info!(file, definitions = count, "imported definitions");
+        Ok(())
+    }
+}
+
+/// Imports, in order, the files that the cluster has not imported before. Waits for as long as the
+/// cluster is unavailable.
+///
+/// # Errors
+/// Fails at the first file that is refused. Nothing of that file is imported.
+pub async fn import_files(
+    node: &Arc<Node>,
+    files: &[DefinitionsFile],
+) -> Result<(), DefinitionsError> {
+    let mut waiting_since = None;
+    for file in files {
+        loop {
+            while !node.metadata().wait_routable(Duration::from_secs(10)).await {}
+            if file.is_imported(node) {
+                tracing::info!(file = file.name, "definitions are already imported");
+                waiting_since = None;
+                break;
+            }
+            if waiting_since.get_or_insert_with(Instant::now).elapsed() < time_until_turn(node) {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            match file.import(node).await {
+                Ok(()) => break,
+                Err(error) if error.is_unavailable() => {
+                    let reason = error.into_reason();
+                    tracing::warn!(
+                        file = file.name,
+                        reason,
+                        "failed to import definitions; retrying"
+                    );
+                    sleep(RETRY_INTERVAL).await;
+                }
+                Err(error) => {
+                    return Err(DefinitionsError {
+                        file: file.name.clone(),
+                        reason: error.into_reason(),
+                    });
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns how long this node leaves an import to the others: the leader, then the nodes with lower
+/// ids. They may not have the file.
+fn time_until_turn(node: &Node) -> Duration {
+    let leader = node.metadata().leader();
+    let order = |id| (Some(id) != leader, id);
+    let table = node.metadata().table().read();
+    let earlier = (table.nodes()).filter(|other| other.up && order(other.id) < order(node.id()));
+    TURN * earlier.count() as u32
+}

@@ -1,0 +1,143 @@
+"""The default user and virtual host of a new cluster, and definitions imported at startup."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from pathlib import Path
+from typing import Any
+
+import pika
+import pytest
+from servers import WARREN, WARRENCTL, Server, run
+from targets import HOST, Api, ApiError, eventually
+
+SHOP = {
+    "vhosts": [{"name": "shop"}],
+    "users": [{"name": "alice", "password": "secret", "tags": "administrator"}],
+    "permissions": [{"user": "alice", "vhost": "shop", "configure": ".*", "write": ".*", "read": ".*"}],
+}
+
+
+def queues(*names: str, vhost: str = "shop") -> dict[str, Any]:
+    return {"queues": [{"name": name, "vhost": vhost, "durable": True} for name in names]}
+
+
+def names(api: Api, kind: str) -> list[str]:
+    return sorted(item["name"] for item in api.get("definitions")[kind])
+
+
+def test_rabbitmq_variables_create_first_user_and_vhost_once(tmp_path: Path) -> None:
+    (tmp_path / "password").write_text(" p#ß w \n", encoding="utf-8")
+    server = Server(
+        tmp_path,
+        RABBITMQ_DEFAULT_USER="alice",
+        RABBITMQ_DEFAULT_PASS_FILE="password",
+        RABBITMQ_DEFAULT_VHOST="overridden",
+        WARREN_DEFAULT_VHOST="shop",
+    )
+    for _ in range(2):
+        with server, server.connect("alice", " p#ß w ", "shop") as connection:
+            connection.channel().queue_declare("orders", durable=True)
+            api = server.api("alice", " p#ß w ")
+            assert (names(api, "users"), names(api, "vhosts")) == (["alice"], ["shop"])
+        assert "p#ß" not in server.log
+        server.environment |= {"RABBITMQ_DEFAULT_USER": "bob", "WARREN_DEFAULT_VHOST": "other"}
+
+
+def test_user_without_password_gets_warning(tmp_path: Path) -> None:
+    result = run(WARREN, "--check", cwd=tmp_path, environment={"RABBITMQ_DEFAULT_USER": "alice"})
+    assert 'gives that user the password "guest"' in result.stderr
+
+
+def test_each_content_of_directory_is_imported_once(tmp_path: Path) -> None:
+    directory = tmp_path / "definitions"
+    (directory / "..data").mkdir(parents=True)
+    (directory / "10-shop.json").write_text(json.dumps(SHOP | {"shovels": [{}]}), encoding="utf-16")
+    (directory / "20-queues.json").write_text(json.dumps(queues("a", "b")))
+    (directory / "README").write_text("not JSON")
+    server = Server(tmp_path, WARREN_DEFINITIONS_FILE="definitions")
+    api = server.api("alice", "secret")
+    with server:
+        assert (names(api, "users"), names(api, "queues")) == (["alice"], ["a", "b"])
+        assert "README" in server.log and 'list="shovels"' in server.log
+        api.delete("queues", "shop", "a")
+    (directory / "20-queues.json").write_text(json.dumps(queues("a", "b"), indent=2))
+    (directory / "30-more.json").write_text(json.dumps(queues("c")))
+    with server:
+        assert names(api, "queues") == ["b", "c"]
+    (directory / "20-queues.json").write_text(json.dumps(queues("a", "d")))
+    with server:
+        assert names(api, "queues") == ["a", "b", "c", "d"]
+
+
+def test_cluster_imports_file_once_and_before_any_node_serves(tmp_path: Path) -> None:
+    run(WARRENCTL, "cert", "generate", "a", "b", "c", "--folder", ".", cwd=tmp_path)
+    for name in ("common", "own"):
+        (tmp_path / f"{name}.json").write_text(json.dumps(queues(name, vhost="/")))
+    (tmp_path / "warren.toml").write_text(
+        """
+        tls = { ca = "ca.pem", certificate = "{node}.pem", key = "{node}.key" }
+        definitions.file = "common.json"
+        """
+    )
+    servers = {name: Server(tmp_path / name, "--config", tmp_path / "warren.toml", WARREN_NODE_NAME=name) for name in "abc"}
+    peers = ",".join(f"{name}={HOST}:{server.links}" for name, server in servers.items())
+    with contextlib.ExitStack() as stack:
+        for server in servers.values():
+            server.environment["WARREN_CLUSTER_PEERS"] = peers
+            stack.callback(server.stop)
+            server.start()
+        for server in servers.values():
+            server.wait_ready()
+            # The file has no users, so guest exists.
+            assert names(server.api(), "queues") == ["common"]
+        assert len(servers["a"].api().get("global-parameters")) == 1
+        servers["a"].api().delete("queues", "/", "common")
+
+        # A restart does not import the file again. A new file waits for the turn of its node.
+        joining = servers["c"]
+        joining.stop()
+        joining.start()
+        joining.wait_ready()
+        assert names(joining.api(), "queues") == []
+        joining.stop()
+        joining.environment["WARREN_DEFINITIONS_FILE"] = "own.json"
+        joining.start()
+
+        def is_importing() -> bool:
+            with pytest.raises(ApiError) as refused:
+                joining.api().get("health")
+            return b"importing definitions.file" in refused.value.body
+
+        eventually(is_importing, 60)
+        with joining.connect() as connection:
+            connection.channel().queue_declare("own", passive=True)
+        joining.wait_ready()
+
+
+@pytest.mark.parametrize(
+    "text, words",
+    [(None, "failed to read d.json"), ('{"queues": [\n}', "line 2"), ("[]", "not a JSON object")],
+)
+def test_unreadable_file_stops_start_and_check(tmp_path: Path, text: str | None, words: str) -> None:
+    if text is not None:
+        (tmp_path / "d.json").write_text(text)
+    environment = Server(tmp_path, WARREN_DEFINITIONS_FILE="d.json").environment
+    for arguments in ([], ["--check"]):
+        result = run(WARREN, *arguments, cwd=tmp_path, environment=environment, status=78)
+        assert "WARREN_DEFINITIONS_FILE: definitions.file: " in result.stderr
+        assert words in result.stderr
+    assert not (tmp_path / "warren-data").exists()
+
+
+def test_refused_file_stops_node_and_imports_nothing(tmp_path: Path) -> None:
+    (tmp_path / "d.json").write_text(json.dumps(SHOP | queues("a", vhost="missing")))
+    server = Server(tmp_path, WARREN_DEFINITIONS_FILE="d.json", WARREN_DEFAULT_PASSWORD="first")
+    result = run(WARREN, cwd=tmp_path, environment=server.environment, status=78)
+    assert "d.json: nothing was imported" in result.stderr and "'missing'" in result.stderr
+    del server.environment["WARREN_DEFINITIONS_FILE"]
+    with server:
+        assert names(server.api("guest", "first"), "users") == ["guest"]
+        with pytest.raises(pika.exceptions.ProbableAuthenticationError):
+            server.connect()
