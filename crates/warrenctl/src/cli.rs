@@ -281,7 +281,7 @@ pub enum Noun {
     /// Read a node's log.
     #[command(subcommand)]
     Log(log::Verb),
-    /// Print an example configuration file.
+    /// Print an example configuration, or convert RabbitMQ's.
     #[command(subcommand)]
     Config(config::Verb),
     /// Generate manual pages.

@@ -108,6 +108,7 @@ CASES = {
     "message publish": Case(f"--key q --payload x {IN}"), "message get": Case(f"q {IN}"), "message purge": Case(f"q --yes {IN}"),
     "definitions export": Case(), "definitions import": Case("{definitions}"), "check": Case("alarms"), "log tail": Case(),
     "password hash": Case("x", **ALONE), "cert generate": Case("n --folder {folder}", **ALONE), "completions": Case("bash", **ALONE),
+    "config from-rabbitmq": Case("-", **ALONE),
     "config example": Case(**ALONE), "manual": Case("{folder}/man", **ALONE), "cluster new": Case("--nodes a,b,c --folder {folder}", DATA, DATA),
     # rabbitmqctl's
     "list_queues": Case("-p complete"), "list_exchanges": Case(), "list_bindings": Case(), "list_connections": Case(), "list_channels": Case(), "list_consumers": Case(),

@@ -3,4 +3,5 @@
 pub mod cert;
 pub mod completions;
 pub mod config;
+mod from_rabbitmq;
 pub mod manual;

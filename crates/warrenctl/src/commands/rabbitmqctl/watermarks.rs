@@ -44,8 +44,12 @@ fn parse_memory_factor(text: &str, max: f64) -> Option<Value> {
         .then(|| json!({"of_memory": factor}))
 }
 
-/// Parses a size with RabbitMQ's units: `kB` is 1000 bytes; `k`, `Ki` and `kiB` are 1024.
 fn parse_size(text: &str) -> Option<Value> {
+    parse_bytes(text).map(|bytes| json!({"bytes": bytes}))
+}
+
+/// Parses a size with RabbitMQ's units: `kB` is 1000 bytes; `k`, `Ki` and `kiB` are 1024.
+pub fn parse_bytes(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = text[digits.len()..].to_ascii_lowercase();
     let factor = match unit.split_at_checked(1) {
@@ -59,7 +63,7 @@ fn parse_size(text: &str) -> Option<Value> {
             base.pow("kmgtp".find(prefix)? as u32 + 1)
         }
     };
-    Some(json!({"bytes": digits.parse::<u64>().ok()?.checked_mul(factor)?}))
+    digits.parse::<u64>().ok()?.checked_mul(factor)
 }
 
 #[cfg(test)]

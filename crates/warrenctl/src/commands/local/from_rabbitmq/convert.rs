@@ -1,0 +1,283 @@
+//! Converts RabbitMQ's settings to Warren's keys, and renders the result.
+
+use std::ops::RangeInclusive;
+
+use toml::{Table, Value};
+
+use super::parse::{Setting, Settings};
+use super::reasons;
+use crate::commands::rabbitmqctl::parse_bytes;
+use crate::failure::Failure;
+
+/// Settings whose text is copied, each with Warren's key. Of several for one key, the first counts.
+const TEXTS: [(&str, &str); 7] = [
+    ("cluster_name", "cluster.name"),
+    ("default_user", "default.user"),
+    ("default_pass", "default.password"),
+    ("default_vhost", "default.vhost"),
+    ("definitions.local.path", "definitions.file"),
+    ("load_definitions", "definitions.file"),
+    ("management.load_definitions", "definitions.file"),
+];
+
+/// Integer settings, each with Warren's key, its range and whether it also accepts 0.
+const INTEGERS: [(&str, &str, RangeInclusive<i64>, bool); 5] = [
+    ("heartbeat", "limits.heartbeat_s", 1..=65_535, true),
+    ("channel_max", "limits.channel_max", 1..=65_535, true),
+    ("frame_max", "limits.frame_max", 8192..=0xffff_ffff, true),
+    (
+        "initial_frame_max",
+        "limits.initial_frame_max",
+        4096..=131_072,
+        false,
+    ),
+    (
+        "max_message_size",
+        "limits.message_bytes_max",
+        1..=512 << 20,
+        false,
+    ),
+];
+
+/// The outputs of RabbitMQ's log, starting with the one that is most like Warren's.
+const LOG_OUTPUTS: [&str; 3] = ["log.console", "log.default", "log.file"];
+
+const DOUBLE_QUOTES: &str =
+    "Check the values that have double quotes: as in RabbitMQ, the quotes are part of the value.";
+
+/// A Warren configuration, and the settings that it does not express.
+#[derive(Default)]
+pub(super) struct Conversion {
+    pub(super) settings: Settings,
+    config: Table,
+    /// Settings that ask for what Warren does anyway.
+    unnecessary: Vec<Setting>,
+    /// Settings without an equivalent, each with the reason.
+    skipped: Vec<(Setting, String)>,
+    /// What the operator must do or know before using the result.
+    pub(super) notes: Vec<&'static str>,
+}
+
+impl Conversion {
+    pub(super) fn of(settings: Settings) -> Result<Self, Failure> {
+        let mut conversion = Self {
+            settings,
+            ..Self::default()
+        };
+        if conversion.settings.0.is_empty() {
+            let note = "The input has no settings, so the result has only RabbitMQ's listeners.";
+            conversion.notes.push(note);
+        }
+        conversion.skip_indirect_values();
+        conversion.convert_network()?;
+        for (from, to) in TEXTS {
+            if let Some(setting) = conversion.settings.take(from) {
+                conversion.convert_text(setting, to);
+            }
+        }
+        conversion.convert_integers()?;
+        conversion.convert_watermarks()?;
+        conversion.convert_logins()?;
+        conversion.convert_log()?;
+        for setting in std::mem::take(&mut conversion.settings.0) {
+            if reasons::is_unnecessary(&setting) {
+                conversion.unnecessary.push(setting);
+            } else {
+                let reason = reasons::reason(&setting);
+                conversion.skip(setting, reason);
+            }
+        }
+        Ok(conversion)
+    }
+
+    /// Returns the value of one of Warren's keys.
+    pub(super) fn get(&self, key: &str) -> Option<&Value> {
+        let (section, field) = key.split_once('.')?;
+        self.config.get(section)?.get(field)
+    }
+
+    /// Sets one of Warren's keys.
+    pub(super) fn set(&mut self, key: &str, value: impl Into<Value>) {
+        let (section, field) = key.split_once('.').unwrap_or_default();
+        if let Value::Table(section) = self.config.entry(section).or_insert(Table::new().into()) {
+            section.insert(field.to_owned(), value.into());
+        }
+    }
+
+    /// Sets `key` from `setting`, unless an earlier setting gave it another value.
+    pub(super) fn set_once(&mut self, setting: Setting, key: &str, value: impl Into<Value>) {
+        let value = value.into();
+        if self.get(key).is_some_and(|earlier| *earlier != value) {
+            let reason = format!("Warren has only one {key}, and another setting takes precedence");
+            return self.skip(setting, reason);
+        }
+        self.set(key, value);
+    }
+
+    pub(super) fn skip(&mut self, setting: Setting, reason: impl Into<String>) {
+        self.skipped.push((setting, reason.into()));
+    }
+
+    /// Skips the settings whose value is not in the file.
+    fn skip_indirect_values(&mut self) {
+        let is_indirect = |s: &Setting| s.value.contains("$(") || s.value.starts_with("encrypted:");
+        for setting in self.settings.take_if(is_indirect) {
+            let texts = TEXTS.iter().map(|(from, to)| (*from, *to));
+            let mut keys = texts.chain(INTEGERS.iter().map(|(from, to, ..)| (*from, *to)));
+            let variable = match keys.find(|(from, _)| *from == setting.key) {
+                Some((_, key)) => key.replace('.', "_").to_ascii_uppercase(),
+                None => "<SECTION>_<KEY>".to_owned(),
+            };
+            let reason = format!(
+                "the value is encrypted or comes from the environment; set WARREN_{variable} instead"
+            );
+            self.skip(setting, reason);
+        }
+    }
+
+    pub(super) fn convert_text(&mut self, setting: Setting, key: &str) {
+        if setting.value.is_empty() {
+            return self.skip(setting, "the value is empty");
+        }
+        if setting.value.starts_with('"') && !self.notes.contains(&DOUBLE_QUOTES) {
+            self.notes.push(DOUBLE_QUOTES);
+        }
+        let value = setting.value.clone();
+        self.set_once(setting, key, value);
+    }
+
+    fn convert_integers(&mut self) -> Result<(), Failure> {
+        for (from, to, range, accepts_zero) in INTEGERS {
+            let Some(setting) = self.settings.take(from) else {
+                continue;
+            };
+            let number: i64 = (setting.value.parse()).map_err(|_| setting.invalid("an integer"))?;
+            if range.contains(&number) || (accepts_zero && number == 0) {
+                self.set(to, number);
+            } else {
+                let (low, high) = range.into_inner();
+                self.skip(setting, format!("{to} must be from {low} to {high}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn convert_watermarks(&mut self) -> Result<(), Failure> {
+        const MEMORY: &str = "limits.memory_watermark";
+        const ALWAYS_BLOCKED: &str = "limits.memory_watermark must be above 0; to block publishers, run `warrenctl set_vm_memory_high_watermark 0`";
+        let bytes = |setting: &Setting| {
+            parse_bytes(&setting.value).ok_or_else(|| setting.invalid("a size such as 2GB"))
+        };
+        if let Some(setting) = self.settings.take("vm_memory_high_watermark.absolute") {
+            match bytes(&setting)? {
+                0 => self.skip(setting, ALWAYS_BLOCKED),
+                // A plain number would be a fraction.
+                bytes if bytes.to_string() == setting.value => {
+                    self.set(MEMORY, format!("{bytes}B"))
+                }
+                _ => self.set(MEMORY, setting.value),
+            }
+        }
+        if let Some(setting) = self.settings.take("vm_memory_high_watermark.relative") {
+            let fraction = setting.value.parse::<f64>().ok();
+            match fraction.filter(|fraction| (0.0..=1.0).contains(fraction)) {
+                None => return Err(setting.invalid("a fraction from 0 to 1, such as 0.6")),
+                Some(0.0) => self.skip(setting, ALWAYS_BLOCKED),
+                Some(fraction) => self.set_once(setting, MEMORY, fraction),
+            }
+        }
+        if let Some(setting) = self.settings.take("disk_free_limit.absolute") {
+            bytes(&setting)?;
+            self.set("limits.disk_free_bytes_min", setting.value);
+        }
+        Ok(())
+    }
+
+    fn convert_logins(&mut self) -> Result<(), Failure> {
+        let settings = self.settings.take_under("loopback_users");
+        // RabbitMQ replaces its default list as soon as any user is listed.
+        let mut users = Vec::new();
+        for setting in &settings {
+            match setting.key.split_once('.') {
+                Some((_, user)) if setting.flag()? => users.push(user.replace("\\.", ".")),
+                None if setting.value != "none" => return Err(setting.invalid("none")),
+                Some(_) | None => {}
+            }
+        }
+        if !settings.is_empty() {
+            self.set("limits.loopback_users", users);
+        }
+        let is_demo = |s: &Setting| s.is_under("auth_mechanisms") && s.value == "RABBIT-CR-DEMO";
+        if !self.settings.take_if(is_demo).is_empty() {
+            self.set("limits.rabbit_cr_demo", true);
+        }
+        Ok(())
+    }
+
+    fn convert_log(&mut self) -> Result<(), Failure> {
+        for output in LOG_OUTPUTS {
+            if let Some(setting) = self.settings.take(&format!("{output}.level")) {
+                let level = match setting.value.to_ascii_lowercase().as_str() {
+                    "debug" => Some("debug"),
+                    "info" | "notice" => Some("info"),
+                    "warning" | "warn" => Some("warn"),
+                    "error" | "critical" | "alert" | "emergency" => Some("error"),
+                    "none" => None,
+                    _ => return Err(setting.invalid("a log level such as info")),
+                };
+                match level {
+                    Some(level) => self.set_once(setting, "log.level", level),
+                    None => self.skip(setting, "Warren always logs errors"),
+                }
+            }
+            if let Some(setting) = self.settings.take(&format!("{output}.formatter")) {
+                let format = match setting.value.to_ascii_lowercase().as_str() {
+                    "json" => "json",
+                    "plaintext" => "text",
+                    _ => return Err(setting.invalid("json or plaintext")),
+                };
+                self.set_once(setting, "log.format", format);
+            }
+        }
+        Ok(())
+    }
+
+    /// Renders the configuration, followed by the report as a comment.
+    pub(super) fn to_toml(&self) -> String {
+        let mut text = format!(
+            "# Converted from RabbitMQ. Validate it with `warren --check --config FILE`.\n\n{}",
+            self.config
+        );
+        let report = self.report();
+        if !report.is_empty() {
+            text.push('\n');
+        }
+        for line in report {
+            // A file name must not end the comment.
+            text += &format!("# {}\n", line.replace(char::is_control, " "));
+        }
+        text
+    }
+
+    /// Returns the lines that list what was not converted, and the notes.
+    pub(super) fn report(&self) -> Vec<String> {
+        let skipped = self.skipped.iter();
+        let skipped = skipped.map(|(s, reason)| format!("{} ({}): {reason}", s.key, s.location));
+        let unnecessary = self.unnecessary.iter().map(|setting| setting.key.clone());
+        let notes = self.notes.iter().map(|note| (*note).to_owned());
+        let parts: [(&str, Vec<String>); 3] = [
+            ("No equivalent:", skipped.collect()),
+            (
+                "Not needed, because Warren does this anyway:",
+                unnecessary.collect(),
+            ),
+            ("Before you start:", notes.collect()),
+        ];
+        let mut lines = Vec::new();
+        for (heading, items) in parts.into_iter().filter(|(_, items)| !items.is_empty()) {
+            lines.push(heading.to_owned());
+            lines.extend(items.iter().map(|item| format!("  {item}")));
+        }
+        lines
+    }
+}

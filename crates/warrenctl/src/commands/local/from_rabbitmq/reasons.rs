@@ -1,0 +1,248 @@
+//! Explains the RabbitMQ settings that are not converted.
+
+use super::parse::Setting;
+
+/// Settings that describe what Warren does anyway: a key or its prefix, and those values.
+const UNNECESSARY: &[(&str, &[&str])] = &[
+    (
+        "auth_backends",
+        &["internal", "rabbit_auth_backend_internal"],
+    ),
+    (
+        "cluster_formation.peer_discovery_backend",
+        &[
+            "classic_config",
+            "classic",
+            "rabbit_peer_discovery_classic_config",
+        ],
+    ),
+    ("default_permissions", &[".*"]),
+    ("default_queue_type", &["classic"]),
+    ("default_user_tags.administrator", &["true"]),
+    ("definitions.import_backend", &["local_filesystem"]),
+    ("definitions.skip_if_unchanged", &["true"]),
+    ("log.console", &["true"]),
+    ("log.file", &["false"]),
+    ("proxy_protocol", &["false"]),
+    ("reverse_dns_lookups", &["false"]),
+    ("ssl_options", &["none"]),
+    ("tcp_listen_options.nodelay", &["true"]),
+];
+
+/// The beginnings of keys, and why those keys have no equivalent. The first match counts.
+const REASONS: &[(&[&str], &str)] = &[
+    (
+        &["include"],
+        "included files are not read; name them on the command line too",
+    ),
+    (
+        &["consumer_timeout"],
+        "there is no default timeout; set consumer-timeout in a policy",
+    ),
+    (
+        &["default_queue_type"],
+        "set it for each virtual host: `warrenctl vhost declare NAME --default-queue-type TYPE`",
+    ),
+    (
+        &["queue_leader_locator", "queue_master_locator"],
+        "set queue-leader-locator in a policy",
+    ),
+    (
+        &["disk_free_limit.relative"],
+        "it is a multiple of the memory size; set limits.disk_free_bytes_min to a size or a percentage of the disk",
+    ),
+    (
+        &["default_user_tags", "default_permissions", "default_users"],
+        "the default user is an administrator with full permissions; define other users in definitions.file",
+    ),
+    (
+        &["default_limits", "default_policies"],
+        "define limits and operator policies for each virtual host, for example in definitions.file",
+    ),
+    (
+        &["definitions."],
+        "Warren imports local files only, once for each content",
+    ),
+    (
+        &["auth_mechanisms"],
+        "Warren always offers PLAIN and AMQPLAIN, and EXTERNAL to clients whose certificate names a user",
+    ),
+    (
+        &["anonymous_login"],
+        "Warren does not offer the ANONYMOUS mechanism",
+    ),
+    (
+        &["auth_", "http_dispatch", "management.oauth", "oauth"],
+        "Warren authenticates only its own users, by password or client certificate",
+    ),
+    (
+        &["password_hashing_module"],
+        "new passwords are hashed with Argon2id",
+    ),
+    (
+        &["credential_validator"],
+        "Warren enforces no password rules",
+    ),
+    (
+        &["ssl_options.password", "management.ssl.password"],
+        "the key file must not be encrypted; decrypt it with `openssl pkey`",
+    ),
+    (
+        &["ssl_options.crl"],
+        "Warren does not check certificate revocation",
+    ),
+    (
+        &["handshake_timeout", "ssl_handshake_timeout"],
+        "the handshake timeout is fixed at 10 s",
+    ),
+    (
+        &["ssl_", "management.ssl.", "management.listener.ssl"],
+        "[client_tls] needs a certfile and a keyfile, applies to AMQPS and HTTPS alike, and has fixed cipher suites",
+    ),
+    (
+        &[
+            "cluster_formation.peer_discovery_backend",
+            "cluster_formation.dns",
+            "cluster_formation.k8s",
+            "cluster_formation.consul",
+            "cluster_formation.etcd",
+            "cluster_formation.aws",
+            "cluster_formation.target_cluster_size_hint",
+        ],
+        "list the nodes in cluster.peers, or set cluster.peers_dns to a name with SRV records and cluster.initial_size",
+    ),
+    (
+        &["cluster_formation"],
+        "nodes keep trying to form the cluster, and only an operator removes a node",
+    ),
+    (
+        &["cluster_partition_handling"],
+        "Warren uses Raft: a minority stops serving, and rejoins by itself",
+    ),
+    (
+        &["net_ticktime", "cluster_keepalive", "distribution."],
+        "peer links use QUIC on cluster.listen, with fixed timeouts",
+    ),
+    (
+        &[
+            "connection_max",
+            "ranch_connection_max",
+            "channel_max_per_node",
+            "consumer_max",
+        ],
+        "limit connections and channels for each user or virtual host: `warrenctl limit set`",
+    ),
+    (
+        &["cluster_queue_limit", "cluster_exchange_limit", "vhost_max"],
+        "there are no cluster-wide limits; limit queues for each virtual host: `warrenctl limit set`",
+    ),
+    (
+        &["prometheus"],
+        "metrics are served at /metrics on http.listen; see http.metrics_objects_max",
+    ),
+    (
+        &[
+            "collect_statistics",
+            "management_agent",
+            "management.rates_mode",
+            "management.sample_",
+            "management.disable_stats",
+            "management.enable_queue_totals",
+        ],
+        "statistics are always collected, at a fixed interval",
+    ),
+    (
+        &["management.cors"],
+        "Warren sends no CORS headers; add them in a proxy",
+    ),
+    (&["management."], "the HTTP API has no such option"),
+    (
+        &["log."],
+        "Warren writes one log to standard error, with one level; audit.file records logins and changes",
+    ),
+    (
+        &["tcp_listen_options", "num_acceptors", "socket_writer"],
+        "socket options are fixed",
+    ),
+    (
+        &["reverse_dns_lookups"],
+        "clients are shown by their IP address",
+    ),
+    (
+        &["total_memory_available"],
+        "Warren reads the limit of its container or service; or set limits.memory_watermark to a size",
+    ),
+    (
+        &[
+            "vm_memory",
+            "memory_monitor",
+            "background_gc",
+            "hipe_",
+            "erlang.",
+            "delegate_count",
+            "sysmon_",
+            "default_worker_pool",
+            "channel_operation_timeout",
+        ],
+        "it tunes the Erlang runtime, which Warren does not use",
+    ),
+    (
+        &[
+            "raft.",
+            "quorum_queue",
+            "classic_queue",
+            "queue_index",
+            "msg_store",
+            "message_store",
+            "mirroring_",
+            "mnesia_",
+            "metadata_store",
+            "lazy_queue",
+        ],
+        "it tunes RabbitMQ's storage or replication; Warren keeps durable queues on three replicas in its own format",
+    ),
+    (
+        &[
+            "mqtt.",
+            "web_mqtt.",
+            "stomp.",
+            "web_stomp.",
+            "stream.",
+            "amqp1_0.",
+            "session_max",
+            "link_max",
+        ],
+        "Warren speaks only AMQP 0-9-1",
+    ),
+    (
+        &[
+            "shovel.",
+            "federation.",
+            "event_exchange.",
+            "tracing.",
+            "trust_store.",
+            "message_interceptors.",
+        ],
+        "Warren has no such plugin",
+    ),
+];
+
+/// Whether Warren behaves as `setting` asks without any configuration.
+pub(super) fn is_unnecessary(setting: &Setting) -> bool {
+    let is_value = |value: &&str| value.eq_ignore_ascii_case(&setting.value);
+    UNNECESSARY.iter().any(|(key, values)| {
+        // The keys below these two are other options, not list items.
+        let is_exact = key.starts_with("log.") || *key == "ssl_options";
+        (setting.key == *key || (!is_exact && setting.is_under(key))) && values.iter().any(is_value)
+    })
+}
+
+/// Returns why `setting` has no equivalent.
+pub(super) fn reason(setting: &Setting) -> &'static str {
+    let matches = |starts: &[&str]| starts.iter().any(|start| setting.key.starts_with(start));
+    let found = REASONS.iter().find(|(starts, _)| matches(starts));
+    found.map_or(
+        "Warren has no such setting; check the spelling",
+        |(_, reason)| reason,
+    )
+}
