@@ -1,65 +1,81 @@
 # A three-node cluster on one machine, one container per node. Run from the repository root:
-#   cluster-config/make-certificates cluster-config/container/certificates node1 node2 node3
-#   chmod 644 cluster-config/container/certificates/node*.key  # readable by the container user
+#   export WARREN_USER=admin WARREN_PASSWORD=SECRET
 #   docker compose -f cluster-config/container/compose.yaml up --build
-# The guest user can log in only from inside a container, so create a user first:
-#   docker compose -f cluster-config/container/compose.yaml exec node1 \
-#     warrenctl user declare admin --tags administrator --new-password SECRET
+# The two variables create the first administrator, and warrenctl logs in with them. Without them,
+# the only user is guest, who can log in only from inside a container.
 
 name: warren
 
-x-node: &node
+x-container: &container
   image: warren
-  restart: on-failure
-  stop_grace_period: 60s
+  pull_policy: never
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+
+x-node: &node
+  <<: *container
+  restart: on-failure
+  stop_grace_period: 60s
   ulimits:
     nofile: 1000000
-  healthcheck:
-    test:
-      - CMD
-      - bash
-      - -c
-      - exec 3<>/dev/tcp/127.0.0.1/15672 && printf 'GET /api/health HTTP/1.0\r\n\r\n' >&3 && head -n 1 <&3 | grep -q ' 200 '
-    interval: 5s
-    timeout: 3s
-    retries: 3
-    start_period: 30s
+  depends_on:
+    certificates: {condition: service_completed_successfully}
+  # The same for all nodes. Each is named after its host.
+  environment:
+    WARREN_CLUSTER_LISTEN: 0.0.0.0:7671
+    WARREN_CLUSTER_PEERS: node1:7671,node2:7671,node3:7671
+    WARREN_TLS_CA: certificates/ca.pem
+    WARREN_TLS_CERTIFICATE: certificates/{node}.pem
+    WARREN_TLS_KEY: certificates/{node}.key
+    WARREN_DEFAULT_USER: ${WARREN_USER:-}
+    WARREN_DEFAULT_PASSWORD: ${WARREN_PASSWORD:-}
 
 services:
-  node1:
-    <<: *node
+  # Creates or renews the certificates for peer links, as the nodes' user. The CA's key stays in a
+  # volume that no node mounts.
+  certificates:
+    <<: *container
     build:
       context: ../..
       dockerfile: cluster-config/container/Dockerfile
+    pull_policy: build
+    network_mode: none
+    healthcheck: {disable: true}
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        warrenctl cert generate node1 node2 node3 --folder .
+        cp ca.pem node*.pem node*.key /etc/warren/certificates
+    volumes:
+      - authority:/var/lib/warren
+      - certificates:/etc/warren/certificates
+  node1:
+    <<: *node
     hostname: node1
     ports: ["127.0.0.1:5672:5672", "127.0.0.1:15672:15672"]
     volumes:
       - node1:/var/lib/warren
-      - ./node1.toml:/etc/warren/warren.toml:ro
-      - ./certificates:/etc/warren/certificates:ro
+      - certificates:/etc/warren/certificates:ro
   node2:
     <<: *node
     hostname: node2
-    depends_on: [node1]
     ports: ["127.0.0.1:5673:5672", "127.0.0.1:15673:15672"]
     volumes:
       - node2:/var/lib/warren
-      - ./node2.toml:/etc/warren/warren.toml:ro
-      - ./certificates:/etc/warren/certificates:ro
+      - certificates:/etc/warren/certificates:ro
   node3:
     <<: *node
     hostname: node3
-    depends_on: [node1]
     ports: ["127.0.0.1:5674:5672", "127.0.0.1:15674:15672"]
     volumes:
       - node3:/var/lib/warren
-      - ./node3.toml:/etc/warren/warren.toml:ro
-      - ./certificates:/etc/warren/certificates:ro
+      - certificates:/etc/warren/certificates:ro
 
 volumes:
+  authority:
+  certificates:
   node1:
   node2:
   node3:

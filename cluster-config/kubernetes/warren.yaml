@@ -14,9 +14,9 @@ metadata:
   name: warren
   labels: {app.kubernetes.io/name: warren}
 data:
-  warren-0.toml: |
+  # The same for all pods. Each node is named after its pod.
+  warren.toml: |
     [node]
-    name = "warren-0"
     data_dir = "/var/lib/warren"
 
     [amqp]
@@ -26,75 +26,16 @@ data:
     listen = "0.0.0.0:15672"
 
     [cluster]
-    name = "warren"
     listen = "0.0.0.0:7671"
-    peers = [
-        { name = "warren-0", address = "warren-0.warren-nodes:7671" },
-        { name = "warren-1", address = "warren-1.warren-nodes:7671" },
-        { name = "warren-2", address = "warren-2.warren-nodes:7671" },
-    ]
-    shards = 12
+    # The SRV records of the port "links" of the headless Service.
+    peers_dns = "_links._udp.warren-nodes"
+    # The number of replicas at the first start. It need not change when the cluster grows.
+    initial_size = 3
 
     [tls]
     ca = "/etc/warren-certificates/ca.pem"
-    certificate = "/etc/warren-certificates/warren-0.pem"
-    key = "/etc/warren-certificates/warren-0.key"
-
-    [log]
-    format = "json"
-  warren-1.toml: |
-    [node]
-    name = "warren-1"
-    data_dir = "/var/lib/warren"
-
-    [amqp]
-    listen = "0.0.0.0:5672"
-
-    [http]
-    listen = "0.0.0.0:15672"
-
-    [cluster]
-    name = "warren"
-    listen = "0.0.0.0:7671"
-    peers = [
-        { name = "warren-0", address = "warren-0.warren-nodes:7671" },
-        { name = "warren-1", address = "warren-1.warren-nodes:7671" },
-        { name = "warren-2", address = "warren-2.warren-nodes:7671" },
-    ]
-    shards = 12
-
-    [tls]
-    ca = "/etc/warren-certificates/ca.pem"
-    certificate = "/etc/warren-certificates/warren-1.pem"
-    key = "/etc/warren-certificates/warren-1.key"
-
-    [log]
-    format = "json"
-  warren-2.toml: |
-    [node]
-    name = "warren-2"
-    data_dir = "/var/lib/warren"
-
-    [amqp]
-    listen = "0.0.0.0:5672"
-
-    [http]
-    listen = "0.0.0.0:15672"
-
-    [cluster]
-    name = "warren"
-    listen = "0.0.0.0:7671"
-    peers = [
-        { name = "warren-0", address = "warren-0.warren-nodes:7671" },
-        { name = "warren-1", address = "warren-1.warren-nodes:7671" },
-        { name = "warren-2", address = "warren-2.warren-nodes:7671" },
-    ]
-    shards = 12
-
-    [tls]
-    ca = "/etc/warren-certificates/ca.pem"
-    certificate = "/etc/warren-certificates/warren-2.pem"
-    key = "/etc/warren-certificates/warren-2.key"
+    certificate = "/etc/warren-certificates/{node}.pem"
+    key = "/etc/warren-certificates/{node}.key"
 
     [log]
     format = "json"
@@ -179,10 +120,6 @@ spec:
         - name: warren
           image: warren:latest
           imagePullPolicy: IfNotPresent
-          args: [--config, /etc/warren/$(POD_NAME).toml]
-          env:
-            - name: POD_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
           ports:
             - {name: amqp, containerPort: 5672}
             - {name: http, containerPort: 15672}

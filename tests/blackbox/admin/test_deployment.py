@@ -1,12 +1,11 @@
 """What an operator deploys with, cluster-config/: the files are well-formed, and nodes that are started as they say form a cluster.
 
-Containers, systemd and Kubernetes are not run: their command lines, configurations and probes are taken out of their files and run as processes, with
-addresses and folders of this machine.
+systemd is not run: its command line and configuration are taken out of its files and run as processes, with addresses and folders of this machine.
+test_containers.py runs the image, the compose file and the Kubernetes manifest.
 """
 
 from __future__ import annotations
 
-import base64
 import http.client
 import os
 import re
@@ -78,20 +77,6 @@ def status(port: int, path: str) -> int:
         connection.close()
 
 
-def make_the_first_user(text: str, port: int) -> None:
-    """Runs the command that a file's head has for it, as it stands there, and logs in as that user."""
-    ((command, name, password),) = re.findall(r"(warrenctl user declare (\S+) .*--new-password (\S+))$", text, re.M)
-    program = os.environ.get("WARRENCTL", str(CONFIGURATION.parent / "target/release/warrenctl"))
-    environment = {**os.environ, "WARREN_URL": f"http://127.0.0.1:{port}"}
-    made = subprocess.run([program, *shlex.split(command)[1:]], env=environment, capture_output=True, text=True, timeout=30)
-    assert made.returncode == 0, made.stderr
-    login = {"Authorization": "Basic " + base64.b64encode(f"{name}:{password}".encode()).decode()}
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
-    connection.request("GET", "/api/users", headers=login)
-    assert connection.getresponse().status == 200
-    connection.close()
-
-
 def unit() -> dict[str, list[str]]:
     """The settings of the systemd unit's section [Service]."""
     settings: dict[str, list[str]] = {}
@@ -124,7 +109,7 @@ def test_systemd_units_command_line_runs(tmp_path, certificates, eventually):
     text = (CONFIGURATION / "systemd/warren.toml").read_text()
     names = [peer["name"] for peer in tomllib.loads(text)["cluster"]["peers"]]
     made = certificates(*names)
-    texts = {name: text.replace('name = "node1"\ndata', f'name = "{name}"\ndata').replace("node1.pem", f"{name}.pem").replace("node1.key", f"{name}.key") for name in names}
+    texts = {name: text.replace("[node]", f'[node]\nname = "{name}"') for name in names}
     deployed = Deployed(tmp_path, texts, {"/etc/warren/certificates": made, "/var/log/warren/audit.json": tmp_path / "audit.json"})
     try:
         for name in names:
@@ -144,40 +129,7 @@ def test_systemd_units_command_line_runs(tmp_path, certificates, eventually):
     assert refused.returncode == 78
 
 
-def test_compose_file_and_image(tmp_path, certificates, eventually):
-    folder = CONFIGURATION / "container"
-    compose = yaml.safe_load((folder / "compose.yaml").read_text())
-    image = (folder / "Dockerfile").read_text()
-    assert re.findall(r"^USER (.*)$", image, re.M) == ["10001:10001"] and 'ENTRYPOINT ["/usr/bin/warren"]' in image
-    (arguments,) = re.findall(r"^CMD (.*)$", image, re.M)
-    # What is copied and built is there.
-    assert all(f"-p {crate}" in image for crate in ("warren", "warrenctl")) and (CONFIGURATION.parent / "Cargo.lock").is_file()
-    texts = {}
-    for name, service in compose["services"].items():
-        assert service["image"] == "warren" and service["hostname"] == name and service["read_only"] and service["cap_drop"] == ["ALL"]
-        volumes = [volume.split(":") for volume in service["volumes"]]
-        (own,) = [source for source, target, *_ in volumes if target == "/etc/warren/warren.toml"]
-        assert ["./certificates", "/etc/warren/certificates", "ro"] in volumes and [name, "/var/lib/warren"] in volumes and name in compose["volumes"]
-        texts[name] = (folder / own).read_text()
-        parsed = tomllib.loads(texts[name])
-        assert parsed["node"]["name"] == name
-        assert [peer["address"] for peer in parsed["cluster"]["peers"]] == [f"{peer}:7671" for peer in compose["services"]], "services are found by their names"
-    assert len(texts) == 3
-    deployed = Deployed(tmp_path, texts, {"/etc/warren/certificates": certificates(*texts)})
-    try:
-        for name in texts:
-            deployed.start(name, [argument.replace("/etc/warren/warren.toml", str(deployed.files[name])) for argument in yaml.safe_load(arguments)])
-        for name, service in compose["services"].items():
-            assert service["healthcheck"]["test"][0] == "CMD"
-            check = [word.replace("15672", str(deployed.ports[name][1])) for word in service["healthcheck"]["test"][1:]]
-            eventually(lambda: subprocess.run(check, capture_output=True, timeout=10).returncode == 0, f"{name} is healthy", 60)
-        make_the_first_user((folder / "compose.yaml").read_text(), deployed.ports["node1"][1])
-    finally:
-        deployed.stop()
-    assert subprocess.run(check, capture_output=True, timeout=10).returncode != 0, "a node that is not there is not healthy"
-
-
-def test_kubernetes_manifests(tmp_path, certificates, eventually):
+def test_kubernetes_manifests():
     manifests = list(yaml.safe_load_all((CONFIGURATION / "kubernetes/warren.yaml").read_text()))
     for manifest in manifests:
         kubernetes_validate.validate(manifest, "1.31", strict=True)
@@ -194,33 +146,12 @@ def test_kubernetes_manifests(tmp_path, certificates, eventually):
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     for port in by_kind["Service", "warren"]["spec"]["ports"]:
         assert port["targetPort"] in ports
-    texts = {key.removesuffix(".toml"): text for key, text in by_kind["ConfigMap", "warren"]["data"].items()}
-    pods = [f"warren-{number}" for number in range(stateful["replicas"])]
-    assert list(texts) == pods
-    for pod in pods:
-        parsed = tomllib.loads(texts[pod])
-        assert parsed["node"]["name"] == pod and {"amqp": parsed["amqp"]["listen"], "http": parsed["http"]["listen"], "links": parsed["cluster"]["listen"]} == {
-            name: f"0.0.0.0:{port}" for name, port in ports.items()}
-        assert parsed["cluster"]["peers"] == [{"name": peer, "address": f"{peer}.{stateful['serviceName']}:7671"} for peer in pods]
+    parsed = tomllib.loads(by_kind["ConfigMap", "warren"]["data"]["warren.toml"])
+    assert {"amqp": parsed["amqp"]["listen"], "http": parsed["http"]["listen"], "links": parsed["cluster"]["listen"]} == {
+        name: f"0.0.0.0:{port}" for name, port in ports.items()}
+    assert {"name": "links", "port": ports["links"], "protocol": "UDP"} in headless["ports"]
+    assert parsed["cluster"]["initial_size"] == stateful["replicas"]
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
     volumes = {volume["name"] for volume in stateful["template"]["spec"]["volumes"]} | {claim["metadata"]["name"] for claim in stateful["volumeClaimTemplates"]}
     assert set(mounts) == volumes
-    deployed = Deployed(tmp_path, texts, {mounts["certificates"]: certificates(*pods)})
-    try:
-        for pod in pods:
-            arguments = [argument.replace("$(POD_NAME)", pod) for argument in container["args"]]
-            assert arguments == ["--config", f"{mounts['configuration']}/{pod}.toml"]
-            deployed.start(pod, ["--config", str(deployed.files[pod])])
-        alive, ready, started = (container[probe]["httpGet"] for probe in ("livenessProbe", "readinessProbe", "startupProbe"))
-        assert {probe["port"] for probe in (alive, ready, started)} == {"http"}
-        for pod in pods:
-            eventually(lambda: status(deployed.ports[pod][1], ready["path"]) == 200, f"{pod} is ready", 60)
-        make_the_first_user((CONFIGURATION / "kubernetes/warren.yaml").read_text(), deployed.ports[pods[0]][1])
-        for pod in pods[1:]:
-            deployed.processes[pod].kill()
-            deployed.processes.pop(pod).wait(20)
-        port = deployed.ports[pods[0]][1]
-        eventually(lambda: status(port, ready["path"]) == 503, "a node without the others is not ready", 20)
-        assert status(port, alive["path"]) == status(port, started["path"]) == 200, "and yet must not be killed"
-    finally:
-        deployed.stop()
+    assert {container[probe]["httpGet"]["port"] for probe in ("livenessProbe", "readinessProbe", "startupProbe")} == {"http"}
