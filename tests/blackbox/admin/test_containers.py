@@ -68,7 +68,7 @@ def wait_healthy(container: Container, address: str = "127.0.0.1") -> None:
 
 
 def node_names(container: Container, *login: str) -> list[str]:
-    result = container.execute("warrenctl", *login, "--format", "json", "node", "list")
+    result = container.execute("warrenctl", *login, "-o", "json", "node", "list")
     assert result.returncode == 0, result.stderr
     return sorted(node["name"] for node in json.loads(result.stdout))
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import json
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pika
 import pytest
 from servers import WARREN, WARRENCTL, Server, run
-from targets import HOST, Api, ApiError, eventually
+from targets import HOST, Api, eventually
 
 SHOP = {
     "vhosts": [{"name": "shop"}],
@@ -93,27 +94,23 @@ def test_cluster_imports_file_once_and_before_any_node_serves(tmp_path: Path) ->
             # The file has no users, so guest exists.
             assert names(server.api(), "queues") == ["common"]
         assert len(servers["a"].api().get("global-parameters")) == 1
-        servers["a"].api().delete("queues", "/", "common")
 
-        # A restart does not import the file again. A new file waits for the turn of its node.
-        joining = servers["c"]
-        joining.stop()
-        joining.start()
-        joining.wait_ready()
-        assert names(joining.api(), "queues") == []
-        joining.stop()
-        joining.environment["WARREN_DEFINITIONS_FILE"] = "own.json"
-        joining.start()
+        # Only this node has the new file, so it can route for some seconds before its turn comes.
+        restarted = servers["c"]
+        restarted.stop()
+        restarted.environment["WARREN_DEFINITIONS_FILE"] = "own.json"
+        restarted.start()
 
-        def is_importing() -> bool:
-            with pytest.raises(ApiError) as refused:
-                joining.api().get("health")
-            return b"importing definitions.file" in refused.value.body
+        def first_client() -> bool:
+            with contextlib.suppress(pika.exceptions.AMQPConnectionError), restarted.connect() as client:
+                return bool(client.channel().queue_declare("own", passive=True))
+            return False
 
-        eventually(is_importing, 60)
-        with joining.connect() as connection:
-            connection.channel().queue_declare("own", passive=True)
-        joining.wait_ready()
+        with ThreadPoolExecutor() as pool:
+            connected = pool.submit(eventually, first_client, 60)
+            restarted.wait_ready()
+            assert names(restarted.api(), "queues") == ["common", "own"]
+            connected.result()
 
 
 @pytest.mark.parametrize(

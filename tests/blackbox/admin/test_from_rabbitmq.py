@@ -87,7 +87,7 @@ def test_converted_file_runs_node(tmp_path: Path) -> None:
     with Server(tmp_path, "--config", "warren.toml") as server, server.connect(*login, "shop"):
         api = server.api(*login)
         (node,), (client,) = api.get("nodes"), api.get("connections")
-        assert (node["mem_limit"], node["disk_free_limit"]) == (1 << 30, 2_000_000)
+        assert (node["queued_bytes_limit"], node["disk_free_limit"]) == (1 << 30, 2_000_000)
         assert client["timeout"] == 30
         assert [vhost["name"] for vhost in api.get("vhosts")] == ["imported", "shop"]
 

@@ -39,7 +39,7 @@ def test_variables_files_and_units_reach_running_node(tmp_path: Path) -> None:
     )
     with server, server.connect():
         (node,) = server.api().get("nodes")
-        assert (node["name"], node["mem_limit"]) == ("42", 3 << 29)
+        assert (node["name"], node["queued_bytes_limit"]) == ("42", 3 << 29)
         assert node["disk_free_limit"] == pytest.approx(shutil.disk_usage(tmp_path).total / 1e5, 1e-3)
         assert server.api().get("cluster-name") == {"name": "from a secret"}
         (client,) = server.api().get("connections")
