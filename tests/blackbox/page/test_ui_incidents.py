@@ -56,7 +56,7 @@ def test_two_nodes_down(cluster: OwnCluster, api: Api, vhost: str, tab: Tab) -> 
         expect(lengths.locator(".figures strong")).to_have_text(["3", "0", stored])
         expect(lengths.locator(".figures .state").last).to_have_text("Unavailable")
         expect(lengths.locator("header .badge")).to_have_text("partial")
-        expect(lengths).to_contain_text(re.compile(r"No response from node.*\d+ shards without a leader"))
+        expect(lengths).to_contain_text(re.compile(r"No response from node.* 12 shards without a leader"))
         expect(lengths.locator(".ready .line.partial")).not_to_have_count(0)
         tab.shoot("incident-two-nodes-down")
         for name, expected in ((vhost, ["0", "0", "0"]), ("/", ["3", "0", stored])):
