@@ -468,6 +468,7 @@ impl Cluster {
                     ^ start << 56,
             ),
             settings,
+            log: None,
             free_disk: Some(FreeDiskProbe::new(free_bytes)),
             max_feature_level: self.inner.supported_levels.borrow()[number],
             first_user: Some(("guest".into(), "guest".into())),

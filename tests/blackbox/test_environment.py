@@ -145,7 +145,8 @@ def test_clients_cannot_use_descriptors_of_storage(tmp_path: Path) -> None:
             Connection(cluster.amqp(1))
         assert "connection limit" in failure_of(node, *CONNECTION_LIMIT)
         sockets += flood((HOST, node.http))
-        assert 1 <= node.log.count("refusing connections") <= 3
+        refusals = [line for line in node.log.splitlines() if "refusing connections" in line and " repeated=" not in line]
+        assert 1 <= len(refusals) <= 23, "ten lines for each protocol, and few more while the test runs"
 
         # This needs new log segments.
         channel = first.channel()

@@ -32,7 +32,7 @@ def test_the_log_says_what_operators_want_to_know(cluster):
     for node in cluster.nodes:
         told(node, "listening", f"amqp=127.0.0.1:{node.amqp}", f"http=127.0.0.1:{node.http}", f'data="{node.folder / "data"}"')
         told(node, "node is up", f"node={node.name}")
-        assert re.search(r"leader=Some\(", told(node, "metadata leader changed", f"node={node.name}"))
+        assert re.search(r"leader=node[123]$", told(node, "metadata leader changed", f"node={node.name}"))
         told(node, "became shard leader")
     with Connection(cluster.amqp(3)) as connection:
         host, port = connection.sock.getsockname()

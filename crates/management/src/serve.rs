@@ -9,11 +9,14 @@
 //! Empty path segments are ignored, as in RabbitMQ, because some of its tools rely on that.
 
 use crate::router;
+use crate::server::path_prefix::{self, Prefixed};
 use crate::server::slot::ConnectionSlot;
 use axum::Router;
 use axum::extract::ConnectInfo;
 use axum::http::Uri;
 use axum::http::uri::PathAndQuery;
+use axum::response::{IntoResponse as _, Redirect};
+use futures::future::Either;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -45,24 +48,29 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// Serves a node's API on `listener`. Dropping the future closes all connections.
 pub async fn serve(node: Arc<Node>, listener: TcpListener) {
-    serve_with(node, listener, |stream| std::future::ready(Ok(stream))).await;
+    serve_with(node, listener, |stream, peer| {
+        std::future::ready(Some((stream, peer)))
+    })
+    .await;
 }
 
-/// Like [`serve`], but first runs `handshake` (such as TLS) on each connection. The handshake must
-/// enforce its own timeout.
+/// Like [`serve`], but first runs `handshake` (such as TLS) on each connection. It returns the
+/// stream and the client's address, which differs from the socket's behind a proxy. The handshake
+/// must enforce its own timeout and log its own failures.
 pub async fn serve_with<S, F>(
     node: Arc<Node>,
     listener: TcpListener,
-    handshake: impl Fn(TcpStream) -> F,
+    handshake: impl Fn(TcpStream, SocketAddr) -> F,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    F: Future<Output = std::io::Result<S>> + Send + 'static,
+    F: Future<Output = Option<(S, SocketAddr)>> + Send + 'static,
 {
     // The set aborts the recording task when this future is dropped.
     let mut recorder = JoinSet::new();
     let recorded = node.clone();
     recorder.spawn(async move { recorded.admin().record_history().await });
     let sockets = node.sockets().clone();
+    let prefix: Arc<str> = node.settings().http_path_prefix.as_str().into();
     let api = router(node);
     let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let login_slots = Arc::new(Semaphore::new(LOGINS_MAX));
@@ -81,16 +89,14 @@ pub async fn serve_with<S, F>(
                 if let Err(error) = stream.set_nodelay(true) {
                     tracing::debug!(%peer, %error, "failed to set TCP_NODELAY");
                 }
-                let (api, handshaking) = (api.clone(), handshake(stream));
+                let (api, prefix) = (api.clone(), prefix.clone());
+                let handshaking = handshake(stream, peer);
                 let slot =
                     ConnectionSlot::new(connection_slots.clone(), login_slots.clone(), permit);
                 connections.spawn(async move {
                     let _socket_permit = socket_permit;
-                    match handshaking.await {
-                        Ok(stream) => serve_connection(api, stream, peer, slot).await,
-                        Err(error) => {
-                            tracing::debug!(%peer, %error, "HTTP API handshake failed");
-                        }
+                    if let Some((stream, peer)) = handshaking.await {
+                        serve_connection(api, prefix, stream, peer, slot).await;
                     }
                 });
             }
@@ -106,6 +112,7 @@ pub async fn serve_with<S, F>(
 
 async fn serve_connection(
     api: Router,
+    prefix: Arc<str>,
     stream: impl AsyncRead + AsyncWrite + Unpin,
     peer: SocketAddr,
     slot: ConnectionSlot,
@@ -113,10 +120,18 @@ async fn serve_connection(
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo(peer));
         request.extensions_mut().insert(slot.clone());
+        match path_prefix::strip(&prefix, request.uri()) {
+            Prefixed::No => {}
+            Prefixed::Stripped(uri) => *request.uri_mut() = uri,
+            Prefixed::Bare => {
+                let redirect = Redirect::temporary(&format!("{prefix}/"));
+                return Either::Left(std::future::ready(Ok(redirect.into_response())));
+            }
+        }
         if let Some(uri) = without_empty_segments(request.uri()) {
             *request.uri_mut() = uri;
         }
-        TowerToHyperService::new(api.clone()).call(request)
+        Either::Right(TowerToHyperService::new(api.clone()).call(request))
     });
     let mut server = http1::Builder::new();
     server

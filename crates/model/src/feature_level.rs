@@ -84,6 +84,8 @@ impl FeatureLevel {
     pub const CHUNKS: FeatureLevel = FeatureLevel(7);
     /// Makes queue statistics carry the timestamp of the first message.
     pub const HEAD_TIMESTAMPS: FeatureLevel = FeatureLevel(7);
+    /// A node can ask a peer to change its log level.
+    pub const LOG_LEVEL_REQUESTS: FeatureLevel = FeatureLevel(7);
 }
 
 impl Default for FeatureLevel {

@@ -5,8 +5,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::FeatureLevel;
 use warren_model::command::PasswordHashing;
+use warren_model::{FeatureLevel, NodeId};
 use warren_session::Limits;
 use warren_transport::{PeerAddress, Tls};
 
@@ -48,6 +48,8 @@ pub struct Config {
     pub seed: Option<u64>,
     /// Reports the free space on the data volume. `None` disables the disk alarm.
     pub free_disk: Option<FreeDiskProbe>,
+    /// The process's log. `None` if the node does not own it, as in simulations.
+    pub log: Option<Arc<dyn LogControl>>,
     /// Limits and timeouts that apply to clients.
     pub settings: Settings,
     /// Name and password of an administrator that is created at bootstrap, with full permissions
@@ -98,6 +100,11 @@ pub struct Settings {
     pub queue_write_checks: bool,
     /// Maximum number of queues that `/metrics/per-object` reports; 0 reports none.
     pub metrics_objects_max: usize,
+    /// A path such as `/warren` under which the HTTP listeners also serve every route, or empty.
+    pub http_path_prefix: String,
+    /// How long a consumer may leave its oldest delivery unsettled before a warning is logged. Zero
+    /// disables the warning.
+    pub stuck_consumer_after: Duration,
     /// Rate limit for all shard snapshots that this node sends; 0 means unlimited.
     pub snapshot_bytes_per_second: u64,
     /// Retention limits for shard logs.
@@ -164,11 +171,26 @@ impl Default for Settings {
             login_failures_per_minute: 0,
             queue_write_checks: false,
             metrics_objects_max: 0,
+            http_path_prefix: String::new(),
+            stuck_consumer_after: Duration::from_secs(60),
             snapshot_bytes_per_second: 100 << 20,
             logs: ShardLogLimits::default(),
             wall_clock_ms: system_clock_ms,
         }
     }
+}
+
+/// The log of the process that runs a node.
+pub trait LogControl: fmt::Debug + Send + Sync {
+    /// Returns the most verbose level that is logged.
+    fn level(&self) -> tracing::Level;
+
+    /// Changes the level until the process restarts.
+    fn set_level(&self, level: tracing::Level);
+
+    /// Makes the log show `name` wherever a line mentions `node`. Most subsystems, and the errors
+    /// of libraries, know nodes only by their ids.
+    fn name_node(&self, node: NodeId, name: &str);
 }
 
 /// A callback that returns the free bytes on the data volume, or `None` if they cannot be

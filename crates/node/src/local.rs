@@ -52,6 +52,13 @@ impl LocalNode {
         Incarnation(self.incarnation.load(Ordering::Acquire))
     }
 
+    /// Makes the log show `name` instead of the node's id.
+    pub(crate) fn name_in_log(&self, node: NodeId, name: &str) {
+        if let Some(log) = &self.config.log {
+            log.name_node(node, name);
+        }
+    }
+
     /// Returns whether shutdown has begun.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)

@@ -71,6 +71,7 @@ pub(crate) async fn start_at_level(max_level: FeatureLevel) -> Arc<Node> {
         tls: tls(),
         seed: None,
         settings: Settings::default(),
+        log: None,
         free_disk: None,
         max_feature_level: max_level,
         first_user: Some(("guest".into(), "guest".into())),

@@ -386,6 +386,7 @@ impl Channel {
         method: (u16, u16),
         host: &mut impl Host,
     ) {
+        host.channel_failed(self.number, code, text);
         self.flush_confirms(core);
         self.release_all(
             core,

@@ -17,6 +17,7 @@
 
 use crate::channel::{Channel, ChannelState};
 use crate::channels::Channels;
+use crate::close::CloseCause;
 use crate::config::{Limits, ServerIdentity};
 use crate::consumers::ConsumerEntry;
 use crate::publish::parse_complete_publish;
@@ -123,6 +124,7 @@ pub struct Session {
     /// The reason why the login was refused, for the log.
     pub(crate) refused_login: Option<String>,
     pub(crate) login_succeeded: Option<bool>,
+    pub(crate) close_cause: Option<CloseCause>,
 }
 
 /// The result of [`Session::step`].
@@ -174,6 +176,7 @@ impl Session {
             challenged_user: None,
             refused_login: None,
             login_succeeded: None,
+            close_cause: None,
         }
     }
 
@@ -238,6 +241,11 @@ impl Session {
     /// Why a login was refused, if one was.
     pub fn refused_login(&self) -> Option<&str> {
         self.refused_login.as_deref()
+    }
+
+    /// Returns who began to close the connection and why, once either side has.
+    pub fn close_cause(&self) -> Option<&CloseCause> {
+        self.close_cause.as_ref()
     }
 
     /// Returns whether the login succeeded, or `None` if it is undecided.
@@ -593,6 +601,7 @@ impl Session {
         if matches!(self.phase, Phase::Ending | Phase::Closing | Phase::Closed) {
             return;
         }
+        self.close_cause = Some(CloseCause::by_server(code, text));
         if self.phase == Phase::Header {
             // The peer has not sent the AMQP header, so it may not understand connection.close.
             self.phase = Phase::Closed;
@@ -691,7 +700,9 @@ impl Session {
             }
             (Phase::TuneOk, Method::ConnectionTuneOk(m)) => self.tune_ok(&m),
             (Phase::Open, Method::ConnectionOpen(m)) => self.connection_open(&m, host),
-            (_, Method::ConnectionClose(_)) => {
+            (_, Method::ConnectionClose(close)) => {
+                let text = String::from_utf8_lossy(close.reply_text.as_bytes());
+                self.close_cause = Some(CloseCause::by_client(close.reply_code, text));
                 self.flush_confirms();
                 self.release_channels(host);
                 if self.phase == Phase::Running {

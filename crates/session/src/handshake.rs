@@ -27,6 +27,9 @@ impl Session {
         let may_be = |header: &[u8; 8]| buf[..compared] == header[..compared];
         if !may_be(&PROTOCOL_HEADER) && !may_be(&HEADER_0_9) {
             self.core.out.extend_from_slice(&PROTOCOL_HEADER);
+            let received = buf[..compared].escape_ascii();
+            let text = format!("expected the AMQP 0-9-1 protocol header, received '{received}'");
+            self.close_cause = Some(crate::CloseCause::by_server(0, text));
             self.phase = Phase::Closed;
             return Step::Consumed(buf.len());
         }

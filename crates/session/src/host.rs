@@ -204,6 +204,8 @@ pub trait Host {
     fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck;
     /// Notifies the host of an equivalent queue redeclaration, for which no command is proposed.
     fn queue_declared(&mut self) {}
+    /// Notifies the host that the server is closing a channel with this reply code and text.
+    fn channel_failed(&mut self, _channel: u16, _code: u16, _text: &str) {}
     /// Returns 403 unless the user has some permission on the queue, whether or not it exists. This
     /// hides a queue's existence from users without permissions.
     fn check_any_permission(&self, queue: &str) -> Result<(), Refusal>;

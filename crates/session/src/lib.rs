@@ -32,6 +32,7 @@
 mod basic;
 mod channel;
 mod channels;
+mod close;
 mod config;
 mod confirms;
 mod connection;
@@ -48,13 +49,14 @@ mod topology;
 mod transaction;
 mod unacked;
 
+pub use close::{CloseCause, CloseInitiator};
 pub use config::{Limits, ServerIdentity};
 pub use connection::{Phase, Session};
 pub use consumers::ConsumerDelivery;
 pub use host::{DeclareCheck, GetDelivery, Host, HostReply, HostRequest, Publish, PublishStatus};
 pub use publish::{check_properties, check_size};
 pub use reply_to::{REPLY_TO, with_reply_address};
-pub use stats::{ChannelStatus, ConsumerStatus, MessageCounts};
+pub use stats::{ChannelStatus, ConsumerStatus, MessageCounts, OldestUnacked};
 
 use warren_model::Refusal;
 use warren_protocol::{DecodeError, is_connection_error, reply_name};

@@ -5,6 +5,8 @@
 
 use crate::channel::ChannelState;
 use crate::connection::Session;
+use crate::unacked::LOST_POSITION;
+use std::collections::BTreeMap;
 use std::ops::{AddAssign, Sub};
 use std::sync::atomic::Ordering;
 
@@ -150,7 +152,50 @@ pub struct ConsumerStatus<'a> {
     pub stalled_since_ms: Option<u64>,
 }
 
+/// The oldest delivery that a consumer has not settled.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OldestUnacked<'a> {
+    /// The channel number.
+    pub channel: u16,
+    /// The consumer tag, which is empty for messages from basic.get.
+    pub consumer_tag: &'a [u8],
+    /// The delivery tag.
+    pub delivery_tag: u64,
+    /// The delivery time, from [`crate::Host::now_ms`].
+    pub since_ms: u64,
+    /// The number of deliveries that the consumer has not settled.
+    pub unacked: u64,
+}
+
 impl Session {
+    /// Returns whether the session has a consumer, or has used basic.get on an open channel.
+    pub fn has_consumers(&self) -> bool {
+        !self.core.consumers.is_empty()
+    }
+
+    /// Returns the oldest unsettled delivery of each consumer that has one, keyed by the consumer's
+    /// number. Takes time proportional to the number of unsettled deliveries.
+    pub fn oldest_unacked(&self) -> BTreeMap<u32, OldestUnacked<'_>> {
+        let mut oldest = BTreeMap::new();
+        for channel in self.channels.iter() {
+            let deliveries = channel.unacked.iter();
+            for delivery in deliveries.filter(|delivery| delivery.position != LOST_POSITION) {
+                let entry = oldest.entry(delivery.consumer).or_insert_with(|| {
+                    let consumer = self.core.consumers.get(&delivery.consumer);
+                    OldestUnacked {
+                        channel: channel.number,
+                        consumer_tag: consumer.map_or(&[], |consumer| &consumer.tag),
+                        delivery_tag: delivery.tag,
+                        since_ms: delivery.since_ms,
+                        unacked: 0,
+                    }
+                });
+                entry.unacked += 1;
+            }
+        }
+        oldest
+    }
+
     /// Returns the message counters summed over all channels, including closed ones.
     pub fn counts(&self) -> MessageCounts {
         self.core.counts

@@ -76,7 +76,7 @@ pub enum TlsError {
     },
     /// The peers would refuse the certificate.
     #[error(
-        "other nodes would refuse the certificate in {certificate} (CA: {ca}): {problem}; it must be issued by that CA, be valid now, be for both server and client use, and carry the DNS name \"{SERVER_NAME}\""
+        "other nodes would refuse the certificate in {certificate} (CA: {ca}): {problem}; it must be issued by that CA, be valid now, be for both server and client use, and carry the DNS name \"{SERVER_NAME}\"; renew or replace it (`warrenctl cert generate`)"
     )]
     Unacceptable {
         /// The certificate's file.

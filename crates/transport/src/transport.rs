@@ -368,7 +368,8 @@ impl TransportState {
             ..
         } = &link.hello;
         tracing::info!(
-            "link with node {name:?} is up: {id}, identity {node}, incarnation {}, address {}",
+            id = node.to_string(),
+            "link with node {name:?} is up: {id}, incarnation {}, address {}",
             incarnation.0,
             link.connection.remote_address()
         );

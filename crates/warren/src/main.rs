@@ -123,6 +123,13 @@ fn main() -> ExitCode {
         );
         return fail(EX_UNAVAILABLE, &message);
     }
+    tracing::info!(
+        version = env!("CARGO_PKG_VERSION"),
+        node = file.node.name,
+        config = arguments.config.as_deref().and_then(Path::to_str),
+        pid = std::process::id(),
+        "starting Warren"
+    );
     for warning in &file.sources.warnings {
         tracing::warn!("{warning}");
     }
@@ -151,6 +158,7 @@ fn main() -> ExitCode {
     if let Some(traces) = traces {
         traces.finish();
     }
+    logging::flush();
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is::<ConfigError>() => fail(EX_CONFIG, &*error),

@@ -8,7 +8,9 @@ use crate::listen::listener::{self, ListenerKind};
 use crate::listen::local;
 use crate::listen::tls::ClientTls;
 use crate::open_files;
-use crate::setup::{free_disk, node_config, reserve_bytes, tls_listeners};
+use crate::setup::{free_disk, node_config, reserve_bytes};
+use crate::telemetry::certificate_expiry::log_certificate_expiry;
+use crate::telemetry::logging;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -41,6 +43,12 @@ pub(crate) async fn run(
     let http = listener::bind_all(&file.http.listen)?;
     let amqps = listener::bind_all(&file.amqp.tls_listen)?;
     let https = listener::bind_all(&file.http.tls_listen)?;
+    let amqp_addresses = listener::local_addresses(&amqp)?.join(",");
+    let http_addresses = listener::local_addresses(&http)?.join(",");
+    let tls_addresses = [
+        ("amqp/ssl", listener::local_addresses(&amqps)?),
+        ("https", listener::local_addresses(&https)?),
+    ];
     permissions::restrict(&file.node.data_dir);
     quarantine::finish_interrupted(&file.node.data_dir)?;
     let mut storage_settings = RocksSettings {
@@ -102,14 +110,15 @@ pub(crate) async fn run(
             tracing::warn!(%error, "failed to create the local socket in the data directory; `warren recover-admin` is unavailable on this machine");
         }
     }
+    let amqp_proxies = || file.amqp.trusted_proxies.clone();
+    let http_proxies = || file.http.trusted_proxies.clone();
     for amqp in amqp {
-        serving.spawn_on(
-            listener::serve(node.clone(), amqp, ListenerKind::Plain),
-            work,
-        );
+        let serve = listener::serve(node.clone(), amqp, ListenerKind::Plain, amqp_proxies());
+        serving.spawn_on(serve, work);
     }
     for http in http {
-        api.spawn_on(warren_management::serve(node.clone(), http), work);
+        let serve = listener::serve_http(node.clone(), http, ListenerKind::Plain, http_proxies());
+        api.spawn_on(serve, work);
     }
     match client_tls {
         None => node.set_certificates(links),
@@ -117,15 +126,14 @@ pub(crate) async fn run(
             tls.report_certificates(&node);
             for amqps in amqps {
                 let kind = ListenerKind::Tls(tls.clone());
-                serving.spawn_on(listener::serve(node.clone(), amqps, kind), work);
+                serving.spawn_on(
+                    listener::serve(node.clone(), amqps, kind, amqp_proxies()),
+                    work,
+                );
             }
             for https in https {
-                let handshake = tls.clone();
-                let handshake = move |stream| {
-                    let tls = handshake.clone();
-                    async move { tls.accept(stream).await }
-                };
-                let serve = warren_management::serve_with(node.clone(), https, handshake);
+                let kind = ListenerKind::Tls(tls.clone());
+                let serve = listener::serve_http(node.clone(), https, kind, http_proxies());
                 api.spawn_on(serve, work);
             }
             let node = node.clone();
@@ -139,10 +147,13 @@ pub(crate) async fn run(
             );
         }
     }
+    serving.spawn_on(log_certificate_expiry(node.clone()), work);
     let data = files.data_dir.as_deref().unwrap_or_default();
-    tracing::info!(amqp = %file.amqp.listen, http = %file.http.listen, data, "listening");
-    for (protocol, address) in tls_listeners(&file) {
-        tracing::info!(protocol, address, "listening with TLS");
+    tracing::info!(amqp = %amqp_addresses, http = %http_addresses, data, "listening");
+    for (protocol, addresses) in tls_addresses {
+        for address in addresses {
+            tracing::info!(protocol, address, "listening with TLS");
+        }
     }
     let mut result = Ok(());
     let recovery = tokio::select! {
@@ -219,6 +230,7 @@ fn quarantine_and_restart(file: &ConfigFile, corruption: StorageError) -> anyhow
 /// disk. Returns only on failure.
 fn restart() -> anyhow::Error {
     use std::os::unix::process::CommandExt;
+    logging::flush();
     tracing::warn!("restarting");
     match std::env::current_exe() {
         Ok(program) => std::process::Command::new(program)

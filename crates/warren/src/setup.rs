@@ -129,6 +129,7 @@ pub(crate) fn node_config(
         tls,
         seed: None,
         free_disk: Some(free_disk(file.node.data_dir.clone())),
+        log: crate::telemetry::logging::control(),
         settings: Settings {
             wall_clock_ms: Settings::default().wall_clock_ms,
             limits: Limits {
@@ -150,6 +151,8 @@ pub(crate) fn node_config(
             login_failures_per_minute: limits.login_failures_per_minute,
             queue_write_checks: file.authorization.queue_write_checks,
             metrics_objects_max: file.http.metrics_objects_max,
+            http_path_prefix: file.http.path_prefix.as_str().to_owned(),
+            stuck_consumer_after: Duration::from_secs(file.log.stuck_consumer_s.into()),
             logs: disk.map_or_else(ShardLogLimits::default, |bytes| {
                 ShardLogLimits::for_disk(bytes, file.cluster.shards)
             }),

@@ -106,7 +106,7 @@ CASES = {
     "connection list": Case(), "connection show": Case("{connection}"), "connection close": Case("none --yes", **NONE), "connection close-all": Case("--of-user one --yes"),
     "channel list": Case(), "channel show": Case("{channel}"), "consumer list": Case(), "node list": Case(), "node show": Case("node3"),
     "message publish": Case(f"--key q --payload x {IN}"), "message get": Case(f"q {IN}"), "message purge": Case(f"q --yes {IN}"),
-    "definitions export": Case(), "definitions import": Case("{definitions}"), "check": Case("alarms"), "log tail": Case(),
+    "definitions export": Case(), "definitions import": Case("{definitions}"), "check": Case("alarms"), "log level": Case(), "log tail": Case(),
     "password hash": Case("x", **ALONE), "cert generate": Case("n --folder {folder}", **ALONE), "completions": Case("bash", **ALONE),
     "config from-rabbitmq": Case("-", **ALONE),
     "config example": Case(**ALONE), "manual": Case("{folder}/man", **ALONE), "cluster new": Case("--nodes a,b,c --folder {folder}", DATA, DATA),

@@ -106,7 +106,7 @@ def test_a_node_is_drained_under_load_and_nothing_is_lost(own, eventually):
     # It cannot say what it still has, and nobody counts on that.
     own.run("cluster", "drain", "node2", "--yes", "--wait", "--timeout", "20")
     drained.start()
-    drained.ready()
+    eventually(lambda: drained.get("health", query={"allow_drained": "true"}).status == 200, "node2 serves", 60)
     assert member(node, "node2")["draining"] is True, "a restart does not revive it"
 
     answer = json.loads(own.run("cluster", "revive", "node2", "--wait", "--timeout", "50", "--output", "json").stdout)

@@ -88,7 +88,7 @@ CHANGES = [
     ("POST", "queues/%2F/w/actions", {"action": "sync"}), ("POST", "rebalance/queues", None),
     ("POST", "cluster/drain/node1", None), ("POST", "cluster/revive/node1", None), ("POST", "cluster/forget/node1", None),
     ("POST", "queues/quorum/replicas/on/node1/grow", None), ("DELETE", "queues/quorum/replicas/on/node1/shrink", None),
-    ("PUT", "feature-flags/quorum_queue/enable", None), ("PUT", "nodes/node1/watermarks", {"memory": {"of_memory": 0.6}}), ("DELETE", "reset", None), ("DELETE", "reset/node1", None)]
+    ("PUT", "feature-flags/quorum_queue/enable", None), ("PUT", "nodes/node1/log-level", {"level": "info"}), ("PUT", "nodes/node1/watermarks", {"memory": {"of_memory": 0.6}}), ("DELETE", "reset", None), ("DELETE", "reset/node1", None)]
 
 
 @pytest.mark.parametrize("method, path, body", CHANGES)

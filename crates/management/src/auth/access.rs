@@ -249,7 +249,7 @@ async fn verify_password(node: &Arc<Node>, login: &HttpLogin) -> Result<(), Stri
 }
 
 async fn identify(node: &Arc<Node>, login: HttpLogin) -> Result<(Access, HttpLogin), Error> {
-    let HttpLogin { user, peer, .. } = &login;
+    let user = &login.user;
     // Read this first: a refusal is delayed, and the cluster may bootstrap in the meantime.
     let is_bootstrapped = node.metadata().table().read().cluster().is_some();
     let result = verify_password(node, &login).await;
@@ -261,8 +261,7 @@ async fn identify(node: &Arc<Node>, login: HttpLogin) -> Result<(Access, HttpLog
                 "this node has no users yet: it has not bootstrapped or joined a cluster",
             ));
         }
-        audit::login_refused(&login.audit_actor(), &why);
-        tracing::info!(%peer, why, "HTTP API login refused");
+        report_refused_login(&login, &why);
         return Err(Error::not_authorised(administrators::login_failed_message(
             node,
         )));
@@ -279,10 +278,16 @@ async fn identify(node: &Arc<Node>, login: HttpLogin) -> Result<(Access, HttpLog
     node.access().count_login(LoginProtocol::Http, has_api_tag);
     if !has_api_tag {
         let why = "Not management user";
-        audit::login_refused(&login.audit_actor(), why);
+        report_refused_login(&login, why);
         return Err(Error::not_authorised(why));
     }
     Ok((access, login))
+}
+
+fn report_refused_login(login: &HttpLogin, reason: &str) {
+    let actor = login.audit_actor();
+    audit::login_refused(&actor, reason);
+    tracing::warn!(peer = %login.peer, user = actor.user, reason, "HTTP API login refused");
 }
 
 fn parse_basic_auth(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {

@@ -14,8 +14,13 @@ use operations::{OPERATIONS, Operation, ResponseKind};
 use serde_json::{Map, Value, json};
 
 /// Serves `/api/openapi.json`.
-pub(crate) async fn document() -> Json<Value> {
-    Json(build_document())
+pub(crate) async fn document(node: crate::NodeState) -> Json<Value> {
+    let mut document = build_document();
+    let prefix = &node.settings().http_path_prefix;
+    if !prefix.is_empty() {
+        document["servers"][0]["url"] = json!(prefix);
+    }
+    Json(document)
 }
 
 fn build_document() -> Value {

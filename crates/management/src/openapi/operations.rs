@@ -226,6 +226,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     set("/api/cluster-name", Administrator, "Set the cluster name", "NewName"),
     get("/api/nodes", Monitor, "List nodes", List("Node")),
     get("/api/nodes/{node}", Monitor, "Get a node", One("Node")),
+    set("/api/nodes/{node}/log-level", Administrator, "Set a node's log level until it restarts", "NewLogLevel"),
     set("/api/nodes/{node}/watermarks", Administrator, "Set a node's memory and disk alarm thresholds until it restarts", "NewWatermarks"),
     get("/api/nodes/{node}/memory", Monitor, "Get a node's memory use", One("Memory")),
     get("/api/nodes/{node}/memory/relative", Monitor, "Get a node's memory use as percentages", One("Memory")),

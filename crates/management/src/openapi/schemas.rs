@@ -100,6 +100,10 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
             "Examine only the queues and exchanges of this virtual host",
         )],
         ("get", "/api/ring") => vec![flag("queues", "Count the queues of each shard")],
+        ("get", "/api/health") => vec![flag(
+            "allow_drained",
+            "Pass on a drained node, which still serves the clients that connect to it",
+        )],
         ("get", "/api/log") => {
             let integer = |name, description| {
                 query_param(name, json!({"type": "integer", "minimum": 0}), description)
@@ -598,6 +602,13 @@ fn request_schemas() -> Map<String, Value> {
                 schema(&["of_memory"], json!({"of_memory": {"type": "number"}})),
             ]});
             schema(&[], json!({"memory": amount, "disk_free": amount}))
+        }),
+        ("NewLogLevel", {
+            let levels = ["error", "warn", "warning", "info", "debug", "trace"];
+            schema(
+                &["level"],
+                json!({"level": {"type": "string", "enum": levels}}),
+            )
         }),
         ("NewLeader", schema(&["node"], json!({"node": text()}))),
         ("NewName", schema(&["name"], json!({"name": text()}))),

@@ -11,8 +11,8 @@ mod cross_site;
 mod samples;
 
 use crate::api::cluster::{
-    connections, diff, feature_flags, log, membership, nodes, overview, replicas, ring, status,
-    totals, watermarks,
+    connections, diff, feature_flags, log, log_level, membership, nodes, overview, replicas, ring,
+    status, totals, watermarks,
 };
 use crate::api::definitions::{export, import};
 use crate::api::health::{checks, quorum};
@@ -158,6 +158,7 @@ fn status_routes() -> Router<Arc<Node>> {
         )
         .route("/api/nodes", get(nodes::list))
         .route("/api/nodes/{node}", get(nodes::get))
+        .route("/api/nodes/{node}/log-level", put(log_level::set))
         .route("/api/nodes/{node}/watermarks", put(watermarks::set))
         .route("/api/nodes/{node}/memory", get(nodes::memory))
         .route(

@@ -7,7 +7,8 @@
 const [TIMEOUT_MS, DEFINITIONS_TIMEOUT_MS] = [20_000, 130_000];
 
 export const token = {
-  key: "warren.token",
+  // Clusters under different path prefixes of one site must not share a token.
+  key: `warren.token${location.pathname.replace(/\/$/, "")}`,
   get: () => localStorage.getItem(token.key),
   set: (/** @type {string} */ value) => localStorage.setItem(token.key, value),
   drop() {

@@ -228,6 +228,9 @@ pub(crate) async fn execute_request(
             watermarks::set(&admin.alarms, new);
             serde_json::to_vec(&()).ok()
         }
+        AdminRequest::SetLogLevel { level, user } => {
+            serde_json::to_vec(&admin.set_own_log_level(&level, &user)).ok()
+        }
         AdminRequest::Logins => serde_json::to_vec(&admin.access.login_counts.snapshot()).ok(),
         AdminRequest::ResetLogins => {
             tracing::info!("resetting login counts at an operator's request");

@@ -86,6 +86,8 @@ pub struct NodeInfo {
     pub links: Vec<LinkTraffic>,
     /// Paths that the process reads and writes.
     pub files: ProcessFiles,
+    /// The current log level; `None` from a release that cannot change it.
+    pub log_level: Option<String>,
     /// The certificates that the node presents.
     pub certificates: Vec<Certificate>,
 }
@@ -211,6 +213,7 @@ impl Admin {
             disk_free_limit: self.alarms.watermarks.disk_free_limit(),
             links: self.link_traffic(),
             files: self.cluster.local.config.files.clone(),
+            log_level: self.log_level(),
             certificates: self.certificates.read().clone(),
         }
     }

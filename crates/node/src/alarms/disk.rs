@@ -89,15 +89,19 @@ pub(super) fn check_disk(alarms: &Alarms) -> Option<u64> {
         let unwritten = alarms.watermarks.pending_writes.unwritten.load(SeqCst);
         let limit = alarms.watermarks.disk_free_limit();
         headroom = free.saturating_sub(unwritten + reserve).checked_sub(limit);
-        if std::mem::replace(&mut low.disk, headroom.is_none()) != low.disk {
-            tracing::warn!(
-                free,
-                unwritten,
-                reserve,
-                limit,
-                low = low.disk,
-                "disk alarm changed: free space crossed the disk watermark"
-            );
+        let was_low = std::mem::replace(&mut low.disk, headroom.is_none());
+        let config = &alarms.cluster.local.config;
+        match (was_low, low.disk) {
+            (false, true) => tracing::warn!(
+                node = config.name,
+                data_dir = config.files.data_dir,
+                free_bytes = free,
+                pending_bytes = unwritten + reserve,
+                limit_bytes = limit,
+                "disk alarm raised: free space is below limits.disk_free_bytes_min; free up disk space, or consume or purge queued messages"
+            ),
+            (true, false) => tracing::info!(node = config.name, free_bytes = free, limit_bytes = limit, "disk alarm cleared"),
+            (false, false) | (true, true) => {}
         }
     });
     headroom

@@ -146,12 +146,16 @@ impl Alarms {
 
     /// Stores a peer's alarms. `None` means that its link was lost.
     pub(crate) fn set_peer_alarms(&self, peer: NodeId, low: Option<LowResources>) {
+        let mut before = None;
         let changed = self.raised.change(|state| {
-            match low.filter(|low| low.any()) {
+            before = match low.filter(|low| low.any()) {
                 Some(low) => state.peers.insert(peer, low),
                 None => state.peers.remove(&peer),
             };
         });
+        if let Some(low) = low {
+            log_peer_alarms(peer, before.unwrap_or_default(), low);
+        }
         self.block_or_unblock(changed);
     }
 
@@ -172,12 +176,29 @@ impl Alarms {
             Some(Some(reason)) => {
                 tracing::warn!(
                     reason,
-                    "resource alarm on this node or a peer; blocking publishers"
+                    "blocking publishers until all resource alarms clear"
                 );
                 self.messenger
                     .broadcast_to_sessions(|| InboxMessage::Alarm(Some(reason.to_owned())));
             }
         }
+    }
+}
+
+fn log_peer_alarms(node: NodeId, before: LowResources, after: LowResources) {
+    match (before.disk, after.disk) {
+        (false, true) => {
+            tracing::warn!(%node, "disk alarm raised on another node; free up disk space there, or consume or purge queued messages")
+        }
+        (true, false) => tracing::info!(%node, "disk alarm cleared on another node"),
+        (false, false) | (true, true) => {}
+    }
+    match (before.memory, after.memory) {
+        (false, true) => {
+            tracing::warn!(%node, "memory alarm raised on another node; consume or purge its longest queues (`warrenctl queue list --sort=-messages`)")
+        }
+        (true, false) => tracing::info!(%node, "memory alarm cleared on another node"),
+        (false, false) | (true, true) => {}
     }
 }
 

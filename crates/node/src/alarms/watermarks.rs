@@ -169,7 +169,7 @@ fn check_memory(alarms: &Alarms) {
                 tracing::warn!(
                     bytes,
                     limit,
-                    "memory alarm raised: queued messages reached the memory watermark"
+                    "memory alarm raised: queued messages reached the memory watermark; consume or purge the longest queues (`warrenctl queue list --sort=-messages`)"
                 );
             } else {
                 tracing::info!(bytes, limit, "memory alarm cleared");

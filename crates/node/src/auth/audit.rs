@@ -6,6 +6,9 @@
 //! that leads the metadata group at the time. Other actions that the broker takes on its own, such
 //! as deleting a queue with its connection or last consumer, are not recorded. Secrets are never
 //! recorded.
+//!
+//! Changes also go to the operator log, except for the declarations and bindings that AMQP clients
+//! make as part of their normal work.
 
 use crate::spans;
 use std::collections::BTreeMap;
@@ -90,21 +93,29 @@ pub(crate) fn queue_write_denied(actor: &Actor, vhost: &str, exchange: &str, que
 /// `action` is the name that [`crate::Node::propose_for`] would record, or the method of an HTTP
 /// API request. `object` is the target of the change.
 pub fn change_refused(actor: &Actor, action: &str, vhost: &str, object: &str, reason: &str) {
-    let Actor { user, peer, via } = actor;
-    tracing::info!(target: TARGET, event = "change", user, peer, via, action, vhost, object, detail = "", outcome = "refused", reason);
+    record_change(actor, action, (vhost, object), "", ("refused", reason));
 }
 
 /// Records that an operator paused a queue, or moved or deleted messages in it.
 pub fn queue_changed(actor: &Actor, action: &str, vhost: &str, object: &str, detail: &str) {
-    let Actor { user, peer, via } = actor;
-    tracing::info!(target: TARGET, event = "change", user, peer, via, action, vhost, object, detail, outcome = "done", reason = "");
+    record_change(actor, action, (vhost, object), detail, ("done", ""));
 }
 
 /// Records that an operator set a node's alarm watermarks.
 pub(crate) fn watermarks_set(actor: &Actor, node: &str, detail: &str, is_done: bool) {
-    let Actor { user, peer, via } = actor;
     let outcome = if is_done { "ok" } else { "unknown" };
-    tracing::info!(target: TARGET, event = "change", user, peer, via, action = "access.alarms.watermarks", vhost = "", object = node, detail, outcome, reason = "");
+    record_change(
+        actor,
+        "access.alarms.watermarks",
+        ("", node),
+        detail,
+        (outcome, ""),
+    );
+}
+
+/// Records that an operator set a node's log level.
+pub(crate) fn log_level_set(actor: &Actor, node: &str, level: &str, outcome: &str) {
+    record_change(actor, "node.log-level", ("", node), level, (outcome, ""));
 }
 
 /// Records a request to close a client connection, and its `outcome`.
@@ -114,9 +125,34 @@ pub(crate) fn connection_closed(
     reason: &str,
     outcome: &str,
 ) {
-    let Actor { user, peer, via } = actor;
     let detail = format!("connection of user {of_user}");
-    tracing::info!(target: TARGET, event = "change", user, peer, via, action = "connection.close", vhost, object = name, detail, outcome, reason);
+    record_change(
+        actor,
+        "connection.close",
+        (vhost, name),
+        &detail,
+        (outcome, reason),
+    );
+}
+
+/// Writes a change to the audit log and, if it is administrative, to the operator log.
+fn record_change(
+    actor: &Actor,
+    action: &str,
+    (vhost, object): (&str, &str),
+    detail: &str,
+    (outcome, reason): (&str, &str),
+) {
+    let Actor { user, peer, via } = actor;
+    tracing::info!(target: TARGET, event = "change", user, peer, via, action, vhost, object, detail, outcome, reason);
+    // A deletion can destroy messages, so it is logged whoever requests it. A refusal over AMQP is
+    // already logged as a channel or connection error.
+    let is_deletion = matches!(action, "queue.delete" | "exchange.delete") && outcome != "refused";
+    if *via != "amqp" || is_deletion {
+        let [vhost, object, detail, reason] =
+            [vhost, object, detail, reason].map(|text| (!text.is_empty()).then_some(text));
+        tracing::info!(action, vhost, object, detail, user, %peer, via, outcome, reason, "administrative change");
+    }
 }
 
 /// An audit record that awaits the outcome of its proposal.
@@ -127,18 +163,24 @@ pub(crate) struct PendingAudit {
 }
 
 impl PendingAudit {
-    /// Starts a record for `command`. Returns `None` if auditing and trace export are both off, or
-    /// if the command is internal to the broker.
+    /// Starts a record for `command`. Returns `None` if no log or trace would show it, or if the
+    /// command is internal to the broker.
     pub(crate) fn start(
         actor: &dyn Fn() -> Actor,
         command: &Command,
         table: &SharedTable,
     ) -> Option<Self> {
-        let is_collected = is_enabled() || spans::is_enabled();
+        let actor = actor();
+        let is_deletion = matches!(
+            command,
+            Command::DeleteQueue { .. } | Command::DeleteExchange { .. }
+        );
+        let is_collected =
+            actor.via != "amqp" || is_deletion || is_enabled() || spans::is_enabled();
         let audit_action = is_collected
             .then(|| AuditAction::from_command(command))??
             .with_node_name(command, &table.read());
-        let (actor, span) = (actor(), audit_action.span());
+        let span = audit_action.span();
         Some(Self {
             actor,
             audit_action,
@@ -168,14 +210,13 @@ impl AuditAction {
             // The command may still be applied.
             Err(error) => ("unknown", error.to_string()),
         };
-        let Actor { user, peer, via } = actor;
         let Self {
             action,
             vhost,
             object,
             detail,
         } = self;
-        tracing::info!(target: TARGET, event = "change", user, peer, via, action, vhost, object, detail, outcome, reason);
+        record_change(actor, action, (vhost, object), detail, (outcome, &reason));
         outcome
     }
 

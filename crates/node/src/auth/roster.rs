@@ -77,19 +77,27 @@ fn changes<'a>(before: &'a Nodes, after: &'a Nodes) -> Vec<RosterChange<'a>> {
 }
 
 impl AccessControl {
-    /// Updates the roster from the routing table and, on the metadata leader, writes the changes to
-    /// the audit log.
+    /// Updates the roster from the routing table and logs the changes. The metadata leader also
+    /// writes them to the audit log.
     pub(crate) fn audit_membership(&self, roster: &Roster) {
         let after = nodes(&self.cluster.metadata().table().read());
         let mut seen = roster.0.lock();
         let before = std::mem::replace(&mut *seen, after);
-        if self.cluster.metadata().leader() == Some(self.cluster.id()) {
-            for RosterChange {
+        let is_leader = self.cluster.metadata().leader() == Some(self.cluster.id());
+        for RosterChange {
+            action,
+            node,
+            detail,
+        } in changes(&before, &seen)
+        {
+            tracing::info!(
                 action,
-                node,
+                node = node.name,
+                address = node.address,
                 detail,
-            } in changes(&before, &seen)
-            {
+                "cluster membership changed"
+            );
+            if is_leader {
                 audit::member_changed(action, &node.name, &node.address, &detail);
             }
         }

@@ -72,6 +72,11 @@ pub(crate) enum AdminRequest {
     StoredMessages {
         shards: BTreeSet<u16>,
     },
+    /// Sets the node's log level on behalf of `user`. Sent to peers only from feature level 7.
+    SetLogLevel {
+        level: String,
+        user: String,
+    },
     /// The routing table's digest.
     Digest,
     /// A checksum for each bucket of routing table records.

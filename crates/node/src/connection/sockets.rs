@@ -8,14 +8,10 @@
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::Instant;
 
 /// The limit divided by this number is kept for HTTP, up to `HTTP_RESERVE_MAX`.
 const HTTP_RESERVE_DIVISOR: u64 = 8;
 const HTTP_RESERVE_MAX: u64 = 64;
-/// The minimum time between two log lines about refused connections.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The protocol of a client socket, with or without TLS.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -34,9 +30,6 @@ pub struct SocketBudget(Mutex<BudgetState>);
 struct BudgetState {
     limit: Option<u64>,
     open: u64,
-    /// Connections refused since the last log line.
-    refused: u64,
-    logged_at: Option<Instant>,
 }
 
 /// The right to keep one client socket open. Drop it when the socket is closed.
@@ -66,16 +59,9 @@ impl SocketBudget {
             state.open += 1;
             return Some(SocketPermit(self.clone()));
         }
-        state.refused += 1;
-        if state
-            .logged_at
-            .is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
-        {
-            state.logged_at = Some(Instant::now());
-            let (sockets, refused) = (state.open, std::mem::take(&mut state.refused));
-            drop(state);
-            tracing::warn!(%peer, protocol = ?kind, sockets, refused, "refusing connections: too few file descriptors are left; raise the open file limit (ulimit -n, LimitNOFILE)");
-        }
+        let sockets = state.open;
+        drop(state);
+        tracing::warn!(%peer, protocol = ?kind, sockets, "refusing connections: too few file descriptors are left; raise the open file limit (ulimit -n, LimitNOFILE)");
         None
     }
 }

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::Incarnation;
+use warren_routing::Table;
 
 /// How long a shutdown or reset waits for sessions to end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,11 +46,18 @@ impl Node {
         tracing::info!(node = %self.id(), "node stopped");
     }
 
+    pub(super) fn name_members_in_log(&self, table: &Table) {
+        for member in table.nodes() {
+            self.cluster.local.name_in_log(member.id, &member.name);
+        }
+    }
+
     pub(super) fn on_members_changed(self: &Arc<Self>) {
         if let Some(roster) = self.access.roster.get() {
             self.access.audit_membership(roster);
         }
         let table = self.metadata().table().read();
+        self.name_members_in_log(&table);
         let endings = self.incarnations.lock().update(table.nodes());
         drop(table);
         for (node, ended) in endings {

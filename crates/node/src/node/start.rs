@@ -21,6 +21,7 @@ use crate::connection::registry::Registry;
 use crate::local::{LocalNode, random_bytes};
 use crate::placement::PlacementView;
 use crate::placement::placer::Placer;
+use crate::placement::quorum_log::log_quorum_changes;
 use crate::publish::PublishHandles;
 use crate::publish::replies::Recipients;
 use crate::stats::Counters;
@@ -107,6 +108,7 @@ impl Node {
         };
         let shards = Shards::new(shards_config, generations.clone());
         let local = LocalNode::new(id, incarnation, config, runtime.clone(), random);
+        local.name_in_log(id, &local.config.name);
         let node = Arc::new_cyclic(|node| {
             Self::assemble(node, local, storage, shards, workers, login_key)
         });
@@ -134,6 +136,7 @@ impl Node {
             let _ = node.cluster.assignment.set(AssignmentCache::new(&table));
             let _ = node.access.roster.set(Roster::new(&table));
             node.incarnations.lock().update(table.nodes());
+            node.name_members_in_log(&table);
             table.cluster()
         };
         if let Some((_, shards)) = cluster
@@ -179,6 +182,7 @@ impl Node {
         node.shards.start(transport.clone());
         metadata.start(transport);
         runtime.spawn(Placer::run(node.placement.clone()));
+        runtime.spawn(log_quorum_changes(node.placement.clone()));
         runtime.spawn(watch_disk(node.alarms.clone()));
         runtime.spawn(broadcast_usage(node.access.clone()));
         let rollback_status = node.metadata().watch_rollback_status();
@@ -187,7 +191,7 @@ impl Node {
             node.recovery_action.clone(),
             rollback_status,
         ));
-        tracing::info!(node = %id, name = config.name, incarnation = incarnation.0, links = %config.bind, "node started");
+        tracing::info!(name = config.name, id = id.to_string(), incarnation = incarnation.0, links = %config.bind, "node started");
         Ok(node)
     }
 

@@ -135,6 +135,7 @@ impl Handler for NodeCallbacks {
 
     fn link_up(&self, peer: &Hello, _: LinkId) {
         if let Some(node) = self.0.upgrade() {
+            node.cluster.local.name_in_log(peer.node, &peer.name);
             node.cluster.metadata().on_link_up(peer);
             node.shards.on_link_up(peer.node);
             node.cluster.linked_peers.write().insert(peer.node);

@@ -11,6 +11,7 @@ pub(crate) mod moves;
 pub(crate) mod placer;
 pub(crate) mod placer_inbox;
 pub(crate) mod quorum_critical;
+pub(crate) mod quorum_log;
 
 use crate::cluster::Cluster;
 use crate::worker::WorkerInboxes;

@@ -18,6 +18,8 @@ pub use environment::Environment;
 pub use sources::Sources;
 pub use units::Amount;
 
+use crate::listen::path_prefix::PathPrefix;
+use crate::listen::proxy::TrustedProxies;
 use serde::Deserialize;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -133,6 +135,8 @@ pub struct AmqpSection {
     pub listen: ListenAddresses,
     /// TCP addresses for clients with TLS (AMQPS).
     pub tls_listen: ListenAddresses,
+    /// The addresses whose connections begin with a PROXY protocol header.
+    pub trusted_proxies: TrustedProxies,
 }
 
 impl Default for AmqpSection {
@@ -140,6 +144,7 @@ impl Default for AmqpSection {
         Self {
             listen: ListenAddresses::loopback(5672),
             tls_listen: ListenAddresses::default(),
+            trusted_proxies: TrustedProxies::default(),
         }
     }
 }
@@ -154,6 +159,10 @@ pub struct HttpSection {
     pub tls_listen: ListenAddresses,
     /// Maximum queues shown by `/metrics/per-object`; 0 shows none.
     pub metrics_objects_max: usize,
+    /// The addresses whose connections begin with a PROXY protocol header.
+    pub trusted_proxies: TrustedProxies,
+    /// A path under which every route is also served.
+    pub path_prefix: PathPrefix,
 }
 
 impl Default for HttpSection {
@@ -162,6 +171,8 @@ impl Default for HttpSection {
             listen: ListenAddresses::loopback(15672),
             tls_listen: ListenAddresses::default(),
             metrics_objects_max: 0,
+            trusted_proxies: TrustedProxies::default(),
+            path_prefix: PathPrefix::default(),
         }
     }
 }
@@ -393,6 +404,9 @@ pub struct LogSection {
     pub level: LogLevel,
     /// The format of log lines.
     pub format: LogFormat,
+    /// Seconds after which a consumer that does not acknowledge is logged as stuck; 0 means never.
+    #[serde(deserialize_with = "units::seconds")]
+    pub stuck_consumer_s: u32,
 }
 
 impl Default for LogSection {
@@ -400,6 +414,7 @@ impl Default for LogSection {
         Self {
             level: LogLevel::Info,
             format: LogFormat::Text,
+            stuck_consumer_s: 60,
         }
     }
 }

@@ -1,13 +1,17 @@
 //! TCP listeners. Binds the server's sockets and runs the AMQP and AMQPS accept loops, which pass
-//! each connection to the node.
+//! each connection to the node. On AMQP and HTTP listeners alike, a connection begins with a proxy's
+//! header, if any, and then the TLS handshake, if any.
 
+use crate::listen::proxy::{Endpoints, ProxyError, TrustedProxies};
 use crate::listen::tls::ClientTls;
 use anyhow::Context;
 use socket2::{Domain, Protocol, Socket, Type};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::server::TlsStream;
 use warren_node::{ConnectionOrigin, Node, SocketKind, SocketPermit};
 
 /// Maximum connections waiting to be accepted.
@@ -24,6 +28,12 @@ pub fn bind_all(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
         )
     });
     sockets.collect()
+}
+
+/// Returns the addresses that the listeners are bound to, in which port 0 has become a real port.
+pub fn local_addresses(listeners: &[TcpListener]) -> std::io::Result<Vec<String>> {
+    let addresses = listeners.iter().map(TcpListener::local_addr);
+    addresses.map(|address| Ok(address?.to_string())).collect()
 }
 
 fn bind(address: SocketAddr, only_ipv6: bool) -> anyhow::Result<TcpListener> {
@@ -50,15 +60,21 @@ fn bind(address: SocketAddr, only_ipv6: bool) -> anyhow::Result<TcpListener> {
 /// The protocol that a listener accepts.
 #[derive(Clone)]
 pub enum ListenerKind {
-    /// AMQP.
+    /// AMQP or HTTP.
     Plain,
-    /// AMQPS.
+    /// AMQPS or HTTPS.
     Tls(Arc<ClientTls>),
 }
 
 /// Accepts clients until the future is dropped. Accepting starts once the node can route, because
 /// its users may be missing or stale before that. Clients that connect earlier wait in the backlog.
-pub async fn serve(node: Arc<Node>, listener: TcpListener, kind: ListenerKind) {
+pub async fn serve(
+    node: Arc<Node>,
+    listener: TcpListener,
+    kind: ListenerKind,
+    proxies: TrustedProxies,
+) {
+    let proxies = Arc::new(proxies);
     while !node.metadata().wait_routable(Duration::from_secs(10)).await {
         tracing::info!("not accepting clients yet: waiting for a cluster quorum");
     }
@@ -79,6 +95,7 @@ pub async fn serve(node: Arc<Node>, listener: TcpListener, kind: ListenerKind) {
                     stream,
                     peer,
                     kind.clone(),
+                    proxies.clone(),
                     permit,
                 ));
             }
@@ -92,33 +109,122 @@ pub async fn serve(node: Arc<Node>, listener: TcpListener, kind: ListenerKind) {
     }
 }
 
-async fn serve_connection(
+/// Serves the HTTP API until the future is dropped.
+pub async fn serve_http(
     node: Arc<Node>,
-    stream: TcpStream,
-    peer: SocketAddr,
+    listener: TcpListener,
     kind: ListenerKind,
-    _permit: SocketPermit,
+    proxies: TrustedProxies,
 ) {
-    let origin = ConnectionOrigin {
-        peer,
-        local: stream.local_addr().ok(),
-        tls: None,
+    let proxies = Arc::new(proxies);
+    let find_client = move |mut stream: TcpStream, peer| {
+        let proxies = proxies.clone();
+        async move {
+            let endpoints = read_proxy_header(&proxies, &mut stream, peer).await?;
+            Some((stream, endpoints.peer))
+        }
     };
     match kind {
-        ListenerKind::Plain => node.serve_from(stream, origin).await,
-        ListenerKind::Tls(tls) => match tls.accept(stream).await {
-            Ok(stream) => {
-                let is_user = |name: &str| node.access().admit(name, peer.ip()).is_ok();
-                let tls = tls.peer(&stream, is_user);
-                let user = tls.user.as_deref();
-                if let Some(Err(reason)) = user.map(|user| node.access().admit(user, peer.ip())) {
-                    tracing::info!(%peer, reason, "client certificate does not map to a user who may log in; not offering EXTERNAL");
+        ListenerKind::Plain => warren_management::serve_with(node, listener, find_client).await,
+        ListenerKind::Tls(tls) => {
+            let handshake = move |stream, peer| {
+                let (tls, client) = (tls.clone(), find_client(stream, peer));
+                async move {
+                    let (stream, peer) = client.await?;
+                    Some((accept_tls(&tls, stream, peer).await?, peer))
                 }
-                let tls = Some(tls);
-                node.serve_from(stream, ConnectionOrigin { tls, ..origin })
-                    .await;
-            }
-            Err(error) => tracing::info!(%peer, %error, "TLS handshake failed"),
-        },
+            };
+            warren_management::serve_with(node, listener, handshake).await;
+        }
+    }
+}
+
+async fn serve_connection(
+    node: Arc<Node>,
+    mut stream: TcpStream,
+    peer: SocketAddr,
+    kind: ListenerKind,
+    proxies: Arc<TrustedProxies>,
+    _permit: SocketPermit,
+) {
+    let Some(Endpoints { peer, local }) = read_proxy_header(&proxies, &mut stream, peer).await
+    else {
+        return;
+    };
+    let origin = ConnectionOrigin {
+        peer,
+        local: Some(local),
+        tls: None,
+    };
+    let ListenerKind::Tls(tls) = kind else {
+        return node.serve_from(stream, origin).await;
+    };
+    let Some(stream) = accept_tls(&tls, stream, peer).await else {
+        return;
+    };
+    let is_user = |name: &str| node.access().admit(name, peer.ip()).is_ok();
+    let tls = tls.peer(&stream, is_user);
+    let user = tls.user.as_deref();
+    if let Some(Err(reason)) = user.map(|user| node.access().admit(user, peer.ip())) {
+        tracing::info!(%peer, reason, "client certificate does not map to a user who may log in; not offering EXTERNAL");
+    }
+    let tls = Some(tls);
+    node.serve_from(stream, ConnectionOrigin { tls, ..origin })
+        .await;
+}
+
+/// Returns the ends of the client's connection, or logs why the connection is refused.
+async fn read_proxy_header(
+    proxies: &TrustedProxies,
+    stream: &mut TcpStream,
+    peer: SocketAddr,
+) -> Option<Endpoints> {
+    let local = stream.local_addr().ok()?;
+    match proxies.resolve(stream, Endpoints { peer, local }).await {
+        Ok(endpoints) => return Some(endpoints),
+        // A health check that only connects ends this way.
+        Err(error @ ProxyError::Io(_)) => {
+            tracing::debug!(%peer, %error, "proxy closed its connection")
+        }
+        Err(error) => {
+            tracing::warn!(%peer, listener = %local, %error, "refused a connection from a trusted proxy")
+        }
+    }
+    None
+}
+
+/// Performs the TLS handshake, or logs why it failed.
+async fn accept_tls(
+    tls: &ClientTls,
+    stream: TcpStream,
+    peer: SocketAddr,
+) -> Option<TlsStream<TcpStream>> {
+    let error = match tls.accept(stream).await {
+        Ok(stream) => return Some(stream),
+        Err(error) => error,
+    };
+    if matches!(
+        error.kind(),
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset
+    ) {
+        // A health check that only connects ends this way.
+        tracing::debug!(%peer, %error, "client closed its connection during the TLS handshake");
+    } else {
+        tracing::warn!(%peer, %error, remedy = tls_remedy(&error), "TLS handshake failed");
+    }
+    None
+}
+
+/// Says whose certificate has expired, which the errors of rustls leave to the reader.
+fn tls_remedy(error: &std::io::Error) -> Option<&'static str> {
+    use rustls::CertificateError::{Expired, ExpiredContext};
+    use rustls::Error::{AlertReceived, InvalidCertificate};
+    let error: &rustls::Error = error.get_ref()?.downcast_ref()?;
+    if matches!(error, InvalidCertificate(Expired | ExpiredContext { .. })) {
+        Some("the client's certificate has expired; renew it")
+    } else if *error == AlertReceived(rustls::AlertDescription::CertificateExpired) {
+        Some("this node's certificate has expired; renew client_tls.certificate")
+    } else {
+        None
     }
 }

@@ -2,5 +2,7 @@
 
 pub(crate) mod listener;
 pub(crate) mod local;
-mod subject;
+pub(crate) mod path_prefix;
+pub(crate) mod proxy;
+pub(crate) mod subject;
 pub(crate) mod tls;

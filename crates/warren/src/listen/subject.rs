@@ -177,6 +177,12 @@ fn escape(text: &str, style: NameStyle) -> String {
 }
 
 /// Formats a time like `2030-01-31T12:00:00Z`.
+/// Formats seconds since the Unix epoch like the times of a validity period.
+pub fn format_unix_time(seconds: u64) -> String {
+    ASN1Time::from_timestamp(seconds.cast_signed())
+        .map_or_else(|_| seconds.to_string(), format_time)
+}
+
 fn format_time(time: ASN1Time) -> String {
     let time = time.to_datetime();
     let (date, (hour, minute, second)) = (time.date(), time.to_hms());

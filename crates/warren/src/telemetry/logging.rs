@@ -3,38 +3,38 @@
 
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_sdk::trace::SdkTracerProvider;
-use std::io::{Error, ErrorKind};
-use tracing::Subscriber;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tracing::{Level, Subscriber};
 use tracing_subscriber::filter::{EnvFilter, LevelFilter, filter_fn};
 use tracing_subscriber::fmt;
-use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 use tracing_subscriber::layer::{Layer, SubscriberExt as _};
 use tracing_subscriber::registry::Registry;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use warren_management::LogWriter;
-use warren_node::{audit, spans};
+use warren_node::{LogControl, audit, spans};
 
-use crate::config::{ConfigFile, LogFormat, LogLevel};
+use crate::config::{ConfigFile, LogLevel};
 use crate::telemetry::audit_file::AuditFile;
+use crate::telemetry::operator_log::{OperatorLog, filter_for};
 use crate::telemetry::traces::TraceExporter;
 
-/// Filter directives that silence noisy libraries; `RUST_LOG` overrides them. Errors logged by
-/// openraft's `raft_inner` and `management` are also returned to the caller. They are expected when
-/// a group stops, and when a membership change meets a change of leader.
-const LIBRARY_FILTERS: &str = "openraft=error,openraft::raft::raft_inner=off,openraft::raft::api::management=off,quinn=warn,quinn_proto=warn,rustls=warn,h2=warn,hyper=warn";
+/// How often the counts of suppressed lines are checked.
+const SUMMARY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The operator log of the global subscriber.
+static LOG: OnceLock<Arc<OperatorLog>> = OnceLock::new();
 
 /// Installs the global subscriber as configured. `RUST_LOG` takes precedence over the configured
 /// level.
 pub(crate) fn start(file: &ConfigFile, traces: Option<&TraceExporter>) -> std::io::Result<()> {
     let level = match file.log.level {
-        LogLevel::Error => "error",
-        LogLevel::Warn => "warn",
-        LogLevel::Info => "info",
-        LogLevel::Debug => "debug",
-        LogLevel::Trace => "trace",
+        LogLevel::Error => Level::ERROR,
+        LogLevel::Warn => Level::WARN,
+        LogLevel::Info => Level::INFO,
+        LogLevel::Debug => Level::DEBUG,
+        LogLevel::Trace => Level::TRACE,
     };
-    let filter = EnvFilter::try_from_default_env()
-        .unwrap_or_else(|_| EnvFilter::new(format!("{level},{LIBRARY_FILTERS}")));
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| filter_for(level));
     let audit = file
         .audit
         .file
@@ -42,31 +42,38 @@ pub(crate) fn start(file: &ConfigFile, traces: Option<&TraceExporter>) -> std::i
         .map(AuditFile::open)
         .transpose()?;
     let provider = traces.map(TraceExporter::provider);
-    subscriber(filter, file.log.format, audit, provider)?.init();
+    let (log, layer) = OperatorLog::new(filter, file.log.format);
+    subscriber(layer, audit, provider).init();
+    let log = LOG.get_or_init(|| log);
+    let summaries = std::thread::Builder::new().name("warren-log".to_owned());
+    summaries.spawn(|| {
+        loop {
+            std::thread::sleep(SUMMARY_INTERVAL);
+            log.write_due_summaries();
+        }
+    })?;
     Ok(())
+}
+
+/// Returns the node's handle to the log, once it has started.
+pub(crate) fn control() -> Option<Arc<dyn LogControl>> {
+    Some(LOG.get()?.clone())
+}
+
+/// Writes the counts of suppressed lines. Call it before the process ends or restarts.
+pub(crate) fn flush() {
+    if let Some(log) = LOG.get() {
+        log.write_all_summaries();
+    }
 }
 
 /// Builds the subscriber. Disabled spans and events must cost nothing, because the libraries create
 /// spans for everything they do.
 fn subscriber(
-    filter: EnvFilter,
-    format: LogFormat,
+    log: Box<dyn Layer<Registry> + Send + Sync>,
     audit: Option<AuditFile>,
     traces: Option<&SdkTracerProvider>,
-) -> std::io::Result<impl Subscriber + Send + Sync + use<>> {
-    // Audit events and exported spans have their own layers.
-    let mut filter = filter;
-    for target in [audit::TARGET, spans::TARGET] {
-        let directive = format!("{target}=off").parse();
-        let directive = directive.map_err(|error| Error::new(ErrorKind::InvalidInput, error))?;
-        filter = filter.add_directive(directive);
-    }
-    // Recent lines are also kept in memory for the HTTP API.
-    let log = fmt::layer().with_writer(std::io::stderr.and(|| LogWriter));
-    let log = match format {
-        LogFormat::Text => log.with_ansi(false).with_filter(filter).boxed(),
-        LogFormat::Json => log.json().with_filter(filter).boxed(),
-    };
+) -> impl Subscriber + Send + Sync + use<> {
     // Use a list rather than optional layers, because a `None` layer would enable every library's
     // spans.
     let mut layers: Vec<Box<dyn Layer<Registry> + Send + Sync>> = vec![log];
@@ -97,20 +104,38 @@ fn subscriber(
             .with_filter(span_filter);
         layers.push(traces.boxed());
     }
-    Ok(tracing_subscriber::registry().with(layers))
+    tracing_subscriber::registry().with(layers)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tracing::Level;
+    use crate::config::LogFormat;
+
+    fn info_log() -> (Arc<OperatorLog>, Box<dyn Layer<Registry> + Send + Sync>) {
+        OperatorLog::new(filter_for(Level::INFO), LogFormat::Text)
+    }
+
+    #[test]
+    fn level_changes_at_runtime_and_libraries_stay_quiet() {
+        let (log, layer) = info_log();
+        tracing::subscriber::with_default(subscriber(layer, None, None), || {
+            for level in [Level::DEBUG, Level::ERROR, Level::TRACE, Level::INFO] {
+                log.set_level(level);
+                assert_eq!(log.level(), level);
+                let is_debugging = tracing::enabled!(target: "warren", Level::DEBUG);
+                assert_eq!(is_debugging, level >= Level::DEBUG);
+                assert!(!tracing::enabled!(target: "openraft::core", Level::INFO));
+                assert!(!tracing::enabled!(target: audit::TARGET, Level::INFO));
+            }
+        });
+    }
 
     fn enabled_callsites(
         audit: Option<AuditFile>,
         traces: Option<&SdkTracerProvider>,
     ) -> [bool; 6] {
-        let filter = EnvFilter::new(format!("info,{LIBRARY_FILTERS}"));
-        let subscriber = subscriber(filter, LogFormat::Text, audit, traces).unwrap();
+        let subscriber = subscriber(info_log().1, audit, traces);
         tracing::subscriber::with_default(subscriber, || {
             [
                 !tracing::debug_span!(target: "openraft::core", "span").is_disabled(),
@@ -125,8 +150,7 @@ mod tests {
 
     #[test]
     fn openraft_errors_that_the_caller_handles_are_not_logged() {
-        let filter = EnvFilter::new(format!("info,{LIBRARY_FILTERS}"));
-        let subscriber = subscriber(filter, LogFormat::Text, None, None).unwrap();
+        let subscriber = subscriber(info_log().1, None, None);
         tracing::subscriber::with_default(subscriber, || {
             assert!(!tracing::enabled!(target: "openraft::raft::api::management", Level::ERROR));
             assert!(tracing::enabled!(target: "openraft::core::raft_core", Level::ERROR));

@@ -99,7 +99,7 @@ pub fn wait(nodes: &[&Node], children: &mut [NodeProcess], interrupt: &Interrupt
 }
 
 fn check_health(node: &Node) -> Result<(), String> {
-    match get(node.http, "/api/health") {
+    match get(node.http, "/api/health?allow_drained=true") {
         Ok((200, _)) => Ok(()),
         Ok((status, body)) => {
             Err(reason(&body).unwrap_or_else(|| format!("health check returned status {status}")))

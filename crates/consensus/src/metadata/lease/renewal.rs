@@ -56,7 +56,7 @@ impl MetadataCore {
                 changed
             });
             if changed {
-                tracing::info!(node = %self.config.name, ?leader, "metadata leader changed");
+                self.log_leader(leader);
                 self.wake_all_tasks();
             }
             if metrics.changed().await.is_err() {
@@ -68,6 +68,32 @@ impl MetadataCore {
             }
             tokio::time::sleep(METRICS_POLL_INTERVAL).await;
         }
+    }
+
+    fn log_leader(&self, leader: Option<NodeId>) {
+        let node = &self.config.name;
+        let Some(leader) = leader else {
+            return tracing::info!(%node, "metadata group has no leader");
+        };
+        // Right after a restart, only the Raft membership may know the leader's name.
+        let in_table = self
+            .machine
+            .table()
+            .read()
+            .node(leader)
+            .map(|record| record.name.clone());
+        let in_membership = || {
+            let metrics = self.raft.metrics();
+            let latest = metrics.borrow_watched();
+            latest
+                .membership_config
+                .get_node(&leader)
+                .map(|member| member.name.clone())
+        };
+        let leader = in_table
+            .or_else(in_membership)
+            .unwrap_or_else(|| leader.to_string());
+        tracing::info!(%node, %leader, "metadata leader changed");
     }
 
     fn begin_leading(&self, leader: LeaderId) {

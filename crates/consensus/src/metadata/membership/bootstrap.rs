@@ -263,16 +263,15 @@ impl MetadataCore {
                 leader: self.leader_hint(),
             };
         }
-        let namesake = self
+        let has_namesake = self
             .machine
             .table()
             .read()
             .nodes()
-            .find(|record| record.name == name && record.id != node && record.up)
-            .map(|record| record.id);
-        if let Some(namesake) = namesake {
+            .any(|record| record.name == name && record.id != node && record.up);
+        if has_namesake {
             return Reply::Refused(format!(
-                "node {namesake} with the name '{name}' is still up; node {node} can take the name once that node is marked down"
+                "another node named '{name}' is still up; this node can take the name once that node is marked down"
             ));
         }
         // Cancel any pending removal of the node, and reset its last-seen time so that a new node
@@ -287,7 +286,7 @@ impl MetadataCore {
         if is_member {
             return Reply::Joined;
         }
-        tracing::info!(%node, %name, "adding a node to the cluster");
+        tracing::info!(%name, id = node.to_string(), "adding a node to the cluster");
         match self
             .raft
             .add_learner(node, Member { name, address }, false)

@@ -174,7 +174,7 @@ impl MetadataCore {
         };
         let removed: BTreeSet<NodeId> = remove.iter().copied().collect();
         tracing::info!(
-            ?voters,
+            voters = voters.as_ref().map(tracing::field::debug),
             ?removed,
             "changing the metadata group's membership"
         );

@@ -259,6 +259,7 @@ fn process_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value
             stats::put_counter(fields, name, *count);
         }
     }
+    row["log_level"] = json!(process.log_level);
     row["certificates"] = process.certificates.iter().map(certificate_json).collect();
     if let Some(free) = process.disk_free {
         row["disk_free"] = json!(free);

@@ -24,13 +24,29 @@ use warren_protocol::{OwnedTable, Properties, Table as FieldTable, reply_name};
 use warren_routing::{BindingExplanation, Publish, ReachedVia, RouteError, RouteStep};
 
 /// Reports whether this node is serving clients, for load balancers and readiness checks. Requires
-/// no authentication.
-pub(crate) async fn health(State(node): NodeState) -> Response {
-    let Some(reason) = unhealthy_reason(&node) else {
+/// no authentication. With `allow_drained=true`, a drained node passes if it is otherwise healthy.
+pub(crate) async fn health(State(node): NodeState, parameters: QueryParams) -> Response {
+    let reason = if parameters.is_true("allow_drained") {
+        unhealthy_reason(&node)
+    } else {
+        out_of_service_reason(&node)
+    };
+    let Some(reason) = reason else {
         return Json(json!({"status": "ok"})).into_response();
     };
     let body = json!({"status": "unavailable", "reason": reason});
     (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
+}
+
+/// Returns why a load balancer should send this node no new clients, if it should not.
+pub(crate) fn out_of_service_reason(node: &Node) -> Option<String> {
+    unhealthy_reason(node).or_else(|| {
+        let is_drained = node.metadata().table().read().is_draining(node.id());
+        is_drained.then(|| {
+            let name = node.name();
+            format!("this node is drained; `warrenctl cluster revive {name}` returns it to service")
+        })
+    })
 }
 
 /// Returns why this node is unhealthy, or `None` if it serves clients and runs all its replicas.

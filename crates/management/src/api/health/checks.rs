@@ -278,9 +278,9 @@ pub(crate) async fn below_connection_limit(State(node): NodeState) -> Response {
     check_response(has_room, "node connection limit is reached")
 }
 
-/// Fails unless this node is serving clients and runs all its replicas.
+/// Fails unless this node is serving clients, runs all its replicas and is not drained.
 pub(crate) async fn ready(State(node): NodeState) -> Response {
-    status::unhealthy_reason(&node).map_or_else(ok, |reason| failed(&reason, Value::Null))
+    status::out_of_service_reason(&node).map_or_else(ok, |reason| failed(&reason, Value::Null))
 }
 
 /// Fails unless this node belongs to a cluster.

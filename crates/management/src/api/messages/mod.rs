@@ -261,6 +261,7 @@ pub(crate) async fn purge(
 ) -> Result<StatusCode, Error> {
     let mut client = LocalClient::open(&node, &login, &vhost).await?;
     client.purge(&queue).await?;
+    warren_node::audit::queue_changed(&login.audit_actor(), "queue.purge", &vhost, &queue, "");
     client.close().await;
     Ok(StatusCode::NO_CONTENT)
 }

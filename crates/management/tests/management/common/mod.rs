@@ -82,6 +82,7 @@ async fn start_with(peers: &[&str], settings: Settings) -> Arc<Node> {
         tls: tls("node1"),
         seed: None,
         settings,
+        log: None,
         free_disk: None,
         max_feature_level: warren_model::FeatureLevel::NEWEST,
         first_user: Some(("guest".into(), "guest".into())),

@@ -171,6 +171,10 @@ impl Host for Client {
         self.check(record, |table| table.check_queue(command))
     }
 
+    fn channel_failed(&mut self, channel: u16, code: u16, text: &str) {
+        self.log_channel_error(channel, code, text);
+    }
+
     fn queue_declared(&mut self) {
         self.handles
             .counters

@@ -10,6 +10,7 @@ mod credit;
 mod failover;
 mod host;
 mod locks;
+mod log;
 mod publish;
 mod requests;
 mod retries;
@@ -32,6 +33,7 @@ use crate::stats::connection::ConsumerInfo;
 use bytes::Bytes;
 use credit::{CreditPool, CreditWindow};
 use hashbrown::HashMap;
+use log::ClientLog;
 use retries::Retries;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -212,6 +214,7 @@ pub(crate) struct Client {
     /// Credit withheld from each consumer while the client is not reading.
     withheld: Option<BTreeMap<u32, u32>>,
     credit_pool: CreditPool,
+    log: ClientLog,
 }
 
 impl Client {
@@ -248,6 +251,7 @@ impl Client {
             proposals: Arc::default(),
             withheld: None,
             credit_pool: CreditPool::default(),
+            log: ClientLog::default(),
         }
     }
 
@@ -437,8 +441,8 @@ impl Client {
         };
         attachment.is_consuming = false;
         let queue = attachment.queue;
-        tracing::warn!(session = %self.id, user = self.user, timeout_ms, "cancelling consumer: delivery acknowledgement timed out");
         attachment.report_lost(session, consumer, positions);
+        self.log_ack_timeout(consumer, timeout_ms);
         if matches!(queue.location, QueueLocation::Shard(_)) {
             // The notice may come from an earlier leader, with the consumer already attached to its
             // successor.

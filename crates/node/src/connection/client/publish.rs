@@ -62,7 +62,10 @@ impl Client {
             }),
         };
         match receivers {
-            Ok(0) => PublishStatus::Unroutable,
+            Ok(0) => {
+                self.note_unroutable(publish);
+                PublishStatus::Unroutable
+            }
             Ok(outcomes) => PublishStatus::Routed(outcomes),
             Err(refusal) => PublishStatus::Refused(refusal),
         }

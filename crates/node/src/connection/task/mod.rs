@@ -14,12 +14,11 @@
 //!   alarm. A consumer gets an additional window only when its shard's leader changes.
 
 mod inbox;
+mod log;
 mod output;
 #[cfg(test)]
 mod tests;
 
-use crate::auth::audit::{self, Actor};
-use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::cluster::wire::ToSession;
@@ -28,12 +27,12 @@ use crate::connection::client::Client;
 use crate::connection::lingering_close::lingering_close;
 use crate::connection::registry::ConnectionOrigin;
 use crate::publish::replies;
-use crate::spans;
 use crate::stats::churn::ChurnEvent;
 use crate::stats::connection::{ChannelInfo, ConnectionStatus};
 use crate::stats::meter::{self, MessageStats, Meter, count_and_rate};
 use bytes::{Buf, BytesMut};
 use inbox::SessionInbox;
+use log::LoopEnd;
 use output::Output;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -44,7 +43,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, Sleep};
-use warren_session::{Host as _, MessageCounts, Phase, Session};
+use warren_session::{MessageCounts, Phase, Session};
 
 /// The initial read buffer size. It grows while reads fill the buffer.
 const READ_MIN: usize = 8 * 1024;
@@ -131,10 +130,10 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
         kill: kill.clone(),
         span: tracing::Span::none(),
     };
-    let reason = tokio::select! {
+    let end = tokio::select! {
         biased;
-        () = kill.notified() => "closed by an operator; the client did not respond".to_owned(),
-        reason = connection.run() => reason,
+        () = kill.notified() => LoopEnd::Aborted("closed by an operator; the client did not respond".to_owned()),
+        end = connection.run() => end,
     };
     connection.report_counters(Instant::now());
     handles.alarms.account_memory(connection.reported_bytes, 0);
@@ -146,14 +145,7 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
     }
     connection.client.on_disconnect();
     handles.messenger.unregister_session(id);
-    let user = connection.session.user();
-    if connection.registered {
-        connection.span.record("reason", &reason);
-        audit::disconnected(&connection.actor(), connection.session.vhost(), &reason);
-        tracing::info!(%peer, user, session = %id, reason = %reason, "connection closed");
-    } else {
-        tracing::debug!(%peer, user, session = %id, reason = %reason, "connection closed before it was opened");
-    }
+    connection.report_closed(end);
     connection.is_finished().then_some(connection.stream)
 }
 
@@ -226,13 +218,13 @@ struct Readiness {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Runs the event loop and returns the reason why the connection ended.
-    async fn run(&mut self) -> String {
+    /// Runs the event loop and returns the event that ended it.
+    async fn run(&mut self) -> LoopEnd {
         let mut messages = Vec::new();
         loop {
             let ready = match self.wait(&mut messages).await {
                 Ok(ready) => ready,
-                Err(error) => return error.to_string(),
+                Err(error) => return LoopEnd::Io(error),
             };
             let now = Instant::now();
             self.tick(now);
@@ -251,6 +243,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.client.flush();
             if ready.timer {
                 self.client.refuse_overdue(&mut self.session);
+                self.client.log_stuck_consumers(&self.session);
             }
             if let Some(reason) = self
                 .client
@@ -269,17 +262,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if ready.timer
                 && let Some(reason) = self.check_timeouts()
             {
-                return reason;
+                return LoopEnd::Aborted(reason);
             }
             self.track_phase();
             if self.is_finished() {
-                return self.session.refused_login().map_or_else(
-                    || "closed".to_owned(),
-                    |reason| format!("login refused: {reason}"),
-                );
+                return LoopEnd::Finished;
             }
             if self.eof {
-                return "client closed the socket".into();
+                return LoopEnd::Eof;
             }
         }
     }
@@ -608,9 +598,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                         (self.last_write + interval / 2).min(self.last_read + 2 * interval)
                     }
                 };
-                self.client
+                let consumer_check = self.client.consumer_check_deadline(&self.session);
+                let deadlines = self
+                    .client
                     .next_deadline()
-                    .map_or(heartbeat, |deadline| heartbeat.min(deadline))
+                    .into_iter()
+                    .chain(consumer_check);
+                deadlines.fold(heartbeat, Instant::min)
             }
         }
     }
@@ -686,42 +680,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 .counters
                 .churn
                 .count(ChurnEvent::ConnectionOpened, 1);
-            let actor = self.actor();
-            audit::connected(&actor, self.session.vhost(), self.session.client());
-            self.span = spans::connection(&actor.user, self.session.vhost(), &actor.peer);
-            tracing::info!(
-                peer = %self.origin.peer,
-                user = self.session.user(),
-                session = %self.client.session(),
-                vhost = self.session.vhost(),
-                client = self.session.client(),
-                "connection opened"
-            );
-        }
-    }
-
-    /// Counts and logs the login result. A refused client is told only that the reason is in the
-    /// log.
-    fn report_login(&self, succeeded: bool) {
-        // Sessions opened by the HTTP API reuse a login that it has already counted.
-        if self.origin.local.is_some() {
-            self.handles
-                .access
-                .count_login(LoginProtocol::Amqp, succeeded);
-        }
-        if let Some(reason) = self.session.refused_login() {
-            let actor = self.actor();
-            audit::login_refused(&actor, reason);
-            tracing::info!(peer = %self.origin.peer, user = actor.user, reason, "AMQP login refused");
-        }
-    }
-
-    /// Returns the client's identity for the audit log.
-    fn actor(&self) -> Actor {
-        Actor {
-            user: self.session.user().to_owned(),
-            peer: self.origin.peer.to_string(),
-            via: "amqp",
+            self.report_opened();
         }
     }
 }

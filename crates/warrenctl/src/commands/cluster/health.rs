@@ -145,7 +145,7 @@ fn member_health(client: &Client, cluster: &Value, member: &Value, spent: Durati
 
 fn query_node_health(client: &Client, node: &mut Value) -> Result<(), Failure> {
     // This endpoint reports storage failures and any other reason for not serving.
-    let health = fetch_check(client, "/api/health")?;
+    let health = fetch_check(client, "/api/health?allow_drained=true")?;
     node["serves"] = json!(health["status"] == "ok");
     if health["status"] != "ok" {
         node["problem"] = health["reason"].clone();

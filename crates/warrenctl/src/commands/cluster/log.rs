@@ -20,6 +20,9 @@ pub enum Verb {
     /// Print the last lines of a node's log, and optionally follow it.
     #[command(after_help = "Example: warrenctl log tail --node node2 --lines 200 --follow")]
     Tail(Tail),
+    /// Show or change the log level of running nodes.
+    #[command(after_help = "Example: warrenctl log level debug --node node2")]
+    Level(super::log_level::Options),
 }
 
 /// Arguments of `log tail`.
@@ -38,7 +41,10 @@ pub struct Tail {
 
 /// Runs a `log` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
-    let Verb::Tail(options) = verb;
+    let options = match verb {
+        Verb::Tail(options) => options,
+        Verb::Level(options) => return super::log_level::run(context, options),
+    };
     let client = match &options.node {
         None => None,
         Some(name) => Some(cluster::client_for_node(context, name)?),

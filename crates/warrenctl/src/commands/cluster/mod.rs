@@ -8,6 +8,7 @@ pub mod check;
 pub mod health;
 pub mod join;
 pub mod log;
+mod log_level;
 pub mod new_cluster;
 pub mod node;
 pub mod ring;
@@ -235,7 +236,10 @@ pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Waits until the selected node passes its health check.
 pub fn await_node(context: &Context, timeout: Duration) -> Result<(), Failure> {
     poll_until(context, timeout, "the node is ready", || {
-        match context.client.get("/api/health", &[]) {
+        match context
+            .client
+            .get("/api/health", &[("allow_drained", "true")])
+        {
             Ok(_) => Ok(None),
             Err(Failure::Unavailable(reason)) => Ok(Some(reason)),
             Err(other) => Err(other),

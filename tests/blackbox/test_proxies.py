@@ -1,0 +1,201 @@
+"""Warren behind a proxy: the PROXY protocol, the HTTP path prefix and readiness."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import http.client
+import json
+import socket
+import ssl
+import struct
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import wire
+from amqp import Connection
+from configured import TIMEOUT_S, add_keys, configured_cluster, logged, warrenctl
+from own import OwnCluster, OwnNode
+from ports import free_ports
+from targets import HOST, ApiError, eventually
+
+#: The tests play the proxy from this address, and a direct client from `HOST`.
+PROXY = "127.0.0.2"
+TRUSTED = f'trusted_proxies = ["{PROXY}/32"]'
+#: A documentation address. It appears only inside headers.
+REMOTE = "192.0.2.7"
+
+
+def v1(client: str) -> bytes:
+    return f"PROXY TCP4 {client} 192.0.2.1 4000 5672\r\n".encode()
+
+
+def v2(client: str) -> bytes:
+    body = socket.inet_aton(client) + socket.inet_aton("192.0.2.1") + struct.pack("!HH", 4000, 5672)
+    body += b"\x04\x00\x02xx"  # A NOOP extension.
+    return b"\r\n\r\n\0\r\nQUIT\n\x21\x11" + struct.pack("!H", len(body)) + body
+
+
+@pytest.fixture(scope="module")
+def https_port() -> int:
+    return free_ports(1)[0]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory, https_port: int) -> Iterator[OwnCluster]:
+    directory = tmp_path_factory.mktemp("proxies")
+    files = directory / "certificates/node1"
+    with configured_cluster(
+        directory,
+        1,
+        amqp=TRUSTED,
+        http=f'{TRUSTED}\npath_prefix = "/mq/"\ntls_listen = "{HOST}:{https_port}"',
+        client_tls=f'certificate = "{files}.pem"\nkey = "{files}.key"',
+    ) as cluster:
+        everything = {"configure": ".*", "write": ".*", "read": ".*"}
+        cluster.api(1).put("users", "app", body={"password": "app", "tags": "management"})
+        cluster.api(1).put("permissions", "/", "app", body=everything)
+        yield cluster
+
+
+def dial(port: int, header: bytes, source: str = PROXY) -> socket.socket:
+    sock = socket.create_connection((HOST, port), TIMEOUT_S, source_address=(source, 0))
+    sock.sendall(header)
+    return sock
+
+
+def start_login(node: OwnNode, header: bytes, user: str) -> Connection:
+    """Sends the header, and credentials whose password is the user's name."""
+    connection = Connection((HOST, node.amqp), handshake=False)
+    connection.sock.close()
+    connection.sock = dial(node.amqp, header + wire.PROTOCOL_HEADER)
+    connection.sock.setblocking(False)
+    connection.start_ok(user, user)
+    return connection
+
+
+def get(sock: socket.socket, path: str, user: str = "guest") -> tuple[int, dict[str, str], bytes]:
+    with contextlib.closing(http.client.HTTPConnection(HOST)) as connection:
+        connection.sock = sock
+        secret = base64.b64encode(f"{user}:{user}".encode()).decode()
+        connection.request("GET", path, headers={"Authorization": f"Basic {secret}"})
+        response = connection.getresponse()
+        return response.status, dict(response.headers), response.read()
+
+
+@pytest.mark.parametrize("header", [v1(REMOTE), v2(REMOTE)], ids=["v1", "v2"])
+def test_connection_has_address_from_header(cluster: OwnCluster, header: bytes) -> None:
+    (node,) = cluster.nodes
+    with start_login(node, header, "app") as connection:
+        tune = connection.wait(0, "connection.tune")
+        connection.send(0, "connection.tune-ok", channel_max=1, frame_max=tune.frame_max)
+        connection.send(0, "connection.open", virtual_host="/")
+        connection.wait(0, "connection.open-ok")
+        row = node.api().get("connections", f"{REMOTE}:4000 -> 192.0.2.1:5672")
+        assert (row["peer_host"], row["peer_port"]) == (REMOTE, 4000)
+    logged(node, "connection opened", f"peer={REMOTE}:4000")
+
+
+@pytest.mark.parametrize("header", [v1(REMOTE), v2(REMOTE), b"PROXY UNKNOWN\r\n"], ids=["v1", "v2", "unknown"])
+def test_remote_guest_is_refused_through_local_proxy(cluster: OwnCluster, header: bytes) -> None:
+    (node,) = cluster.nodes
+    connection = start_login(node, header, "guest")
+    connection.expect_close(403)
+    connection.drop()
+    assert get(dial(node.http, header), "/api/whoami")[0] == 401
+    assert get(dial(node.http, header), "/api/whoami", "app")[0] == 200
+    assert get(dial(node.http, v2(HOST)), "/api/whoami")[0] == 200
+
+
+def test_header_precedes_tls_handshake(cluster: OwnCluster, https_port: int) -> None:
+    context = ssl.create_default_context(cafile=cluster.authority.folder / "ca.pem")
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    for client, status in [(REMOTE, 401), (HOST, 200)]:
+        sock = context.wrap_socket(dial(https_port, v2(client)), server_hostname="node1")
+        assert get(sock, "/api/whoami")[0] == status
+
+
+def test_header_from_untrusted_address_is_refused(cluster: OwnCluster) -> None:
+    (node,) = cluster.nodes
+    with dial(node.amqp, v1(HOST) + wire.PROTOCOL_HEADER, source=HOST) as sock:
+        assert sock.makefile("rb").read() == wire.PROTOCOL_HEADER
+    logged(node, "WARN", "expected the AMQP 0-9-1 protocol header, received 'PROXY TC'")
+    assert get(dial(node.http, v1(HOST), source=HOST), "/api/whoami")[0] == 400
+
+
+@pytest.mark.parametrize(
+    ("sent", "cause"),
+    [
+        (wire.PROTOCOL_HEADER, "no PROXY header"),
+        (b"PROXY TCP4 a b 1 2\r\n", "malformed address"),
+        (b"PROXY " + b"x" * 200, "longer than 107 bytes"),
+    ],
+    ids=["missing", "malformed", "long"],
+)
+def test_proxy_must_send_valid_header(cluster: OwnCluster, sent: bytes, cause: str) -> None:
+    (node,) = cluster.nodes
+    for port in (node.amqp, node.http):
+        with dial(port, sent) as sock, contextlib.suppress(ConnectionResetError):
+            assert sock.recv(1) == b""
+        logged(node, "WARN", f"peer={PROXY}:", f"listener={HOST}:{port}", cause)
+
+
+def test_api_and_ui_are_served_under_prefix(cluster: OwnCluster) -> None:
+    (node,) = cluster.nodes
+
+    def fetch(path: str) -> tuple[int, dict[str, str], bytes]:
+        return get(dial(node.http, b"", source=HOST), path)
+
+    for path in ("/", "/web/app.js", "/api/vhosts/%2F?columns=name"):
+        assert fetch(f"/mq{path}")[::2] == (200, fetch(path)[2])
+    status, headers, _ = fetch("/mq")
+    assert (status, headers["location"]) == (307, "/mq/")
+    assert fetch("/mqapi/whoami")[0] == 404
+    assert json.loads(fetch("/mq/api/openapi.json")[2])["servers"] == [{"url": "/mq"}]
+    assert "app" in warrenctl(node, "user", "list", prefix="/mq").stdout
+
+
+@pytest.mark.parametrize(
+    "line",
+    ['path_prefix = "mq"', 'path_prefix = "/api"', 'path_prefix = "/a b"', 'trusted_proxies = ["x"]'],
+)
+def test_invalid_proxy_settings_are_refused(cluster: OwnCluster, line: str) -> None:
+    node = cluster.stranger("unused")
+    cluster.configure(node)
+    add_keys(node, http=line)
+    command = [str(node.binary), "--config", str(node.folder / "node.toml"), "--check"]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+    assert result.returncode == 78 and line.split()[0] in result.stderr, result
+
+
+def test_drained_node_fails_readiness_but_is_healthy(tmp_path: Path) -> None:
+    with configured_cluster(tmp_path, 3) as cluster:
+        cluster.settle()
+        first, _, third = cluster.nodes
+        first.api().post("cluster", "drain", "node3")
+        for route in ("health", "health/checks/is-in-service", "health/checks/ready-to-serve-clients"):
+            with pytest.raises(ApiError, match="503.*drained.*cluster revive node3"):
+                third.api().get(*route.split("/"))
+        Connection(cluster.amqp(3)).close()
+        assert first.healthy()
+        eventually(lambda: warrenctl(first, "cluster", "health").returncode == 0, TIMEOUT_S)
+        assert warrenctl(third, "await_startup", "--timeout", "20").returncode == 0
+        first.api().post("cluster", "revive", "node3")
+        eventually(third.healthy, TIMEOUT_S, "the revived node is ready")
+
+
+def test_stopping_node_fails_readiness(tmp_path: Path) -> None:
+    with configured_cluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        # The node waits for this client, which does not respond to connection.close.
+        silent = Connection(cluster.amqp(1))
+        assert node.process
+        node.process.terminate()
+
+        def reason() -> bytes:
+            return get(dial(node.http, b"", source=HOST), "/api/health")[2]
+
+        eventually(lambda: b"this node is stopping" in reason(), TIMEOUT_S)
+        silent.drop()
