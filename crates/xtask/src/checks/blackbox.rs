@@ -15,9 +15,9 @@ use crate::repository::Repository;
 use crate::run;
 use crate::system_packages::{self, Requirement};
 
-/// Debian packages that are extracted but not installed. The tests run RabbitMQ's admin tool and
-/// Prometheus from them.
-const UNPACKED: [&str; 2] = ["rabbitmq-server", "prometheus"];
+/// Debian packages that are extracted but not installed. The tests run RabbitMQ's admin tool,
+/// Prometheus and HAProxy from them.
+const UNPACKED: [&str; 3] = ["rabbitmq-server", "prometheus", "haproxy"];
 /// RabbitMQ versions that the migration tests migrate from.
 const RABBITMQ_VERSIONS: [&str; 2] = ["3.10.8", "4.2.5"];
 
@@ -173,11 +173,11 @@ fn requirements(suite: Suite) -> Vec<Requirement> {
             Requirement::package("amqp-tools", "the C client"),
         ]),
         Suite::Frameworks | Suite::Rabbitmq | Suite::Soak => {}
-        Suite::Tools => required.push(Requirement::program(
-            "dpkg-deb",
-            "dpkg",
-            "dpkg, to unpack packages",
-        )),
+        Suite::Tools => required.extend([
+            Requirement::program("dpkg-deb", "dpkg", "dpkg, to unpack packages"),
+            Requirement::package("liblua5.3-0", "a library of HAProxy"),
+            Requirement::package("libopentracing-c-wrapper0", "a library of HAProxy"),
+        ]),
         Suite::Packages => {
             required.push(crate::package::requirement());
             required.extend(systemd_requirement());

@@ -64,7 +64,7 @@ pub enum Step {
     Clients,
     /// Frameworks: Celery and Flower.
     Frameworks,
-    /// rabbitmqadmin and Prometheus against a cluster.
+    /// rabbitmqadmin, Prometheus and HAProxy against a cluster.
     Tools,
     /// The differential test against RabbitMQ, and migration from and to it.
     Rabbitmq,

@@ -1,0 +1,64 @@
+"""The alert rules, evaluated by promtool on series with unusual job names."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import yaml
+from debian import program
+from targets import REPOSITORY
+
+ALERTS = REPOSITORY / "cluster-config/monitoring/alerts.yml"
+DAY = 24 * 60 * 60
+
+
+def check(directory: Path, series: dict[str, str], firing: set[tuple[str, str]]) -> None:
+    """Asserts which alerts fire for which instances after ten minutes of the given series."""
+    samples = [{"labels": f'{{alertname="{alert}", instance="{instance}"}}'.replace(', instance=""', ""), "value": 1} for alert, instance in firing]
+    query = 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [{"expr": query, "eval_time": "10m", "exp_samples": samples}],
+    }
+    path = directory / "test.yml"
+    path.write_text(yaml.safe_dump({"rule_files": [str(ALERTS)], "tests": [test]}))
+    command = [program("prometheus", "usr/bin/promtool"), "test", "rules", path]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+def test_dead_node_alerts_in_job_shared_with_other_programs(tmp_path: Path) -> None:
+    survivor = '{job="pods", instance="a"}'
+    series = {
+        'up{job="pods", instance="c"}': "1 0x10",
+        'warren_links{job="pods", instance="c"}': "2 stale",
+        'up{job="pods", instance="database"}': "1 0x10",
+        f"warren_links{survivor}": "2 1x10",
+        f"warren_ring_members{survivor}": "3x11",
+        f"warren_ring_members_up{survivor}": "3 2x10",
+        f"warren_raft_is_leader{survivor}": "1x11",
+    }
+    firing = {("WarrenNodeDown", "c"), ("WarrenLinksMissing", "a"), ("WarrenQuorumCritical", "a")}
+    check(tmp_path, series, firing)
+
+
+def test_leader_of_one_cluster_does_not_hide_outage_of_another(tmp_path: Path) -> None:
+    series = {}
+    for name, leads in [("a", 1), ("b", 0)]:
+        target = f'job="mq", instance="{name}"'
+        identity = f'rabbitmq_cluster="{name}", rabbitmq_endpoint="aggregated"'
+        series[f"warren_raft_is_leader{{{target}}}"] = f"{leads}x11"
+        series[f"rabbitmq_identity_info{{{target}, {identity}}}"] = "1x11"
+    check(tmp_path, series, {("WarrenNoLeader", "")})
+
+
+def test_certificate_alerts_before_and_after_expiry(tmp_path: Path) -> None:
+    metric = "warren_certificate_expiry_timestamp_seconds"
+    series = {
+        f'{metric}{{job="mq", instance="{instance}", use="peer"}}': f"{not_after}x11"
+        for instance, not_after in [("fine", 22 * DAY), ("soon", 20 * DAY), ("past", 60)]
+    }
+    firing = {("WarrenCertificateExpiresSoon", "soon"), ("WarrenCertificateExpired", "past")}
+    check(tmp_path, series, firing)
