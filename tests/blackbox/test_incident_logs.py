@@ -266,7 +266,7 @@ def reissue(cluster: OwnCluster, name: str, seconds: int) -> None:
     """Replaces a certificate with one that expires in `seconds`."""
     directory = cluster.authority.folder
     (directory / "index").write_text("")
-    (directory / "ca.cnf").write_text("[own]\ndatabase = index\npolicy = any\n[any]\ncommonName = supplied\n")
+    (directory / "ca.cnf").write_text("[own]\ndatabase = index\nserial = serial\npolicy = any\n[any]\ncommonName = supplied\n")
     start, end = (time.strftime("%y%m%d%H%M%SZ", time.gmtime(time.time() + offset)) for offset in (-3600, seconds))
     command = f"""openssl ca -batch -notext -config ca.cnf -name own -cert ca.pem -keyfile ca.key -md default -rand_serial -outdir .
         -startdate {start} -enddate {end} -extfile {name}.extensions -in {name}.csr -out {name}.pem"""
