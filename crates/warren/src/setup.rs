@@ -50,13 +50,6 @@ pub(crate) fn config_dir(config: Option<&Path>) -> PathBuf {
         .to_owned()
 }
 
-/// Returns the protocol and address of each TLS listener.
-pub(crate) fn tls_listeners(file: &ConfigFile) -> Vec<(String, String)> {
-    let mut listeners = other_listeners(file);
-    listeners.retain(|(protocol, _)| !["amqp", "http"].contains(&protocol.as_str()));
-    listeners
-}
-
 /// Returns the protocol and address of each listener that the node's record in the routing table
 /// lacks. The record has room for one AMQP and one HTTP address.
 fn other_listeners(file: &ConfigFile) -> Vec<(String, String)> {

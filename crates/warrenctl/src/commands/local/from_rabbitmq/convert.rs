@@ -10,7 +10,7 @@ use crate::commands::rabbitmqctl::parse_bytes;
 use crate::failure::Failure;
 
 /// Settings whose text is copied, each with Warren's key. Of several for one key, the first counts.
-const TEXTS: [(&str, &str); 7] = [
+const TEXTS: [(&str, &str); 8] = [
     ("cluster_name", "cluster.name"),
     ("default_user", "default.user"),
     ("default_pass", "default.password"),
@@ -18,6 +18,7 @@ const TEXTS: [(&str, &str); 7] = [
     ("definitions.local.path", "definitions.file"),
     ("load_definitions", "definitions.file"),
     ("management.load_definitions", "definitions.file"),
+    ("management.path_prefix", "http.path_prefix"),
 ];
 
 /// Integer settings, each with Warren's key, its range and whether it also accepts 0.

@@ -155,6 +155,10 @@ const REASONS: &[(&[&str], &str)] = &[
         &["management.cors"],
         "Warren sends no CORS headers; add them in a proxy",
     ),
+    (
+        &["proxy_protocol"],
+        "list the proxies' addresses in amqp.trusted_proxies",
+    ),
     (&["management."], "the HTTP API has no such option"),
     (
         &["log."],
