@@ -37,7 +37,8 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         "get nodes, get nodes/{node}, get nodes/{node}/memory, get nodes/{node}/memory/relative,
         get auth/attempts/{node}, get auth/attempts/{node}/source, get user-limits/{user},
         get connections/{name}, get connections/{name}/channels, get channels/{name}, get connections/username/{user}, get users/{user}/connections,
-        get cluster, get ring, get ring/plan, get routing/diff, get ring/what-if/{node}",
+        get cluster, get ring, get ring/plan, get routing/diff, get ring/what-if/{node},
+        get ring/preview/drain/{node}, get ring/preview/revive/{node}, get ring/preview/rebalance",
     ),
     // Policymakers.
     (
@@ -58,7 +59,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get exchanges/{vhost}/{exchange}/bindings/source, get exchanges/{vhost}/{exchange}/bindings/destination,
         get queues/{vhost}, get queues/{vhost}/{queue}, get queues/{vhost}/{queue}/bindings, get queues/quorum/{vhost}/{queue}/status,
         get bindings/{vhost}, get bindings/{vhost}/e/{source}/{kind}/{destination}, get policies/{vhost}, get operator-policies/{vhost},
-        get policies/{vhost}/{name}, get operator-policies/{vhost}/{name}, get topology/{vhost}, get session/permissions/{vhost},
+        get policies/{vhost}/{name}, get operator-policies/{vhost}/{name}, get topology/{vhost}, get totals/{vhost}, get session/permissions/{vhost},
         get bindings/{vhost}/e/{source}/{kind}/{destination}/{properties_key}",
     ),
     // As above, but AMQP permissions also apply to administrators.
