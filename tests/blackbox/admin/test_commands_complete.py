@@ -46,7 +46,7 @@ def commands():
 
 
 def test_every_command_is_run_by_a_test(commands):
-    text = "\n".join(file.read_text() for file in sorted(Path(__file__).parent.glob("test_*.py")) if file.name != Path(__file__).name)
+    text = "\n".join(file.read_text() for file in sorted(Path(__file__).parents[1].rglob("test_*.py")) if file.name != Path(__file__).name)
     missing = []
     for command in commands:
         words = r'",\s*"'.join(re.escape(word) for word in command)
