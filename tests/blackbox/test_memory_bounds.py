@@ -80,12 +80,14 @@ def test_few_unacked_messages_do_not_keep_acked_ones_in_memory(node: OwnCluster)
 
 def test_consumers_on_a_stalled_connection_do_not_load_the_backlog(node: OwnCluster) -> None:
     size = 32 << 10
-    count = backlog(node, "q", 96, size)
+    count = backlog(node, "q", 192, size)
     ch = open_channel(node)
     consumes = (wire.method_frame(ch.number, "basic.consume", queue="q", consumer_tag=f"c{n}", nowait=True) for n in range(200))
     ch.connection.send_raw(b"".join(consumes))
     sent = settled(lambda: node.api(1).get("queues", "/", "q")["messages_unacknowledged"]) * size
-    assert sent < 64 * MIB
+    # The credit windows add up to 39 MiB and may grow by 16 MiB. Each consumer can exceed its window by one message.
+    windows, socket_buffers = 55 * MIB + 200 * size, 16 * MIB
+    assert sent < windows + socket_buffers
     assert status(node)["queued_bytes"] > sent // 2
     assert len(ch.deliveries(count)) == count
     eventually(lambda: status(node)["queued_bytes"] < MIB, TIMEOUT_S, "the buffers are released")
