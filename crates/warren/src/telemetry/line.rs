@@ -203,7 +203,7 @@ pub(super) mod tests {
         let (lines, names) = (Arc::new(Mutex::new(Vec::new())), NodeNames::default());
         names.insert(NodeId(7), "seven");
         let subscriber = tracing_subscriber::registry().with(Capture(lines.clone(), names));
-        tracing::subscriber::with_default(subscriber, log);
+        crate::telemetry::with_subscriber(subscriber, log);
         std::mem::take(&mut *lines.lock())
     }
 

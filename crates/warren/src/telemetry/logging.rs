@@ -111,6 +111,7 @@ fn subscriber(
 mod tests {
     use super::*;
     use crate::config::LogFormat;
+    use crate::telemetry::with_subscriber;
 
     fn info_log() -> (Arc<OperatorLog>, Box<dyn Layer<Registry> + Send + Sync>) {
         OperatorLog::new(filter_for(Level::INFO), LogFormat::Text)
@@ -119,7 +120,7 @@ mod tests {
     #[test]
     fn level_changes_at_runtime_and_libraries_stay_quiet() {
         let (log, layer) = info_log();
-        tracing::subscriber::with_default(subscriber(layer, None, None), || {
+        with_subscriber(subscriber(layer, None, None), || {
             for level in [Level::DEBUG, Level::ERROR, Level::TRACE, Level::INFO] {
                 log.set_level(level);
                 assert_eq!(log.level(), level);
@@ -136,7 +137,7 @@ mod tests {
         traces: Option<&SdkTracerProvider>,
     ) -> [bool; 6] {
         let subscriber = subscriber(info_log().1, audit, traces);
-        tracing::subscriber::with_default(subscriber, || {
+        with_subscriber(subscriber, || {
             [
                 !tracing::debug_span!(target: "openraft::core", "span").is_disabled(),
                 tracing::enabled!(target: "warren", Level::INFO),
@@ -151,7 +152,7 @@ mod tests {
     #[test]
     fn openraft_errors_that_the_caller_handles_are_not_logged() {
         let subscriber = subscriber(info_log().1, None, None);
-        tracing::subscriber::with_default(subscriber, || {
+        with_subscriber(subscriber, || {
             assert!(!tracing::enabled!(target: "openraft::raft::api::management", Level::ERROR));
             assert!(tracing::enabled!(target: "openraft::core::raft_core", Level::ERROR));
         });

@@ -7,3 +7,15 @@ pub(crate) mod logging;
 mod operator_log;
 mod rate_limit;
 pub(crate) mod traces;
+
+/// Runs `test` with `subscriber` as the default. Tests take turns, because tracing caches for the
+/// whole process whether a call site is enabled.
+#[cfg(test)]
+fn with_subscriber<T>(
+    subscriber: impl tracing::Subscriber + Send + Sync,
+    test: impl FnOnce() -> T,
+) -> T {
+    static TURN: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let _turn = TURN.lock();
+    tracing::subscriber::with_default(subscriber, test)
+}

@@ -39,7 +39,8 @@ async fn open(disk: &Disk, gate: u64) -> RaftLog {
         ShardId(4),
         gate,
         acker,
-        BlockingPool::Threads,
+        // Some tests count the polls of a future, so reads must not race on another thread.
+        BlockingPool::Simulated(Duration::ZERO),
     )
     .await
     .unwrap()
