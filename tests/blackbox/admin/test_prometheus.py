@@ -116,7 +116,7 @@ def test_dashboards_and_alerts(cluster, prometheus, eventually):
     rules = [rule for group in groups for rule in group["rules"]]
     assert len(rules) >= 10 and all(rule["health"] == "ok" for rule in eventually(lambda: [r for g in prometheus.get("rules")["groups"] for r in g["rules"]], "rules"))
     # What they compare exists: an expression on a metric that is not there would never fire.
-    names = set(prometheus.get("label/__name__/values"))
+    names = {*prometheus.get("label/__name__/values"), *prometheus.get("labels")}
     for rule in rules:
         used = set(re.findall(r"\b(?:warren|rabbitmq)_[a-z_]+\b", rule["query"]))
         assert used <= names, (rule["name"], used - names)
