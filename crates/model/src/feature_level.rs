@@ -22,6 +22,7 @@
 //! 7. Authenticated encryption in login tickets; chunk files for stored messages and in snapshots;
 //!    delivery horizons in shard log entries and queue indexes;
 //!    consumers that start with less than the full credit window.
+//! 8. The formats that the constants of [`FeatureLevel`] assign to it.
 //!
 //! A new command or request gets the next level, in the release that introduces it. Released
 //! formats are immutable, which the golden tests enforce.
@@ -37,7 +38,7 @@ impl FeatureLevel {
     /// The level that every release supports.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// The highest level that this release supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(7);
+    pub const NEWEST: FeatureLevel = FeatureLevel(8);
     /// Enables [`Command::Import`].
     pub const IMPORTS: FeatureLevel = FeatureLevel(2);
     /// Enables the check, before a node comes up, of whether the cluster has run without
