@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 from typing import Any, Iterator
 
@@ -82,6 +83,8 @@ def test_consumers_on_a_stalled_connection_do_not_load_the_backlog(node: OwnClus
     size = 32 << 10
     count = backlog(node, "q", 192, size)
     ch = open_channel(node)
+    # Without a fixed size, the kernel may grow the receive buffer to 32 MiB.
+    ch.connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, MIB)
     consumes = (wire.method_frame(ch.number, "basic.consume", queue="q", consumer_tag=f"c{n}", nowait=True) for n in range(200))
     ch.connection.send_raw(b"".join(consumes))
     sent = settled(lambda: node.api(1).get("queues", "/", "q")["messages_unacknowledged"]) * size
