@@ -10,9 +10,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use warren_model::Command;
 use warren_model::command::{ApplyTo, Policy};
-use warren_node::Node;
-use warren_node::audit::Actor;
 use warren_node::browse::{self, Bookmark, QueueBrowser};
+use warren_node::{Node, Principal};
 use warren_protocol::OwnedTable;
 use warren_queue::protocol::MessageSet;
 
@@ -68,11 +67,9 @@ impl OperatorRequest {
     }
 
     async fn perform(&self, node: &Arc<Node>) -> Option<()> {
-        let actor = Actor {
-            user: "guest".into(),
-            ..Actor::default()
-        };
-        let queue = browse::find(node.admin(), &actor, "/", &self.queue, true).ok()?;
+        let user = Principal::internal("guest");
+        let found = browse::find(node.admin(), &user, "/", &self.queue, true);
+        let queue = found.await.ok()?;
         match self.action {
             OperatorAction::Pause => browse::pause(node.admin(), queue, true).await.ok(),
             OperatorAction::Resume => browse::pause(node.admin(), queue, false).await.ok(),

@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_auth::AuthSettings;
 use warren_model::command::PasswordHashing;
 use warren_model::{FeatureLevel, NodeId};
 use warren_session::Limits;
@@ -89,6 +90,8 @@ pub struct Settings {
     pub disk_free_limit_bytes: u64,
     /// Users that may log in from loopback addresses only.
     pub loopback_users: Vec<String>,
+    /// The backends that check logins.
+    pub auth: AuthSettings,
     /// Hash algorithm for new passwords. The default is fast, for simulations and tests; servers
     /// use Argon2id.
     pub password_hashing: PasswordHashing,
@@ -167,6 +170,7 @@ impl Default for Settings {
             memory_limit_bytes: 1 << 30,
             disk_free_limit_bytes: 50_000_000,
             loopback_users: vec!["guest".into()],
+            auth: AuthSettings::default(),
             password_hashing: PasswordHashing::SaltedSha256,
             login_failures_per_minute: 0,
             queue_write_checks: false,

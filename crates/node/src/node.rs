@@ -18,6 +18,7 @@ use crate::admin::certificates::Certificate;
 use crate::alarms::Alarms;
 use crate::auth::AccessControl;
 use crate::auth::audit::Actor;
+use crate::auth::principal::Principal;
 use crate::auth::proposals::Proposer;
 use crate::cluster::Cluster;
 use crate::cluster::directory::incarnations::IncarnationTracker;
@@ -306,10 +307,11 @@ impl Node {
 /// See [`PublishError`].
 pub async fn publish(
     node: &Node,
+    principal: &Principal,
     actor: &Actor,
     vhost: &str,
     message: &OutgoingMessage<'_>,
     timeout: Duration,
 ) -> Result<bool, PublishError> {
-    single::publish(&node.publish, actor, vhost, message, timeout).await
+    single::publish(&node.publish, principal, actor, vhost, message, timeout).await
 }

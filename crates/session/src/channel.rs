@@ -89,6 +89,9 @@ pub(crate) struct Channel {
     pub(crate) backlog: BytesMut,
     /// The most recently declared queue, which an empty queue name refers to.
     pub(crate) last_queue: Option<String>,
+    /// The name generated for a queue whose declaration will be handled again. It must not change,
+    /// because an authorization backend is asked about it.
+    pub(crate) generated_name: Option<String>,
     /// The channel's message counts.
     pub(crate) counts: SampledCounts,
     /// The id of the pending fence, and the method to send when it completes.
@@ -115,6 +118,7 @@ impl Channel {
             pending: VecDeque::new(),
             backlog: BytesMut::new(),
             last_queue: None,
+            generated_name: None,
             counts: SampledCounts::default(),
             pending_close: None,
         }
@@ -133,7 +137,8 @@ impl Channel {
                 if let Some(content) = &self.content {
                     return Err(unexpected(content.unexpected_method_text()));
                 }
-                self.handle_method(core, Method::decode(frame.payload)?, host)
+                let result = self.handle_method(core, Method::decode(frame.payload)?, host);
+                self.wait_if_undecided(core, result, host)
             }
             FrameKind::Header => self.content_header(core, frame.payload, host),
             FrameKind::Body => self.content_body(core, frame.payload, host),

@@ -15,6 +15,7 @@
 //! The connection goes directly to `Closed` if the client closes during the handshake, or if a
 //! close handshake with the client is impossible.
 
+use crate::authorization::WaitingMethod;
 use crate::channel::{Channel, ChannelState};
 use crate::channels::Channels;
 use crate::close::CloseCause;
@@ -113,6 +114,8 @@ pub struct Session {
     blocked: bool,
     /// In phase `Ending`, the id of the fence whose completion triggers close-ok.
     last_fence: Option<u64>,
+    /// The method on channel 0 that waits for the host, with the id of its request.
+    pub(crate) waiting: Option<(u64, WaitingMethod)>,
     pub(crate) client: String,
     /// The client's properties: raw field table entries.
     pub(crate) client_properties: Vec<u8>,
@@ -169,6 +172,7 @@ impl Session {
             connection_blocked: false,
             blocked: false,
             last_fence: None,
+            waiting: None,
             client: String::new(),
             client_properties: Vec::new(),
             mechanism: String::new(),
@@ -281,6 +285,7 @@ impl Session {
     #[inline]
     fn step(&mut self, buf: &[u8], host: &mut impl Host) -> Step {
         match self.phase {
+            Phase::Open | Phase::Running if self.waiting.is_some() => return Step::Wait,
             Phase::Running => {}
             Phase::Ending | Phase::Closed => return Step::Consumed(buf.len()),
             Phase::Header => return self.protocol_header(buf, host),
@@ -296,7 +301,9 @@ impl Session {
         {
             return match channel.accept_publish(&mut self.core, &whole, host) {
                 Ok(FrameOutcome::Done) => Step::Consumed(len),
-                Ok(FrameOutcome::HostBusy | FrameOutcome::Stall) => Step::Wait,
+                Ok(FrameOutcome::HostBusy) => Step::Wait,
+                // The frames move to the channel's backlog, so that other channels continue.
+                Ok(FrameOutcome::Stall) => self.handle_frame(buf, host),
                 Err(error) => {
                     self.handle_error(number, error, (60, 40), host);
                     Step::Consumed(len)
@@ -485,6 +492,9 @@ impl Session {
             Method::ConnectionCloseOk.write(0, &mut self.core.out);
             self.phase = Phase::Closed;
         }
+        if number == 0 {
+            return self.continue_waiting_method(id, reply, host);
+        }
         if self.phase != Phase::Running {
             return;
         }
@@ -576,7 +586,7 @@ impl Session {
         }
     }
 
-    fn handle_error(
+    pub(crate) fn handle_error(
         &mut self,
         number: u16,
         error: ProtocolError,
@@ -718,7 +728,9 @@ impl Session {
                 }
                 Ok(())
             }
-            (Phase::Running, Method::ConnectionUpdateSecret(_)) => self.update_secret(host),
+            (Phase::Running, Method::ConnectionUpdateSecret(m)) => {
+                self.update_secret(m.new_secret, host)
+            }
             (Phase::Running, Method::ConnectionBlocked(_) | Method::ConnectionUnblocked) => Ok(()),
             (Phase::Running, _) => {
                 let text = "CHANNEL_ERROR - unexpected method in connection state running";

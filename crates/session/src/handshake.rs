@@ -4,9 +4,10 @@
 //! next phase or refuses the connection. This module also closes sessions whose user or virtual
 //! host is deleted.
 
+use crate::authorization::WaitingMethod;
 use crate::config::ServerIdentity;
 use crate::connection::{Phase, Session, Step};
-use crate::{Host, ProtocolError};
+use crate::{Host, HostRequest, ProtocolError};
 use warren_model::Refusal;
 use warren_protocol as wire;
 use warren_protocol::{
@@ -89,8 +90,10 @@ impl Session {
             }
             (b"EXTERNAL", Some(user)) => {
                 self.core.user.clone_from(user);
-                let result = host.authenticate_external(user);
-                self.apply_login_result(result, host);
+                self.phase = Phase::Login;
+                if let Some(result) = host.authenticate_certificate(user) {
+                    self.complete_login(result, host);
+                }
                 return Ok(());
             }
             _ => {
@@ -168,6 +171,9 @@ impl Session {
         self.login_succeeded = Some(result.is_ok());
         match result {
             Ok(()) => {
+                if let Some(name) = host.adopt_identity() {
+                    self.core.user = name.to_owned();
+                }
                 let tune = wire::ConnectionTune {
                     channel_max: self.limits.channel_max,
                     frame_max: self.limits.frame_max,
@@ -216,9 +222,23 @@ impl Session {
         m: &wire::ConnectionOpen<'_>,
         host: &mut impl Host,
     ) -> Result<(), ProtocolError> {
-        let vhost = m.virtual_host.as_str()?;
-        host.open_vhost(&self.core.user, vhost)
-            .map_err(|r| Refusal::new(NOT_ALLOWED, r.text))?;
+        self.open_vhost(m.virtual_host.as_str()?, host)
+    }
+
+    pub(crate) fn open_vhost(
+        &mut self,
+        vhost: &str,
+        host: &mut impl Host,
+    ) -> Result<(), ProtocolError> {
+        if let Err(refusal) = host.open_vhost(&self.core.user, vhost) {
+            if !host.has_open_questions() {
+                return Err(Refusal::new(NOT_ALLOWED, refusal.text).into());
+            }
+            let id = self.core.next_request();
+            self.waiting = Some((id, WaitingMethod::Open(vhost.to_owned())));
+            host.request(0, id, HostRequest::Authorize);
+            return Ok(());
+        }
         self.core.vhost = vhost.to_owned();
         Method::ConnectionOpenOk.write(0, &mut self.core.out);
         self.phase = Phase::Running;

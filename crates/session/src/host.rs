@@ -106,6 +106,9 @@ pub enum HostRequest {
     /// On channel 0 it means that the client has closed the connection: the host first deletes
     /// everything that is exclusive to the session.
     Fence,
+    /// Gets the open questions answered; see [`Host::has_open_questions`]. Reply:
+    /// [`HostReply::Done`].
+    Authorize,
     /// tx.commit: sends the channel's staged publishes to their queues. Reply: [`HostReply::Done`]
     /// once all queues have accepted them, or a refusal.
     Commit,
@@ -176,9 +179,29 @@ pub trait Host {
     /// host then calls [`crate::Session::complete_login`]. The error text is for the log only: the
     /// client sees a generic refusal.
     fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Option<Result<(), String>>;
-    /// Checks a SASL EXTERNAL login for the user named by the client's certificate. The error text
-    /// is for the log.
+    /// Checks whether to offer SASL EXTERNAL to the user named by the client's certificate. The
+    /// error text is for the log.
     fn authenticate_external(&mut self, user: &str) -> Result<(), String>;
+    /// Checks a SASL EXTERNAL login. The result is that of [`Host::authenticate`].
+    fn authenticate_certificate(&mut self, user: &str) -> Option<Result<(), String>> {
+        Some(self.authenticate_external(user))
+    }
+    /// Starts to check the secret of connection.update-secret. Returns false if the secret does not
+    /// matter. Otherwise the host replies to request `id` of channel 0, with [`HostReply::Done`] or
+    /// a refusal.
+    fn update_secret(&mut self, _id: u64, _secret: &[u8]) -> bool {
+        false
+    }
+    /// Puts into effect the login or new secret that has just been accepted. Returns the user's
+    /// name if the host decides it, as it does for a token.
+    fn adopt_identity(&mut self) -> Option<&str> {
+        None
+    }
+    /// Returns whether a permission check has failed only because the host must first ask an
+    /// authorization backend. While this is true, no refusal is final.
+    fn has_open_questions(&self) -> bool {
+        false
+    }
     /// Checks that the user may open the virtual host. The refusal's text is sent with code 530.
     fn open_vhost(&mut self, user: &str, vhost: &str) -> Result<(), Refusal>;
     /// Checks that another channel may be opened in addition to the `open` existing ones. The
@@ -200,6 +223,8 @@ pub trait Host {
     /// which the user has no permission, whether or not the exchange exists. Otherwise returns 404
     /// if it does not exist.
     fn find_exchange(&self, name: &str) -> Result<(), Refusal>;
+    /// Returns 403 unless the user may delete the exchange, whether or not it exists.
+    fn check_exchange_deletion(&self, name: &str) -> Result<(), Refusal>;
     /// Checks a queue.declare against the local routing table.
     fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck;
     /// Notifies the host of an equivalent queue redeclaration, for which no command is proposed.

@@ -29,6 +29,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod authorization;
 mod basic;
 mod channel;
 mod channels;

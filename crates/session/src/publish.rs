@@ -297,7 +297,7 @@ impl Channel {
             std::mem::take(&mut received.body),
         );
         let (flow, body) = self.finish_content(core, &properties, body, host)?;
-        if flow == FrameOutcome::HostBusy
+        if flow != FrameOutcome::Done
             && let Some(received) = self.content.as_mut().and_then(|c| c.received.as_mut())
         {
             // Undo the append, because this frame will be retried.
@@ -327,7 +327,7 @@ impl Channel {
             body: &body,
         };
         let flow = self.accept_publish(core, &message, host)?;
-        if flow == FrameOutcome::HostBusy {
+        if flow != FrameOutcome::Done {
             self.content = Some(content);
         }
         Ok((flow, body))
@@ -353,7 +353,8 @@ impl Channel {
             body: message.body,
         };
         if let Some(transaction) = &mut self.transaction {
-            return transaction.stage(core, message, &publish, host);
+            let staged = transaction.stage(core, message, &publish, host);
+            return self.wait_if_undecided(core, staged, host);
         }
         match host.publish(&publish) {
             PublishStatus::Routed(outcomes) => {
@@ -375,7 +376,9 @@ impl Channel {
                     self.schedule_confirm_flush(core);
                 }
             }
-            PublishStatus::Refused(refusal) => return Err(refusal.into()),
+            PublishStatus::Refused(refusal) => {
+                return self.wait_if_undecided(core, Err(refusal.into()), host);
+            }
             PublishStatus::Busy => return Ok(FrameOutcome::HostBusy),
             PublishStatus::Unavailable(reason) => match &mut self.confirms {
                 Some(confirms) => {

@@ -41,6 +41,8 @@ pub(crate) enum Continuation {
     /// Write queue.delete-ok, then cancel these consumers, which lost their queue meanwhile.
     Deleted(Vec<u32>),
     Purged,
+    /// Handle the frames in the backlog, the first of which needed an authorization.
+    Authorized,
     Consumer(u32),
     Cancelled(Vec<u8>, u32),
     /// Write basic.cancel for a consumer whose user has lost read permission.
@@ -243,6 +245,7 @@ impl Channel {
             return Err(refusal.into());
         }
         match (continuation, reply) {
+            (Continuation::Authorized, HostReply::Done) => FrameOutcome::Done,
             (
                 Continuation::WriteMethod(method),
                 HostReply::Outcome(CommandOutcome::Done | CommandOutcome::Queue { .. }),

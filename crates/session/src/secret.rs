@@ -1,16 +1,40 @@
-//! connection.update-secret, which makes the server recheck the connection's permissions.
+//! connection.update-secret, which replaces a token and makes the server recheck the connection's
+//! permissions.
 //!
-//! Passwords do not expire, so the new secret is ignored, as it is for RabbitMQ's internal users.
-//! The connection is closed if its user has lost access to the virtual host. Consumers of queues
-//! that the user may no longer read are cancelled, and keep their unacked messages.
+//! Passwords do not expire, so their users' new secret is ignored, as it is in RabbitMQ. The
+//! connection is closed if the secret is refused or the user has lost access to the virtual host.
+//! Consumers of queues that the user may no longer read are cancelled, and keep their unacked
+//! messages.
 
+use crate::authorization::WaitingMethod;
 use crate::connection::Session;
 use crate::requests::{Continuation, PipelineClass};
-use crate::{Host, HostRequest, ProtocolError};
+use crate::{Host, HostReply, HostRequest, ProtocolError};
 use warren_protocol::Method;
 
 impl Session {
-    pub(crate) fn update_secret(&mut self, host: &mut impl Host) -> Result<(), ProtocolError> {
+    pub(crate) fn update_secret(
+        &mut self,
+        secret: &[u8],
+        host: &mut impl Host,
+    ) -> Result<(), ProtocolError> {
+        let id = self.core.next_request();
+        if host.update_secret(id, secret) {
+            self.waiting = Some((id, WaitingMethod::UpdateSecret));
+            return Ok(());
+        }
+        self.complete_secret_update(HostReply::Done, host)
+    }
+
+    pub(crate) fn complete_secret_update(
+        &mut self,
+        reply: HostReply,
+        host: &mut impl Host,
+    ) -> Result<(), ProtocolError> {
+        if let HostReply::Refused(refusal) = reply {
+            return Err(refusal.into());
+        }
+        host.adopt_identity();
         let core = &mut self.core;
         for consumer in host.review_access()? {
             let entry = core.consumers.get(&consumer).filter(|e| e.consume_ok_sent);

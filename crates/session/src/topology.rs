@@ -93,9 +93,11 @@ impl Channel {
         m: &wire::ExchangeDelete<'_>,
         host: &mut impl Host,
     ) -> Result<FrameOutcome, ProtocolError> {
+        let name = without_line_breaks(m.exchange.as_str()?);
+        host.check_exchange_deletion(&name)?;
         let command = Command::DeleteExchange {
             vhost: core.vhost.clone(),
-            name: without_line_breaks(m.exchange.as_str()?).into(),
+            name: name.into(),
             if_unused: m.if_unused,
         };
         self.send_request(
@@ -330,7 +332,8 @@ impl Channel {
         let wanted = without_line_breaks(m.queue.as_str()?);
         let server_named = wanted.is_empty();
         let name = if server_named {
-            format!("amq.gen-{}", host.unique_name_suffix())
+            (self.generated_name.take())
+                .unwrap_or_else(|| format!("amq.gen-{}", host.unique_name_suffix()))
         } else {
             wanted.into_owned()
         };
@@ -375,7 +378,10 @@ impl Channel {
                     host,
                 )
             }
-            DeclareCheck::Refused(refusal) if first => Err(refusal.into()),
+            DeclareCheck::Refused(refusal) if first => {
+                self.generated_name = server_named.then_some(command.name);
+                Err(refusal.into())
+            }
             DeclareCheck::Refused(_) => Ok(FrameOutcome::Stall),
             DeclareCheck::Equivalent(warren_model::CommandOutcome::Queue {
                 id,

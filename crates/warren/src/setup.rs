@@ -140,6 +140,7 @@ pub(crate) fn node_config(
             memory_limit_bytes: limits.memory_watermark.of(memory::available()),
             disk_free_limit_bytes: limits.disk_free_bytes_min.of(disk.unwrap_or_default()),
             loopback_users: limits.loopback_users.clone(),
+            auth: Settings::default().auth,
             password_hashing: PasswordHashing::Argon2id,
             login_failures_per_minute: limits.login_failures_per_minute,
             queue_write_checks: file.authorization.queue_write_checks,

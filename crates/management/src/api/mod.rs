@@ -36,7 +36,9 @@ async fn propose_if_permitted(
     access: &access::Access,
     command: Command,
 ) -> Result<CommandOutcome, Error> {
-    node.access().check_change(&access.name, &command)?;
+    node.access()
+        .check_change(&access.principal, &command)
+        .await?;
     propose_change(node, command).await
 }
 

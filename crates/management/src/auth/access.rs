@@ -24,8 +24,9 @@ use futures::FutureExt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
+use warren_auth::{BackendError, Credentials};
 use warren_node::audit::{self, Actor};
-use warren_node::{LoginProtocol, Node, Ticket, TicketError};
+use warren_node::{ConnectionInfo, LoginProtocol, Node, Principal, Ticket, TicketError};
 use warren_routing::Table;
 
 /// Tags that allow a user to use the API.
@@ -37,7 +38,7 @@ pub(crate) struct HttpLogin {
     pub(crate) user: Vec<u8>,
     pub(crate) password: Vec<u8>,
     pub(crate) peer: SocketAddr,
-    slot: Option<ConnectionSlot>,
+    pub(crate) principal: Principal,
 }
 
 /// An authenticated user who is allowed to use the API.
@@ -45,6 +46,7 @@ pub(crate) struct HttpLogin {
 pub(crate) struct Access {
     pub(crate) name: String,
     pub(crate) tags: Vec<String>,
+    pub(crate) principal: Principal,
 }
 
 impl Access {
@@ -77,17 +79,32 @@ impl Access {
         require(allowed, "Not policymaker user")
     }
 
-    /// Fails unless the caller is `user` or may see cluster-wide status.
+    /// Returns a key that distinguishes the caller from all other users.
+    pub(crate) fn key(&self) -> String {
+        format!("{}:{}", self.principal.backend(), self.name)
+    }
+
+    /// Returns whether the connection belongs to the caller. An external user and an internal one
+    /// are different users, even with the same name.
+    pub(crate) fn owns(&self, connection: &ConnectionInfo) -> bool {
+        connection.user == self.name && connection.is_external_user != self.principal.is_internal()
+    }
+
+    fn is_internal_user(&self, user: &str) -> bool {
+        self.name == user && self.principal.is_internal()
+    }
+
+    /// Fails unless the caller is the internal user `user` or may see cluster-wide status.
     pub(crate) fn require_self_or_monitor(&self, user: &str) -> Result<(), Error> {
-        if self.name == user {
+        if self.is_internal_user(user) {
             return Ok(());
         }
         self.require_monitor()
     }
 
-    /// Fails unless the caller is `user` or an administrator.
+    /// Fails unless the caller is the internal user `user` or an administrator.
     pub(crate) fn require_self_or_administrator(&self, user: &str) -> Result<(), Error> {
-        if self.name == user {
+        if self.is_internal_user(user) {
             return Ok(());
         }
         self.require_administrator()
@@ -95,7 +112,7 @@ impl Access {
 
     /// Returns whether the user may see the contents of `vhost`.
     pub(crate) fn can_access_vhost(&self, table: &Table, vhost: &str) -> bool {
-        self.is_administrator() || table.permission(&self.name, vhost).is_some()
+        self.is_administrator() || self.principal.may_access_vhost(table, vhost)
     }
 
     /// Fails with 404 if `vhost` does not exist or the user may not access it.
@@ -150,12 +167,16 @@ pub(crate) async fn authenticate_request(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let presented = request_credentials(node, request.headers()).await;
-    let identified =
-        match presented.map(|(user, password)| login_from_request(&request, user, password)) {
-            Ok(login) => identify(node, login).await,
-            Err(error) => Err(error),
-        };
+    // A client whose address is unknown is treated as remote.
+    let peer = request
+        .extensions()
+        .get::<ConnectInfo<SocketAddr>>()
+        .map_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), |peer| peer.0);
+    let slot = request.extensions().get().cloned();
+    let identified = match request_credentials(node, request.headers()).await {
+        Ok((user, password)) => without_slot(slot, identify(node, user, password, peer)).await,
+        Err(error) => Err(error),
+    };
     let (access, login) = match identified {
         Ok(identity) => identity,
         Err(error) => return error.into_response(),
@@ -165,9 +186,10 @@ pub(crate) async fn authenticate_request(
         (!is_read_only(&request)).then(|| (request.method().clone(), request.uri().clone()));
     let response = match authorize(&access) {
         Ok(()) => {
+            let user = (actor.clone(), access.principal.is_internal());
             request.extensions_mut().insert(access);
             request.extensions_mut().insert(login);
-            CURRENT_ACTOR.scope(actor.clone(), next.run(request)).await
+            CURRENT_USER.scope(user, next.run(request)).await
         }
         Err(error) => error.into_response(),
     };
@@ -185,109 +207,135 @@ fn is_read_only(request: &Request) -> bool {
 }
 
 tokio::task_local! {
-    /// The user of the request being handled.
-    static CURRENT_ACTOR: Actor;
+    /// The user of the request being handled, and whether that is an internal user.
+    static CURRENT_USER: (Actor, bool);
 }
 
 /// Returns the user of the request being handled, for the audit log.
 pub(crate) fn current_actor() -> Actor {
-    CURRENT_ACTOR.try_with(Clone::clone).unwrap_or_default()
+    let actor = CURRENT_USER.try_with(|(actor, _)| actor.clone());
+    actor.unwrap_or_default()
+}
+
+/// Returns whether the request being handled comes from an internal user.
+pub(crate) fn is_current_user_internal() -> bool {
+    CURRENT_USER.try_with(|(_, is_internal)| *is_internal) == Ok(true)
 }
 
 impl HttpLogin {
     pub(crate) fn audit_actor(&self) -> Actor {
-        Actor {
-            user: String::from_utf8_lossy(&self.user).into_owned(),
-            peer: self.peer.to_string(),
-            via: "http",
-        }
+        http_actor(self.principal.name(), self.peer)
     }
 }
 
-/// Returns the user name and password from basic authentication, or by redeeming the bearer token.
+fn http_actor(user: &str, peer: SocketAddr) -> Actor {
+    Actor {
+        user: user.to_owned(),
+        peer: peer.to_string(),
+        via: "http",
+    }
+}
+
+/// Returns the user name and secret from basic authentication, from a bearer token of an identity
+/// provider, or by redeeming a ticket.
 async fn request_credentials(
     node: &Arc<Node>,
     headers: &HeaderMap,
 ) -> Result<(Vec<u8>, Vec<u8>), Error> {
-    match bearer_ticket(headers) {
-        Some(ticket) => Ok(node.access().redeem_ticket(&ticket, PEER_TIMEOUT).await?),
-        None => parse_basic_auth(headers).ok_or_else(|| Error::not_authorised("Login failed")),
+    if let Some(ticket) = bearer_ticket(headers) {
+        return Ok(node.access().redeem_ticket(&ticket, PEER_TIMEOUT).await?);
     }
+    let token = bearer(headers).filter(|token| is_token(node, token.as_bytes()));
+    let credentials = token.map(|token| (Vec::new(), token.into()));
+    (credentials.or_else(|| parse_basic_auth(headers)))
+        .ok_or_else(|| Error::not_authorised("Login failed"))
 }
 
-/// Combines the credentials with the request's peer address and connection slot.
-fn login_from_request(request: &Request, user: Vec<u8>, password: Vec<u8>) -> HttpLogin {
-    // A client whose address is unknown is treated as remote.
-    let peer = request
-        .extensions()
-        .get::<ConnectInfo<SocketAddr>>()
-        .map_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), |peer| peer.0);
-    HttpLogin {
-        user,
-        password,
-        peer,
-        slot: request.extensions().get().cloned(),
-    }
+/// Returns whether the node treats a secret as an identity provider's token.
+pub(crate) fn is_token(node: &Node, secret: &[u8]) -> bool {
+    matches!(
+        node.access().credentials(b"", secret),
+        Credentials::Token(_)
+    )
 }
 
-/// Checks the password. There is no timeout, because a correct password must succeed however long
-/// it waits for hashing.
-async fn verify_password(node: &Arc<Node>, login: &HttpLogin) -> Result<(), String> {
-    let mut verification = pin!(node.access().authenticate(
-        &login.user,
-        &login.password,
-        login.peer.ip()
-    ));
+/// Runs a login, and releases the connection's slot while it waits. There is no timeout, because a
+/// correct password must succeed however long it waits for hashing.
+async fn without_slot<T>(slot: Option<ConnectionSlot>, login: impl Future<Output = T>) -> T {
+    let mut login = pin!(login);
     // Most logins are cached and complete immediately.
-    if let Some(result) = verification.as_mut().now_or_never() {
+    if let Some(result) = login.as_mut().now_or_never() {
         return result;
     }
-    match &login.slot {
-        Some(slot) => slot.release_during(verification).await,
-        None => verification.await,
+    match slot {
+        Some(slot) => slot.release_during(login).await,
+        None => login.await,
     }
 }
 
-async fn identify(node: &Arc<Node>, login: HttpLogin) -> Result<(Access, HttpLogin), Error> {
-    let user = &login.user;
+async fn identify(
+    node: &Arc<Node>,
+    user: Vec<u8>,
+    password: Vec<u8>,
+    peer: SocketAddr,
+) -> Result<(Access, HttpLogin), Error> {
+    let table = || node.metadata().table().read();
     // Read this first: a refusal is delayed, and the cluster may bootstrap in the meantime.
-    let is_bootstrapped = node.metadata().table().read().cluster().is_some();
-    let result = verify_password(node, &login).await;
-    if let Err(why) = result {
-        node.access().count_login(LoginProtocol::Http, false);
-        if !is_bootstrapped {
-            // The node has just started and has no users, so no password could succeed.
-            return Err(Error::unavailable(
-                "this node has no users yet: it has not bootstrapped or joined a cluster",
-            ));
+    let is_bootstrapped = table().cluster().is_some();
+    let principal = match node
+        .access()
+        .authenticate(&user, &password, peer.ip())
+        .await
+    {
+        Ok(principal) => principal,
+        Err(error) => {
+            node.access().count_login(LoginProtocol::Http, false);
+            if !is_bootstrapped {
+                // The node has just started and has no users, so no password could succeed.
+                return Err(Error::unavailable(
+                    "this node has no users yet: it has not bootstrapped or joined a cluster",
+                ));
+            }
+            report_refused_login(&String::from_utf8_lossy(&user), peer, &error.to_string());
+            return Err(Error::not_authorised(match &error.0[..] {
+                // Unlike a password, a token cannot be guessed with the help of the reason.
+                [(_, BackendError::Refused(why))] if is_token(node, &password) => {
+                    format!("Login failed: {why}")
+                }
+                _ => administrators::login_failed_message(node).into(),
+            }));
         }
-        report_refused_login(&login, &why);
-        return Err(Error::not_authorised(administrators::login_failed_message(
-            node,
-        )));
-    }
-    let name = String::from_utf8_lossy(user).into_owned();
-    let tags = node
-        .metadata()
-        .table()
-        .read()
-        .user(&name)
-        .map_or_else(Vec::new, |user| user.tags.clone());
-    let access = Access { name, tags };
+    };
+    let access = Access {
+        name: principal.name().to_owned(),
+        tags: principal.tags(&table()).to_vec(),
+        principal: principal.clone(),
+    };
     let has_api_tag = access.has_any_tag(&API_TAGS);
     node.access().count_login(LoginProtocol::Http, has_api_tag);
     if !has_api_tag {
         let why = "Not management user";
-        report_refused_login(&login, why);
+        report_refused_login(&access.name, peer, why);
         return Err(Error::not_authorised(why));
     }
+    if principal.asks_backend() {
+        // Handlers filter by virtual host without waiting, so get those answers now.
+        principal
+            .decide(|| access.listed_vhosts(&table(), None))
+            .await;
+    }
+    let login = HttpLogin {
+        user,
+        password,
+        peer,
+        principal,
+    };
     Ok((access, login))
 }
 
-fn report_refused_login(login: &HttpLogin, reason: &str) {
-    let actor = login.audit_actor();
-    audit::login_refused(&actor, reason);
-    tracing::warn!(peer = %login.peer, user = actor.user, reason, "HTTP API login refused");
+fn report_refused_login(user: &str, peer: SocketAddr, reason: &str) {
+    audit::login_refused(&http_actor(user, peer), reason);
+    tracing::warn!(%peer, user, reason, "HTTP API login refused");
 }
 
 fn parse_basic_auth(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
@@ -305,9 +353,13 @@ fn parse_basic_auth(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
 
 /// Returns the ticket in the request's bearer token, if any.
 pub(crate) fn bearer_ticket(headers: &HeaderMap) -> Option<Ticket> {
+    Ticket::parse(bearer(headers)?)
+}
+
+fn bearer(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ')?;
-    Ticket::parse(token.trim()).filter(|_| scheme.eq_ignore_ascii_case("bearer"))
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
 impl From<TicketError> for Error {

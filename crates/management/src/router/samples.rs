@@ -186,8 +186,9 @@ impl Sampler<'_> {
     fn add_to_row(&mut self, row: &mut Value) {
         let text = |field: &str| row[field].as_str().unwrap_or_default();
         // The totals of the overview depend on what the user may see.
+        let user = self.access.key();
         let name = match self.kind {
-            "overview" => self.access.name.as_str(),
+            "overview" => &user,
             _ => text("name"),
         };
         let object = format!("{} {:?} {name:?}", self.kind, text("vhost"));

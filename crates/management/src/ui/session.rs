@@ -4,7 +4,7 @@
 //! The token is sent as `Authorization: Bearer` rather than as a cookie, because browsers send
 //! cookies to every port of a host and with cross-site requests.
 
-use crate::auth::access::{Access, HttpLogin, bearer_ticket};
+use crate::auth::access::{Access, HttpLogin, bearer_ticket, is_token};
 use crate::error::Error;
 use crate::server::extract::{PathParams, QueryParams};
 use crate::server::listing::run_blocking;
@@ -16,7 +16,9 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use std::time::Duration;
-use warren_routing::Pattern;
+use warren_auth::Access as Permission;
+use warren_node::Principal;
+use warren_routing::{Pattern, Table};
 
 /// Maximum token lifetime: eight hours, as in RabbitMQ.
 const LIFETIME_SECONDS_MAX: u64 = 8 * 60 * 60;
@@ -42,7 +44,7 @@ pub(crate) async fn create(
     parameters: QueryParams,
     headers: HeaderMap,
 ) -> Result<impl IntoResponse, Error> {
-    if bearer_ticket(&headers).is_some() {
+    if bearer_ticket(&headers).is_some() || is_token(&node, &login.password) {
         return Err(Error::not_authorised(
             "a new token requires the password, not another token",
         ));
@@ -81,8 +83,7 @@ pub(crate) async fn get(
     let cluster_name = node.cluster_name();
     let table = node.metadata().table().read();
     let vhosts = access.listed_vhosts(&table, None).into_iter().map(|vhost| {
-        let permission = table.permission(&access.name, &vhost);
-        let declares = permission.is_some_and(|granted| !matches!(&*granted.configure, "" | "^$"));
+        let declares = may_declare(&access.principal, &table, &vhost);
         json!({"name": vhost, "declares": declares})
     });
     Json(json!({
@@ -92,6 +93,15 @@ pub(crate) async fn get(
         "cluster_name": cluster_name,
         "vhosts": vhosts.collect::<Vec<_>>(),
     }))
+}
+
+/// Returns whether the user may be able to configure anything in the virtual host.
+fn may_declare(user: &Principal, table: &Table, vhost: &str) -> bool {
+    if user.is_internal() {
+        let permission = table.permission(user.name(), vhost);
+        return permission.is_some_and(|granted| !matches!(&*granted.configure, "" | "^$"));
+    }
+    (user.scopes()).is_none_or(|scopes| scopes.allows_any(vhost, Permission::Configure))
 }
 
 /// `GET /api/session/permissions/{vhost}?name=A&name=B`: returns which of the names the user may
@@ -109,6 +119,19 @@ pub(crate) async fn permissions(
         return Err(Error::bad_request(reason));
     }
     names.iter().try_for_each(|name| check_name("name", name))?;
+    if !access.principal.is_internal() {
+        // A remote backend distinguishes queues from exchanges, which this request does not. Its
+        // users see every action, and the backend decides when they use one.
+        let allowed = |permission| {
+            let scopes = access.principal.scopes();
+            let is_allowed =
+                |name: &&String| scopes.is_none_or(|s| s.allows(&vhost, permission, name));
+            let permitted: Vec<_> = names.iter().filter(is_allowed).collect();
+            (Permission::name(permission), json!(permitted))
+        };
+        let all = [Permission::Configure, Permission::Write, Permission::Read];
+        return Ok(Json(all.map(allowed).into_iter().collect()));
+    }
     let patterns = {
         let table = node.metadata().table().read();
         let granted = table.permission(&access.name, &vhost);

@@ -86,7 +86,7 @@ async fn cached_login_does_not_wait_behind_guesses_for_other_users() {
     let mut flood = std::pin::pin!(join_all((0..20).map(guess)));
     assert!(futures::poll!(&mut flood).is_pending());
     let cached = access.authenticate(b"someone", b"right", peer);
-    assert_eq!(cached.now_or_never(), Some(Ok(())));
+    assert!(matches!(cached.now_or_never(), Some(Ok(_))));
 }
 
 /// The queued guesses take about 15 s, but the login is delayed by only 1 s.
@@ -101,14 +101,14 @@ async fn cached_login_does_not_wait_behind_guesses_for_same_user() {
             .await
     };
     let elsewhere = || access.authenticate(b"someone", b"right", [192, 0, 2, 2].into());
-    assert_eq!(elsewhere().await, Ok(()));
+    assert!(elsewhere().await.is_ok());
     let mut flood: FuturesUnordered<_> = (0..1000).map(guess).collect();
     let started = Instant::now();
     let mut refused = 0;
     let legitimate = async {
         // By then all guesses are queued.
         tokio::time::sleep(Duration::from_millis(100)).await;
-        assert_eq!(elsewhere().now_or_never(), Some(Ok(())));
+        assert!(matches!(elsewhere().now_or_never(), Some(Ok(_))));
         login_status(&api, "someone", "right").await
     };
     tokio::select! {
@@ -133,7 +133,7 @@ async fn repeated_stale_password_does_not_delay_logins() {
     let mut flood = std::pin::pin!(join_all((0..20).map(again)));
     assert!(futures::poll!(&mut flood).is_pending());
     let cached = access.authenticate(b"someone", b"right", peer);
-    assert_eq!(cached.now_or_never(), Some(Ok(())));
+    assert!(matches!(cached.now_or_never(), Some(Ok(_))));
 }
 
 /// Otherwise an attacker could submit many guesses, wait until the failures expire, and then retry
@@ -149,9 +149,9 @@ async fn unhashed_guess_counts_on_every_attempt() {
     let mut others = std::pin::pin!(join_all((0..30).map(guess)));
     assert!(futures::poll!(&mut others).is_pending());
     for _ in 0..40 {
-        assert_eq!(login(b"guess").now_or_never(), None);
+        assert!(login(b"guess").now_or_never().is_none());
     }
-    assert_eq!(login(b"right").now_or_never(), None);
+    assert!(login(b"right").now_or_never().is_none());
 }
 
 #[tokio::test]

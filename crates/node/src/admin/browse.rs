@@ -5,8 +5,8 @@
 //! it. After a failure it may be in both queues, but never in neither.
 
 use crate::admin::Admin;
-use crate::auth::audit::Actor;
-use crate::auth::permissions::{Access, Permissions};
+use crate::auth::permissions::Access;
+use crate::auth::principal::Principal;
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::Messenger;
@@ -51,21 +51,23 @@ pub enum QueueOperationError {
 /// # Errors
 /// 403 if the permission is missing, 404 if the queue does not exist, 405 if it is exclusive to a
 /// connection.
-pub fn find(
+pub async fn find(
     admin: &Admin,
-    actor: &Actor,
+    user: &Principal,
     vhost: &str,
     name: &str,
     configures: bool,
 ) -> Result<QueueRef, Refusal> {
     let handles = &admin.publish;
-    let table = handles.cluster.metadata().table().read();
+    let table = || handles.cluster.metadata().table().read();
     let access = if configures {
         Access::Configure
     } else {
         Access::Read
     };
-    Permissions::default().check(&table, &actor.user, vhost, access, "queue", name)?;
+    let check = || user.check(&table(), vhost, access, "queue", name);
+    user.decide(check).await?;
+    let table = table();
     let view = table.check_passive_queue(vhost, name, handles.cluster.local.own_session())?;
     Ok(QueueRef {
         id: view.id,

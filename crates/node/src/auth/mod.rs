@@ -1,14 +1,16 @@
 //! Authentication, authorization, connection limits and auditing.
 //!
-//! [`login`] verifies a password, [`limits`] admits the connection, [`permissions`] authorizes
-//! each access to a resource, and [`audit`] records the results. Sessions and the HTTP API use them
-//! through [`AccessControl`].
+//! [`login`] turns credentials into a [`principal`], [`limits`] admits the connection,
+//! [`permissions`] authorizes each access to a resource, and [`audit`] records the results. Sessions
+//! and the HTTP API use them through [`AccessControl`].
 
 pub mod audit;
+mod decisions;
 pub(crate) mod denials;
 pub(crate) mod limits;
 pub(crate) mod login;
 pub(crate) mod permissions;
+pub(crate) mod principal;
 pub(crate) mod proposals;
 pub(crate) mod recovery;
 pub(crate) mod roster;
@@ -32,10 +34,11 @@ pub struct AccessControl {
 
 impl AccessControl {
     pub(crate) fn new(cluster: Arc<Cluster>, proposer: Proposer, login_key: [u8; 32]) -> Self {
+        let backends = cluster.settings().auth.backends.len();
         Self {
             cluster,
             proposer,
-            logins: login::Logins::new(login_key),
+            logins: login::Logins::new(login_key, backends),
             login_counts: Default::default(),
             tickets: Default::default(),
             denials: Default::default(),

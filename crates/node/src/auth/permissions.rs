@@ -1,13 +1,19 @@
-//! Authorization with RabbitMQ's three regular expressions over resource names: configure, write
-//! and read. Each session compiles a pattern once, and recompiles it when its text changes in the
-//! routing table.
+//! Authorization: the permissions that each operation requires of a [`Principal`].
 //!
-//! Cost: a check is a map lookup, a string comparison and a regex match. The publish path checks
-//! once per cached route.
+//! An internal user has RabbitMQ's three regular expressions over resource names: configure, write
+//! and read. Each session compiles a pattern once, and recompiles it when its text changes in the
+//! routing table. An external user has scopes, or the answers of a remote authorizer.
+//!
+//! Cost: for an internal user, a check is a map lookup, a string comparison and a regex match. The
+//! publish path checks once per cached route.
 
 use crate::auth::AccessControl;
+use crate::auth::decisions::Verdict;
+use crate::auth::principal::{Principal, Rights};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+pub(crate) use warren_auth::Access;
+use warren_auth::Question;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
 use warren_model::{Command, Refusal};
 use warren_protocol::{Table as FieldTable, Value};
@@ -16,30 +22,13 @@ use warren_routing::{
     check_queue_declared,
 };
 
-/// The kind of permission that an operation requires.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Access {
-    /// Declare, delete.
-    Configure,
-    /// Publish to, bind to.
-    Write,
-    /// Consume, purge, bind from.
-    Read,
-}
-
-/// Returns whether a user may publish messages with another user's name in `user_id`.
-pub(crate) fn may_impersonate(table: &Table, user: &str) -> bool {
-    let user = table.user(user);
-    user.is_some_and(|user| user.tags.iter().any(|tag| tag == "impersonator"))
-}
-
 /// Maximum number of compiled topic permission patterns per session.
 const TOPICS_MAX: usize = 64;
 
 /// A session's cache of compiled patterns. A pattern is recompiled when its text changes in the
 /// routing table.
 #[derive(Debug, Default)]
-pub(crate) struct Permissions {
+pub(super) struct PatternCache {
     patterns: Mutex<[Option<CompiledPattern>; 3]>,
     /// Topic patterns, keyed by exchange and by whether the pattern is for writing.
     topics: Mutex<BTreeMap<(String, bool), CompiledPattern>>,
@@ -52,24 +41,34 @@ struct CompiledPattern {
     pattern: Option<Pattern>,
 }
 
-impl Permissions {
-    /// Returns whether the user has `access` to the resource called `name`.
-    pub(crate) fn allows(
+impl Principal {
+    /// Returns whether the user may publish messages with another user's name in `user_id`.
+    pub(crate) fn may_impersonate(&self, table: &Table) -> bool {
+        self.tags(table).iter().any(|tag| tag == "impersonator")
+    }
+
+    /// Returns whether the user may open the virtual host.
+    pub fn may_access_vhost(&self, table: &Table, vhost: &str) -> bool {
+        self.vhost_verdict(table, vhost) == Verdict::Allowed
+    }
+
+    /// Returns a 403 refusal unless the user may open the virtual host.
+    pub(crate) fn check_vhost(&self, table: &Table, vhost: &str) -> Result<(), Refusal> {
+        self.require(self.vhost_verdict(table, vhost), || {
+            format!("vhost '{vhost}'")
+        })
+    }
+
+    /// Returns whether the user has `access` to the `queue` or `exchange` called `name`.
+    pub fn allows(
         &self,
         table: &Table,
-        user: &str,
         vhost: &str,
         access: Access,
+        kind: &'static str,
         name: &str,
     ) -> bool {
-        table.permission(user, vhost).is_some_and(|permission| {
-            let text = match access {
-                Access::Configure => &permission.configure,
-                Access::Write => &permission.write,
-                Access::Read => &permission.read,
-            };
-            self.matches(access, text, name)
-        })
+        self.resource_verdict(table, vhost, access, kind, name) == Verdict::Allowed
     }
 
     /// Returns a 403 refusal unless the user has `access` to the resource. The default exchange is
@@ -77,22 +76,17 @@ impl Permissions {
     pub(crate) fn check(
         &self,
         table: &Table,
-        user: &str,
         vhost: &str,
         access: Access,
-        kind: &str,
+        kind: &'static str,
         name: &str,
     ) -> Result<(), Refusal> {
         let name = match (kind, name) {
             ("exchange", "") => "amq.default",
             (_, name) => name,
         };
-        if self.allows(table, user, vhost, access, name) {
-            return Ok(());
-        }
-        Err(Refusal::access_refused(format!(
-            "access to {kind} '{name}' in vhost '{vhost}' refused for user '{user}'"
-        )))
+        let verdict = self.resource_verdict(table, vhost, access, kind, name);
+        self.require(verdict, || format!("{kind} '{name}' in vhost '{vhost}'"))
     }
 
     /// Returns a 403 refusal if the user has no permission at all on a name, because a passive
@@ -101,12 +95,11 @@ impl Permissions {
     pub(crate) fn check_any(
         &self,
         table: &Table,
-        user: &str,
         vhost: &str,
-        kind: &str,
+        kind: &'static str,
         name: &str,
     ) -> Result<(), Refusal> {
-        let may = |access| self.check(table, user, vhost, access, kind, name);
+        let may = |access| self.check(table, vhost, access, kind, name);
         may(Access::Read)
             .or_else(|_| may(Access::Write))
             .or_else(|_| may(Access::Configure))
@@ -118,12 +111,11 @@ impl Permissions {
     pub(crate) fn check_exchange(
         &self,
         table: &Table,
-        user: &str,
         vhost: &str,
         declare: &DeclareExchange,
     ) -> Result<(), Refusal> {
         check_exchange_declared(declare)?;
-        let may = |access, name: &str| self.check(table, user, vhost, access, "exchange", name);
+        let may = |access, name: &str| self.check(table, vhost, access, "exchange", name);
         may(Access::Configure, &declare.name)?;
         if table.exchange(vhost, &declare.name).is_some() {
             return Ok(());
@@ -141,12 +133,11 @@ impl Permissions {
     pub(crate) fn check_exchange_deletion(
         &self,
         table: &Table,
-        user: &str,
         vhost: &str,
         name: &str,
     ) -> Result<(), Refusal> {
         check_exchange_deletion(vhost, name)?;
-        self.check(table, user, vhost, Access::Configure, "exchange", name)
+        self.check(table, vhost, Access::Configure, "exchange", name)
     }
 
     /// Validates and authorizes (403) a queue declaration. It requires configure on the queue. A
@@ -155,12 +146,11 @@ impl Permissions {
     pub(crate) fn check_queue(
         &self,
         table: &Table,
-        user: &str,
         vhost: &str,
         declare: &DeclareQueue,
     ) -> Result<(), Refusal> {
         check_queue_declared(declare)?;
-        let may = |access, kind, name: &str| self.check(table, user, vhost, access, kind, name);
+        let may = |access, kind, name: &str| self.check(table, vhost, access, kind, name);
         may(Access::Configure, "queue", &declare.name)?;
         if table.queue(vhost, &declare.name).is_some() {
             return Ok(());
@@ -182,13 +172,12 @@ impl Permissions {
     pub(crate) fn check_publish(
         &self,
         table: &Table,
-        user: &str,
         vhost: &str,
         exchange: &str,
         keys: &[&[u8]],
     ) -> Result<(), Refusal> {
-        self.check(table, user, vhost, Access::Write, "exchange", exchange)?;
-        let may = |key: &&[u8]| self.check_topic(table, user, vhost, Access::Write, exchange, key);
+        self.check(table, vhost, Access::Write, "exchange", exchange)?;
+        let may = |key: &&[u8]| self.check_topic(table, vhost, Access::Write, exchange, key);
         keys.iter().try_for_each(may)
     }
 
@@ -197,11 +186,10 @@ impl Permissions {
     pub(crate) fn check_binding(
         &self,
         table: &Table,
-        user: &str,
         vhost: &str,
         binding: &Binding,
     ) -> Result<(), Refusal> {
-        let may = |access, kind, name| self.check(table, user, vhost, access, kind, name);
+        let may = |access, kind, name| self.check(table, vhost, access, kind, name);
         match &binding.destination {
             Destination::Queue(name) => may(Access::Write, "queue", name)?,
             Destination::Exchange(name) => {
@@ -212,7 +200,7 @@ impl Permissions {
         check_not_default(&binding.source)?;
         may(Access::Read, "exchange", &binding.source)?;
         let (source, key) = (&binding.source, &binding.key);
-        self.check_topic(table, user, vhost, Access::Read, source, key)
+        self.check_topic(table, vhost, Access::Read, source, key)
     }
 
     /// Authorizes (403) the use of a routing key with a topic exchange. Other exchange types accept
@@ -220,33 +208,93 @@ impl Permissions {
     pub(crate) fn check_topic(
         &self,
         table: &Table,
-        user: &str,
         vhost: &str,
         access: Access,
         exchange: &str,
         key: &[u8],
     ) -> Result<(), Refusal> {
-        let Some(permission) = table.topic_permission(user, vhost, exchange) else {
-            return Ok(());
+        let is_topic = || (table.exchange(vhost, exchange)).is_some_and(|x| x.kind == "topic");
+        let key = || String::from_utf8_lossy(key);
+        let verdict = match &self.rights {
+            Rights::Internal(patterns) => {
+                let (user, writes) = (self.name(), access == Access::Write);
+                let permission = table.topic_permission(user, vhost, exchange);
+                let text = permission.map(|p| if writes { &p.write } else { &p.read });
+                Verdict::from(text.filter(|_| is_topic()).is_none_or(|text| {
+                    patterns.topic_matches(exchange, writes, text, [user, vhost], &key())
+                }))
+            }
+            Rights::Scopes(scopes) if is_topic() => {
+                scopes.allows_topic(vhost, access, exchange, &key()).into()
+            }
+            Rights::Remote(decisions) if decisions.restricts_topics() && is_topic() => decisions
+                .verdict(Question::Topic {
+                    vhost: vhost.to_owned(),
+                    exchange: exchange.to_owned(),
+                    key: key().into_owned(),
+                    access,
+                }),
+            Rights::Scopes(_) | Rights::Remote(_) => Verdict::Allowed,
         };
-        let is_topic = table
-            .exchange(vhost, exchange)
-            .is_some_and(|record| record.kind == "topic");
-        let writes = access == Access::Write;
-        let text = if writes {
-            &permission.write
-        } else {
-            &permission.read
-        };
-        let key = String::from_utf8_lossy(key);
-        if !is_topic || self.topic_matches(exchange, writes, text, [user, vhost], &key) {
-            return Ok(());
-        }
-        Err(Refusal::access_refused(format!(
-            "access to topic '{key}' in exchange '{exchange}' in vhost '{vhost}' refused for user '{user}'"
-        )))
+        self.require(verdict, || {
+            format!(
+                "topic '{}' in exchange '{exchange}' in vhost '{vhost}'",
+                key()
+            )
+        })
     }
 
+    fn vhost_verdict(&self, table: &Table, vhost: &str) -> Verdict {
+        match &self.rights {
+            Rights::Internal(_) => table.permission(self.name(), vhost).is_some().into(),
+            Rights::Scopes(scopes) => scopes.allows_vhost(vhost).into(),
+            Rights::Remote(decisions) => decisions.verdict(Question::Vhost(vhost.to_owned())),
+        }
+    }
+
+    fn resource_verdict(
+        &self,
+        table: &Table,
+        vhost: &str,
+        access: Access,
+        kind: &'static str,
+        name: &str,
+    ) -> Verdict {
+        match &self.rights {
+            Rights::Internal(patterns) => {
+                let permission = table.permission(self.name(), vhost);
+                let text = permission.map(|permission| match access {
+                    Access::Configure => &permission.configure,
+                    Access::Write => &permission.write,
+                    Access::Read => &permission.read,
+                });
+                Verdict::from(text.is_some_and(|text| patterns.matches(access, text, name)))
+            }
+            Rights::Scopes(scopes) => scopes.allows(vhost, access, name).into(),
+            Rights::Remote(decisions) => decisions.verdict(Question::Resource {
+                vhost: vhost.to_owned(),
+                kind,
+                name: name.to_owned(),
+                access,
+            }),
+        }
+    }
+
+    fn require(&self, verdict: Verdict, object: impl FnOnce() -> String) -> Result<(), Refusal> {
+        let cause = match verdict {
+            Verdict::Allowed => return Ok(()),
+            Verdict::Denied => String::new(),
+            Verdict::Unavailable(backend) => format!(", backend {backend} is unavailable"),
+        };
+        Err(Refusal::access_refused(format!(
+            "access to {} refused for user '{}'{cause}",
+            object(),
+            self.name()
+        )))
+    }
+}
+
+impl PatternCache {
     fn topic_matches(
         &self,
         exchange: &str,
@@ -310,53 +358,58 @@ impl AccessControl {
     pub fn check_publish(
         &self,
         table: &Table,
-        user: &str,
+        user: &Principal,
         vhost: &str,
         exchange: &str,
         key: &[u8],
     ) -> Result<(), Refusal> {
-        Permissions::default().check_publish(table, user, vhost, exchange, &[key])
+        user.check_publish(table, vhost, exchange, &[key])
     }
 
     /// Returns whether the user's messages skip `queue` for lack of write permission. Always false
     /// if queue write checks are disabled.
-    pub fn skips_queue(&self, table: &Table, user: &str, vhost: &str, queue: &str) -> bool {
+    pub fn skips_queue(&self, table: &Table, user: &Principal, vhost: &str, queue: &str) -> bool {
         self.cluster.settings().queue_write_checks
-            && !Permissions::default().allows(table, user, vhost, Access::Write, queue)
+            && !user.allows(table, vhost, Access::Write, "queue", queue)
     }
 
     /// Returns whether a user may declare a queue, publish to it through the default exchange, and
     /// read from it.
-    pub fn may_send_through(&self, user: &str, vhost: &str, queue: &str) -> bool {
-        let table = self.cluster.metadata().table().read();
-        let may = |access| Permissions::default().allows(&table, user, vhost, access, queue);
-        let publish = self.check_publish(&table, user, vhost, "", queue.as_bytes());
-        may(Access::Configure)
-            && may(Access::Read)
-            && publish.is_ok()
-            && !self.skips_queue(&table, user, vhost, queue)
+    pub async fn may_send_through(&self, user: &Principal, vhost: &str, queue: &str) -> bool {
+        let check = || {
+            let table = self.cluster.metadata().table().read();
+            let may = |access| user.allows(&table, vhost, access, "queue", queue);
+            let publish = self.check_publish(&table, user, vhost, "", queue.as_bytes());
+            may(Access::Configure)
+                && may(Access::Read)
+                && publish.is_ok()
+                && !self.skips_queue(&table, user, vhost, queue)
+        };
+        user.decide(check).await
     }
 
     /// Authorizes (403) a change to exchanges, queues or bindings by the same rules as AMQP. Access
     /// to the virtual host itself is not checked.
-    pub fn check_change(&self, user: &str, command: &Command) -> Result<(), Refusal> {
-        let table = self.cluster.metadata().table().read();
-        let permissions = Permissions::default();
-        if let Command::DeclareExchange(declare) = command {
-            permissions.check_exchange(&table, user, &declare.vhost, declare)
-        } else if let Command::DeleteExchange { vhost, name, .. } = command {
-            permissions.check_exchange_deletion(&table, user, vhost, name)
-        } else if let Command::DeclareQueue(declare) = command {
-            permissions.check_queue(&table, user, &declare.vhost, declare)
-        } else if let Command::DeleteQueue { vhost, name, .. } = command {
-            permissions.check(&table, user, vhost, Access::Configure, "queue", name)
-        } else if let Command::Bind(binding) | Command::Unbind(binding) = command {
-            permissions.check_binding(&table, user, &binding.vhost, binding)
-        } else {
-            Err(Refusal::access_refused(
-                "permissions do not cover this operation",
-            ))
-        }
+    pub async fn check_change(&self, user: &Principal, command: &Command) -> Result<(), Refusal> {
+        let check = || {
+            let table = self.cluster.metadata().table().read();
+            if let Command::DeclareExchange(declare) = command {
+                user.check_exchange(&table, &declare.vhost, declare)
+            } else if let Command::DeleteExchange { vhost, name, .. } = command {
+                user.check_exchange_deletion(&table, vhost, name)
+            } else if let Command::DeclareQueue(declare) = command {
+                user.check_queue(&table, &declare.vhost, declare)
+            } else if let Command::DeleteQueue { vhost, name, .. } = command {
+                user.check(&table, vhost, Access::Configure, "queue", name)
+            } else if let Command::Bind(binding) | Command::Unbind(binding) = command {
+                user.check_binding(&table, &binding.vhost, binding)
+            } else {
+                Err(Refusal::access_refused(
+                    "permissions do not cover this operation",
+                ))
+            }
+        };
+        user.decide(check).await
     }
 }
 
@@ -366,7 +419,7 @@ mod tests {
 
     #[test]
     fn patterns_match_like_rabbitmq_and_recompile_on_change() {
-        let p = Permissions::default();
+        let p = PatternCache::default();
         assert!(p.matches(Access::Read, ".*", "anything"));
         assert!(!p.matches(Access::Read, "", "q"));
         assert!(!p.matches(Access::Read, "^$", "q"));
@@ -386,9 +439,9 @@ mod tests {
 
     #[test]
     fn topic_pattern_placeholders_match_literally() {
-        let p = Permissions::default();
+        let p = PatternCache::default();
         let matches = |text: &str, user: &str, key: &str| {
-            Permissions::default().topic_matches("x", true, text, [user, "/"], key)
+            PatternCache::default().topic_matches("x", true, text, [user, "/"], key)
         };
         assert!(matches(r"^{username}\.", "a.b", "a.b.c"));
         assert!(!matches(r"^{username}\.", "a.b", "axb.c"));

@@ -5,6 +5,7 @@
 //! read may fail to respond in time, and is then listed without statistics. It can still be closed
 //! with [`Registry::abort_after_grace`].
 
+use crate::auth::principal::Principal;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::ConnectionStatus;
@@ -68,6 +69,9 @@ pub struct ConnectionInfo {
     pub tls: Option<TlsPeer>,
     /// User.
     pub user: String,
+    /// Whether the user belongs to an external backend, and is therefore not the internal user of
+    /// the same name.
+    pub is_external_user: bool,
     /// Virtual host.
     pub vhost: String,
     /// SASL mechanism.
@@ -109,6 +113,7 @@ impl Registry {
         &self,
         number: u64,
         session: &Session,
+        principal: &Principal,
         origin: &ConnectionOrigin,
         inbox: mpsc::UnboundedSender<InboxMessage>,
         kill: Arc<Notify>,
@@ -122,6 +127,7 @@ impl Registry {
             local: origin.local,
             tls: origin.tls.clone(),
             user: session.user().to_owned(),
+            is_external_user: !principal.is_internal(),
             vhost: session.vhost().to_owned(),
             mechanism: session.mechanism().to_owned(),
             client_properties: session.client_properties().to_vec(),

@@ -44,7 +44,8 @@ impl MetadataHooks for NodeCallbacks {
                 TableEvent::UserDeleted { name } => {
                     node.messenger
                         .broadcast_to_sessions(|| InboxMessage::UserDeleted(name.clone()));
-                    node.registry.abort_after_grace(|info| info.user == *name);
+                    node.registry
+                        .abort_after_grace(|info| !info.is_external_user && info.user == *name);
                 }
                 TableEvent::VhostDeleted { name } => {
                     node.messenger
@@ -104,7 +105,8 @@ impl MetadataHooks for NodeCallbacks {
                 let exists = |vhost: &str, name: &str| table.exchange(vhost, name).is_some();
                 node.counters.traffic.retain(exists);
                 node.registry.abort_after_grace(|info| {
-                    table.user(&info.user).is_none() || !table.vhost_exists(&info.vhost)
+                    let is_deleted = !info.is_external_user && table.user(&info.user).is_none();
+                    is_deleted || !table.vhost_exists(&info.vhost)
                 });
             }
             node.access.usage.notify_changed();

@@ -6,7 +6,8 @@
 use super::routes::{CachedRoute, Hop, RouteCache, RouteKey};
 use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, cc_keys};
 use crate::auth::audit::{self, Actor};
-use crate::auth::permissions::{Access, Permissions};
+use crate::auth::permissions::Access;
+use crate::auth::principal::Principal;
 use crate::cluster::directory::assignment::{RingAssignment, WorkerAddress, worker_index_of_queue};
 use crate::cluster::inbox::ReplyHeader;
 use crate::publish::replies;
@@ -18,12 +19,11 @@ use warren_model::{FeatureLevel, NodeId, QueueId, Refusal};
 use warren_protocol::{Properties, SYNTAX_ERROR, property_flags};
 use warren_routing::Table;
 
-/// The user who publishes. It must not change during a publisher's lifetime, because cached routes
-/// reflect this user's permissions.
+/// The user who publishes. Cached routes reflect this user's permissions, so call
+/// [`Publisher::forget_routes`] when the principal changes.
 pub(crate) struct PublishingUser<'a> {
-    pub(crate) user: &'a str,
+    pub(crate) principal: &'a Principal,
     pub(crate) vhost: &'a str,
-    pub(crate) permissions: &'a Permissions,
     /// Returns the user's identity for the audit log.
     pub(crate) actor: &'a dyn Fn() -> Actor,
 }
@@ -184,6 +184,11 @@ impl Publisher {
         addresses.len() as u32
     }
 
+    /// Discards the cached routes, and with them the results of permission checks.
+    pub(crate) fn forget_routes(&mut self) {
+        self.cache = RouteCache::default();
+    }
+
     /// Adds the publish counts since the last call to the node's counters.
     pub(crate) fn count_traffic(&mut self, at: Instant) {
         self.handles
@@ -242,12 +247,12 @@ impl Publisher {
         let (handles, vhost) = (self.handles.clone(), publishing_user.vhost);
         let table = handles.cluster.metadata().table().read();
         let exchange = String::from_utf8_lossy(message.exchange);
-        let permissions = publishing_user.permissions;
-        if let Err(refusal) =
-            permissions.check_publish(&table, publishing_user.user, vhost, &exchange, &keys)
-        {
-            let actor = (publishing_user.actor)();
-            audit::change_refused(&actor, "exchange.publish", vhost, &exchange, &refusal.text);
+        let principal = publishing_user.principal;
+        if let Err(refusal) = principal.check_publish(&table, vhost, &exchange, &keys) {
+            if !principal.has_open_questions() {
+                let actor = (publishing_user.actor)();
+                audit::change_refused(&actor, "exchange.publish", vhost, &exchange, &refusal.text);
+            }
             return Err(refusal);
         }
         let query = warren_routing::Publish {
@@ -279,6 +284,10 @@ impl Publisher {
                     ..self.hop(&assignment, queue.id, queue.place)
                 });
             }
+        }
+        if denied > 0 && principal.has_open_questions() {
+            let text = "write permission on a destination queue is undecided";
+            return Err(Refusal::access_refused(text));
         }
         if self.route.cacheable {
             let cached = CachedRoute {
@@ -332,12 +341,9 @@ impl Publisher {
         let Some(view) = table.queue_by_id(queue) else {
             return false;
         };
-        let (user, vhost, name) = (publishing_user.user, publishing_user.vhost, view.name);
-        let is_allowed =
-            publishing_user
-                .permissions
-                .allows(table, user, vhost, Access::Write, name);
-        if !is_allowed {
+        let (user, vhost, name) = (publishing_user.principal, publishing_user.vhost, view.name);
+        let is_allowed = user.allows(table, vhost, Access::Write, "queue", name);
+        if !is_allowed && !user.has_open_questions() {
             self.handles
                 .access
                 .denials

@@ -6,7 +6,7 @@
 use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
 use super::{OutgoingMessage, PublishTag, PublishingUser};
 use crate::auth::audit::{self, Actor};
-use crate::auth::permissions::{Permissions, may_impersonate};
+use crate::auth::principal::Principal;
 use crate::publish::PublishHandles;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +44,7 @@ pub enum PublishError {
 /// See [`PublishError`].
 pub(crate) async fn publish(
     handles: &Arc<PublishHandles>,
+    principal: &Principal,
     actor: &Actor,
     vhost: &str,
     message: &OutgoingMessage<'_>,
@@ -59,10 +60,12 @@ pub(crate) async fn publish(
         }
         sleep(LEASE_POLL_INTERVAL).await;
     }
-    check(handles, actor, vhost, message).map_err(PublishError::Refused)?;
+    let checked = principal.decide(|| check(handles, principal, actor, vhost, message));
+    checked.await.map_err(PublishError::Refused)?;
     let mut session = StandalonePublisher::open(handles);
-    let queues =
-        start_publish(&mut session, actor, vhost, message).map_err(PublishError::Refused)?;
+    let started =
+        principal.decide(|| start_publish(&mut session, principal, actor, vhost, message));
+    let queues = started.await.map_err(PublishError::Refused)?;
     let outcome = timeout_at(until, wait_for_outcomes(&mut session, queues)).await;
     let counts = MessageCounts {
         publish: 1,
@@ -84,16 +87,18 @@ pub(crate) async fn publish(
 
 fn check(
     handles: &PublishHandles,
+    principal: &Principal,
     actor: &Actor,
     vhost: &str,
     message: &OutgoingMessage<'_>,
 ) -> Result<(), Refusal> {
-    let (table, user) = (handles.cluster.metadata().table().read(), &actor.user);
-    if table.permission(user, vhost).is_none() {
-        let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
-        let exchange = String::from_utf8_lossy(message.exchange);
-        audit::change_refused(actor, "exchange.publish", vhost, &exchange, &reason);
-        return Err(Refusal::access_refused(reason));
+    let table = handles.cluster.metadata().table().read();
+    if let Err(refusal) = principal.check_vhost(&table, vhost) {
+        if !principal.has_open_questions() {
+            let exchange = String::from_utf8_lossy(message.exchange);
+            audit::change_refused(actor, "exchange.publish", vhost, &exchange, &refusal.text);
+        }
+        return Err(refusal);
     }
     let limits = handles.cluster.settings().limits;
     check_size(message.body.len() as u64, limits.message_max)?;
@@ -107,20 +112,22 @@ fn check(
         return Err(Refusal::precondition_failed(text));
     }
     with_reply_address(message.properties, None)?;
-    check_properties(message.properties, user, || may_impersonate(&table, user))
+    check_properties(message.properties, principal.name(), || {
+        principal.may_impersonate(&table)
+    })
 }
 
 /// Routes and enqueues the message. Returns the number of outcomes to expect.
 fn start_publish(
     session: &mut StandalonePublisher,
+    principal: &Principal,
     actor: &Actor,
     vhost: &str,
     message: &OutgoingMessage<'_>,
 ) -> Result<u32, Refusal> {
     let publishing_user = PublishingUser {
-        user: &actor.user,
+        principal,
         vhost,
-        permissions: &Permissions::default(),
         actor: &|| actor.clone(),
     };
     let tag = PublishTag {

@@ -321,6 +321,10 @@ impl Host for FakeHost {
         Ok(format!("amq.rabbitmq.reply-to.{consumer}"))
     }
 
+    fn check_exchange_deletion(&self, _: &str) -> Result<(), Refusal> {
+        Ok(())
+    }
+
     fn review_access(&self) -> Result<Vec<u32>, Refusal> {
         Ok(self.revoked.clone())
     }

@@ -222,6 +222,7 @@ fn random_reply(rng: &mut Rng, request: &HostRequest) -> HostReply {
         | HostRequest::Cancel { .. }
         | HostRequest::Fence
         | HostRequest::Commit
+        | HostRequest::Authorize
         | HostRequest::AwaitLock(_) => HostReply::Done,
         HostRequest::Get { .. } => HostReply::Empty,
         HostRequest::Purge(_) | HostRequest::Delete { .. } => HostReply::MessageCount(2),

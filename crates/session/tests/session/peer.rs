@@ -284,6 +284,7 @@ impl Peer {
             | HostRequest::Cancel { .. }
             | HostRequest::Fence
             | HostRequest::Commit
+            | HostRequest::Authorize
             | HostRequest::AwaitLock(_) => HostReply::Done,
             HostRequest::Get { .. } => HostReply::Empty,
             HostRequest::Purge(_) | HostRequest::Delete { .. } => HostReply::MessageCount(4),

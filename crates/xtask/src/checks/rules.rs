@@ -18,6 +18,7 @@ use crate::repository::Repository;
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-test-support", &[]),
     ("warren-protocol", &[]),
+    ("warren-auth", &[]),
     ("warren-model", &["warren-protocol"]),
     ("warren-session", &["warren-model"]),
     ("warren-routing", &["warren-model"]),
@@ -40,7 +41,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "warren-node",
-        &["warren-session", "warren-consensus", "warren-passwords"],
+        &[
+            "warren-session",
+            "warren-consensus",
+            "warren-passwords",
+            "warren-auth",
+        ],
     ),
     ("warren-management", &["warren-node", "warren-client"]),
     (

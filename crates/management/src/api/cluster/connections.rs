@@ -56,7 +56,7 @@ async fn visible_connections(
         let node_name = name_of(id);
         let visible = infos
             .into_iter()
-            .filter(|info| (access.is_monitor() || info.user == access.name) && filter(info));
+            .filter(|info| (access.is_monitor() || access.owns(info)) && filter(info));
         all.extend(visible.map(|info| NodeConnection {
             node: id,
             node_name: node_name.clone(),
@@ -137,7 +137,9 @@ async fn find_connection(
         Some((id, info))
     });
     let (id, info) = found.ok_or_else(|| Error::not_found(format!("no connection '{name}'")))?;
-    access.require_self_or_monitor(&info.user)?;
+    if !access.owns(&info) {
+        access.require_monitor()?;
+    }
     let table = node.metadata().table().read();
     let node_name = table.node(id).map_or(String::new(), |n| n.name.clone());
     Ok(NodeConnection {
@@ -164,7 +166,9 @@ pub(crate) async fn close(
     PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, Error> {
     let conn = find_connection(&node, &access, ConnectionDetail::Connections, &name).await?;
-    access.require_self_or_administrator(&conn.info.user)?;
+    if !access.owns(&conn.info) {
+        access.require_administrator()?;
+    }
     close_one(&node, &conn, &close_reason(&headers)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -140,6 +140,7 @@ mod tests {
             let access = Access {
                 name: "w".into(),
                 tags: vec![tag.to_owned()],
+                principal: warren_node::Principal::internal("w"),
             };
             let record = DiffRecord {
                 hash: 1,

@@ -74,7 +74,7 @@ pub(crate) async fn overview(
         "queue_totals": {"messages": ready + unacked, "messages_ready": ready, "messages_unacknowledged": unacked},
     });
     totals.add_coverage(&mut overview, &table);
-    let scope = RateScope::Overview(access.name.clone());
+    let scope = RateScope::Overview(access.key());
     for (field, details) in growth.record_and_compute_rates(scope, [ready, unacked], Instant::now())
     {
         overview["queue_totals"][field] = json!(details);

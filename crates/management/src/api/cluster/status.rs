@@ -19,6 +19,7 @@ use std::fmt::Write;
 use std::net::SocketAddr;
 use warren_model::Refusal;
 use warren_model::command::Destination;
+use warren_node::Principal;
 use warren_node::{Node, NodeInfo, RollbackStatus};
 use warren_protocol::{OwnedTable, Properties, Table as FieldTable, reply_name};
 use warren_routing::{BindingExplanation, Publish, ReachedVia, RouteError, RouteStep};
@@ -228,6 +229,8 @@ pub(crate) async fn explain(
     if let Some(user) = user.filter(|user| table.user(user).is_none()) {
         return Err(Error::not_found(format!("no user '{user}'")));
     }
+    let user = user.map(Principal::internal);
+    let user = user.as_ref();
     let explanation = table.explain(&Publish {
         vhost,
         exchange: exchange.as_bytes(),
@@ -265,7 +268,7 @@ pub(crate) async fn explain(
         "node": node.name(),
         "applied_index": applied_index,
         "ring_epoch": ring_epoch,
-        "user": user,
+        "user": user.map(Principal::name),
         "queue_write_checks": node.settings().queue_write_checks,
         "vhost": vhost,
         "exchange": exchange,

@@ -104,7 +104,9 @@ async fn run_import(
     );
     if !dry_run {
         let (node, actor) = (node.clone(), access::current_actor());
-        add_importer_permissions(&node, &actor.user, &mut definitions.all);
+        if access::is_current_user_internal() {
+            add_importer_permissions(&node, &actor.user, &mut definitions.all);
+        }
         let task = tokio::spawn(async move {
             let result = commit_import(&node, actor, definitions).await;
             drop(permit);

@@ -158,7 +158,7 @@ pub(super) async fn check_consumers(
         {
             let table = node.metadata().table().read();
             for &(id, connection, consumer) in chunk {
-                let is_visible = access.require_self_or_monitor(&connection.user).is_ok();
+                let is_visible = access.is_monitor() || access.owns(connection);
                 let connection = is_visible.then_some(connection);
                 if let Some(finding) = stuck_consumer(&table, id, connection, consumer) {
                     findings.add(finding);

@@ -309,7 +309,8 @@ pub(crate) async fn aliveness(
     let mut client = LocalClient::open(&node, &login, &vhost).await?;
     if !node
         .access()
-        .may_send_through(&access.name, &vhost, ALIVENESS_QUEUE)
+        .may_send_through(&access.principal, &vhost, ALIVENESS_QUEUE)
+        .await
     {
         client.close().await;
         return Ok(Json(json!({"status": "ok"})));

@@ -93,7 +93,7 @@ impl Drop for QueueScan {
 }
 
 impl QueueScan {
-    fn start(
+    async fn start(
         node: Arc<Node>,
         login: HttpLogin,
         (vhost, name): (String, String),
@@ -106,7 +106,7 @@ impl QueueScan {
             .ok_or_else(|| {
                 Error::bad_request("from must be a bookmark returned by an earlier response")
             })?;
-        let queue = browse::find(node.admin(), &login.audit_actor(), &vhost, &name, false)?;
+        let queue = browse::find(node.admin(), &login.principal, &vhost, &name, false).await?;
         Ok(Self {
             walk: QueueBrowser::new(
                 node.admin(),
@@ -144,21 +144,26 @@ impl QueueScan {
 
     /// Resolves a destination queue after checking that the user may publish to it. Returns `None`
     /// if the queue does not exist.
-    fn resolve_destination(&self, name: &str) -> Result<Option<QueueRef>, Error> {
-        let (table, user) = (
-            self.node.metadata().table().read(),
-            self.login.audit_actor().user,
-        );
+    async fn resolve_destination(&self, name: &str) -> Result<Option<QueueRef>, Error> {
+        self.login
+            .principal
+            .decide(|| self.find_destination(name))
+            .await
+    }
+
+    fn find_destination(&self, name: &str) -> Result<Option<QueueRef>, Error> {
+        let (table, user) = (self.node.metadata().table().read(), &self.login.principal);
         self.node
             .access()
-            .check_publish(&table, &user, &self.vhost, "", name.as_bytes())?;
+            .check_publish(&table, user, &self.vhost, "", name.as_bytes())?;
         if self
             .node
             .access()
-            .skips_queue(&table, &user, &self.vhost, name)
+            .skips_queue(&table, user, &self.vhost, name)
         {
             return Err(Error::not_authorised(format!(
-                "user '{user}' may not write to queue '{name}'"
+                "user '{}' may not write to queue '{name}'",
+                user.name()
             )));
         }
         let view = table.queue(&self.vhost, name);
@@ -187,7 +192,7 @@ pub(crate) async fn pause(
     let (actor, paused) = (login.audit_actor(), method == Method::PUT);
     browse::pause(
         node.admin(),
-        browse::find(node.admin(), &actor, &vhost, &name, true)?,
+        browse::find(node.admin(), &login.principal, &vhost, &name, true).await?,
         paused,
     )
     .await?;
@@ -209,7 +214,7 @@ pub(crate) async fn browse(
     PathParams(names): PathParams<(String, String)>,
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    let mut scan = QueueScan::start(node, login, names, message_set, &parameters)?;
+    let mut scan = QueueScan::start(node, login, names, message_set, &parameters).await?;
     let bounded_param = |name, max: u32| {
         let parsed = parameters
             .get(name)
@@ -272,7 +277,7 @@ pub(crate) async fn unpark(
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
     let message_set = Some(Extension(MessageSet::Parked));
-    let mut scan = QueueScan::start(node, login, names, message_set, &parameters)?;
+    let mut scan = QueueScan::start(node, login, names, message_set, &parameters).await?;
     let is_delete = method == Method::DELETE;
     scan.action = Some(if is_delete {
         "parked.delete"
@@ -299,10 +304,11 @@ pub(crate) async fn move_to(
     parameters: QueryParams,
     body: JsonBody,
 ) -> Result<Json<Value>, Error> {
-    let mut scan = QueueScan::start(node, login, names, message_set, &parameters)?;
+    let mut scan = QueueScan::start(node, login, names, message_set, &parameters).await?;
     let (name, limit) = (body.required_str("queue")?, optional_u64(&body, "count")?);
     let target = scan
-        .resolve_destination(name)?
+        .resolve_destination(name)
+        .await?
         .ok_or_else(|| queues::queue_not_found(&scan.vhost, name))?;
     scan.action = Some("message.move");
     while let Some(found) = scan.next_batch(limit).await? {
@@ -407,7 +413,7 @@ pub(crate) async fn return_dead_letters(
     parameters: QueryParams,
     body: JsonBody,
 ) -> Result<Json<Value>, Error> {
-    let mut scan = QueueScan::start(node, login, names, None, &parameters)?;
+    let mut scan = QueueScan::start(node, login, names, None, &parameters).await?;
     let (filter, is_dry_run) = (DeadLetterFilter::parse(&body)?, body.flag("dry_run")?);
     scan.action = (!is_dry_run).then_some("message.return");
     let mut source_queues: BTreeMap<String, (Option<QueueRef>, u64)> = BTreeMap::new();
@@ -418,10 +424,10 @@ pub(crate) async fn return_dead_letters(
             .filter_map(|f| Some((f, filter.matching_origin(f)?)))
         {
             let name = String::from_utf8_lossy(origin.queue);
-            let source_queue = source_queues.get(&*name).map_or_else(
-                || scan.resolve_destination(&name),
-                |(source_queue, _)| Ok(*source_queue),
-            )?;
+            let source_queue = match source_queues.get(&*name) {
+                Some((source_queue, _)) => *source_queue,
+                None => scan.resolve_destination(&name).await?,
+            };
             source_queues
                 .entry(name.into())
                 .or_insert((source_queue, 0))

@@ -75,8 +75,8 @@ pub(crate) async fn publish_as(
     vhost: &str,
     message: &OutgoingMessage<'_>,
 ) -> Result<bool, Error> {
-    let published =
-        warren_node::publish(node, &login.audit_actor(), vhost, message, SESSION_TIMEOUT).await;
+    let (user, actor) = (&login.principal, login.audit_actor());
+    let published = warren_node::publish(node, user, &actor, vhost, message, SESSION_TIMEOUT).await;
     published.map_err(|error| match error {
         PublishError::Refused(refusal) => refusal.into(),
         PublishError::Blocked

@@ -405,7 +405,9 @@ pub(crate) async fn put(
     // The location is a placeholder; these checks ignore it.
     let declared = queue.to_declaration(QueueLocation::Shard(ShardId(0)), node.own_session());
     let command = Command::DeclareQueue(declared.clone());
-    node.access().check_change(&access.name, &command)?;
+    node.access()
+        .check_change(&access.principal, &command)
+        .await?;
     node.metadata()
         .table()
         .read()

@@ -277,8 +277,10 @@ pub(crate) async fn put(
     if existed {
         return Ok(StatusCode::NO_CONTENT);
     }
-    let permission = creator_permission(access.name, name);
-    propose_change(&node, Command::SetPermission(permission)).await?;
+    if access.principal.is_internal() {
+        let permission = creator_permission(access.name, name);
+        propose_change(&node, Command::SetPermission(permission)).await?;
+    }
     Ok(StatusCode::CREATED)
 }
 

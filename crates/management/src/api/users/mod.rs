@@ -68,7 +68,8 @@ fn check_unprotected(table: &Table, name: &str) -> Result<(), Error> {
 
 /// Returns the authenticated user.
 pub(crate) async fn whoami(Extension(access): Extension<Access>) -> Json<Value> {
-    Json(json!({"name": access.name, "tags": access.tags, "is_internal_user": true}))
+    let is_internal = access.principal.is_internal();
+    Json(json!({"name": access.name, "tags": access.tags, "is_internal_user": is_internal}))
 }
 
 pub(crate) async fn list(

@@ -1,5 +1,5 @@
 //! Authentication: decides which users may log in from where, and verifies passwords without
-//! blocking other work.
+//! blocking other work. [`backends`] has the entry points, and this module is the internal backend.
 //!
 //! [`crate::AccessControl::begin_login`] immediately accepts a password that is cached as correct.
 //! Every other login goes to [`crate::AccessControl::check_login`] and waits for one of a few
@@ -21,6 +21,7 @@
 //!   the password or the user therefore changes the fingerprint. Memory is bounded, with one
 //!   correct fingerprint per user.
 
+pub(crate) mod backends;
 mod cache;
 pub(crate) mod counts;
 pub(crate) mod failed_logins;
@@ -36,6 +37,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::command::{PasswordHashing, User};
@@ -60,6 +62,8 @@ pub(crate) struct Logins {
     wrong: LoginCache,
     recent_failures: FailedLogins,
     guesses: GuessTracker,
+    /// For each configured backend, whether its latest login failed or has taken too long.
+    slow_backends: Vec<AtomicBool>,
 }
 
 /// The result of [`crate::AccessControl::begin_login`].
@@ -137,7 +141,7 @@ impl StoredCredential {
 }
 
 impl Logins {
-    pub(crate) fn new(key: [u8; 32]) -> Self {
+    pub(crate) fn new(key: [u8; 32], backends: usize) -> Self {
         let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
         Self {
             hash_permits: PrioritySemaphore::new((cpus / 2).max(1)),
@@ -146,6 +150,7 @@ impl Logins {
             wrong: LoginCache::default(),
             recent_failures: FailedLogins::default(),
             guesses: GuessTracker::default(),
+            slow_backends: (0..backends).map(|_| AtomicBool::default()).collect(),
         }
     }
 
@@ -177,8 +182,8 @@ impl Logins {
 }
 
 impl AccessControl {
-    /// Authenticates a user by password. The error is the reason to log.
-    pub async fn authenticate(
+    /// Checks an internal user's password. The error is the reason to log.
+    async fn verify_password(
         self: &Arc<Self>,
         user: &[u8],
         password: &[u8],
@@ -191,7 +196,7 @@ impl AccessControl {
     }
 
     /// Decides a login immediately if that needs no expensive hash and no delay.
-    pub(crate) fn begin_login(&self, user: &[u8], password: &[u8], peer: IpAddr) -> LoginStep {
+    fn begin_login(&self, user: &[u8], password: &[u8], peer: IpAddr) -> LoginStep {
         let (logins, now) = (&self.logins, Instant::now());
         let expected = self.stored_credential(user, password, peer);
         let name = String::from_utf8_lossy(user).into_owned();
@@ -269,16 +274,10 @@ impl AccessControl {
     }
 
     /// Completes a login, waiting for a hashing permit if needed. The error is the reason to log.
-    pub(crate) async fn check_login(
-        self: &Arc<Self>,
-        check: Box<PendingLogin>,
-    ) -> Result<(), String> {
+    async fn check_login(self: &Arc<Self>, check: Box<PendingLogin>) -> Result<(), String> {
         if let Some(delay) = check.delay {
             tokio::time::sleep(delay).await;
         } else if !self.verify_counted(&check).await {
-            if self.exceeds_failure_limit(check.source, Instant::now()) {
-                tokio::time::sleep(FAILURE_DELAY).await;
-            }
             return Err(check.expected.refusal(&check.user));
         }
         let guesses = &self.logins.guesses;
@@ -341,8 +340,9 @@ impl AccessControl {
         }
     }
 
-    /// Authenticates a user identified by a client certificate. The error is the reason to log.
-    pub fn admit(&self, user: &str, peer: IpAddr) -> Result<(), String> {
+    /// Checks that an internal user exists and may connect from `peer`. The error is the reason to
+    /// log.
+    fn admit_internal(&self, user: &str, peer: IpAddr) -> Result<(), String> {
         if self.cluster.metadata().table().read().user(user).is_none() {
             return Err(format!("there is no user '{user}'"));
         }
@@ -405,7 +405,7 @@ mod tests {
 
     #[test]
     fn cache_matches_exact_fingerprint_and_failures_expire() {
-        let (logins, now) = (Logins::new([1; 32]), Instant::now());
+        let (logins, now) = (Logins::new([1; 32], 1), Instant::now());
         let [right, wrong] =
             [b"p", b"w"].map(|password| logins.fingerprint(b"u", password, b"hash"));
         let known = |fingerprint, at| logins.cached_result("u", &fingerprint, at);
@@ -421,7 +421,10 @@ mod tests {
             let [user, password, hash] = [user, password, hash].map(str::as_bytes);
             assert_eq!(known(logins.fingerprint(user, password, hash), now), None);
         }
-        assert_ne!(right, Logins::new([2; 32]).fingerprint(b"u", b"p", b"hash"));
+        assert_ne!(
+            right,
+            Logins::new([2; 32], 1).fingerprint(b"u", b"p", b"hash")
+        );
         assert_eq!(known(wrong, now + CACHE_TTL / 2), Some(false));
         assert_eq!(
             known(wrong, now + CACHE_TTL),
@@ -434,7 +437,7 @@ mod tests {
 
     #[test]
     fn cached_logins_of_deleted_users_are_pruned() {
-        let logins = Logins::new([1; 32]);
+        let logins = Logins::new([1; 32], 1);
         for n in 0..3 * PRUNE_THRESHOLD {
             logins.cache_correct(n.to_string(), [0; 32], |user| user == "0");
         }

@@ -5,8 +5,7 @@ use super::publish::PublishTiming;
 use super::{ATTACHMENT_SHIFT, Attachment, Client, ResponseAction};
 use crate::auth::audit::{self, Actor};
 use crate::auth::limits::ConnectionLimits;
-use crate::auth::login::LoginStep;
-use crate::auth::permissions::{Access, may_impersonate};
+use crate::auth::permissions::Access;
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::auth::proposals::refusal_for;
 use crate::cluster::inbox::InboxMessage;
@@ -39,28 +38,27 @@ impl Host for Client {
     }
 
     fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Option<Result<(), String>> {
-        match self
-            .handles
-            .access
-            .begin_login(user, password, self.peer.ip())
-        {
-            LoginStep::Done(verdict) => Some(verdict),
-            LoginStep::Check(check) => {
-                let (handles, inbox) = (self.handles.clone(), self.inbox.clone());
-                tokio::spawn(async move {
-                    let verdict = tokio::select! {
-                        // Poll the login first, so that a guess is counted even if the client
-                        // disconnects immediately.
-                        biased;
-                        verdict = handles.access.check_login(check) => verdict,
-                        // The client has disconnected and needs no result.
-                        () = inbox.closed() => return,
-                    };
-                    let _ = inbox.send(InboxMessage::LoginChecked(verdict));
-                });
-                None
-            }
-        }
+        let (access, peer) = (self.handles.access.clone(), self.peer.ip());
+        let (user, password) = (user.to_vec(), password.to_vec());
+        self.start_login(async move { access.authenticate(&user, &password, peer).await })
+    }
+
+    fn authenticate_certificate(&mut self, user: &str) -> Option<Result<(), String>> {
+        let (access, peer, user) = (self.handles.access.clone(), self.peer.ip(), user.to_owned());
+        self.start_login(async move { access.authenticate_certificate(&user, peer).await })
+    }
+
+    fn update_secret(&mut self, id: u64, secret: &[u8]) -> bool {
+        self.start_renewal(id, secret)
+    }
+
+    fn adopt_identity(&mut self) -> Option<&str> {
+        self.adopt_principal();
+        Some(self.principal.name())
+    }
+
+    fn has_open_questions(&self) -> bool {
+        self.principal.has_open_questions()
     }
 
     fn authenticate_external(&mut self, user: &str) -> Result<(), String> {
@@ -72,19 +70,20 @@ impl Host for Client {
         if !table.vhost_exists(vhost) {
             return Err(Refusal::new(530, format!("vhost {vhost} not found")));
         }
-        let permitted = table.permission(user, vhost).is_some();
+        let permitted = self.principal.check_vhost(&table, vhost);
         let limits = ConnectionLimits::lookup(&table, vhost, user);
         drop(table);
         let in_use = &self.handles.access.usage;
-        self.usage = in_use.open(vhost, user, limits, permitted)?;
-        if !permitted {
-            let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
+        self.usage = in_use.open(vhost, user, limits, permitted.is_ok())?;
+        if let Err(Refusal { text: reason, .. }) = permitted {
             let user = user.to_owned();
             let actor = Actor {
                 user,
                 ..self.actor()
             };
-            audit::change_refused(&actor, "connection.open", vhost, "", &reason);
+            if !self.principal.has_open_questions() {
+                audit::change_refused(&actor, "connection.open", vhost, "", &reason);
+            }
             return Err(Refusal::new(530, reason));
         }
         self.vhost = vhost.to_owned();
@@ -146,17 +145,23 @@ impl Host for Client {
     fn find_exchange(&self, name: &str) -> Result<(), Refusal> {
         check_not_default(name)?;
         let table = self.handles.cluster.metadata().table().read();
-        self.permissions
-            .check_any(&table, &self.user, &self.vhost, "exchange", name)?;
+        self.principal
+            .check_any(&table, &self.vhost, "exchange", name)?;
         table.check_passive_exchange(&self.vhost, name)
+    }
+
+    fn check_exchange_deletion(&self, name: &str) -> Result<(), Refusal> {
+        let table = self.handles.cluster.metadata().table().read();
+        self.principal
+            .check_exchange_deletion(&table, &self.vhost, name)
+            .map_err(|refusal| self.audit_refusal("exchange.delete", name, refusal))
     }
 
     fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck {
         let may = {
             let table = self.handles.cluster.metadata().table().read();
             table.check_server_named(command).and_then(|()| {
-                self.permissions
-                    .check_queue(&table, &self.user, &self.vhost, command)?;
+                self.principal.check_queue(&table, &self.vhost, command)?;
                 table.check_supported_values(command)
             })
         };
@@ -184,8 +189,8 @@ impl Host for Client {
 
     fn check_any_permission(&self, queue: &str) -> Result<(), Refusal> {
         let table = self.handles.cluster.metadata().table().read();
-        self.permissions
-            .check_any(&table, &self.user, &self.vhost, "queue", queue)
+        self.principal
+            .check_any(&table, &self.vhost, "queue", queue)
     }
 
     fn check_read_permission(&self, queue: &str) -> Result<(), Refusal> {
@@ -282,7 +287,8 @@ impl Host for Client {
     }
 
     fn may_impersonate(&self) -> bool {
-        may_impersonate(&self.handles.cluster.metadata().table().read(), &self.user)
+        self.principal
+            .may_impersonate(&self.handles.cluster.metadata().table().read())
     }
 
     #[inline]
@@ -312,13 +318,8 @@ impl Host for Client {
     }
 
     fn review_access(&self) -> Result<Vec<u32>, Refusal> {
-        let (table, user, vhost) = (
-            self.handles.cluster.metadata().table().read(),
-            &self.user,
-            &self.vhost,
-        );
-        if table.permission(user, vhost).is_none() {
-            let reason = format!("access to vhost '{vhost}' refused for user '{user}'");
+        let (table, vhost) = (self.handles.cluster.metadata().table().read(), &self.vhost);
+        if let Err(Refusal { text: reason, .. }) = self.principal.check_vhost(&table, vhost) {
             return Err(self.audit_refusal(
                 "connection.update-secret",
                 "",
@@ -326,8 +327,8 @@ impl Host for Client {
             ));
         }
         let may_read = |name| {
-            self.permissions
-                .allows(&table, user, vhost, Access::Read, name)
+            self.principal
+                .allows(&table, vhost, Access::Read, "queue", name)
         };
         let barred = self.attachments.iter().filter(|(_, attachment)| {
             let queue = table.queue_by_id(attachment.queue.id);
@@ -339,14 +340,6 @@ impl Host for Client {
     }
 
     fn request(&mut self, channel: u16, id: u64, request: HostRequest) {
-        if let Err(refusal) = self.may_request(&request) {
-            let _ = self.inbox.send(InboxMessage::Reply {
-                channel,
-                id,
-                reply: HostReply::Refused(refusal),
-            });
-            return;
-        }
         match request {
             HostRequest::Propose(mut command) => {
                 if command == Command::Barrier {
@@ -377,6 +370,7 @@ impl Host for Client {
                 });
             }
             HostRequest::Fence => self.fence(channel, id),
+            HostRequest::Authorize => self.authorize(channel, id),
             HostRequest::Commit => self.transactions.commit(channel, id),
             HostRequest::AwaitLock(name) => self.await_lock(channel, id, &name),
             HostRequest::FindReplyAddress(address) => self.find_reply_address(channel, id, address),
@@ -606,9 +600,11 @@ impl Client {
         (table.queue_by_id(queue.id)).is_some_and(|queue| queue.auto_delete)
     }
 
-    /// Records a permission refusal in the audit log and returns it.
+    /// Records a permission refusal in the audit log, unless it is provisional, and returns it.
     pub(super) fn audit_refusal(&self, action: &str, object: &str, refusal: Refusal) -> Refusal {
-        audit::change_refused(&self.actor(), action, &self.vhost, object, &refusal.text);
+        if !self.principal.has_open_questions() {
+            audit::change_refused(&self.actor(), action, &self.vhost, object, &refusal.text);
+        }
         refusal
     }
 
@@ -629,10 +625,9 @@ impl Client {
         });
     }
 
-    fn may(&self, access: Access, kind: &str, name: &str) -> Result<(), Refusal> {
-        self.permissions.check(
+    fn may(&self, access: Access, kind: &'static str, name: &str) -> Result<(), Refusal> {
+        self.principal.check(
             &self.handles.cluster.metadata().table().read(),
-            &self.user,
             &self.vhost,
             access,
             kind,
@@ -642,37 +637,12 @@ impl Client {
 
     fn may_declare_exchange(&self, command: &DeclareExchange) -> Result<(), Refusal> {
         let table = self.handles.cluster.metadata().table().read();
-        self.permissions
-            .check_exchange(&table, &self.user, &self.vhost, command)
+        self.principal.check_exchange(&table, &self.vhost, command)
     }
 
     fn may_bind(&self, command: &Binding) -> Result<(), Refusal> {
         let table = self.handles.cluster.metadata().table().read();
-        self.permissions
-            .check_binding(&table, &self.user, &self.vhost, command)
-    }
-
-    /// Checks the permissions that the lookups preceding a request did not cover.
-    fn may_request(&self, request: &HostRequest) -> Result<(), Refusal> {
-        match request {
-            HostRequest::Propose(Command::DeleteExchange { name, .. }) => {
-                let table = self.handles.cluster.metadata().table().read();
-                self.permissions
-                    .check_exchange_deletion(&table, &self.user, &self.vhost, name)
-                    .map_err(|refusal| self.audit_refusal("exchange.delete", name, refusal))
-            }
-            HostRequest::Propose(_)
-            | HostRequest::Delete { .. }
-            | HostRequest::Consume { .. }
-            | HostRequest::Get { .. }
-            | HostRequest::Purge(_)
-            | HostRequest::Count(_)
-            | HostRequest::Cancel { .. }
-            | HostRequest::Commit
-            | HostRequest::AwaitLock(_)
-            | HostRequest::FindReplyAddress(_)
-            | HostRequest::Fence => Ok(()),
-        }
+        self.principal.check_binding(&table, &self.vhost, command)
     }
 
     /// Predicts the effect of a command on one record from the local routing table.

@@ -11,6 +11,7 @@ mod failover;
 mod host;
 mod locks;
 mod log;
+mod login;
 mod publish;
 mod requests;
 mod retries;
@@ -18,7 +19,7 @@ mod transactions;
 
 use crate::auth::audit::Actor;
 use crate::auth::limits::CountedConnection;
-use crate::auth::permissions::Permissions;
+use crate::auth::principal::Principal;
 use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{
@@ -40,7 +41,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use transactions::Transactions;
 use warren_model::command::QueueLocation;
@@ -182,7 +183,12 @@ pub(crate) struct Client {
     inbox: mpsc::UnboundedSender<InboxMessage>,
     vhost: String,
     user: String,
-    permissions: Permissions,
+    /// The user who has logged in. Until then, it is a user without a name or permissions.
+    principal: Principal,
+    /// Receives the principal of a login or renewal that is being checked.
+    next_principal: Option<oneshot::Receiver<Principal>>,
+    /// When the permissions in cached routes must be checked again.
+    recheck_at: Option<Instant>,
     /// This connection's entry in the usage counts, while it is open.
     usage: Option<CountedConnection>,
     /// Whether this node may route. Refreshed in each iteration.
@@ -232,7 +238,9 @@ impl Client {
             inbox,
             vhost: String::new(),
             user: String::new(),
-            permissions: Permissions::default(),
+            principal: Principal::internal(""),
+            next_principal: None,
+            recheck_at: None,
             usage: None,
             routable: false,
             now_ms: 0,
@@ -331,7 +339,7 @@ impl Client {
             (table.user(&user).is_some(), table.vhost_exists(&vhost))
         };
         if !has_user {
-            session.user_deleted(&user, self);
+            self.user_deleted(session, &user);
         }
         if !has_vhost {
             session.vhost_deleted(&vhost, self);

@@ -33,9 +33,8 @@ impl Client {
             return PublishStatus::Busy;
         }
         let user = PublishingUser {
-            user: &self.user,
+            principal: &self.principal,
             vhost: &self.vhost,
-            permissions: &self.permissions,
             actor: &|| Actor {
                 user: self.user.clone(),
                 peer: self.peer.to_string(),
@@ -94,10 +93,15 @@ impl Client {
             .map(|reason| reason.to_string())
     }
 
-    /// Returns the earliest deadline of any pending publish or request.
+    /// Returns the earliest deadline of any pending publish or request, or of the credentials.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let publishes = self.publisher.next_deadline();
-        publishes.into_iter().chain(self.request_deadline()).min()
+        let deadlines = [
+            publishes,
+            self.request_deadline(),
+            self.principal.expires_at(),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Passes new outcomes of publishes, gets and commits to the session.

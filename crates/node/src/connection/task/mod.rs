@@ -229,6 +229,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let now = Instant::now();
             self.tick(now);
             self.client.refresh();
+            self.client.check_credentials(&mut self.session, now);
             let is_reading = self.client_is_reading();
             self.client.set_reading(is_reading);
             for message in messages.drain(..) {
@@ -548,7 +549,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             InboxMessage::Close(reason) => session.force_close(&reason, client),
             // Handled above.
             InboxMessage::Describe(..) => {}
-            InboxMessage::UserDeleted(user) => session.user_deleted(&user, client),
+            InboxMessage::UserDeleted(user) => client.user_deleted(session, &user),
             InboxMessage::VhostDeleted(vhost) => session.vhost_deleted(&vhost, client),
             InboxMessage::TableReplaced => client.table_replaced(session),
         }
@@ -672,6 +673,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.handles.registry.insert(
                 self.client.number(),
                 &self.session,
+                self.client.principal(),
                 &self.origin,
                 self.sender.clone(),
                 self.kill.clone(),

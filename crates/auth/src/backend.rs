@@ -1,0 +1,84 @@
+//! Backends, and the ordered list in which a node tries them.
+
+use crate::{Credentials, Identity};
+use futures::future::BoxFuture;
+use std::fmt::Debug;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// How a node checks logins.
+#[derive(Clone, Debug)]
+pub struct AuthSettings {
+    /// The backends, in the order in which they are tried.
+    pub backends: Vec<BackendEntry>,
+}
+
+impl Default for AuthSettings {
+    fn default() -> Self {
+        Self {
+            backends: vec![BackendEntry {
+                backend: Backend::Internal,
+                permissions_from: None,
+            }],
+        }
+    }
+}
+
+/// One entry in the list of backends.
+#[derive(Clone, Debug)]
+pub struct BackendEntry {
+    /// The backend that checks the credentials.
+    pub backend: Backend,
+    /// Another backend, whose user of the same name supplies the tags and permissions.
+    pub permissions_from: Option<Backend>,
+}
+
+/// A source of users.
+#[derive(Clone, Debug)]
+pub enum Backend {
+    /// The users in the routing table.
+    Internal,
+    /// A service outside the cluster.
+    External(Arc<dyn ExternalBackend>),
+}
+
+impl Backend {
+    /// Returns the backend's name in the configuration.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Internal => "internal",
+            Self::External(backend) => backend.name(),
+        }
+    }
+}
+
+/// Checks credentials against a service outside the cluster.
+///
+/// An implementation never blocks its thread, ends every call within a timeout, and keeps secrets
+/// out of its errors and its `Debug` output.
+pub trait ExternalBackend: Debug + Send + Sync {
+    /// Returns the backend's name in the configuration.
+    fn name(&self) -> &'static str;
+
+    /// Returns whether clients may log in through this backend with this kind of credentials.
+    fn handles(&self, credentials: Credentials<'_>) -> bool;
+
+    /// Returns the identity that the credentials prove. For [`Credentials::Verified`], it looks the
+    /// user up without a password.
+    fn log_in<'a>(
+        &'a self,
+        credentials: Credentials<'a>,
+        peer: IpAddr,
+    ) -> BoxFuture<'a, Result<Identity, BackendError>>;
+}
+
+/// The reason why a backend did not grant a login or a permission.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BackendError {
+    /// The backend decided against it.
+    #[error("{0}")]
+    Refused(String),
+    /// The backend could not decide, because its service failed or did not respond.
+    #[error("unavailable: {0}")]
+    Unavailable(String),
+}

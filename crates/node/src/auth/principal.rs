@@ -1,0 +1,161 @@
+//! The authenticated user of a connection or request, whatever the protocol and the backend.
+//!
+//! A login returns a [`Principal`], and every permission check is a method on it; see
+//! [`super::permissions`]. Only an internal principal reads its rights from the routing table, so
+//! an external user never inherits those of an internal user with the same name.
+//!
+//! The owner of a principal has three duties:
+//! - End the connection at [`Principal::expires_at`].
+//! - End it when its user is deleted, if [`Principal::is_internal`].
+//! - Run checks through [`Principal::decide`], because a backend may have to be asked first.
+//!   Otherwise such a backend's users are refused.
+
+use super::decisions::Decisions;
+use super::permissions::PatternCache;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_auth::{Grants, Identity, Scopes};
+use warren_routing::Table;
+
+/// An authenticated user with tags and permissions. Clones are cheap and share their caches.
+#[derive(Clone, Debug)]
+pub struct Principal {
+    name: Arc<str>,
+    backend: &'static str,
+    expires_at: Option<Instant>,
+    /// The tags of an external user.
+    tags: Arc<[String]>,
+    pub(super) rights: Rights,
+}
+
+/// Where a principal's permissions come from.
+#[derive(Clone, Debug)]
+pub(super) enum Rights {
+    /// The routing table's current permissions for the principal's name.
+    Internal(Arc<PatternCache>),
+    Scopes(Arc<Scopes>),
+    Remote(Arc<Decisions>),
+}
+
+impl Principal {
+    /// Returns the principal of an internal user, without authenticating anybody.
+    pub fn internal(name: &str) -> Self {
+        Self {
+            name: name.into(),
+            backend: "internal",
+            expires_at: None,
+            tags: Arc::default(),
+            rights: Rights::Internal(Arc::default()),
+        }
+    }
+
+    /// Returns the principal for an identity that `backend` has accepted.
+    pub(super) fn external(backend: &'static str, identity: Identity, now_ms: u64) -> Self {
+        let lifetime = |at_ms: u64| Duration::from_millis(at_ms.saturating_sub(now_ms));
+        let expires_at = identity.expires_at_ms.map(lifetime);
+        Self {
+            name: identity.name.into(),
+            backend,
+            expires_at: expires_at.and_then(|lifetime| Instant::now().checked_add(lifetime)),
+            tags: identity.tags.into(),
+            rights: match identity.grants {
+                Grants::Scopes(scopes) => Rights::Scopes(scopes),
+                Grants::Remote(authorizer) => {
+                    Rights::Remote(Arc::new(Decisions::new(backend, authorizer)))
+                }
+            },
+        }
+    }
+
+    /// Replaces the tags and permissions with those of `other`.
+    pub(super) fn with_rights_of(self, other: Self) -> Self {
+        Self {
+            tags: other.tags,
+            rights: other.rights,
+            ..self
+        }
+    }
+
+    /// Returns the user name. It may differ from the one that the client sent.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the name of the backend that authenticated the user.
+    pub fn backend(&self) -> &'static str {
+        self.backend
+    }
+
+    /// Returns whether the tags and permissions are those of a user in the routing table.
+    pub fn is_internal(&self) -> bool {
+        matches!(self.rights, Rights::Internal(_))
+    }
+
+    /// Returns when the credentials expire.
+    pub fn expires_at(&self) -> Option<Instant> {
+        self.expires_at
+    }
+
+    /// Returns the user's current tags.
+    pub fn tags<'a>(&'a self, table: &'a Table) -> &'a [String] {
+        match self.rights {
+            Rights::Internal(_) => table.user(&self.name).map_or(&[], |user| &user.tags),
+            Rights::Scopes(_) | Rights::Remote(_) => &self.tags,
+        }
+    }
+
+    /// Returns the scopes, if the permissions were determined at login.
+    pub fn scopes(&self) -> Option<&Scopes> {
+        match &self.rights {
+            Rights::Scopes(scopes) => Some(scopes),
+            Rights::Internal(_) | Rights::Remote(_) => None,
+        }
+    }
+
+    /// Runs `check`, which makes permission checks on this principal, until the backend has
+    /// answered everything that it needs. Only then is its result final, so `check` must have no
+    /// effect when a permission is missing. Most backends never make this wait.
+    pub async fn decide<T>(&self, mut check: impl FnMut() -> T) -> T {
+        loop {
+            let result = check();
+            if !self.has_open_questions() {
+                return result;
+            }
+            self.ask_open_questions().await;
+        }
+    }
+
+    /// Returns whether checks may have to wait for a backend.
+    pub fn asks_backend(&self) -> bool {
+        self.decisions().is_some()
+    }
+
+    /// Returns whether a check has failed only because the backend has not been asked yet.
+    pub(crate) fn has_open_questions(&self) -> bool {
+        self.decisions().is_some_and(|d| d.has_open_questions())
+    }
+
+    /// Takes the open questions, and returns a future that gets them answered.
+    pub(crate) fn ask_open_questions(&self) -> impl Future<Output = ()> + Send + use<> {
+        let answers = self.decisions().map(Decisions::ask_open_questions);
+        async move {
+            if let Some(answers) = answers {
+                answers.await;
+            }
+        }
+    }
+
+    /// Returns how long the result of a check may be reused, if the routing table's version and
+    /// this principal are not all that it depends on.
+    pub(crate) fn recheck_after(&self) -> Option<Duration> {
+        self.decisions().map(|decisions| decisions.recheck_after())
+    }
+
+    fn decisions(&self) -> Option<&Arc<Decisions>> {
+        match &self.rights {
+            Rights::Remote(decisions) => Some(decisions),
+            Rights::Internal(_) | Rights::Scopes(_) => None,
+        }
+    }
+}
