@@ -87,6 +87,8 @@ impl FeatureLevel {
     pub const HEAD_TIMESTAMPS: FeatureLevel = FeatureLevel(7);
     /// A node can ask a peer to change its log level.
     pub const LOG_LEVEL_REQUESTS: FeatureLevel = FeatureLevel(7);
+    /// Enables streams: their queue type, log operations, indexes and requests.
+    pub const STREAMS: FeatureLevel = FeatureLevel(8);
 }
 
 impl Default for FeatureLevel {

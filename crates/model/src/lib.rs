@@ -25,6 +25,7 @@ pub mod metadata;
 pub mod mutant;
 pub mod outcome;
 pub mod queue_settings;
+pub mod stream;
 
 pub use command::Command;
 pub use consumer::{ConsumerId, ConsumerOptions, Credit, QueueRef, Settlement, Subscription};

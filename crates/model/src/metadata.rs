@@ -32,6 +32,8 @@ impl RecordFlags {
     /// A dead-letter routing key has replaced all keys, so the `CC` header is no longer used for
     /// routing.
     pub const KEYS_REPLACED: Self = Self(1 << 5);
+    /// The record holds a stream entry in AMQP 1.0 format; see [`crate::stream`].
+    pub const AMQP10: Self = Self(1 << 7);
 
     /// Reads the flags of the record at the start of `record`.
     #[inline]

@@ -42,6 +42,8 @@ pub struct QueueSettings {
     pub default_prefetch: Option<u32>,
     /// Whether only one consumer at a time receives messages.
     pub single_active_consumer: bool,
+    /// Set if the queue is a stream. No other setting applies then.
+    pub stream: Option<crate::stream::StreamSettings>,
 }
 
 /// The behaviour of a full queue.

@@ -17,6 +17,7 @@
 //! | `auth` | logins, permissions, limits and auditing | [`AccessControl`], `Proposer` |
 //! | `alarms` | memory and disk alarms | [`Alarms`] |
 //! | `publish` | routing, batching and confirms | `Publisher` |
+//! | `streams` | appending to and reading streams | [`streams::Streams`] |
 //! | `connection` | AMQP connections | `Client` |
 //! | `worker` | the tasks that own queues | `Worker` |
 //! | `placement` | moves of replicas and leadership | `Placer`, [`PlacementView`] |
@@ -53,6 +54,7 @@ mod publish;
 mod recovery;
 pub mod spans;
 mod stats;
+pub mod streams;
 #[cfg(test)]
 mod testing;
 mod worker;

@@ -117,6 +117,11 @@ impl Node {
         crate::connection::task::serve(self.connections.clone(), stream, origin).await;
     }
 
+    /// Returns the interface to the cluster's streams.
+    pub fn streams(&self) -> &Arc<crate::streams::Streams> {
+        &self.connections.streams
+    }
+
     /// Returns the logins, tickets and permissions.
     pub fn access(&self) -> &Arc<AccessControl> {
         &self.access

@@ -8,6 +8,7 @@
 //!   each [`entry`] of the shard's log. It is independent of queue settings and consumers.
 //! - `queue` holds the leader's state of one queue. It assigns messages to consumers and enforces
 //!   the queue's settings. It works on positions and reads a record only when it needs one.
+//! - [`stream`] adds what a stream needs: offsets, retention, deduplication and reads.
 //! - [`leader`] contains `QueueLeader`, which serves all queues of a shard, or all unreplicated
 //!   queues of one queue worker. It turns messages from sessions ([`protocol`]) into log
 //!   entries, deliveries and responses.
@@ -26,6 +27,7 @@ pub mod protocol;
 mod queue;
 mod replica;
 pub mod stats;
+pub mod stream;
 #[cfg(test)]
 mod testing;
 

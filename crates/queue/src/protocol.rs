@@ -10,6 +10,7 @@
 #![allow(missing_docs)]
 
 use crate::replica::delivery_state::DeathReason;
+use crate::stream::{StreamRequest, StreamResponse};
 use bytes::Bytes;
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -198,6 +199,8 @@ pub enum QueueRequestKind {
         consumer: u32,
         credit: Credit,
     },
+    /// An operation on a stream. Requires feature level 8.
+    Stream(Box<StreamRequest>),
 }
 
 /// How long a delivered message has been unacked.
@@ -244,6 +247,7 @@ impl QueueRequestKind {
             | QueueRequestKind::Delete { .. }
             | QueueRequestKind::Fence
             | QueueRequestKind::UnackedAges { .. }
+            | QueueRequestKind::Stream(_)
             | QueueRequestKind::Admin(_) => None,
         }
     }
@@ -264,6 +268,7 @@ impl QueueRequestKind {
             | QueueRequestKind::Reattach { .. }
             | QueueRequestKind::Get { .. }
             | QueueRequestKind::Purge
+            | QueueRequestKind::Stream(_)
             | QueueRequestKind::Admin(_) => {
                 let warren_model::Refusal { code, text } = warren_model::Refusal::queue_deleted();
                 QueueResponse::Refused { code, text }
@@ -278,6 +283,7 @@ impl QueueRequestKind {
             | QueueRequestKind::Consume { .. }
             | QueueRequestKind::Get { .. }
             | QueueRequestKind::Purge
+            | QueueRequestKind::Stream(_)
             | QueueRequestKind::Admin(_) => true,
             QueueRequestKind::Delete {
                 if_unused,
@@ -317,6 +323,7 @@ impl QueueRequestKind {
             | QueueRequestKind::Purge
             | QueueRequestKind::Consume { .. }
             | QueueRequestKind::Delete { .. }
+            | QueueRequestKind::Stream(_)
             | QueueRequestKind::Admin(_) => true,
             QueueRequestKind::Reattach { .. }
             | QueueRequestKind::Cancel { .. }
@@ -423,6 +430,8 @@ pub enum QueueResponse {
         messages: Vec<BrowsedMessage>,
         next: u64,
     },
+    /// The response to [`QueueRequestKind::Stream`].
+    Stream(Box<StreamResponse>),
 }
 
 /// An administrative operation on a queue. Requires feature level 3.

@@ -499,8 +499,8 @@ fn known_queue_arguments_are_validated() {
             "invalid arg 'x-queue-type' for queue 'q' in vhost '/': \"unsupported queue type 'heap'\"",
         ),
         (
-            args([("x-queue-type", text("stream"))]),
-            "invalid arg 'x-queue-type' for queue 'q' in vhost '/': \"unsupported queue type 'stream'\"",
+            args([("x-queue-type", text("ring"))]),
+            "invalid arg 'x-queue-type' for queue 'q' in vhost '/': \"unsupported queue type 'ring'\"",
         ),
         (
             args([("x-queue-leader-locator", text("moon"))]),

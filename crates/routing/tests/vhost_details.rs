@@ -161,8 +161,8 @@ fn details_are_persisted_and_deleted_with_vhost() {
     let restored = Table::restore(table.records(), table.index()).unwrap();
     assert_eq!(restored.vhost_details("/"), Some(&details));
     assert_eq!(restored.digest(), table.digest());
-    let refusal = world.run_refused(default_type(Some("stream")));
-    assert!(refusal.text.contains("'stream'"), "{}", refusal.text);
+    let refusal = world.run_refused(default_type(Some("ring")));
+    assert!(refusal.text.contains("'ring'"), "{}", refusal.text);
     world.run_ok(set(VhostDetails::default()));
     assert_eq!(world.table.digest(), empty);
     world.run_ok(set(details));

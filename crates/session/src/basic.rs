@@ -101,6 +101,7 @@ impl Channel {
             queue,
             subscription,
             terms: consumer_options(m),
+            arguments: m.arguments.as_bytes().to_vec(),
             tag,
             // A client without cancel notifications would never notice the cancellation and would
             // wait forever.

@@ -76,6 +76,8 @@ pub enum HostRequest {
         subscription: Subscription,
         /// The options set by the consumer's arguments.
         terms: ConsumerOptions,
+        /// The consumer's arguments, as raw field table entries.
+        arguments: Vec<u8>,
         /// The consumer tag, for display.
         tag: Vec<u8>,
         /// Whether to cancel the consumer when the queue's leader changes

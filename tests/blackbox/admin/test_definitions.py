@@ -253,9 +253,9 @@ def test_what_warren_lacks_is_passed_over_and_named(cluster):
         answer = node.ask("POST", "definitions", file, query={"report": "true"})
         assert answer.status == 200, answer.body
         named = [row["object"].split(" in vhost")[0] for row in answer.json["without_effect"]]
-        assert named[:5] == ["vhost 'lacks'", "user 'md5'", "exchange 'dice'", "queue 'mqtt'", "queue 'implied'"]
-        assert len(named) == 7, "and both bindings"
-        assert sorted(queue["name"] for queue in node.get("queues/lacks").json) == ["quorum", "unset"]
+        assert named[:3] == ["user 'md5'", "exchange 'dice'", "queue 'mqtt'"]
+        assert len(named) == 5, "and both bindings"
+        assert {queue["name"]: queue["type"] for queue in node.get("queues/lacks").json} == {"implied": "stream", "quorum": "quorum", "unset": "classic"}
         assert node.get("users/md5").json["password_hash"] == ""
         cluster.run("change_password", "md5", "new")
         assert node.ask("POST", "definitions", file).status == 204

@@ -30,7 +30,7 @@ def test_warrenctl(described):
     assert (vhost["description"], vhost["tags"], vhost["default_queue_type"]) == ("Stock", ["eu", "production"], "quorum")
     assert run("update_vhost_metadata", "none", "--description", "x", check=False).returncode != 0
     assert described[1].get("vhosts/none").status == 404
-    assert run("add_vhost", "other", "--default-queue-type", "stream", check=False).returncode == 65
+    assert run("add_vhost", "other", "--default-queue-type", "ring", check=False).returncode == 65
     assert described[1].get("vhosts/other").status == 404
 
 

@@ -540,8 +540,8 @@ fn request_schemas() -> Map<String, Value> {
                 &[],
                 json!({
                     "description": text(), "tags": tags,
-                    "default_queue_type": one_of(&["classic", "quorum", "undefined"]),
-                    "defaultqueuetype": one_of(&["classic", "quorum", "undefined"]),
+                    "default_queue_type": one_of(&["classic", "quorum", "stream", "undefined"]),
+                    "defaultqueuetype": one_of(&["classic", "quorum", "stream", "undefined"]),
                     "protected_from_deletion": flag(),
                 }),
             ),

@@ -279,7 +279,7 @@ async fn harmless_unsupported_definitions_are_skipped_and_reported() {
         "exchanges": [exchange("", "direct"), exchange("amq.topic", "topic"), exchange("amq.rabbitmq.trace", "topic"), exchange("x/%", "fanout")],
         "queues": [
             {"name": "q", "vhost": "/", "durable": false}, {"name": "locked", "vhost": "/"},
-            {"name": "s", "vhost": "/", "arguments": {"x-queue-type": "stream"}}, {"name": "new", "vhost": "/"}
+            {"name": "s", "vhost": "/", "arguments": {"x-queue-type": "rabbit_mqtt_qos0_queue"}}, {"name": "new", "vhost": "/"}
         ],
         "bindings": [
             binding("", "new", "new"), binding("", "new", "other"), binding("none", "new", ""), binding("x/%", "none", ""),
@@ -301,7 +301,7 @@ async fn harmless_unsupported_definitions_are_skipped_and_reported() {
         "exchange 'x/%' in vhost '/': left unchanged: inequivalent arg 'type'".to_owned(),
         "queue 'q' in vhost '/': left unchanged: inequivalent arg 'durable'".to_owned(),
         "queue 'locked' in vhost '/': left unchanged: cannot obtain exclusive access".to_owned(),
-        "queue 's' in vhost '/': not imported: streams are not supported".to_owned(),
+        "queue 's' in vhost '/': not imported: MQTT queues are not supported".to_owned(),
         "the binding from '' to 'new' in vhost '/': not imported: the default exchange cannot have explicit bindings".to_owned(),
         format!("the binding from 'none' to 'new' in vhost '/': {missing}"),
         format!("the binding from 'x/%' to 'none' in vhost '/': {missing}"),

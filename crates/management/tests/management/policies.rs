@@ -65,8 +65,8 @@ async fn put_reports_keys_without_effect_in_header() {
         ),
         (
             "policies/%2F/of-streams",
-            policy(json!({"max-age": "1h"})),
-            Some("max-age"),
+            policy(json!({"max-age": "1h", "stream-filter-size-bytes": 32})),
+            Some("stream-filter-size-bytes"),
         ),
         (
             "queues/%2F/not-durable",

@@ -33,7 +33,7 @@ async fn vhost_metadata_can_be_read_and_updated() {
     let listed = api.get("vhosts").await;
     assert_eq!(listed[1]["description"], "Stock");
     for bad in [
-        json!({"default_queue_type": "stream"}),
+        json!({"default_queue_type": "ring"}),
         json!({"description": 5}),
         json!({"tags": [1]}),
     ] {

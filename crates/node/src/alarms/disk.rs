@@ -79,7 +79,7 @@ pub(crate) async fn watch_disk(alarms: Arc<Alarms>) {
     }
 }
 
-/// Raises or clears the disk alarm. Returns the available bytes above the watermark, or `None` if
+/// Raises or clears the disk alarm. Returns the available bytes above the next threshold, or `None` if
 /// the alarm is raised or the free space is unknown.
 pub(super) fn check_disk(alarms: &Alarms) -> Option<u64> {
     let free = free_bytes(alarms)?;
@@ -104,7 +104,7 @@ pub(super) fn check_disk(alarms: &Alarms) -> Option<u64> {
             (false, false) | (true, true) => {}
         }
     });
-    headroom
+    alarms.check_stream_space(headroom)
 }
 
 fn free_bytes(alarms: &Alarms) -> Option<u64> {

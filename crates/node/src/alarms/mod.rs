@@ -7,6 +7,7 @@
 //! Cost: checking for an alarm is one atomic load.
 
 pub(crate) mod disk;
+mod stream_space;
 pub(crate) mod watermarks;
 
 use crate::cluster::Cluster;
@@ -87,6 +88,7 @@ pub struct Alarms {
     messenger: Arc<Messenger>,
     storage: Arc<dyn Storage>,
     raised: AlarmState,
+    stream_space: stream_space::StreamSpace,
     pub(crate) watermarks: Watermarks,
 }
 
@@ -105,6 +107,7 @@ impl Alarms {
         Self {
             watermarks: Watermarks::new(cluster.settings()),
             raised: AlarmState::default(),
+            stream_space: Default::default(),
             cluster,
             messenger,
             storage,
@@ -163,6 +166,7 @@ impl Alarms {
     pub(crate) fn send_alarms_to(&self, peer: NodeId) {
         let to_peer = |low: &LowResources| self.cluster.send_to_node(peer, alarm_message(*low));
         self.raised.broadcaster.resend(to_peer);
+        self.send_stream_space_to(peer);
     }
 
     fn block_or_unblock(&self, changed: Option<Option<&'static str>>) {

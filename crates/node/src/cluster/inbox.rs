@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
 use warren_model::NodeId;
+use warren_queue::stream::StreamBatch;
 use warren_session::HostReply;
 
 /// A message to a session from the rest of the broker.
@@ -21,6 +22,7 @@ pub(crate) enum InboxMessage {
         reply: HostReply,
     },
     DirectReply(Box<DirectReply>),
+    Stream(Box<StreamEvent>),
     RetryRequest(u64),
     /// The result of verifying the client's login.
     LoginChecked(Result<(), String>),
@@ -42,6 +44,19 @@ pub(crate) enum InboxMessage {
     /// The routing table was replaced by a snapshot. Close the connection if its user or virtual
     /// host no longer exists.
     TableReplaced,
+}
+
+/// An event for a connection's consumers of streams.
+#[derive(Debug)]
+pub(crate) enum StreamEvent {
+    /// The entries that a consumer has fetched, to be delivered from `offset` on.
+    Batch {
+        consumer: u32,
+        offset: u64,
+        batch: StreamBatch,
+    },
+    /// Deliveries were interrupted so that the output could be written.
+    Resume,
 }
 
 /// A reply's destination and properties.

@@ -48,6 +48,8 @@ pub(crate) enum NodeMessage {
     },
     /// The sender's connection and channel counts for vhosts and users that have limits.
     Usage(Usage),
+    /// Whether the sender is short of disk space for streams. Requires feature level 8.
+    StreamSpace { is_short: bool },
 }
 
 /// One node's connection and channel counts, for vhosts and users that have limits.

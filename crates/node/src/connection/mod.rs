@@ -18,6 +18,7 @@ use crate::cluster::Cluster;
 use crate::cluster::messaging::Messenger;
 use crate::publish::PublishHandles;
 use crate::stats::Counters;
+use crate::streams::Streams;
 use registry::Registry;
 use std::sync::Arc;
 
@@ -30,5 +31,6 @@ pub(crate) struct ConnectionHandles {
     pub(crate) alarms: Arc<Alarms>,
     pub(crate) proposer: Proposer,
     pub(crate) publish: Arc<PublishHandles>,
+    pub(crate) streams: Arc<Streams>,
     pub(crate) registry: Arc<Registry>,
 }

@@ -25,6 +25,7 @@ use crate::placement::quorum_log::log_quorum_changes;
 use crate::publish::PublishHandles;
 use crate::publish::replies::Recipients;
 use crate::stats::Counters;
+use crate::streams::Streams;
 use crate::worker::{Worker, WorkerHandles, WorkerInboxes, reclaim_when_scarce};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -230,7 +231,9 @@ impl Node {
             alarms: alarms.clone(),
             recipients: Recipients::default(),
         });
+        let streams = Arc::new(Streams::new(publish.clone()));
         let connections = Arc::new(ConnectionHandles {
+            streams,
             cluster: cluster.clone(),
             messenger: messenger.clone(),
             counters: counters.clone(),

@@ -86,6 +86,7 @@ impl MetadataHooks for NodeCallbacks {
             node.counters.churn.count(ChurnEvent::QueueDeleted, gone);
         }
         if !deleted.is_empty() {
+            node.streams().queues_deleted(&deleted);
             node.workers
                 .broadcast(|| WorkerMessage::Deleted(deleted.clone()));
         }
@@ -110,6 +111,7 @@ impl MetadataHooks for NodeCallbacks {
                 });
             }
             node.access.usage.notify_changed();
+            node.streams().table_replaced();
             node.messenger
                 .broadcast_to_sessions(|| InboxMessage::TableReplaced);
             node.workers.broadcast(|| WorkerMessage::Reconcile);
@@ -158,6 +160,7 @@ impl Handler for NodeCallbacks {
         node.cluster.metadata().on_link_down(peer);
         node.cluster.linked_peers.write().remove(&peer.node);
         node.alarms.set_peer_alarms(peer.node, None);
+        node.alarms.set_stream_space(peer.node, false);
         node.access.usage.set_peer_usage(peer.node, None);
         // In-flight requests to the peer will get no response, and its sessions' unacked messages
         // must be requeued.
@@ -272,6 +275,7 @@ impl Node {
             NodeMessage::ReplicaRemoved { shard, last_log } => {
                 self.placement.inbox.record_removal(shard, last_log)
             }
+            NodeMessage::StreamSpace { is_short } => self.alarms.set_stream_space(from, is_short),
             NodeMessage::Usage(usage) => self.access.usage.set_peer_usage(from, Some(usage)),
         }
     }

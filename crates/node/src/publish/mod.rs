@@ -11,6 +11,7 @@
 //! Invariant: a tagged publish gets exactly one outcome per destination queue, whether the leader
 //! accepts it, refuses it or is lost.
 
+mod append;
 mod batches;
 mod cc_keys;
 pub(crate) mod internal;

@@ -42,6 +42,10 @@ impl LeaderEnv for WorkerEnvironment<'_> {
         self.replica.recent.get(index)
     }
 
+    fn streams_may_grow(&self) -> bool {
+        self.handles.alarms.streams_may_grow()
+    }
+
     fn peer_activity(&self, node: NodeId) -> Option<u64> {
         if node == self.handles.cluster.id() {
             return Some(0);

@@ -372,6 +372,9 @@ impl Worker {
         for deletion in std::mem::take(&mut self.out.deletions) {
             self.propose_deletion(group, term, deletion);
         }
+        for read in std::mem::take(&mut self.out.stream_reads) {
+            self.read_stream(group, read);
+        }
         if !self.out.unreadable.is_empty() {
             let (shard, lost) = (group.shard(), std::mem::take(&mut self.out.unreadable));
             let (shard, first, count) = (shard.map(|shard| shard.0), lost.first(), lost.len());

@@ -34,6 +34,7 @@ type SerialQueue = Arc<Mutex<Option<VecDeque<Box<dyn FnOnce() + Send>>>>>;
 #[derive(Default)]
 pub(super) struct Persistence {
     queues: BTreeMap<ShardId, SerialQueue>,
+    stream_reads: BTreeMap<ShardId, SerialQueue>,
     /// The shards that the next tick checks.
     unchecked: BTreeSet<ShardId>,
     /// The time of the next tick, measured from the node's start.
@@ -46,6 +47,22 @@ impl Worker {
     /// Runs `task` on a blocking thread, after the shard's earlier tasks.
     pub(super) fn run_in_order(&mut self, shard: ShardId, task: impl FnOnce() + Send + 'static) {
         let queue = self.persistence.queues.entry(shard).or_default().clone();
+        self.run_serially(queue, task);
+    }
+
+    /// Runs `task` on a blocking thread, after the shard's earlier reads of streams. However many
+    /// readers there are, they occupy one thread per shard and do not wait for writes.
+    pub(super) fn run_stream_read(&mut self, shard: ShardId, task: impl FnOnce() + Send + 'static) {
+        let queue = self
+            .persistence
+            .stream_reads
+            .entry(shard)
+            .or_default()
+            .clone();
+        self.run_serially(queue, task);
+    }
+
+    fn run_serially(&self, queue: SerialQueue, task: impl FnOnce() + Send + 'static) {
         let mut waiting = queue.lock();
         let is_running = waiting.is_some();
         waiting.get_or_insert_default().push_back(Box::new(task));

@@ -3,11 +3,13 @@
 
 use super::persistence::generation_of;
 use super::store::MessageReader;
-use super::{ShardMessage, Worker};
+use super::{QueueGroup, ShardMessage, Worker};
+use crate::cluster::wire::ToSession;
 use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use warren_model::ShardId;
 use warren_queue::leader::{DiskRead, RecordSource};
+use warren_queue::stream::StreamRead;
 
 impl Worker {
     /// Starts a background read. The leader of `term` receives the result in a later iteration.
@@ -23,6 +25,23 @@ impl Worker {
             handles
                 .workers
                 .send_to_shard(shard, ShardMessage::ReadCompleted { term, contents });
+        });
+    }
+
+    /// Performs a read of a stream and responds to its session.
+    pub(super) fn read_stream(&mut self, group: QueueGroup, read: StreamRead) {
+        let (session, id) = (read.session, read.id);
+        let Some(shard) = group.shard().filter(|_| read.needs_disk()) else {
+            return self.out.outbox.respond(session, id, read.perform(|_| None));
+        };
+        let replica = self.replicas.get(&shard).unwrap_or(&self.no_replica);
+        let mut stored = (replica.store).reader(generation_of(&self.handles, shard, replica));
+        let handles = self.handles.clone();
+        self.run_stream_read(shard, move || {
+            let response =
+                read.perform(|source| read_from_disk(&handles, shard, &mut stored, source));
+            (handles.messenger)
+                .send_to_session(session, vec![ToSession::Response { id, response }]);
         });
     }
 }

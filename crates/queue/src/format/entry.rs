@@ -33,6 +33,9 @@
 //!
 //! from feature level 7:
 //! horizon   15 queue (8) horizon                     see `DeliveryHorizon`
+//!
+//! from feature level 8:
+//! stream    24 queue (8) change                      see `StreamChange`
 //! ```
 //!
 //! Runs are in arrival order. A record is written once, however many queues of the shard receive
@@ -47,6 +50,7 @@ use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::index::DeliveryHorizon;
 use crate::replica::refusals::RefusedItems;
+use crate::stream::StreamChange;
 use bytes::Bytes;
 use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId};
 
@@ -67,6 +71,7 @@ const ACTIVE: u8 = 12;
 const CAUSE: u8 = 13;
 const UNUSED: u8 = 14;
 const HORIZON: u8 = 15;
+const STREAM: u8 = 24;
 /// Size of a batch header, excluding the op code.
 const BATCH_HEADER_BYTES: usize = 24 + 8 + 4 * 4;
 const RUN_BYTES: usize = 12;
@@ -95,6 +100,13 @@ pub struct MessageRun {
     pub items_at: u32,
     /// Offset in the entry of the block that the items' offsets are relative to.
     pub block_at: u32,
+}
+
+impl MessageRun {
+    /// Returns the offset in the entry of the `n`th message's item.
+    pub(crate) fn item_at(&self, n: u32) -> u32 {
+        self.items_at + n * ITEM_BYTES as u32
+    }
 }
 
 /// One operation of a log entry.
@@ -130,6 +142,8 @@ pub enum EntryOp<'a> {
     Unused(QueueId, u64),
     /// No message beyond this horizon has been delivered.
     Horizon(QueueId, DeliveryHorizon),
+    /// A stream was changed other than by an append.
+    Stream(QueueId, StreamChange),
 }
 
 /// A borrowed view of a batch within an entry.
@@ -353,6 +367,13 @@ impl EntryBuilder {
         horizon.encode(bytes);
     }
 
+    /// Records a change of a stream.
+    pub fn stream(&mut self, queue: QueueId, change: &StreamChange) {
+        let bytes = self.op(STREAM);
+        put_u64(bytes, queue.0);
+        change.encode(bytes);
+    }
+
     /// Returns the encoded entry and resets the builder.
     pub fn take(&mut self) -> Bytes {
         std::mem::take(self).bytes.into()
@@ -491,6 +512,10 @@ impl<'a> EntryReader<'a> {
             [UNUSED] => EntryOp::Unused(
                 QueueId(self.read(ByteReader::u64)?),
                 self.read(ByteReader::u64)?,
+            ),
+            [STREAM] => EntryOp::Stream(
+                QueueId(self.read(ByteReader::u64)?),
+                self.read(StreamChange::decode)?,
             ),
             [HORIZON] => EntryOp::Horizon(
                 QueueId(self.read(ByteReader::u64)?),

@@ -48,6 +48,7 @@ impl QueueLeader {
                     });
                 }
                 ApplyEffect::Applied(session, number) => self.confirm(session, number, step),
+                ApplyEffect::StreamChanged(queue, count) => self.stream_changed(queue, count, step),
                 ApplyEffect::Caused(..) | ApplyEffect::HorizonSet(_) => {}
                 ApplyEffect::SessionEnded(session) => self.session_end_applied(session),
                 ApplyEffect::DeliveredTo(queue, _) => self.update_service_mode(queue, step),
@@ -130,6 +131,7 @@ impl QueueLeader {
                 step.out.outbox.respond(session, id, response)
             }
             DeferredAction::IdleTimerReset(queue) => self.idle_reset_applied(queue, step),
+            DeferredAction::StreamQuery(query) => self.answer_stream_query(query, step),
             DeferredAction::HandOver => step.out.may_hand_over = true,
             DeferredAction::Delete(request) => self.delete_requested(request, step),
         }

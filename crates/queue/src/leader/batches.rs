@@ -190,7 +190,7 @@ impl QueueLeader {
 
     fn accept_batch(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) {
         self.settle(batch.session, &batch.settled, step);
-        let mut admitted = self.admit(batch, step.now.wall_ms);
+        let mut admitted = self.admit(batch, step);
         let Some(term) = &mut self.term else { return };
         let (session, number) = (batch.session, batch.number);
         let is_awaited = !batch.items.is_empty()
@@ -236,7 +236,8 @@ impl QueueLeader {
         }
     }
 
-    fn admit(&mut self, batch: &ShardBatch, now_ms: u64) -> BatchAdmission {
+    fn admit(&mut self, batch: &ShardBatch, step: &StepContext<'_>) -> BatchAdmission {
+        let now_ms = step.now.wall_ms;
         let mut admitted = BatchAdmission::default();
         for (id, run) in runs(&batch.items) {
             let Some(served) = self.queues.get_mut(&id).filter(|s| s.deletions == 0) else {
@@ -244,6 +245,14 @@ impl QueueLeader {
                 admitted.omitted.extend(run.map(|(n, _)| n));
                 continue;
             };
+            if served.stream.is_some() {
+                if !step.env.streams_may_grow() {
+                    admitted.hit_length_limit = true;
+                    admitted.refused.extend(run.clone().map(|(n, _)| n));
+                    admitted.omitted.extend(run.map(|(n, _)| n));
+                }
+                continue;
+            }
             for (n, item) in run {
                 let admission = served.queue.admit(
                     &batch.block[item.offset as usize..][..item.len as usize],

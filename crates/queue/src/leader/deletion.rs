@@ -88,7 +88,10 @@ impl QueueLeader {
 
     fn drop_index(&mut self, id: QueueId, served: Option<&ServedQueue>, step: &StepContext<'_>) {
         let has_pending_index = |served: &ServedQueue| {
-            served.was_consumed_from || served.idle.is_in_log() || served.queue.expects_messages()
+            served.was_consumed_from
+                || served.stream.is_some()
+                || served.idle.is_in_log()
+                || served.queue.expects_messages()
         };
         if let Some(term) = &mut self.term
             && (step.state.queue(id).is_some() || served.is_some_and(has_pending_index))

@@ -32,6 +32,7 @@ mod requests;
 mod served;
 mod sessions;
 mod step;
+mod streams;
 mod term;
 #[cfg(test)]
 mod tests;
@@ -126,6 +127,7 @@ impl QueueLeader {
             let mut served = ServedQueue::new(id, definition, self.term.as_ref(), step);
             served.queue.set_cache_limit(self.cache_limit);
             self.queues.insert(id, Box::new(served));
+            self.log_stream_layout(id);
             self.update_service_mode(id, step);
         }
         true
@@ -259,6 +261,7 @@ impl QueueLeader {
         let wake_ms = queue_wake_ms
             .into_iter()
             .chain(self.delete_if_expired(id, step))
+            .chain(self.tick_stream(id, step))
             .min();
         let Some(served) = self.queues.get_mut(&id) else {
             return;

@@ -4,6 +4,7 @@
 //! change, and otherwise after a short delay. Actions can be deferred until all earlier changes
 //! have been applied.
 
+use super::streams::PendingQuery;
 use crate::format::entry::{EntryBuilder, MessageSpan};
 use crate::protocol::{QueueRequest, QueueResponse};
 use crate::queue::QueueChange;
@@ -34,6 +35,8 @@ pub(super) enum DeferredAction {
     Delete(QueueRequest),
     /// Lets a queue respond again, now that the reset of its idle time is in the log.
     IdleTimerReset(QueueId),
+    /// Responds to a query about a stream.
+    StreamQuery(PendingQuery),
 }
 
 /// The pending, queued and in-flight entries of one term.

@@ -49,6 +49,9 @@ impl QueueLeader {
             let response = request.kind.response_for_deleted_queue();
             return step.out.outbox.respond(session, request.id, response);
         }
+        let Some(request) = self.intercept_stream_request(request, step) else {
+            return;
+        };
         if self.may_be_stale(&request) {
             return step
                 .out
@@ -79,6 +82,7 @@ impl QueueLeader {
             | QueueRequestKind::ConsumerOptions { .. }
             | QueueRequestKind::InitialCredit { .. }
             | QueueRequestKind::UnackedAges { .. }
+            | QueueRequestKind::Stream(_)
             | QueueRequestKind::Admin(_) => 0,
         };
         if let Some(term) = &mut self.term
@@ -270,9 +274,9 @@ impl ServedQueue {
             QueueRequestKind::Cancel { consumer } if self.queue.cancel(id(consumer)) => {
                 Disposition::WhenUnused
             }
-            QueueRequestKind::Cancel { .. } | QueueRequestKind::Fence => {
-                Disposition::Now(QueueResponse::Done)
-            }
+            QueueRequestKind::Cancel { .. }
+            | QueueRequestKind::Fence
+            | QueueRequestKind::Stream(_) => Disposition::Now(QueueResponse::Done),
             QueueRequestKind::Get { consumer, no_ack } => {
                 self.last_gets.insert(id(consumer), request.id);
                 Disposition::Now(self.get(id(consumer), *no_ack, context))
@@ -289,7 +293,7 @@ impl ServedQueue {
     }
 
     pub(super) fn counts_response(&self) -> QueueResponse {
-        let counts = self.queue.counts();
+        let counts = self.counts();
         QueueResponse::Counts {
             messages: counts.ready,
             consumers: counts.consumers,
@@ -411,6 +415,9 @@ impl ServedQueue {
     /// Discards the waiting requests and per-consumer state of one session's consumers and getters
     /// that have gone or will send their requests again.
     pub(super) fn discard_requests(&mut self, consumers: RangeInclusive<ConsumerId>) {
+        if let Some(stream) = &mut self.stream {
+            stream.remove_readers(consumers.clone());
+        }
         let options = self
             .consumer_options
             .extract_if(consumers.clone(), |_, _| true);
@@ -432,6 +439,7 @@ impl ServedQueue {
     pub(super) fn has_session(&self, session: SessionId) -> bool {
         self.queue.has_session(session)
             || self.waiting.has_session(session)
+            || (self.stream.as_ref()).is_some_and(|s| s.has_readers(consumers_of(session)))
             || self.last_gets.range(consumers_of(session)).next().is_some()
     }
 }

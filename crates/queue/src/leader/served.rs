@@ -3,6 +3,7 @@
 use super::context::QueueContext;
 use super::idle::IdleTimer;
 use super::requests::CATCH_UP_TIMEOUT;
+use super::streams::ServedStream;
 use super::term::ShardTerm;
 use super::waiting::WaitingRequests;
 use super::{QueueDefinition, StepContext};
@@ -19,6 +20,8 @@ use warren_model::{ConsumerId, ConsumerOptions, Credit, FeatureLevel, QueueId, Q
 pub(super) struct ServedQueue {
     pub(super) queue: Queue,
     pub(super) definition: QueueDefinition,
+    /// Set if the queue is a stream. `queue` then stays empty.
+    pub(super) stream: Option<Box<ServedStream>>,
     /// Deletions in flight. The queue is closed to publishes while there are any.
     pub(super) deletions: u32,
     /// Requests that wait until the queue can respond.
@@ -54,6 +57,7 @@ impl ServedQueue {
         step: &mut StepContext<'_>,
     ) -> Self {
         let (settings, now) = (definition.settings.clone(), step.now);
+        let stream = (settings.stream).map(|_| Box::new(ServedStream::new(step.state.stream(id))));
         let mut queue = match term {
             None => Queue::new(settings),
             Some(term) => {
@@ -61,7 +65,7 @@ impl ServedQueue {
                 let context = &QueueContext::new(id, term.number, step);
                 Queue::restore(
                     settings,
-                    index.unwrap_or(&empty),
+                    index.filter(|_| stream.is_none()).unwrap_or(&empty),
                     term.inherited(id),
                     context,
                 )
@@ -71,6 +75,7 @@ impl ServedQueue {
         Self {
             queue,
             definition,
+            stream,
             deletions: 0,
             waiting: WaitingRequests::default(),
             consumer_options: BTreeMap::new(),
@@ -100,6 +105,17 @@ impl ServedQueue {
     pub(super) fn update_memory(&mut self, total: &mut MemoryUse) {
         let memory = self.queue.memory();
         *total = *total + memory - std::mem::replace(&mut self.memory, memory);
+    }
+
+    pub(super) fn counts(&self) -> MessageCounts {
+        match &self.stream {
+            None => self.queue.counts(),
+            Some(stream) => MessageCounts {
+                ready: stream.messages,
+                consumers: stream.readers.len() as u32,
+                ..MessageCounts::default()
+            },
+        }
     }
 
     pub(super) fn has_consumers(&self) -> bool {
@@ -151,7 +167,7 @@ impl ServedQueue {
             active_ms: self.last_activity.0,
             ..self.queue.gauges(arrived_ms, context)
         };
-        let mut counts = self.queue.counts();
+        let mut counts = self.counts();
         counts.bytes = index.map_or(counts.bytes, QueueIndex::bytes);
         (counts, self.meter.stats(now, self.queue.flow, details))
     }

@@ -4,6 +4,7 @@
 use super::{Outbox, QueueDeletion, RecordSource};
 use crate::queue::DeadLetter;
 use crate::replica::shard::ShardState;
+use crate::stream::StreamRead;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +52,11 @@ pub trait LeaderEnv {
     /// Returns a counter that grows while a linked node is alive, or `None` if `node` is neither
     /// linked nor this node.
     fn peer_activity(&self, node: NodeId) -> Option<u64>;
+
+    /// Whether all nodes have enough free disk space for streams to grow.
+    fn streams_may_grow(&self) -> bool {
+        true
+    }
 }
 
 /// A queue's definition in the routing table.
@@ -83,6 +89,8 @@ pub struct LeaderOutput {
     pub wasted_bytes: u64,
     /// Sources of live messages that could not be read from disk.
     pub unreadable: Vec<RecordSource>,
+    /// Reads of streams to perform and respond to.
+    pub stream_reads: Vec<StreamRead>,
 }
 
 /// Dead letters of one queue, in order.

@@ -16,6 +16,7 @@ use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::index::{ExtentLocation, ExtentSummary, QueueIndex};
 use crate::replica::refusals::Refusals;
+use crate::stream::StreamIndex;
 use std::collections::BTreeMap;
 use warren_model::metadata::RecordMetadata;
 use warren_model::mutant;
@@ -47,6 +48,8 @@ pub enum ApplyEffect {
     DeliveredTo(QueueId, u64),
     /// A queue's delivery horizon was set.
     HorizonSet(QueueId),
+    /// A stream was changed, and this many messages were appended to it.
+    StreamChanged(QueueId, u64),
 }
 
 /// The replicated state of one shard.
@@ -89,6 +92,11 @@ impl ShardState {
     /// Returns a queue's index, or `None` if no entry has created one.
     pub fn queue(&self, id: QueueId) -> Option<&QueueIndex> {
         self.queues.get(&id)
+    }
+
+    /// Returns a stream's state, or `None` if no entry has made the queue a stream.
+    pub fn stream(&self, id: QueueId) -> Option<&StreamIndex> {
+        self.queue(id)?.stream()
     }
 
     /// Returns all queues that have an index, ordered by id.
@@ -162,6 +170,11 @@ impl ShardState {
                     }
                     *last = batch.number;
                     for run in batch.runs() {
+                        let queue = self.queues.entry(run.queue).or_default();
+                        if let Some(count) = queue.append_to_stream((index, entry), &run, at_ms) {
+                            effects(ApplyEffect::StreamChanged(run.queue, count));
+                            continue;
+                        }
                         let position = self.append_run(index, entry, &run, at_ms);
                         effects(ApplyEffect::Arrived {
                             run,
@@ -205,6 +218,13 @@ impl ShardState {
                         index.set_horizon(horizon);
                     }
                     effects(ApplyEffect::HorizonSet(queue));
+                }
+                EntryOp::Stream(queue, change) => {
+                    let index = self.queues.entry(queue).or_default();
+                    let before = index.bytes();
+                    index.change_stream(&change);
+                    self.removed_bytes += before - index.bytes();
+                    effects(ApplyEffect::StreamChanged(queue, 0));
                 }
                 EntryOp::Cause(next) => cause = Some(next),
                 EntryOp::Unused(queue, ms) => {
@@ -314,6 +334,7 @@ mod tests {
                     | ApplyEffect::StateSet(..)
                     | ApplyEffect::Caused(..)
                     | ApplyEffect::HorizonSet(_)
+                    | ApplyEffect::StreamChanged(..)
                     | ApplyEffect::DeliveredTo(..) => format!("{effect:?}"),
                 });
             }

@@ -21,6 +21,7 @@ pub(crate) mod pattern;
 pub(crate) mod pcre;
 pub(crate) mod queue_arguments;
 pub(crate) mod queue_settings;
+pub(crate) mod stream_arguments;
 
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::exchange::Exchange;
@@ -52,13 +53,11 @@ const HIGHER_WINS_KEYS: [&[u8]; 2] = [GROUP_SIZE.as_bytes(), b"delayed-retry-min
 const ALTERNATE: &str = "alternate-exchange";
 /// Policy key for the replica count of quorum queues.
 const GROUP_SIZE: &str = "target-group-size";
+/// Policy key for the replica count of streams.
+const CLUSTER_SIZE: &str = "initial-cluster-size";
 /// Keys that only streams support. This list and the next two mirror RabbitMQ's
 /// `unsupported_policies`.
-const STREAM_KEYS: [&str; 3] = [
-    "initial-cluster-size",
-    "max-age",
-    "stream-max-segment-size-bytes",
-];
+const STREAM_KEYS: [&str; 3] = [CLUSTER_SIZE, "max-age", "stream-max-segment-size-bytes"];
 /// Keys that classic queues do not support.
 const QUORUM_KEYS: [&str; 5] = [
     "dead-letter-strategy",
@@ -77,6 +76,15 @@ const CLASSIC_KEYS: [&str; 8] = [
     "max-priority",
     "queue-master-locator",
     "queue-mode",
+];
+/// Keys that streams do not support, in addition to the previous two lists.
+const QUEUE_KEYS: [&str; 6] = [
+    "dead-letter-exchange",
+    "dead-letter-routing-key",
+    "expires",
+    "max-length",
+    "message-ttl",
+    "overflow",
 ];
 /// Limit on the compiled size of a policy's pattern.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
@@ -111,6 +119,8 @@ struct CompiledPolicy {
     supports_classic: bool,
     /// Whether quorum queues support all of the policy's keys.
     supports_quorum: bool,
+    /// Whether streams support all of the policy's keys.
+    supports_streams: bool,
 }
 
 /// An object that a policy may apply to.
@@ -143,16 +153,18 @@ impl CompiledPolicy {
         Ok(Self {
             supports_classic: lacks(&QUORUM_KEYS),
             supports_quorum: lacks(&CLASSIC_KEYS),
+            supports_streams: !(QUEUE_KEYS.iter().chain(&QUORUM_KEYS).chain(&CLASSIC_KEYS))
+                .any(|key| sets_key(&policy, key)),
             policy,
             pattern,
         })
     }
 
     fn supports_queue_type(&self, kind: &str) -> bool {
-        if kind == queue_arguments::QUORUM {
-            self.supports_quorum
-        } else {
-            self.supports_classic
+        match kind {
+            queue_arguments::QUORUM => self.supports_quorum,
+            queue_arguments::STREAM => self.supports_streams,
+            _ => self.supports_classic,
         }
     }
 
@@ -278,14 +290,14 @@ impl Policies {
     pub(crate) fn group_size(&self, queue: &Queue, level: FeatureLevel) -> u32 {
         let by_argument = queue_arguments::group_size(&queue.arguments).unwrap_or(0);
         let kind = queue_arguments::type_name(&queue.arguments);
-        if kind != queue_arguments::QUORUM {
-            return by_argument;
-        }
+        let key = match kind {
+            queue_arguments::QUORUM => GROUP_SIZE,
+            queue_arguments::STREAM => CLUSTER_SIZE,
+            _ => return by_argument,
+        };
         let effective = self.effective(PolicyTarget::Queue(&queue.name, kind, level));
         let definition = FieldTable::parse(&effective.definition).unwrap_or_default();
-        let by_policy = definition
-            .get(GROUP_SIZE)
-            .and_then(|value| value.as_integer());
+        let by_policy = definition.get(key).and_then(|value| value.as_integer());
         let by_policy = by_policy.map_or(0, |size| u32::try_from(size.max(0)).unwrap_or(u32::MAX));
         by_argument.max(by_policy)
     }
@@ -379,7 +391,7 @@ impl Table {
                 exchange.policy_alternate = entry.policies.alternate(&exchange.name);
             }
         }
-        if is_key_used(GROUP_SIZE) {
+        if is_key_used(GROUP_SIZE) || is_key_used(CLUSTER_SIZE) {
             for slot in entry.queues.values() {
                 let queue = &mut self.queues[*slot];
                 let group_size = entry.policies.group_size(queue, level);

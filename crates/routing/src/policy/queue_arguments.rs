@@ -4,10 +4,12 @@
 //! type, or a known argument with an invalid value, is refused with 406.
 //!
 //! As in RabbitMQ, a queue without `x-queue-type` is classic. A queue's location, not its type,
-//! determines whether it is replicated. Streams are not supported, so `x-queue-type: stream` is
-//! refused.
+//! determines whether it is replicated.
 
 use crate::arguments::{as_text, parse};
+use crate::policy::stream_arguments::{
+    self, CLUSTER_SIZE, CONSUMER_ARGUMENTS, FILTER_SIZE, MAX_AGE, SEGMENT_SIZE,
+};
 use crate::text;
 use warren_model::command::DeclareQueue;
 use warren_model::{FeatureLevel, Refusal};
@@ -25,6 +27,8 @@ pub const QUEUE_VERSION: i64 = 2;
 pub(crate) const DEFAULT_TYPE: &str = "classic";
 /// The type name of quorum queues.
 pub const QUORUM: &str = "quorum";
+/// The type name of streams.
+pub const STREAM: &str = "stream";
 
 /// Returns the names of the supported queue types.
 pub fn queue_types() -> impl Iterator<Item = &'static str> {
@@ -38,7 +42,7 @@ pub(crate) fn type_allows_flags(
     exclusive: bool,
     auto_delete: bool,
 ) -> bool {
-    kind != QUORUM || (durable && !exclusive && !auto_delete)
+    kind == DEFAULT_TYPE || (durable && !exclusive && !auto_delete)
 }
 
 /// RabbitMQ's maximum for durations: ten years.
@@ -53,7 +57,7 @@ struct QueueType {
     arguments: &'static [&'static str],
 }
 
-const TYPES: [QueueType; 2] = [
+const TYPES: [QueueType; 3] = [
     QueueType {
         name: "classic",
         module: "rabbit_classic_queue",
@@ -96,6 +100,19 @@ const TYPES: [QueueType; 2] = [
             "x-consumer-timeout",
         ],
     },
+    QueueType {
+        name: STREAM,
+        module: "rabbit_stream_queue",
+        arguments: &[
+            TYPE,
+            "x-max-length-bytes",
+            MAX_AGE,
+            SEGMENT_SIZE,
+            FILTER_SIZE,
+            CLUSTER_SIZE,
+            "x-queue-leader-locator",
+        ],
+    },
 ];
 
 /// Arguments that every queue type supports from feature level 3. Below that level only `TYPES`
@@ -115,20 +132,14 @@ impl QueueType {
             .iter()
             .filter(move |_| level >= FeatureLevel::QUEUE_SETTINGS);
         let latest = (level >= FeatureLevel::CAUSES).then_some("x-consumer-disconnected-timeout");
-        self.arguments.iter().chain(later).copied().chain(latest)
+        let is_queue = self.name != STREAM;
+        let common = later.copied().chain(latest).filter(move |_| is_queue);
+        self.arguments.iter().copied().chain(common)
     }
 }
 
-/// Arguments that only streams support.
-const STREAM_ONLY: [&str; 4] = [
-    "x-max-age",
-    "x-stream-max-segment-size-bytes",
-    "x-stream-filter-size-bytes",
-    "x-initial-cluster-size",
-];
-
 /// The reason why a value is invalid, formatted as the Erlang term that RabbitMQ prints.
-type Reason = String;
+pub(super) type Reason = String;
 
 fn find_type(name: &[u8]) -> Option<&'static QueueType> {
     TYPES
@@ -156,7 +167,7 @@ pub(crate) fn group_size(arguments: &[u8]) -> Option<u32> {
         return None;
     }
     let table = Table::parse(arguments).ok()?;
-    let size = non_negative(&table.get(GROUP_SIZE)?).ok()?;
+    let size = non_negative(&table.get(GROUP_SIZE).or_else(|| table.get(CLUSTER_SIZE))?).ok()?;
     Some(u32::try_from(size).unwrap_or(u32::MAX))
 }
 
@@ -173,7 +184,7 @@ pub(crate) fn is_default_type(value: &Value<'_>) -> bool {
 /// Refuses (406) a server-named queue if its type requires an explicit name.
 pub(crate) fn check_server_named(arguments: &[u8]) -> Result<(), Refusal> {
     let kind = type_of(arguments);
-    if kind.name != "quorum" {
+    if kind.name == DEFAULT_TYPE {
         return Ok(());
     }
     Err(Refusal::precondition_failed(format!(
@@ -249,6 +260,13 @@ pub(crate) fn check(declare: &DeclareQueue, level: FeatureLevel) -> Result<(), R
         None => &TYPES[0],
         Some(value) => named_type(&value).map_err(|reason| invalid(declare, TYPE, &reason))?,
     };
+    if kind.name == STREAM {
+        if level < FeatureLevel::STREAMS {
+            let reason = "\"streams require a newer release on all nodes\"";
+            return Err(invalid(declare, TYPE, reason));
+        }
+        stream_arguments::check_sizes(table)?;
+    }
     for argument in kind.supported_arguments(level) {
         if let Some(value) = table.get(argument) {
             check_value(argument, &value, table)
@@ -268,7 +286,7 @@ pub(crate) fn check(declare: &DeclareQueue, level: FeatureLevel) -> Result<(), R
             kind.module
         )));
     }
-    if kind.name == QUORUM {
+    if kind.name != DEFAULT_TYPE {
         let property = [
             (declare.auto_delete, "auto-delete"),
             (declare.exclusive, "exclusive-owner"),
@@ -284,10 +302,7 @@ pub(crate) fn check(declare: &DeclareQueue, level: FeatureLevel) -> Result<(), R
 }
 
 fn is_argument_of_any_type(key: &[u8]) -> bool {
-    let mut all = TYPES
-        .iter()
-        .flat_map(|queue_type| queue_type.arguments)
-        .chain(&STREAM_ONLY);
+    let mut all = TYPES.iter().flat_map(|queue_type| queue_type.arguments);
     all.any(|argument| argument.as_bytes() == key)
 }
 
@@ -332,7 +347,9 @@ fn check_value(argument: &str, value: &Value<'_>, table: Table<'_>) -> Result<()
             }
             _ => Ok(()),
         },
-        GROUP_SIZE => match non_negative(value)? {
+        MAX_AGE => stream_arguments::check_age(value),
+        SEGMENT_SIZE | FILTER_SIZE => non_negative(value).map(drop),
+        GROUP_SIZE | CLUSTER_SIZE => match non_negative(value)? {
             0 => Err("{value_zero,0}".to_owned()),
             _ => Ok(()),
         },
@@ -378,7 +395,7 @@ fn integer(value: &Value<'_>) -> Result<i128, Reason> {
         .ok_or_else(|| format!("\"expected integer, got {}\"", value.type_name()))
 }
 
-fn non_negative(value: &Value<'_>) -> Result<i128, Reason> {
+pub(super) fn non_negative(value: &Value<'_>) -> Result<i128, Reason> {
     match integer(value)? {
         number if number < 0 => Err(format!("{{value_negative,{number}}}")),
         number => Ok(number),
@@ -387,7 +404,12 @@ fn non_negative(value: &Value<'_>) -> Result<i128, Reason> {
 
 /// Validates a consumer's raw argument table. Invalid values are refused with 406. Unknown
 /// arguments are accepted, as in RabbitMQ.
-pub fn check_consumer(vhost: &str, queue: &str, arguments: &[u8]) -> Result<(), Refusal> {
+pub fn check_consumer(
+    vhost: &str,
+    queue: &str,
+    is_stream: bool,
+    arguments: &[u8],
+) -> Result<(), Refusal> {
     if arguments.is_empty() {
         return Ok(());
     }
@@ -415,15 +437,9 @@ pub fn check_consumer(vhost: &str, queue: &str, arguments: &[u8]) -> Result<(), 
         let reason = expected("boolean", &value);
         return Err(invalid("x-cancel-on-ha-failover", &reason));
     }
-    if table.get("x-stream-offset").is_some() {
-        let reason = "offsets apply only to streams, which are not supported";
-        return Err(invalid("x-stream-offset", reason));
-    }
-    for argument in ["x-stream-filter", "x-stream-match-unfiltered"] {
-        if table.get(argument).is_some() {
-            let reason = "filters apply only to streams, which are not supported";
-            return Err(invalid(argument, reason));
-        }
+    let of_streams = |argument: &&str| !is_stream && table.get(argument).is_some();
+    if let Some(argument) = CONSUMER_ARGUMENTS.into_iter().find(of_streams) {
+        return Err(invalid(argument, "the argument applies only to streams"));
     }
     Ok(())
 }
@@ -436,11 +452,11 @@ fn milliseconds(time: i128) -> Result<(), Reason> {
     }
 }
 
-fn text_value<'a>(value: &Value<'a>) -> Result<&'a [u8], Reason> {
+pub(super) fn text_value<'a>(value: &Value<'a>) -> Result<&'a [u8], Reason> {
     as_text(value).ok_or_else(|| unacceptable(value))
 }
 
-fn unacceptable(value: &Value<'_>) -> Reason {
+pub(super) fn unacceptable(value: &Value<'_>) -> Reason {
     format!("{{unacceptable_type,{}}}", value.type_name())
 }
 

@@ -6,7 +6,8 @@
 //! wrong type is treated as absent, because releases that ignored the setting may have stored one.
 
 use crate::arguments::as_text;
-use crate::policy::queue_arguments::QUORUM;
+use crate::policy::queue_arguments::{QUORUM, STREAM};
+use crate::policy::stream_arguments;
 use crate::table::Table;
 use crate::table::view::QueueView;
 use warren_model::command::DeclareQueue;
@@ -32,7 +33,7 @@ enum MergeRule {
     ArgumentOnly,
 }
 
-const KEYS: [(&str, MergeRule); 21] = [
+const KEYS: [(&str, MergeRule); 23] = [
     ("message-ttl", MergeRule::Lower),
     ("expiry", MergeRule::Argument),
     ("expires", MergeRule::Lower),
@@ -54,6 +55,8 @@ const KEYS: [(&str, MergeRule); 21] = [
     ("consumer-timeout", MergeRule::Lower),
     ("consumer-disconnected-timeout", MergeRule::Lower),
     ("single-active-consumer", MergeRule::ArgumentOnly),
+    ("max-age", MergeRule::Argument),
+    ("stream-max-segment-size-bytes", MergeRule::Argument),
 ];
 
 /// Returns whether `name` is a queue argument that controls a queue setting.
@@ -84,6 +87,7 @@ struct SettingInputs<'a> {
     arguments: FieldTable<'a>,
     policies: FieldTable<'a>,
     quorum: bool,
+    stream: bool,
 }
 
 impl Table {
@@ -142,10 +146,17 @@ impl<'a> SettingInputs<'a> {
             arguments: FieldTable::parse(queue.arguments).unwrap_or_default(),
             policies: FieldTable::parse(policies).unwrap_or_default(),
             quorum: queue.kind == QUORUM,
+            stream: queue.kind == STREAM,
         }
     }
 
     fn to_settings(&self) -> QueueSettings {
+        if self.stream {
+            return QueueSettings {
+                stream: Some(stream_arguments::settings(|key| self.value(key))),
+                ..QueueSettings::default()
+            };
+        }
         let limit = self
             .value("delivery-limit")
             .and_then(|limit| limit.as_integer());
@@ -177,6 +188,7 @@ impl<'a> SettingInputs<'a> {
             disconnected_timeout_ms: self.number("consumer-disconnected-timeout"),
             default_prefetch: None,
             single_active_consumer: self.value("single-active-consumer") == Some(Value::Bool(true)),
+            stream: None,
         }
     }
 
@@ -251,7 +263,8 @@ impl<'a> SettingInputs<'a> {
             MergeRule::PolicyIfQuorum => self.quorum,
             MergeRule::Argument | MergeRule::ArgumentOnly => false,
         };
-        if policy_wins {
+        // A stream's policy always takes precedence over its arguments, as in RabbitMQ.
+        if policy_wins || self.stream {
             policy.or(argument)
         } else {
             argument.or(policy)

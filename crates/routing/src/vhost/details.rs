@@ -12,8 +12,8 @@ use crate::record;
 use crate::table::Table;
 use crate::table::view::QueueView;
 use std::borrow::Cow;
-use warren_model::Refusal;
 use warren_model::command::{DeclareQueue, VhostDetails};
+use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::{Table as FieldTable, TableBuilder, Value};
 
 fn details_record(details: &VhostDetails) -> Option<Vec<u8>> {
@@ -29,7 +29,8 @@ impl Table {
     ) -> Result<(), Refusal> {
         let number = self.vhost(vhost)?;
         if let Some(kind) = &details.default_queue_type
-            && !queue_arguments::queue_types().any(|supported| supported == kind)
+            && (!queue_arguments::queue_types().any(|supported| supported == kind)
+                || kind == queue_arguments::STREAM && self.level() < FeatureLevel::STREAMS)
         {
             return Err(Refusal::precondition_failed(format!(
                 "unsupported default queue type '{kind}' of vhost '{vhost}'"

@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 
 /// The top-level modules, from first to last.
-const LAYERS: [&str; 14] = [
+const LAYERS: [&str; 15] = [
     "config",
     "spans",
     "local",
@@ -18,6 +18,7 @@ const LAYERS: [&str; 14] = [
     "auth",
     "alarms",
     "publish",
+    "streams",
     "connection",
     "worker",
     "placement",

@@ -4,7 +4,7 @@
 //! `skip_definitions` runs after parsing and before validation. It removes:
 //!
 //! - objects that already exist with different properties;
-//! - streams, and queues and exchanges of plugin types;
+//! - queues and exchanges of plugin types;
 //! - bindings with a missing endpoint;
 //! - built-in exchanges and implicit bindings.
 //!
@@ -18,7 +18,6 @@ use super::parse::Definitions;
 use crate::CHUNK_SIZE;
 use crate::api::cluster::nodes::EXCHANGE_TYPES;
 use crate::api::topology::queues::{QUEUE_TYPE, remove_unset_type};
-use crate::api::topology::vhosts::UNSET;
 use crate::api::users;
 use serde_json::{Map, Value as Json};
 use std::collections::{HashMap, HashSet};
@@ -26,13 +25,12 @@ use warren_model::Definition;
 use warren_model::command::{Binding, DeclareExchange, Destination};
 use warren_node::Node;
 use warren_protocol::{Table as FieldTable, Value};
-use warren_routing::{Table, is_predeclared};
+use warren_routing::{STREAM, Table, is_predeclared};
 
 /// The name prefix of built-in exchanges.
 const BUILT_IN_PREFIX: &str = "amq.";
 /// The prefix of plugin exchange types. An unknown type without it is a typo and is refused.
 const PLUGIN_TYPE_PREFIX: &str = "x-";
-const STREAM: &str = "stream";
 const MQTT: &str = "rabbit_mqtt_qos0_queue";
 const MD5: &str = "rabbit_password_hashing_md5";
 
@@ -61,34 +59,15 @@ pub(super) fn skip_unsupported_fields(
     file: &mut Map<String, Json>,
 ) -> Vec<(String, String)> {
     let name = |row: &Json, key: &str| row[key].as_str().unwrap_or_default().to_owned();
-    let (mut dropped, mut stream_vhosts) = (Vec::new(), HashSet::new());
-    for vhost in rows(file, "vhosts") {
-        let name = name(vhost, "name");
-        for pointer in [
-            "/default_queue_type",
-            "/metadata/default_queue_type",
-            "/defaultqueuetype",
-        ] {
-            if let Some(kind) = vhost.pointer_mut(pointer).filter(|kind| **kind == STREAM) {
-                *kind = UNSET.into();
-                if stream_vhosts.insert(name.clone()) {
-                    let reason = "default queue type not imported: streams are not supported";
-                    dropped.push((format!("vhost '{name}'"), reason.to_owned()));
-                }
-            }
-        }
-    }
+    let mut dropped = Vec::new();
     for queue in rows(file, "queues")
         .iter_mut()
         .filter(|row| row.is_object())
     {
-        let may_stream = queue["durable"] != false && queue["auto_delete"] != true;
-        let is_stream = may_stream && stream_vhosts.contains(&name(queue, "vhost"));
         let implied = match queue["type"].as_str() {
             Some(STREAM | "rabbit_stream_queue") => Some(STREAM),
             Some(MQTT) => Some(MQTT),
-            Some(_) => None,
-            None => is_stream.then_some(STREAM),
+            Some(_) | None => None,
         };
         if queue["arguments"].is_null() && implied.is_some() {
             queue["arguments"] = Map::new().into();
@@ -241,8 +220,6 @@ fn unsupported_kind(definition: &Definition) -> Option<String> {
         return None;
     };
     let arguments = FieldTable::parse(&queue.arguments).unwrap_or_default();
-    let has_type = |kind: &str| matches!(arguments.get(QUEUE_TYPE), Some(Value::LongStr(value)) if value == kind.as_bytes());
-    let kinds = [(STREAM, "streams"), (MQTT, "MQTT queues")];
-    let found = kinds.into_iter().find(|(kind, _)| has_type(kind));
-    found.map(|(_, description)| description.to_owned())
+    let is_mqtt = arguments.get(QUEUE_TYPE) == Some(Value::LongStr(MQTT.as_bytes()));
+    is_mqtt.then(|| "MQTT queues".to_owned())
 }

@@ -16,9 +16,10 @@ use warren_routing::{
 };
 
 /// Queue arguments that take effect but are not queue settings.
-const QUEUE_ARGUMENTS: [&str; 4] = [
+const QUEUE_ARGUMENTS: [&str; 5] = [
     "x-queue-type",
     "x-quorum-initial-group-size",
+    "x-initial-cluster-size",
     "x-queue-leader-locator",
     "x-queue-master-locator",
 ];
@@ -28,9 +29,10 @@ const ALTERNATE: &str = "alternate-exchange";
 const CONSISTENT_HASH_ARGUMENTS: [&str; 2] = ["hash-header", "hash-property"];
 const CONSISTENT_HASH: &str = "x-consistent-hash";
 /// Policy keys that take effect but are not queue settings.
-const POLICY_KEYS: [&str; 4] = [
+const POLICY_KEYS: [&str; 5] = [
     ALTERNATE,
     "target-group-size",
+    "initial-cluster-size",
     "queue-leader-locator",
     "queue-master-locator",
 ];

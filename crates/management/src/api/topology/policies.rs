@@ -64,6 +64,8 @@ enum ValueType {
     QueueVersion,
     /// Any string.
     Text,
+    /// An age such as `7D`.
+    Age,
     /// One of the listed strings.
     OneOf(&'static [&'static str]),
 }
@@ -128,7 +130,7 @@ const KEYS: [(&str, ValueType, bool); 28] = [
     ("delayed-retry-max", at_least(1), true),
     ("delayed-retry-multiplier", ValueType::Factor, true),
     ("expiry", ValueType::OneOf(&["head", "exact"]), true),
-    ("max-age", ValueType::Text, false),
+    ("max-age", ValueType::Age, false),
     ("stream-max-segment-size-bytes", at_least(0), false),
     (
         "stream-filter-size-bytes",
@@ -314,6 +316,13 @@ fn check_definition(
                 QUEUE_VERSION.to_string(),
             ),
             ValueType::Text => (value.is_string(), "a string".to_owned()),
+            ValueType::Age => (
+                value
+                    .as_str()
+                    .and_then(|age| warren_model::stream::parse_age_ms(age.as_bytes()))
+                    .is_some(),
+                "a positive integer followed by one of Y, M, D, h, m, s".to_owned(),
+            ),
             ValueType::OneOf(texts) => (
                 value.as_str().is_some_and(|text| texts.contains(&text)),
                 format!("one of {}", texts.join(", ")),

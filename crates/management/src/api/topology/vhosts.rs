@@ -192,7 +192,7 @@ pub(crate) fn parse_details(
             let supported: Vec<&str> = queue_types().collect();
             return Err(Error::bad_request(format!(
                 "unsupported default queue type '{other}'; supported types are {}",
-                supported.join(" and ")
+                supported.join(", ")
             )));
         }
     }

@@ -204,7 +204,8 @@ impl Host for Client {
     }
 
     fn check_consumer(&self, queue: &str, arguments: &[u8]) -> Result<(), Refusal> {
-        warren_routing::check_consumer(&self.vhost, queue, arguments)
+        let is_stream = self.handles.streams.find(&self.vhost, queue).is_ok();
+        warren_routing::check_consumer(&self.vhost, queue, is_stream, arguments)
     }
 
     fn find_queue(&self, name: &str) -> Result<QueueRef, Refusal> {
@@ -335,6 +336,16 @@ impl Host for Client {
             attachment.is_consuming && queue.is_some_and(|queue| !may_read(queue.name))
         });
         let mut consumers: Vec<u32> = barred.map(|(&consumer, _)| consumer).collect();
+        let is_barred = |id| {
+            table
+                .queue_by_id(id)
+                .is_some_and(|stream| !may_read(stream.name))
+        };
+        consumers.extend(
+            self.streams
+                .streams()
+                .filter_map(|(n, id)| is_barred(id).then_some(n)),
+        );
         consumers.sort_unstable();
         Ok(consumers)
     }
@@ -384,10 +395,27 @@ impl Host for Client {
             HostRequest::Consume {
                 consumer,
                 queue,
+                subscription,
+                arguments,
+                ..
+            } if self.is_stream(queue) => {
+                if let Err(refusal) =
+                    self.consume_stream((channel, id), (consumer, queue), subscription, &arguments)
+                {
+                    let reply = HostReply::Refused(refusal);
+                    let _ = self.inbox.send(InboxMessage::Reply { channel, id, reply });
+                }
+            }
+            HostRequest::Cancel { consumer }
+                if self.streams.remove(consumer, Some((channel, id))) => {}
+            HostRequest::Consume {
+                consumer,
+                queue,
                 mut subscription,
                 terms,
                 tag,
                 cancel_on_failover: ends_with_leader,
+                arguments: _,
             } => {
                 let auto_settle =
                     subscription.no_ack && matches!(queue.location, QueueLocation::Shard(_));
@@ -524,7 +552,7 @@ impl Host for Client {
             settlement = Settlement::Requeue;
         }
         let Some(attachment) = self.attachments.get(&consumer) else {
-            return;
+            return self.streams.settle(consumer);
         };
         // Ignore settlements from an earlier attachment: that leader was lost, so the message is no
         // longer unacked.
@@ -572,6 +600,7 @@ impl Host for Client {
     fn release(&mut self, consumer: u32) {
         self.flush();
         self.consumer_call(consumer, ControlAction::Release);
+        self.streams.remove(consumer, None);
         self.attachments.remove(&consumer);
         self.reply_addresses.remove(&consumer);
     }

@@ -15,6 +15,7 @@ mod login;
 mod publish;
 mod requests;
 mod retries;
+mod streams;
 mod transactions;
 
 use crate::auth::audit::Actor;
@@ -205,6 +206,7 @@ pub(crate) struct Client {
     /// Gets that await their settlement, keyed by request id.
     pending_gets: BTreeMap<u64, PendingGet>,
     attachments: HashMap<u32, Attachment>,
+    streams: streams::StreamConsumers,
     pending: BTreeMap<u64, PendingQueueRequest>,
     /// Pending requests that are held back until the given batch has an outcome, because their
     /// response must reflect the publishes in it.
@@ -250,6 +252,7 @@ impl Client {
             reply_bytes: Arc::default(),
             pending_gets: BTreeMap::new(),
             attachments: HashMap::new(),
+            streams: Default::default(),
             pending: BTreeMap::new(),
             held_back: BTreeMap::new(),
             closing_fence: None,
@@ -403,21 +406,27 @@ impl Client {
         let consumers = session.consumers();
         consumers
             .filter_map(|consumer| {
-                let attachment = self.attachments.get(&consumer.number)?;
+                let of_queue =
+                    self.attachments
+                        .get(&consumer.number)
+                        .map(|attachment| ConsumerInfo {
+                            queue: attachment.queue.id.0,
+                            exclusive: attachment.subscription.exclusive,
+                            prefetch: attachment.subscription.prefetch,
+                            active: attachment.address.is_some(),
+                            single_active: attachment.single_active,
+                            timeout_ms: attachment.terms.timeout_ms,
+                            ..ConsumerInfo::default()
+                        });
                 Some(ConsumerInfo {
                     channel: consumer.channel,
                     tag: String::from_utf8_lossy(consumer.tag).into_owned(),
-                    queue: attachment.queue.id.0,
                     acks: !consumer.no_ack,
-                    exclusive: attachment.subscription.exclusive,
-                    prefetch: attachment.subscription.prefetch,
                     arguments: consumer.arguments.to_vec(),
-                    active: attachment.address.is_some(),
-                    single_active: attachment.single_active,
-                    timeout_ms: attachment.terms.timeout_ms,
                     unacked: consumer.unacked,
                     stalled_ms: (consumer.stalled_since_ms)
                         .map_or(0, |since_ms| now_ms.saturating_sub(since_ms)),
+                    ..of_queue.or_else(|| self.streams.describe(consumer.number))?
                 })
             })
             .collect()
@@ -461,6 +470,7 @@ impl Client {
 
     pub(crate) fn handle_cancelled(&mut self, session: &mut Session, consumer: u32) {
         self.attachments.remove(&consumer);
+        self.streams.remove(consumer, None);
         session.cancel_consumer(consumer, self);
     }
 

@@ -394,6 +394,7 @@ impl Client {
             | QueueRequestKind::InitialCredit { .. }
             | QueueRequestKind::UnackedAges { .. }
             | QueueRequestKind::Admin(_)
+            | QueueRequestKind::Stream(_)
             | QueueRequestKind::Fence => return None,
         }
         let number = self.publisher.last_batch_for(shard, request.queue.id)?;
@@ -639,6 +640,7 @@ impl Client {
             | QueueRequestKind::InitialCredit { .. }
             | QueueRequestKind::UnackedAges { .. }
             | QueueRequestKind::Admin(_)
+            | QueueRequestKind::Stream(_)
             | QueueRequestKind::Fence => {
                 if let QueueRequestKind::Consume { consumer, .. } = request.kind {
                     // The leader may have registered the consumer.
@@ -671,6 +673,7 @@ fn to_reply(response: QueueResponse) -> HostReply {
         QueueResponse::GetOk { .. }
         | QueueResponse::NotLeader
         | QueueResponse::Attached { .. }
+        | QueueResponse::Stream(_)
         | QueueResponse::Browsed { .. } => HostReply::Refused(Refusal::new(
             541,
             "unexpected response from the queue leader",

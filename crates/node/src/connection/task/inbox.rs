@@ -41,6 +41,7 @@ impl InboxMessage {
             | Self::DirectReply(_) => InboxPolicy::Defer,
             // The client may keep publishing, and may need to before it reads again.
             Self::Queue(ToSession::Published { .. } | ToSession::Activity { .. })
+            | Self::Stream(_)
             | Self::Close(_)
             | Self::Describe(..)
             | Self::UserDeleted(_)

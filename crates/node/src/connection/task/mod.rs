@@ -257,6 +257,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.client.cancel_unavailable_consumers(&mut self.session);
             }
             self.client.dispatch_outcomes(&mut self.session);
+            let before = self.session.out().len();
+            self.client.deliver_from_streams(&mut self.session);
+            (self.output).record_deliveries(self.session.out().len() - before);
             self.session.flush_confirms();
             self.client.update_usage(&self.session);
             self.report_counters(now);
@@ -297,6 +300,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// small and short-lived, so it is not counted.
     fn report_memory(&mut self) {
         let mut bytes = self.session.unfinished_bytes() + self.inbox.deferred_bytes();
+        bytes += self.client.stream_bytes();
         if !self.client_is_reading() {
             bytes += self.session.out().len() as u64;
         }
@@ -535,6 +539,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.handshake_since = Instant::now();
                 session.complete_login(verdict, client);
             }
+            InboxMessage::Stream(event) => client.handle_stream_event(*event),
             InboxMessage::RetryRequest(id) => client.retry_request(session, id),
             InboxMessage::NodeLost(node) => client.node_lost(session, node),
             InboxMessage::MembersChanged => client.members_changed(session),

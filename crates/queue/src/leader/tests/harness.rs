@@ -50,7 +50,7 @@ pub(super) struct TestEnv {
 }
 
 impl TestEnv {
-    fn read(&self, source: RecordSource) -> Option<Bytes> {
+    pub(super) fn read(&self, source: RecordSource) -> Option<Bytes> {
         let read = match source {
             RecordSource::Entry(index) => self.log.get(index as usize),
             RecordSource::Stored(_, position) => self.store.get(&position),
@@ -411,7 +411,7 @@ impl Rig {
         );
     }
 
-    fn batch(
+    pub(super) fn batch(
         &mut self,
         items: Vec<PublishItem>,
         block: Bytes,

@@ -14,3 +14,4 @@ mod redelivery;
 mod settings;
 mod settings_combined;
 mod slow_disk;
+mod streams;

@@ -7,6 +7,8 @@ use std::ops::Range;
 /// Maximum positions that merging may put into one stored extent. An extent that came from a single
 /// entry may be larger.
 const STORED_MAX: u64 = 4096;
+/// The same for a stream, which removes only prefixes and therefore never needs a bitmap.
+const STREAM_STORED_MAX: u64 = 1 << 18;
 
 /// Where the records of an extent are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -157,11 +159,16 @@ impl Extent {
 
     /// Whether `next` can be merged into this extent. Only stored extents can merge, because the
     /// store keys each message by its position.
-    pub(super) fn can_merge(&self, next: &Extent) -> bool {
+    pub(super) fn can_merge(&self, next: &Extent, is_stream: bool) -> bool {
+        let max = if is_stream {
+            STREAM_STORED_MAX
+        } else {
+            STORED_MAX
+        };
         let stored =
             self.location == ExtentLocation::Stored && next.location == ExtentLocation::Stored;
         let alike = (self.summary.arrived_ms == 0) == (next.summary.arrived_ms == 0);
-        stored && alike && next.end() - self.first <= STORED_MAX
+        stored && alike && next.end() - self.first <= max
     }
 
     /// Merges `next` into this extent. Positions between the two count as removed.

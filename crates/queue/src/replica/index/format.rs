@@ -10,6 +10,7 @@
 //!               `DeliveryStateMap`; used from feature level 5 if there are delivery states
 //! version 5   5 horizon, then an index of an earlier version; used only if the delivery horizon
 //!               has a bound, which requires feature level 7
+//! version 16  16 stream index, then an index of an earlier version; used only for streams
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
 //!               has gaps (1) [bitmap of removed messages]
 //! summary     arrived (8) body bytes (8) priorities (4) { is set (1) priority (1) }*
@@ -22,12 +23,15 @@ use super::{DeliveryHorizon, Extent, ExtentLocation, ExtentSummary, QueueIndex};
 use crate::format::codec::{ByteReader, put_consumer, put_u32, put_u64};
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::delivery_state::DeliveryStateMap;
+use crate::stream::StreamIndex;
 use warren_model::FeatureLevel;
 
 /// The entry index that denotes an extent in the state store. No real entry has this index.
 const STORED: u64 = u64::MAX;
 /// The version that prefixes an index with its delivery horizon.
 const WITH_HORIZON: u8 = 5;
+/// The version that prefixes an index with the state of its stream.
+const WITH_STREAM: u8 = 16;
 
 impl QueueIndex {
     /// Encodes the index in a format that a cluster at `level` can read.
@@ -36,6 +40,10 @@ impl QueueIndex {
             && self.needs_v2
             && !self.states.is_empty();
         let mut out = Vec::new();
+        if let Some(stream) = &self.stream {
+            out.push(WITH_STREAM);
+            stream.encode(&mut out);
+        }
         if !self.horizon.is_unbounded() {
             out.push(WITH_HORIZON);
             self.horizon.encode(&mut out);
@@ -71,6 +79,11 @@ impl QueueIndex {
     /// Decodes the output of [`QueueIndex::encode`]. Returns `None` if it is corrupt.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut read = ByteReader(bytes);
+        let mut stream = None;
+        if let [WITH_STREAM, rest @ ..] = bytes {
+            read = ByteReader(rest);
+            stream = Some(Box::new(StreamIndex::decode(&mut read)?));
+        }
         let (horizon, [version]) = match read.take()? {
             [WITH_HORIZON] => (DeliveryHorizon::decode(&mut read)?, read.take()?),
             version => (DeliveryHorizon::default(), version),
@@ -85,6 +98,7 @@ impl QueueIndex {
             next: read.u64()?,
             delivered_to: read.u64()?,
             horizon,
+            stream,
             needs_v2: is_v2,
             unused_ms,
             dirty: false,

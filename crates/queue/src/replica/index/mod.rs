@@ -14,6 +14,7 @@
 mod extent;
 mod format;
 mod horizon;
+mod stream;
 
 pub use extent::{Extent, ExtentLocation, ExtentSummary};
 pub use horizon::DeliveryHorizon;
@@ -21,6 +22,7 @@ pub(crate) use horizon::Sequence;
 
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::delivery_state::DeliveryStateMap;
+use crate::stream::StreamIndex;
 use std::collections::VecDeque;
 use warren_model::ConsumerId;
 
@@ -49,6 +51,7 @@ pub struct QueueIndex {
     paused: bool,
     active: Option<ConsumerId>,
     unused_ms: u64,
+    stream: Option<Box<StreamIndex>>,
     /// Whether an operation from feature level 3 or later has changed the index, so that it needs
     /// format version 2 or later.
     needs_v2: bool,
@@ -71,6 +74,7 @@ impl Default for QueueIndex {
             paused: false,
             active: None,
             unused_ms: 0,
+            stream: None,
             needs_v2: false,
             dirty: true,
         }
@@ -329,7 +333,9 @@ impl QueueIndex {
         let mut merged: VecDeque<Extent> = VecDeque::new();
         for extent in self.extents.drain(..).filter(|e| e.live > 0) {
             match merged.back_mut() {
-                Some(last) if last.can_merge(&extent) => last.append(&extent),
+                Some(last) if last.can_merge(&extent, self.stream.is_some()) => {
+                    last.append(&extent)
+                }
                 Some(_) | None => merged.push_back(extent),
             }
         }

@@ -1,0 +1,67 @@
+//! Stops streams from growing before they raise the disk alarm, which would block all publishers.
+//!
+//! A node is short of space for streams when it is within a margin of its disk watermark. It tells
+//! its linked peers, because any of them may lead a stream that it replicates.
+
+use super::Alarms;
+use crate::cluster::broadcast::StateBroadcaster;
+use crate::cluster::wire::NodeMessage;
+use parking_lot::RwLock;
+use std::collections::BTreeSet;
+use warren_model::{FeatureLevel, NodeId};
+
+/// The margin equals the watermark, within these bounds.
+const MARGIN_BYTES_MIN: u64 = 32 << 20;
+const MARGIN_BYTES_MAX: u64 = 1 << 30;
+
+#[derive(Debug, Default)]
+pub(super) struct StreamSpace {
+    /// The nodes that are short of space, which may include this one.
+    short: RwLock<BTreeSet<NodeId>>,
+    broadcaster: StateBroadcaster<bool>,
+}
+
+impl Alarms {
+    /// Returns whether this node and all linked peers have space for streams to grow.
+    pub fn streams_may_grow(&self) -> bool {
+        self.stream_space.short.read().is_empty()
+    }
+
+    /// Updates this node's state from its free bytes above the disk watermark. Returns the bytes
+    /// that can be written until the next threshold is reached.
+    pub(super) fn check_stream_space(&self, headroom: Option<u64>) -> Option<u64> {
+        let margin = (self.watermarks.disk_free_limit()).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
+        let for_streams = headroom.and_then(|bytes| bytes.checked_sub(margin));
+        let is_short = for_streams.is_none() && self.cluster.level() >= FeatureLevel::STREAMS;
+        self.stream_space.broadcaster.update(
+            || is_short,
+            |&is_short| {
+                if is_short {
+                    tracing::warn!(margin_bytes = margin, "refusing publishes to streams: free disk space is close to limits.disk_free_bytes_min; free up disk space, or shorten the streams' retention");
+                } else {
+                    tracing::info!("streams have enough disk space again");
+                }
+                self.set_stream_space(self.cluster.id(), is_short);
+                self.cluster.send_to_linked(&NodeMessage::StreamSpace { is_short });
+            },
+        );
+        for_streams.or(headroom)
+    }
+
+    /// Records whether a node is short of space. A node whose link is lost is not.
+    pub(crate) fn set_stream_space(&self, node: NodeId, is_short: bool) {
+        let mut short = self.stream_space.short.write();
+        if is_short {
+            short.insert(node);
+        } else {
+            short.remove(&node);
+        }
+    }
+
+    pub(super) fn send_stream_space_to(&self, peer: NodeId) {
+        let send = |&is_short: &bool| {
+            (self.cluster).send_to_node(peer, NodeMessage::StreamSpace { is_short });
+        };
+        self.stream_space.broadcaster.resend(send);
+    }
+}

@@ -1,0 +1,376 @@
+//! AMQP 0-9-1 consumers of streams.
+//!
+//! Each consumer has a task that owns its [`StreamSubscription`] and fetches one batch on demand.
+//! The connection writes that batch as far as the prefetch count and the socket allow, and only
+//! then asks for the next. Every settlement is just prefetch credit, so the leader sees none.
+
+use super::Client;
+use crate::cluster::inbox::{InboxMessage, StreamEvent};
+use crate::cluster::wire::ToSession;
+use crate::stats::connection::ConsumerInfo;
+use crate::streams::convert::to_amqp091;
+use crate::streams::{StreamBatch, StreamError, StreamSession, StreamSubscription};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use tokio::sync::mpsc;
+use warren_model::message::Message;
+use warren_model::stream::{OFFSET, StreamPayload};
+use warren_model::{QueueId, QueueRef, Refusal, Subscription};
+use warren_protocol::{Properties, TableBuilder, Value};
+use warren_routing::{STREAM, stream_consumer};
+use warren_session::{ConsumerDelivery, HostReply, Session};
+
+/// A connection's consumers share this many bytes of batches, within the bounds below.
+const BUDGET_BYTES: usize = 4 << 20;
+const BATCH_BYTES_MIN: usize = 16 << 10;
+const BATCH_BYTES_MAX: usize = 512 << 10;
+/// The output after which the connection writes to its socket before it delivers more.
+const OUTPUT_BYTES_MAX: usize = 256 << 10;
+
+/// A connection's consumers of streams.
+#[derive(Default)]
+pub(super) struct StreamConsumers {
+    /// Opened for the first consumer.
+    session: Option<StreamSession>,
+    consumers: BTreeMap<u32, StreamConsumer>,
+    /// The consumers that may be able to deliver.
+    ready: BTreeSet<u32>,
+    /// The consumer that delivered last. The others take their turns before it delivers again.
+    last_served: u32,
+    /// Whether a [`StreamEvent::Resume`] is in the inbox.
+    is_resuming: bool,
+    /// The size of the consumers' batches.
+    bytes: u64,
+    /// Scratch space for a delivery's properties.
+    properties: Vec<u8>,
+}
+
+struct StreamConsumer {
+    stream: QueueId,
+    name: String,
+    prefetch: u32,
+    unacked: u32,
+    /// The offset of the next message to deliver. A sub-batch may start before it.
+    next_offset: u64,
+    batch: Option<StreamBatch>,
+    /// The undelivered records of the last entry that was converted, each with its offset.
+    converted: VecDeque<(u64, Vec<u8>)>,
+    /// Dropping this ends the consumer's task.
+    task: mpsc::UnboundedSender<TaskCommand>,
+}
+
+enum TaskCommand {
+    /// Fetch a batch of about this size.
+    Fetch(usize),
+    Delivered {
+        next_offset: u64,
+        messages: u64,
+    },
+    /// End the subscription, and then reply to this request of a channel.
+    Close(u16, u64),
+}
+
+impl StreamConsumers {
+    /// Returns each consumer with its stream.
+    pub(super) fn streams(&self) -> impl Iterator<Item = (u32, QueueId)> {
+        (self.consumers.iter()).map(|(number, consumer)| (*number, consumer.stream))
+    }
+
+    /// Returns the settings of a consumer for the admin API.
+    pub(super) fn describe(&self, number: u32) -> Option<ConsumerInfo> {
+        self.consumers.get(&number).map(|consumer| ConsumerInfo {
+            queue: consumer.stream.0,
+            prefetch: consumer.prefetch,
+            active: true,
+            ..ConsumerInfo::default()
+        })
+    }
+
+    /// Frees a delivery's share of the prefetch count.
+    pub(super) fn settle(&mut self, number: u32) {
+        if let Some(consumer) = self.consumers.get_mut(&number) {
+            if consumer.unacked == consumer.prefetch {
+                self.ready.insert(number);
+            }
+            consumer.unacked = consumer.unacked.saturating_sub(1);
+        }
+    }
+
+    /// Removes a consumer. Its task replies to `request`, if there is one. Returns false if no task
+    /// is left to do so.
+    pub(super) fn remove(&mut self, number: u32, request: Option<(u16, u64)>) -> bool {
+        let Some(consumer) = self.consumers.remove(&number) else {
+            return false;
+        };
+        self.bytes -= consumer.batch.map_or(0, |batch| batch.bytes() as u64);
+        request.is_some_and(|(channel, id)| {
+            consumer.task.send(TaskCommand::Close(channel, id)).is_ok()
+        })
+    }
+
+    fn fetch_command(&self) -> TaskCommand {
+        let share = BUDGET_BYTES / self.consumers.len().max(1);
+        TaskCommand::Fetch(share.clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX))
+    }
+}
+
+impl Client {
+    pub(super) fn is_stream(&self, queue: QueueRef) -> bool {
+        let table = self.handles.cluster.metadata().table().read();
+        (table.queue_by_id(queue.id)).is_some_and(|view| view.kind == STREAM)
+    }
+
+    /// Returns the size of the batches that wait for delivery.
+    pub(crate) fn stream_bytes(&self) -> u64 {
+        self.streams.bytes
+    }
+
+    /// Starts a consumer of a stream. Its task replies to the request.
+    pub(super) fn consume_stream(
+        &mut self,
+        (channel, id): (u16, u64),
+        (number, stream): (u32, QueueRef),
+        subscription: Subscription,
+        arguments: &[u8],
+    ) -> Result<(), Refusal> {
+        let name = {
+            let table = self.handles.cluster.metadata().table().read();
+            let view = table.queue_by_id(stream.id);
+            view.ok_or_else(Refusal::queue_deleted)?.name.to_owned()
+        };
+        let now_ms = (self.handles.cluster.settings().wall_clock_ms)();
+        let (start, filter) =
+            stream_consumer((&self.vhost, &name), subscription, arguments, now_ms)?;
+        // Send earlier publishes first, so that the start is resolved after them.
+        self.flush();
+        let session = (self.streams.session).get_or_insert_with(|| self.handles.streams.session());
+        let subscribed = session.subscribe(stream, start, filter);
+        let deleted = self.handles.streams.deleted(stream);
+        let ((task, commands), inbox) = (mpsc::unbounded_channel(), self.inbox.clone());
+        // The receiver is still here, so this cannot fail.
+        let _ = task.send(self.streams.fetch_command());
+        let consumer = StreamConsumer {
+            stream: stream.id,
+            name,
+            prefetch: subscription.prefetch,
+            unacked: 0,
+            next_offset: 0,
+            batch: None,
+            converted: VecDeque::new(),
+            task,
+        };
+        self.streams.consumers.insert(number, consumer);
+        // Sending to the inbox fails only after the connection has ended.
+        tokio::spawn(async move {
+            let reply =
+                |channel, id, reply| drop(inbox.send(InboxMessage::Reply { channel, id, reply }));
+            match subscribed.await {
+                Ok(subscription) => {
+                    reply(channel, id, HostReply::Done);
+                    let closed = serve(number, subscription, deleted, commands, &inbox).await;
+                    closed.inspect(|(channel, id)| reply(*channel, *id, HostReply::Done));
+                }
+                Err(error) => {
+                    reply(channel, id, HostReply::Refused(refusal(&error)));
+                    drop(inbox.send(InboxMessage::Queue(ToSession::Cancelled {
+                        consumer: number,
+                    })));
+                }
+            }
+        });
+        Ok(())
+    }
+
+    pub(crate) fn handle_stream_event(&mut self, event: StreamEvent) {
+        let streams = &mut self.streams;
+        match event {
+            StreamEvent::Resume => streams.is_resuming = false,
+            StreamEvent::Batch {
+                consumer: number,
+                offset,
+                batch,
+            } => {
+                if let Some(consumer) = streams.consumers.get_mut(&number) {
+                    streams.bytes += batch.bytes() as u64;
+                    (consumer.next_offset, consumer.batch) = (offset, Some(batch));
+                    streams.ready.insert(number);
+                }
+            }
+        }
+    }
+
+    /// Writes deliveries for the consumers that are ready, if the client is reading.
+    pub(crate) fn deliver_from_streams(&mut self, session: &mut Session) {
+        if self.streams.ready.is_empty() || self.withheld.is_some() {
+            return;
+        }
+        let output_max = session.out().len() + OUTPUT_BYTES_MAX;
+        while session.out().len() < output_max {
+            let streams = &mut self.streams;
+            let later = streams
+                .ready
+                .range(streams.last_served..)
+                .find(|n| **n != streams.last_served);
+            let Some(&number) = later.or(streams.ready.first()) else {
+                return;
+            };
+            streams.ready.remove(&number);
+            streams.last_served = number;
+            // The session calls back into this client, so the consumer cannot stay borrowed.
+            if let Some(mut consumer) = streams.consumers.remove(&number) {
+                self.deliver_to(session, number, &mut consumer, output_max);
+                self.streams.consumers.insert(number, consumer);
+            }
+        }
+        if !std::mem::replace(&mut self.streams.is_resuming, true) {
+            // The connection owns the receiver, so this cannot fail.
+            let _ = (self.inbox).send(InboxMessage::Stream(Box::new(StreamEvent::Resume)));
+        }
+    }
+
+    fn deliver_to(
+        &mut self,
+        session: &mut Session,
+        number: u32,
+        consumer: &mut StreamConsumer,
+        output_max: usize,
+    ) {
+        let Some(mut batch) = consumer.batch.take() else {
+            return;
+        };
+        let unacked_before = consumer.unacked;
+        while consumer.unacked < consumer.prefetch {
+            if session.out().len() >= output_max {
+                self.streams.ready.insert(number);
+                break;
+            }
+            let converted = consumer.converted.pop_front();
+            let (offset, message) = match &converted {
+                Some((offset, record)) => (*offset, Message::read(record, 0).ok()),
+                None => match batch.pop().map(|entry| (entry.offset, entry.payload)) {
+                    None => break,
+                    Some((offset, StreamPayload::Amqp091(message))) => (offset, Some(message)),
+                    Some((offset, StreamPayload::Amqp10(entry))) => {
+                        consumer.converted =
+                            (offset..).zip(to_amqp091(&consumer.name, &entry)).collect();
+                        continue;
+                    }
+                },
+            };
+            if let Some(message) = message.filter(|_| offset >= consumer.next_offset) {
+                self.write_delivery(session, number, offset, message);
+                (consumer.unacked, consumer.next_offset) = (consumer.unacked + 1, offset + 1);
+            }
+        }
+        let is_drained = batch.is_empty() && consumer.converted.is_empty();
+        let delivered = TaskCommand::Delivered {
+            next_offset: if is_drained {
+                batch.next.offset
+            } else {
+                consumer.next_offset
+            },
+            messages: (consumer.unacked - unacked_before).into(),
+        };
+        // If the task has ended, the consumer's cancellation is in the inbox.
+        let _ = consumer.task.send(delivered);
+        if is_drained {
+            self.streams.bytes -= batch.bytes() as u64;
+            let _ = consumer.task.send(self.streams.fetch_command());
+        } else {
+            consumer.batch = Some(batch);
+        }
+    }
+
+    fn write_delivery(
+        &mut self,
+        session: &mut Session,
+        consumer: u32,
+        offset: u64,
+        message: Message<'_>,
+    ) {
+        let mut properties = std::mem::take(&mut self.streams.properties);
+        encode_with_offset(message.properties, offset, &mut properties);
+        let delivery = ConsumerDelivery {
+            consumer,
+            position: offset,
+            redelivered: false,
+            message: Message {
+                properties: &properties,
+                ..message
+            },
+            // Stream consumers use no byte credit.
+            credit_batch: 0,
+        };
+        session.deliver(&delivery, self);
+        self.streams.properties = properties;
+    }
+}
+
+/// Runs a consumer's task. Returns the request to reply to, if the client has cancelled it.
+async fn serve(
+    consumer: u32,
+    mut subscription: StreamSubscription,
+    deleted: impl Future<Output = ()>,
+    mut commands: mpsc::UnboundedReceiver<TaskCommand>,
+    inbox: &mpsc::UnboundedSender<InboxMessage>,
+) -> Option<(u16, u64)> {
+    let (mut deleted, progress) = (std::pin::pin!(deleted), subscription.progress());
+    let (mut wanted, mut is_lost) = (None, false);
+    loop {
+        let offset = subscription.next_offset();
+        let fetched = tokio::select! {
+            biased;
+            command = commands.recv() => {
+                match command? {
+                    TaskCommand::Fetch(bytes) => wanted = Some(bytes),
+                    TaskCommand::Delivered { next_offset, messages } => progress.delivered(next_offset, messages),
+                    TaskCommand::Close(channel, id) => {
+                        subscription.close().await;
+                        return Some((channel, id));
+                    }
+                }
+                continue;
+            }
+            () = &mut deleted, if !is_lost => Err(StreamError::NotFound),
+            batch = subscription.next(wanted.unwrap_or(0)), if wanted.is_some() && !is_lost => batch,
+        };
+        (wanted, is_lost) = (None, fetched.is_err());
+        // After a failure the task stays, because the client may be cancelling the consumer too.
+        let message = match fetched {
+            Ok(batch) => InboxMessage::Stream(Box::new(StreamEvent::Batch {
+                consumer,
+                offset,
+                batch,
+            })),
+            Err(_) => InboxMessage::Queue(ToSession::Cancelled { consumer }),
+        };
+        inbox.send(message).ok()?;
+    }
+}
+
+fn refusal(error: &StreamError) -> Refusal {
+    match error {
+        StreamError::NotFound => Refusal::queue_deleted(),
+        StreamError::Unavailable | StreamError::Closed => Refusal::not_found(error.to_string()),
+        StreamError::Refused(text) => Refusal::precondition_failed(text),
+    }
+}
+
+/// Replaces the contents of `out` with `encoded` properties, without `BCC` and with the offset as a
+/// header.
+fn encode_with_offset(encoded: &[u8], offset: u64, out: &mut Vec<u8>) {
+    let properties = Properties::parse(encoded).unwrap_or_default();
+    let original = properties.headers.unwrap_or_default();
+    let mut headers = TableBuilder::with_capacity(original.as_bytes().len() + 32);
+    for (name, value) in original.iter() {
+        if ![OFFSET.as_bytes(), b"BCC"].contains(&name.as_bytes()) {
+            headers.put_value(name.as_bytes(), &value);
+        }
+    }
+    headers.put_value(OFFSET.as_bytes(), &Value::I64(offset.cast_signed()));
+    out.clear();
+    Properties {
+        headers: Some(headers.as_table()),
+        ..properties
+    }
+    .encode(out);
+}

@@ -1,0 +1,167 @@
+//! A reader of one stream. It requests one batch at a time, so a slow client holds no more.
+
+use super::task::Command;
+use super::{StreamBatch, StreamError, StreamSession};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::sync::{mpsc, watch};
+use warren_model::stream::StreamFilter;
+use warren_model::{ConsumerId, QueueRef};
+use warren_queue::stream::{
+    ReadRequest, ReaderProgress, StreamCursor, StreamRequest, StreamResponse,
+};
+
+/// A place in a stream, which counts as one of its consumers until it is dropped.
+pub struct StreamSubscription {
+    session: StreamSession,
+    stream: QueueRef,
+    offset: u64,
+    cursor: Option<StreamCursor>,
+    filter: Option<StreamFilter>,
+    progress: StreamProgress,
+    /// The read in flight. The mutex only makes the subscription `Sync`.
+    read: Mutex<Option<BoxFuture<'static, Result<StreamResponse, StreamError>>>>,
+    deletion: watch::Receiver<()>,
+}
+
+/// Reports what a subscription's client has received, for the stream's lag and rates.
+#[derive(Clone)]
+pub struct StreamProgress {
+    reader: u32,
+    /// The progress, and whether the session's task has yet to report it.
+    state: Arc<Mutex<(ReaderProgress, bool)>>,
+    /// Weak, because the task holds this value and must end when its callers are gone.
+    commands: mpsc::WeakUnboundedSender<Command>,
+}
+
+impl StreamProgress {
+    /// Records that the client has received `messages` more messages, and all before `next_offset`.
+    pub fn delivered(&self, next_offset: u64, messages: u64) {
+        let (progress, is_unreported) = &mut *self.state.lock();
+        progress.next_offset = progress.next_offset.max(next_offset);
+        progress.delivered += messages;
+        if !std::mem::replace(is_unreported, true)
+            && let Some(commands) = self.commands.upgrade()
+        {
+            // If the task has ended, there is nothing to report to.
+            let _ = commands.send(Command::Progressed(self.reader));
+        }
+    }
+
+    /// Returns the request that registers the reader with its current progress.
+    pub(super) fn attach_request(&self) -> StreamRequest {
+        let (progress, is_unreported) = &mut *self.state.lock();
+        *is_unreported = false;
+        StreamRequest::Attach {
+            reader: self.reader,
+            progress: *progress,
+        }
+    }
+}
+
+impl StreamSubscription {
+    pub(super) async fn attach(
+        session: StreamSession,
+        stream: QueueRef,
+        offset: u64,
+        mut filter: Option<StreamFilter>,
+    ) -> Result<Self, StreamError> {
+        filter.iter_mut().for_each(|filter| filter.values.sort());
+        let start = ReaderProgress {
+            next_offset: offset,
+            delivered: 0,
+        };
+        let progress = StreamProgress {
+            reader: session.last_reader.fetch_add(1, Ordering::Relaxed),
+            state: Arc::new(Mutex::new((start, false))),
+            commands: session.commands.downgrade(),
+        };
+        session.send(Command::AddReader(
+            progress.reader,
+            stream,
+            progress.clone(),
+        ));
+        let attached = session.request(stream, progress.attach_request());
+        // Build the value first, so that a failure or a cancellation detaches the reader.
+        let subscription = Self {
+            deletion: session.streams.watch(stream.id),
+            session,
+            stream,
+            offset,
+            cursor: None,
+            filter,
+            progress,
+            read: Mutex::new(None),
+        };
+        attached.await.map(|_| subscription)
+    }
+
+    /// Returns the id under which the stream's statistics list this reader.
+    pub fn id(&self) -> ConsumerId {
+        ConsumerId {
+            session: self.session.id,
+            number: self.progress.reader,
+        }
+    }
+
+    /// Returns the offset at which the next batch starts.
+    pub fn next_offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// Returns the handle through which the caller reports deliveries.
+    pub fn progress(&self) -> StreamProgress {
+        self.progress.clone()
+    }
+
+    /// Waits for the next entries that match the filter: at least one, and about `bytes_max` at
+    /// most. A sub-batch that holds the start offset is returned whole. If retention has removed
+    /// the next offset, the reader continues at the oldest. This method is cancel safe.
+    pub async fn next(&mut self, bytes_max: usize) -> Result<StreamBatch, StreamError> {
+        loop {
+            let read = self.read.get_mut().get_or_insert_with(|| {
+                let request = StreamRequest::Read(ReadRequest {
+                    reader: self.progress.reader,
+                    offset: self.offset,
+                    cursor: self.cursor,
+                    bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
+                    filter: self.filter.clone(),
+                });
+                self.session.request(self.stream, request).boxed()
+            });
+            let response = tokio::select! {
+                biased;
+                _ = self.deletion.changed() => return Err(StreamError::NotFound),
+                response = read => response,
+            };
+            *self.read.get_mut() = None;
+            let StreamResponse::Batch(batch) = response? else {
+                return Err(StreamError::Unavailable);
+            };
+            (self.offset, self.cursor) = (self.offset.max(batch.next.offset), Some(batch.next));
+            if !batch.is_empty() {
+                return Ok(batch);
+            }
+            // Entries that the filter skips do not count as lag.
+            self.progress.delivered(self.offset, 0);
+        }
+    }
+
+    /// Ends the subscription, and waits briefly until the leader no longer counts it.
+    pub async fn close(self) {
+        let reader = self.progress.reader;
+        let detached = (self.session).request(self.stream, StreamRequest::Detach { reader });
+        // A leader that does not respond has failed, and its successor does not know the reader.
+        let _ = detached.await;
+    }
+}
+
+impl Drop for StreamSubscription {
+    fn drop(&mut self) {
+        let reader = self.progress.reader;
+        drop((self.session).request(self.stream, StreamRequest::Detach { reader }));
+    }
+}

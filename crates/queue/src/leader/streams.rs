@@ -1,0 +1,280 @@
+//! The leader's side of streams: serves reads and queries, and enforces retention.
+//!
+//! A stream is served as a queue that stays empty, which handles deletion, timers and statistics,
+//! together with a [`ServedStream`].
+//!
+//! Invariants:
+//! - A stream's layout is in the log before its first entry, so replicas know that it is a stream.
+//! - Reads need no lease, because applied entries never change. Queries do need one.
+
+use super::proposals::DeferredAction;
+use super::{QueueLeader, StepContext};
+use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
+use crate::stream::read::ReadSource;
+use crate::stream::{
+    ReadRequest, ReaderProgress, ReaderStats, StreamChange, StreamIndex, StreamLayout, StreamQuery,
+    StreamRequest, StreamResponse, StreamStats,
+};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use warren_model::{ConsumerId, QueueId, SessionId};
+use warren_protocol::NOT_IMPLEMENTED;
+
+/// How soon retention is checked again while the routing table may be stale.
+const STALE_TABLE_RETRY_MS: u64 = 1000;
+
+/// A stream's readers and waiting requests.
+#[derive(Debug, Default)]
+pub(super) struct ServedStream {
+    /// The number of messages, as of the last applied entry.
+    pub(super) messages: u64,
+    pub(super) readers: BTreeMap<ConsumerId, ReaderProgress>,
+    /// The reads of offsets that the stream has not reached, with their request ids.
+    reads: BTreeMap<ConsumerId, (u64, ReadRequest)>,
+    /// The stream's next offset when `reads` was last checked.
+    reads_checked_at: u64,
+    /// Queries that wait for a valid lease.
+    queries: Vec<PendingQuery>,
+    /// The layout that the log has, or will have once the proposed entries are applied.
+    layout: Option<StreamLayout>,
+    /// The highest offset to which retention has proposed to trim.
+    trimmed_to: u64,
+}
+
+/// A query and the request to which it responds.
+#[derive(Debug)]
+pub(super) struct PendingQuery {
+    queue: QueueId,
+    to: (SessionId, u64),
+    query: StreamQuery,
+}
+
+impl ServedStream {
+    pub(super) fn new(stream: Option<&StreamIndex>) -> Self {
+        Self {
+            messages: stream.map_or(0, StreamIndex::messages),
+            layout: stream.map(StreamIndex::layout),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn remove_readers(&mut self, readers: RangeInclusive<ConsumerId>) {
+        (self.readers.extract_if(readers.clone(), |_, _| true)).for_each(drop);
+        self.reads.extract_if(readers, |_, _| true).for_each(drop);
+    }
+
+    pub(super) fn has_readers(&self, readers: RangeInclusive<ConsumerId>) -> bool {
+        self.readers.range(readers.clone()).next().is_some()
+            || self.reads.range(readers).next().is_some()
+    }
+}
+
+impl QueueLeader {
+    /// Handles a request for an open queue if it concerns streams, and otherwise returns it.
+    pub(super) fn intercept_stream_request(
+        &mut self,
+        request: QueueRequest,
+        step: &mut StepContext<'_>,
+    ) -> Option<QueueRequest> {
+        let (served, to) = (&self.queues[&request.queue], (request.session, request.id));
+        let operation = match (&request.kind, served.stream.is_some()) {
+            (QueueRequestKind::Stream(operation), true) => {
+                self.handle_stream_request(request.queue, to, (**operation).clone(), step);
+                return None;
+            }
+            (QueueRequestKind::Stream(_), false) => {
+                let response = served.refusal(406, "is not a stream");
+                step.out.outbox.respond(to.0, to.1, response);
+                return None;
+            }
+            (QueueRequestKind::Get { .. }, true) => "basic.get",
+            (QueueRequestKind::Purge, true) => "queue.purge",
+            (QueueRequestKind::Admin(_) | QueueRequestKind::Consume { .. }, true) => {
+                "this operation is"
+            }
+            (_, _) => return Some(request),
+        };
+        let queue = served.description();
+        let response = QueueResponse::Refused {
+            code: NOT_IMPLEMENTED,
+            text: format!("{operation} not supported by stream queues {queue}"),
+        };
+        step.out.outbox.respond(to.0, to.1, response);
+        None
+    }
+
+    fn handle_stream_request(
+        &mut self,
+        queue: QueueId,
+        to: (SessionId, u64),
+        request: StreamRequest,
+        step: &mut StepContext<'_>,
+    ) {
+        if request.reader().is_some() {
+            self.track_session_queue(to.0, queue);
+        }
+        let (session, id) = to;
+        let consumer = |number| ConsumerId { session, number };
+        let (change, query) = match request {
+            StreamRequest::Attach { reader, progress } => {
+                self.with_queue(queue, step, |served, _| {
+                    let stream = served.stream.as_mut()?;
+                    let before = stream.readers.insert(consumer(reader), progress)?;
+                    served.queue.flow.deliver +=
+                        progress.delivered.saturating_sub(before.delivered);
+                    Some(())
+                });
+                return respond(to, StreamResponse::Done, step);
+            }
+            StreamRequest::Detach { reader } => {
+                if let Some(stream) = self.stream_mut(queue) {
+                    stream.remove_readers(consumer(reader)..=consumer(reader));
+                }
+                return respond(to, StreamResponse::Done, step);
+            }
+            StreamRequest::Read(read) => {
+                let source = self.read_source(queue, step);
+                match source.filter(|source| has_reached(source.stream, &read)) {
+                    Some(source) => step.out.stream_reads.push(source.read(to, read)),
+                    None => {
+                        if let Some(stream) = self.stream_mut(queue) {
+                            stream.reads.insert(consumer(read.reader), (id, read));
+                        }
+                    }
+                }
+                return;
+            }
+            StreamRequest::SetOffset { name, offset } => (
+                Some(StreamChange::Offset(name.clone(), offset)),
+                StreamQuery::Offset(name),
+            ),
+            StreamRequest::Truncate { before } => {
+                (Some(StreamChange::Trim(before)), StreamQuery::Stats)
+            }
+            StreamRequest::Query(query) => (None, query),
+        };
+        if let Some((term, change)) = self.term.as_mut().zip(change) {
+            term.proposals.urgently().stream(queue, &change);
+        }
+        let query = PendingQuery { queue, to, query };
+        self.defer_until_applied(DeferredAction::StreamQuery(query), step);
+    }
+
+    /// Responds to a query, or keeps it until the leader's lease is valid.
+    pub(super) fn answer_stream_query(
+        &mut self,
+        pending: PendingQuery,
+        step: &mut StepContext<'_>,
+    ) {
+        let (queue, to, can_answer) = (pending.queue, pending.to, self.can_deliver());
+        let source = self.read_source(queue, step);
+        let Some((served, source)) = self.stream_mut(queue).zip(source) else {
+            // The stream has been deleted, which the session learns when it retries.
+            return (step.out.outbox).respond(to.0, to.1, QueueResponse::NotLeader);
+        };
+        if !can_answer {
+            return served.queries.push(pending);
+        }
+        let stream = source.stream;
+        let response = match pending.query {
+            StreamQuery::Resolve(start) => match stream.resolve(start) {
+                Ok(offset) => StreamResponse::Number(Some(offset)),
+                Err(time_ms) => return step.out.stream_reads.push(source.seek(to, time_ms)),
+            },
+            StreamQuery::Sequence(name) => StreamResponse::Number(stream.sequence(&name)),
+            StreamQuery::Offset(name) => StreamResponse::Number(stream.stored_offset(&name)),
+            StreamQuery::Tracking => StreamResponse::Tracking(stream.tracking()),
+            StreamQuery::Stats => {
+                let readers = served.readers.iter().map(|(id, progress)| ReaderStats {
+                    id: *id,
+                    next_offset: progress.next_offset.max(stream.first_offset()),
+                });
+                StreamResponse::Stats(StreamStats {
+                    term: source.term,
+                    readers: readers.collect(),
+                    ..stream.stats()
+                })
+            }
+        };
+        respond(to, response, step);
+    }
+
+    /// Called when an applied entry has changed a stream and added `appended` messages to it.
+    pub(super) fn stream_changed(
+        &mut self,
+        id: QueueId,
+        appended: u64,
+        step: &mut StepContext<'_>,
+    ) {
+        let messages = step.state.stream(id).map_or(0, StreamIndex::messages);
+        self.with_queue(id, step, |served, _| {
+            served.queue.flow.publish += appended;
+            if let Some(stream) = &mut served.stream {
+                stream.messages = messages;
+            }
+        });
+    }
+
+    /// Proposes the layout of an open stream, unless the log already has it.
+    pub(super) fn log_stream_layout(&mut self, id: QueueId) {
+        if let Some((served, term)) = self.queues.get_mut(&id).zip(self.term.as_mut())
+            && let Some(layout) = served.definition.settings.stream.map(StreamLayout::from)
+            && let Some(stream) = &mut served.stream
+            && stream.layout.replace(layout) != Some(layout)
+        {
+            (term.proposals.lazily()).stream(id, &StreamChange::Layout(layout));
+        }
+    }
+
+    /// Runs a stream's due work, and returns the time of its next tick. Does nothing for a queue.
+    pub(super) fn tick_stream(&mut self, id: QueueId, step: &mut StepContext<'_>) -> Option<u64> {
+        let settings = self.queues.get(&id)?.definition.settings.stream?;
+        self.log_stream_layout(id);
+        for query in std::mem::take(&mut self.stream_mut(id)?.queries) {
+            self.answer_stream_query(query, step);
+        }
+        let source = self.read_source(id, step)?;
+        let (served, stream) = (self.stream_mut(id)?, source.stream);
+        if served.reads_checked_at != stream.next_offset() {
+            served.reads_checked_at = stream.next_offset();
+            let due = (served.reads).extract_if(.., |_, (_, read)| has_reached(stream, read));
+            let reads = due.map(|(reader, (id, read))| source.read((reader.session, id), read));
+            step.out.stream_reads.extend(reads);
+        }
+        let (offset, wake_ms) = stream.retention(settings, step.now.wall_ms);
+        if offset <= served.trimmed_to.max(stream.first_offset()) {
+            return wake_ms;
+        }
+        // A policy that this node has not seen yet may keep the messages.
+        if !step.now.table_is_current {
+            return Some(step.now.wall_ms + STALE_TABLE_RETRY_MS);
+        }
+        served.trimmed_to = offset;
+        (self.term.as_mut()?.proposals.urgently()).stream(id, &StreamChange::Trim(offset));
+        wake_ms
+    }
+
+    fn stream_mut(&mut self, id: QueueId) -> Option<&mut ServedStream> {
+        self.queues.get_mut(&id)?.stream.as_deref_mut()
+    }
+
+    fn read_source<'a>(&self, queue: QueueId, step: &StepContext<'a>) -> Option<ReadSource<'a>> {
+        let index = step.state.queue(queue)?;
+        Some(ReadSource {
+            queue,
+            index,
+            stream: index.stream()?,
+            env: step.env,
+            term: self.term(),
+        })
+    }
+}
+
+fn has_reached(stream: &StreamIndex, read: &ReadRequest) -> bool {
+    read.offset.max(stream.first_offset()) < stream.next_offset()
+}
+
+fn respond((session, id): (SessionId, u64), response: StreamResponse, step: &mut StepContext<'_>) {
+    let response = QueueResponse::Stream(Box::new(response));
+    step.out.outbox.respond(session, id, response);
+}
