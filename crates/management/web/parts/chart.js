@@ -63,8 +63,7 @@ class Chart extends HTMLElement {
     const x = (/** @type {Sample} */ { age_ms }) =>
       (100 - (100 * age_ms) / this.#spanMs).toFixed(2);
     const top = axisMax(Math.max(0, ...series.flatMap(({ key }) => samples.map((s) => s[key]))));
-    const age = this.#pointedAgeMs ?? Infinity;
-    const pointed = samples.find(({ age_ms }) => Math.abs(age_ms - age) <= history.step_ms * 0.6);
+    const pointed = nearest(samples, this.#pointedAgeMs ?? Infinity, history.step_ms);
     const lines = series.map(({ key }) =>
       svg(
         "g",
@@ -98,6 +97,17 @@ class Chart extends HTMLElement {
           ),
     );
   }
+}
+
+/**
+ * Returns the sample nearest to an age, unless it is more than a step away. Samples are not evenly
+ * spaced at the newest end, so several can be in reach.
+ * @param {Sample[]} samples @param {number} ageMs @param {number} stepMs
+ */
+function nearest(samples, ageMs, stepMs) {
+  const distance = (/** @type {Sample} */ { age_ms }) => Math.abs(age_ms - ageMs);
+  const inReach = samples.filter((sample) => distance(sample) <= stepMs);
+  return inReach.sort((a, b) => distance(a) - distance(b)).at(0);
 }
 
 /**
