@@ -353,7 +353,7 @@ impl Cluster {
             self.config(number, start),
             storage.clone(),
             network,
-            tokio::runtime::Handle::current(),
+            warren_node::Runtimes::current(self.inner.options.threads(number)),
         );
         let node = match (node.await, storage.corruption()) {
             (Err(error), Some(_)) => {
@@ -441,6 +441,7 @@ impl Cluster {
         let settings = Settings {
             loopback_users: Vec::new(),
             logs: options.logs,
+            round_trip_max: options.round_trip_max(),
             snapshot_bytes_per_second: options.snapshot_bytes_per_second(),
             wall_clock_ms: crate::wall_clock::now_ms,
             ..Settings::default()

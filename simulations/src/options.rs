@@ -15,6 +15,7 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 use warren_node::{Settings, ShardLogLimits};
+use warren_transport::RoundTripMax;
 
 /// First seed of the family that targets replicated queues.
 pub const QUEUE_SEEDS: u64 = 1_000_000;
@@ -46,6 +47,8 @@ const MANY_SHARD_SEEDS: u64 = 10_000_000;
 const BACKUP_SEEDS: u64 = 11_000_000;
 /// First seed of the family in which a node catches up on a backlog through a slow snapshot.
 const CATCH_UP_SEEDS: u64 = 12_000_000;
+/// First seed of the family with round-trip times of 2, 50 and 200 ms.
+const SLOW_NETWORK_SEEDS: u64 = 18_000_000;
 /// This many seeds at the start of each family omit the fault kinds that were added later, so that
 /// they keep their meaning.
 const LEGACY_SEED_COUNT: u64 = 100;
@@ -161,6 +164,16 @@ impl Options {
         }
     }
 
+    /// Returns the smallest round-trip setting that covers the run's latency.
+    pub(crate) fn round_trip_max(&self) -> RoundTripMax {
+        RoundTripMax::from_millis(2 * self.latency.0.as_millis() as u64).unwrap_or_default()
+    }
+
+    /// Returns a node's number of shard threads. They differ within a cluster.
+    pub(crate) fn threads(&self, node: usize) -> usize {
+        [1, 2, 3, 8][(self.seed as usize + node) % 4]
+    }
+
     /// Returns the number of node hosts: the initial nodes, plus one if a node may join.
     #[must_use]
     pub fn hosts(&self) -> usize {
@@ -179,6 +192,7 @@ impl Options {
     #[must_use]
     pub fn from_seed(seed: u64, work: Option<Duration>) -> Self {
         let options = match seed {
+            SLOW_NETWORK_SEEDS.. => return Self::slow_network_run(seed, work),
             CATCH_UP_SEEDS.. => return Self::catch_up_run(seed, work),
             // The faults added below could destroy the data of a second node.
             BACKUP_SEEDS.. => return Self::backup_run(seed, work).with_more_replicas(),
@@ -539,6 +553,19 @@ impl Options {
         options.faults = crate::faults::plan_catch_up(&mut rng, options.nodes, options.work);
         options.kinds = options.faults.iter().map(|fault| fault.kind).collect();
         options.kinds.dedup();
+        options
+    }
+
+    /// A run that kills one node at a time, at a round-trip time that the seed selects.
+    fn slow_network_run(seed: u64, work: Option<Duration>) -> Self {
+        let one_way = Duration::from_millis([1, 25, 100][(seed % 3) as usize]);
+        let mut options = Self {
+            latency: (one_way, one_way + Duration::from_millis(1)),
+            shards: 3,
+            think: Duration::from_millis(100),
+            ..Self::bench(seed, work.unwrap_or(Duration::from_secs(20)))
+        };
+        options.use_sequential_faults(FaultKind::Kill);
         options
     }
 

@@ -73,6 +73,8 @@ impl FeatureLevel {
     pub const PAGED_DELIVERY_STATES: FeatureLevel = FeatureLevel(5);
     /// Enables requests for a node's position in each Raft group.
     pub const RAFT_POSITIONS: FeatureLevel = FeatureLevel(6);
+    /// One request carries the heartbeats of all shards that a node leads.
+    pub const NODE_HEARTBEATS: FeatureLevel = FeatureLevel(8);
     /// Makes shard leaders log how far into a backlog they may deliver.
     pub const DELIVERY_HORIZONS: FeatureLevel = FeatureLevel(7);
     /// Lets a session attach a consumer with less than the full credit window.

@@ -5,11 +5,12 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use warren_auth::AuthSettings;
 use warren_model::command::PasswordHashing;
 use warren_model::{FeatureLevel, NodeId};
 use warren_session::Limits;
-use warren_transport::{PeerAddress, Tls};
+use warren_transport::{PeerAddress, RoundTripMax, ShardThreads, Tls};
 
 /// Configuration of a node. The server binary handles configuration files and defaults.
 #[derive(Clone, Debug)]
@@ -58,6 +59,25 @@ pub struct Config {
     pub first_user: Option<(String, String)>,
     /// The virtual host that is created at bootstrap.
     pub first_vhost: String,
+}
+
+/// The runtimes that a node uses besides the one that starts it.
+#[derive(Clone, Debug)]
+pub struct Runtimes {
+    /// Runs client connections and background tasks.
+    pub work: Handle,
+    /// Run the shards' Raft groups, their replication and the queue workers.
+    pub shards: ShardThreads,
+}
+
+impl Runtimes {
+    /// Runs everything on the caller's runtime, divided as if there were `threads` shard threads.
+    pub fn current(threads: usize) -> Self {
+        Self {
+            work: Handle::current(),
+            shards: ShardThreads::on_current_runtime(threads),
+        }
+    }
 }
 
 /// Absolute paths of the files that a node's process uses.
@@ -110,6 +130,10 @@ pub struct Settings {
     pub stuck_consumer_after: Duration,
     /// Rate limit for all shard snapshots that this node sends; 0 means unlimited.
     pub snapshot_bytes_per_second: u64,
+    /// The round-trip time between nodes that heartbeats, elections and leases allow for.
+    pub round_trip_max: RoundTripMax,
+    /// The UDP port of the first shard thread, which the others follow. With 0, the system chooses.
+    pub first_thread_port: u16,
     /// Retention limits for shard logs.
     pub logs: ShardLogLimits,
     /// Returns milliseconds since the Unix epoch, for message expiry. Simulations replace the
@@ -178,6 +202,8 @@ impl Default for Settings {
             http_path_prefix: String::new(),
             stuck_consumer_after: Duration::from_secs(60),
             snapshot_bytes_per_second: 100 << 20,
+            round_trip_max: RoundTripMax::default(),
+            first_thread_port: 0,
             logs: ShardLogLimits::default(),
             wall_clock_ms: system_clock_ms,
         }

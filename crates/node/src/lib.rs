@@ -79,7 +79,9 @@ pub use cluster::CLUSTER_NAME;
 pub use cluster::directory::assignment::{PlannedShard, plan_drain, preferred_leader_among};
 pub use cluster::directory::leader_directory::LeaderDirectory;
 pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkAmount, WatermarkUpdate};
-pub use config::{Config, FreeDiskProbe, LogControl, ProcessFiles, Settings, ShardLogLimits};
+pub use config::{
+    Config, FreeDiskProbe, LogControl, ProcessFiles, Runtimes, Settings, ShardLogLimits,
+};
 pub use connection::registry::{ConnectionInfo, ConnectionOrigin, TlsPeer};
 pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
 pub use node::{Node, NodeError, publish};

@@ -17,7 +17,7 @@ use warren_storage::{Space, Storage, StorageError, Write};
 pub(crate) struct LocalNode {
     pub(crate) id: NodeId,
     pub(crate) config: Config,
-    /// The runtime for queue workers and sessions.
+    /// The runtime for sessions and background tasks.
     pub(crate) runtime: Handle,
     /// The seeded generator. Simulations replay only if the order of draws stays the same.
     pub(crate) random: Mutex<StdRng>,

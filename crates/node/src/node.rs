@@ -274,6 +274,11 @@ impl Node {
         self.storage.failure()
     }
 
+    /// Describes the peer links if they are too slow for this node to lead a shard.
+    pub fn network_failure(&self) -> Option<String> {
+        self.cluster.network_failure.read().clone()
+    }
+
     /// Returns the first corruption that a storage read detected, if any. Corrupt data is never
     /// served.
     pub fn storage_corruption(&self) -> Option<StorageError> {

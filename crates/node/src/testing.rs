@@ -81,7 +81,7 @@ pub(crate) async fn start_at_level(max_level: FeatureLevel) -> Arc<Node> {
         config,
         Arc::new(Disk::new().open()),
         Arc::new(TokioNetwork::default()),
-        tokio::runtime::Handle::current(),
+        crate::Runtimes::current(3),
     )
     .await
     .unwrap();

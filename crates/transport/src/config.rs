@@ -1,6 +1,6 @@
 //! Transport configuration and its validation.
 
-use crate::{Hello, Tls};
+use crate::{Hello, RoundTripMax, ShardThreads, Tls};
 use std::{net::SocketAddr, time::Duration};
 
 /// The name and address of a peer.
@@ -28,6 +28,13 @@ pub struct Config {
     /// The time without incoming packets after which a link is considered down. This detects killed
     /// processes, which send no close.
     pub idle_timeout: Duration,
+    /// The round-trip time that this node's timers allow for. A peer must have the same.
+    pub round_trip_max: RoundTripMax,
+    /// The threads that get an endpoint for thread links. With `None`, all traffic uses the main
+    /// links.
+    pub threads: Option<ShardThreads>,
+    /// The UDP port of the first thread, which the others follow. With 0, the system chooses.
+    pub first_thread_port: u16,
     /// The seed for QUIC's random number generator, for simulation. `None` uses system randomness.
     pub rng_seed: Option<[u8; 32]>,
     /// Resource limits.
@@ -44,8 +51,22 @@ impl Config {
             peers,
             heartbeat: Duration::from_millis(200),
             idle_timeout: Duration::from_millis(1_500),
+            round_trip_max: RoundTripMax::default(),
+            threads: None,
+            first_thread_port: 0,
             rng_seed: None,
             limits: TransportLimits::default(),
+        }
+    }
+
+    /// Scales the timers for a slower network.
+    #[must_use]
+    pub fn with_round_trip_max(self, round_trip_max: RoundTripMax) -> Self {
+        Self {
+            heartbeat: round_trip_max.scale_node_timer(self.heartbeat),
+            idle_timeout: round_trip_max.scale_node_timer(self.idle_timeout),
+            round_trip_max,
+            ..self
         }
     }
 

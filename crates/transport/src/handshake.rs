@@ -6,21 +6,23 @@
 //! connection with the reason.
 //!
 //! A dial-back request ends after the acceptor's validation: the acceptor closes the connection and
-//! dials the requester.
+//! dials the requester. A thread link has the same handshake, between the endpoints of two threads.
 
 use crate::{
     Hello, TrafficClass,
     close::{CloseCode, Disconnect},
     frame::CLASSES,
     handshake_slots::{HandshakeSlot, HandshakeSlots},
-    hello::HelloError,
+    hello::{HelloError, LinkOptions},
     identity::CertificateIdentity,
     link::Streams,
     peers,
+    quic::EndpointRole,
+    thread_links,
     tls::SERVER_NAME,
     transport::TransportState,
 };
-use quinn::{Connection, Incoming, RecvStream, SendStream};
+use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
@@ -35,6 +37,16 @@ pub(crate) enum Purpose {
     Link,
     /// Ask the peer to dial back. Sent only by the node with the lesser name.
     DialBack,
+    /// Establish a thread link. Sent by either node, to a port from the other's hello.
+    ThreadLink,
+}
+
+/// A connection whose handshake is complete.
+pub(crate) struct Established {
+    pub connection: Connection,
+    pub hello: Hello,
+    pub thread_ports: Vec<u16>,
+    pub streams: Streams,
 }
 
 impl Purpose {
@@ -42,6 +54,7 @@ impl Purpose {
         match self {
             Purpose::Link => 1,
             Purpose::DialBack => 2,
+            Purpose::ThreadLink => 3,
         }
     }
 
@@ -49,6 +62,7 @@ impl Purpose {
         match byte {
             1 => Some(Purpose::Link),
             2 => Some(Purpose::DialBack),
+            3 => Some(Purpose::ThreadLink),
             _ => None,
         }
     }
@@ -63,30 +77,33 @@ pub(crate) async fn dial(
 ) -> Result<(), Disconnect> {
     let target = resolve(inner, address).await?;
     let handshake = async {
-        let connection = connect(inner, target).await?;
-        let result = dialler_handshake(inner, &connection, name, purpose).await;
-        match result {
-            Ok((hello, streams)) => inner.establish(connection, hello, streams, true).await,
-            Err(problem) => Err(match connection.close_reason() {
-                // The peer's reason for closing is the cause of the failure here.
-                Some(reason @ quinn::ConnectionError::ApplicationClosed(_)) => {
-                    Disconnect::from_error(&reason)
-                }
-                Some(reason @ quinn::ConnectionError::ConnectionClosed(_)) => {
-                    Disconnect::from_error(&reason)
-                }
-                _ => problem,
-            }),
-        }
+        let established = connect(inner, &inner.endpoint, name, target, purpose).await?;
+        inner.establish(established, true).await
     };
-    match timeout(inner.handshake_timeout, handshake).await {
-        Ok(Err(Disconnect::DialBackAccepted)) if purpose == Purpose::DialBack => Ok(()),
-        Ok(result) => result,
-        Err(_) => Err(Disconnect::Lost(format!(
-            "handshake timed out after {:?}",
-            inner.handshake_timeout
-        ))),
+    match with_timeout(inner, handshake).await {
+        Err(Disconnect::DialBackAccepted) if purpose == Purpose::DialBack => Ok(()),
+        result => result,
     }
+}
+
+/// Connects a thread's endpoint to a thread of the named peer.
+pub(crate) async fn dial_thread(
+    inner: &TransportState,
+    endpoint: &Endpoint,
+    name: &str,
+    target: SocketAddr,
+) -> Result<Established, Disconnect> {
+    let handshake = connect(inner, endpoint, name, target, Purpose::ThreadLink);
+    with_timeout(inner, handshake).await
+}
+
+async fn with_timeout<T>(
+    inner: &TransportState,
+    handshake: impl Future<Output = Result<T, Disconnect>>,
+) -> Result<T, Disconnect> {
+    let limit = inner.handshake_timeout;
+    let timed_out = |_| Disconnect::Lost(format!("handshake timed out after {limit:?}"));
+    timeout(limit, handshake).await.map_err(timed_out)?
 }
 
 async fn resolve(inner: &TransportState, address: &str) -> Result<SocketAddr, Disconnect> {
@@ -104,12 +121,26 @@ async fn resolve(inner: &TransportState, address: &str) -> Result<SocketAddr, Di
         })
 }
 
-async fn connect(inner: &TransportState, target: SocketAddr) -> Result<Connection, Disconnect> {
-    let connecting = inner
-        .endpoint
+async fn connect(
+    inner: &TransportState,
+    endpoint: &Endpoint,
+    name: &str,
+    target: SocketAddr,
+    purpose: Purpose,
+) -> Result<Established, Disconnect> {
+    let connecting = endpoint
         .connect(target, SERVER_NAME)
         .map_err(|e| Disconnect::Lost(format!("failed to dial {target}: {e}")))?;
-    connecting.await.map_err(|e| Disconnect::from_error(&e))
+    let connection = connecting.await.map_err(|e| Disconnect::from_error(&e))?;
+    let result = dialler_handshake(inner, &connection, name, purpose).await;
+    result.map_err(|problem| match connection.close_reason() {
+        // The peer's reason for closing is the cause of the failure here.
+        Some(
+            reason @ (quinn::ConnectionError::ApplicationClosed(_)
+            | quinn::ConnectionError::ConnectionClosed(_)),
+        ) => Disconnect::from_error(&reason),
+        _ => problem,
+    })
 }
 
 async fn dialler_handshake(
@@ -117,7 +148,7 @@ async fn dialler_handshake(
     connection: &Connection,
     name: &str,
     purpose: Purpose,
-) -> Result<(Hello, Streams), Disconnect> {
+) -> Result<Established, Disconnect> {
     let lost = |e: &dyn std::fmt::Display| Disconnect::Lost(e.to_string());
     let identity = CertificateIdentity::from_connection(connection)
         .map_err(|problem| refuse(connection, problem))?;
@@ -127,10 +158,10 @@ async fn dialler_handshake(
         .map_err(|e| Disconnect::from_error(&e))?;
     let own = inner.hello();
     let mut opening_bytes = vec![purpose.byte()];
-    opening_bytes.extend(own.encode());
+    opening_bytes.extend(own.encode(&inner.options));
     send.write_all(&opening_bytes).await.map_err(|e| lost(&e))?;
-    let hello = match Hello::read(&mut recv, own.version).await {
-        Ok(hello) => hello,
+    let (hello, options) = match Hello::read(&mut recv, own.version).await {
+        Ok(read) => read,
         Err(HelloError::Lost(problem)) => return Err(Disconnect::Lost(problem)),
         Err(HelloError::Unacceptable(problem)) => return Err(refuse(connection, problem)),
     };
@@ -142,7 +173,7 @@ async fn dialler_handshake(
         return Err(refuse(connection, problem));
     }
     verify_peer_name(inner, &identity, &hello).map_err(|problem| refuse(connection, problem))?;
-    validate_peer(inner, &own, &hello).map_err(|problem| refuse(connection, problem))?;
+    validate_peer(inner, &own, &hello, &options).map_err(|problem| refuse(connection, problem))?;
     let open = async |class: TrafficClass| -> Result<(SendStream, RecvStream), Disconnect> {
         let (mut send, recv) = connection
             .open_bi()
@@ -161,7 +192,12 @@ async fn dialler_handshake(
     let streams = streams
         .try_into()
         .map_err(|_| Disconnect::Lost("traffic class streams are missing".into()))?;
-    Ok((hello, streams))
+    Ok(Established {
+        connection: connection.clone(),
+        hello,
+        thread_ports: options.thread_ports,
+        streams,
+    })
 }
 
 /// Closes the connection and sends `problem` to the peer as the reason.
@@ -171,9 +207,13 @@ pub(crate) fn refuse(connection: &Connection, problem: String) -> Disconnect {
 }
 
 /// Accepts connections until the endpoint is closed.
-pub(crate) async fn accept_loop(inner: Arc<TransportState>) {
+pub(crate) async fn accept_loop(inner: Arc<TransportState>, role: EndpointRole) {
+    let endpoint = match role {
+        EndpointRole::Main => &inner.endpoint,
+        EndpointRole::Thread(index) => &inner.threads[index].endpoint,
+    };
     let slots = HandshakeSlots::new(inner.limits.handshakes_max);
-    while let Some(incoming) = inner.endpoint.accept().await {
+    while let Some(incoming) = endpoint.accept().await {
         if !incoming.remote_address_validated() {
             // The source address may be spoofed, so send a QUIC retry and keep no state. A real
             // peer reconnects at once with the token. This costs one round trip per link.
@@ -182,9 +222,13 @@ pub(crate) async fn accept_loop(inner: Arc<TransportState>) {
         }
         let address = incoming.remote_address();
         let slot = slots.acquire(address.ip());
-        inner
-            .runtime
-            .spawn(handle_incoming(inner.clone(), incoming, address, slot));
+        tokio::spawn(handle_incoming(
+            inner.clone(),
+            role,
+            incoming,
+            address,
+            slot,
+        ));
     }
 }
 
@@ -192,6 +236,7 @@ pub(crate) async fn accept_loop(inner: Arc<TransportState>) {
 /// and reports any failure.
 async fn handle_incoming(
     inner: Arc<TransportState>,
+    role: EndpointRole,
     incoming: Incoming,
     address: SocketAddr,
     mut slot: HandshakeSlot,
@@ -200,7 +245,7 @@ async fn handle_incoming(
     let mut peer_label = None;
     let result = tokio::select! {
         biased;
-        ended = timeout(handshake_timeout, accept(&inner, incoming, &mut peer_label)) => ended,
+        ended = timeout(handshake_timeout, accept(&inner, role, incoming, &mut peer_label)) => ended,
         () = slot.evicted() => {
             let reason = "evicted by a newer connection: too many pending handshakes";
             Ok(Err(Disconnect::Lost(reason.into())))
@@ -231,13 +276,23 @@ async fn handle_incoming(
 /// Accepts one connection. Sets `peer_label` as soon as the peer's name is verified.
 async fn accept(
     inner: &Arc<TransportState>,
+    role: EndpointRole,
     incoming: Incoming,
     peer_label: &mut Option<String>,
 ) -> Result<(), Disconnect> {
     let connection = incoming.await.map_err(|e| Disconnect::from_error(&e))?;
-    let result = acceptor_handshake(inner, &connection, peer_label).await;
+    let result = acceptor_handshake(inner, role, &connection, peer_label).await;
     match result {
-        Ok(Some((hello, streams))) => inner.establish(connection, hello, streams, false).await,
+        Ok(Some(established)) if role == EndpointRole::Main => {
+            inner.establish(established, false).await
+        }
+        Ok(Some(established)) => {
+            // The main link may have just gone down. That is no fault of the configuration, and
+            // dropping the connection closes it.
+            let lost = || Disconnect::Lost("the thread link has no main link".into());
+            let main = inner.link(established.hello.node).ok_or_else(lost)?;
+            thread_links::install(inner, &main, established).map(drop)
+        }
         Ok(None) => Ok(()),
         Err(problem @ Disconnect::Refused(_)) => Err(problem),
         Err(problem) => Err(connection
@@ -248,9 +303,10 @@ async fn accept(
 
 async fn acceptor_handshake(
     inner: &Arc<TransportState>,
+    role: EndpointRole,
     connection: &Connection,
     peer_label: &mut Option<String>,
-) -> Result<Option<(Hello, Streams)>, Disconnect> {
+) -> Result<Option<Established>, Disconnect> {
     let lost = |e: &dyn std::fmt::Display| Disconnect::Lost(e.to_string());
     // Check this before reading any data. TLS only verified that the cluster CA signed the
     // certificate.
@@ -263,16 +319,21 @@ async fn acceptor_handshake(
     let mut purpose = [0];
     recv.read_exact(&mut purpose).await.map_err(|e| lost(&e))?;
     let own = inner.hello();
-    let hello = match Hello::read(&mut recv, own.version).await {
-        Ok(hello) => hello,
+    let (hello, options) = match Hello::read(&mut recv, own.version).await {
+        Ok(read) => read,
         Err(HelloError::Lost(problem)) => return Err(Disconnect::Lost(problem)),
         Err(HelloError::Unacceptable(problem)) => return Err(refuse(connection, problem)),
     };
     verify_peer_name(inner, &identity, &hello).map_err(|problem| refuse(connection, problem))?;
     *peer_label = Some(format!("node {:?}", hello.name));
-    validate_peer(inner, &own, &hello).map_err(|problem| refuse(connection, problem))?;
-    match (Purpose::from_byte(purpose[0]), hello.name > own.name) {
-        (Some(Purpose::Link), true) => {}
+    validate_peer(inner, &own, &hello, &options).map_err(|problem| refuse(connection, problem))?;
+    let requested = Purpose::from_byte(purpose[0]);
+    if (requested == Some(Purpose::ThreadLink)) == (role == EndpointRole::Main) {
+        let problem = "the ports of shard threads accept thread links, and only those";
+        return Err(refuse(connection, problem.into()));
+    }
+    match (requested, hello.name > own.name) {
+        (Some(Purpose::Link), true) | (Some(Purpose::ThreadLink), _) => {}
         (Some(Purpose::DialBack), false) => {
             connection.close(CloseCode::DialBackAccepted.value(), b"");
             peers::handle_dial_back(inner, &hello);
@@ -297,10 +358,17 @@ async fn acceptor_handshake(
             ));
         }
     }
-    send.write_all(&own.encode()).await.map_err(|e| lost(&e))?;
+    send.write_all(&own.encode(&inner.options))
+        .await
+        .map_err(|e| lost(&e))?;
     // The peer may already have refused the link and closed the connection.
     let _ = send.finish();
-    Ok(Some((hello, accept_streams(connection).await?)))
+    Ok(Some(Established {
+        streams: accept_streams(connection).await?,
+        connection: connection.clone(),
+        hello,
+        thread_ports: options.thread_ports,
+    }))
 }
 
 async fn accept_streams(connection: &Connection) -> Result<Streams, Disconnect> {
@@ -342,12 +410,13 @@ fn verify_peer_name(
     ))
 }
 
-/// Checks that this node may link with `peer`: names and ids must differ, clusters must match, and
-/// the handler must admit the peer.
+/// Checks that this node may link with `peer`: names and ids must differ, clusters and timers must
+/// match, and the handler must admit the peer.
 pub(crate) fn validate_peer(
     inner: &TransportState,
     own: &Hello,
     peer: &Hello,
+    options: &LinkOptions,
 ) -> Result<(), String> {
     if peer.name == own.name {
         return Err(format!(
@@ -366,6 +435,13 @@ pub(crate) fn validate_peer(
     {
         return Err(format!(
             "node {:?} belongs to cluster {ours:032x}, node {:?} to cluster {theirs:032x}",
+            own.name, peer.name
+        ));
+    }
+    let (ours, theirs) = (inner.options.round_trip_max, options.round_trip_max);
+    if ours != theirs {
+        return Err(format!(
+            "cluster.round_trip_max_ms is {ours} on node {:?} and {theirs} on node {:?}; it must be equal on all nodes, so stop them all before you change it",
             own.name, peer.name
         ));
     }

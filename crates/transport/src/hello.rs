@@ -2,12 +2,14 @@
 //!
 //! The wire format is `u32 version`, `u16 len` (the number of bytes that follow), `u8 has_cluster`,
 //! `u128 cluster`, `u64 node`, `u64 incarnation`, the name and the address (each with a `u16`
-//! length), and `u8 level`. Integers are little-endian.
+//! length), and `u8 level`. From feature level 8, the [`LinkOptions`] follow: `u16 round_trip_max_ms`,
+//! `u8 threads`, and a `u16` port per thread. Integers are little-endian.
 //!
 //! The version comes first so that incompatible releases can still report the mismatch. Trailing
 //! bytes added by newer releases are ignored.
 
-use bytes::BufMut;
+use crate::{RoundTripMax, ShardThreads};
+use bytes::{Buf, BufMut};
 use quinn::RecvStream;
 use warren_model::{FeatureLevel, Incarnation, NodeId};
 
@@ -30,11 +32,45 @@ pub struct Hello {
     pub level: FeatureLevel,
 }
 
+/// The transport's own settings, which follow the hello. The default describes a release that sends
+/// none.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct LinkOptions {
+    pub round_trip_max: RoundTripMax,
+    /// The UDP port of each shard thread, or none if peers cannot reach them.
+    pub thread_ports: Vec<u16>,
+}
+
+impl LinkOptions {
+    fn encode(&self, body: &mut Vec<u8>) {
+        body.put_u16_le(self.round_trip_max.0);
+        // There are at most `ShardThreads::MAX` ports.
+        body.put_u8(self.thread_ports.len() as u8);
+        for port in &self.thread_ports {
+            body.put_u16_le(*port);
+        }
+    }
+
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        if bytes.is_empty() {
+            return Some(Self::default());
+        }
+        let round_trip_max = RoundTripMax(bytes.try_get_u16_le().ok()?);
+        let count = usize::from(bytes.try_get_u8().ok()?);
+        let ports = (0..count).map(|_| bytes.try_get_u16_le().ok());
+        let thread_ports = ports.collect::<Option<_>>()?;
+        (count <= ShardThreads::MAX).then_some(Self {
+            round_trip_max,
+            thread_ports,
+        })
+    }
+}
+
 /// Longest name, in bytes.
 pub(crate) const NAME_LEN_MAX: usize = 255;
 /// Longest address, in bytes.
 pub(crate) const ADDRESS_LEN_MAX: usize = 1_024;
-/// Space reserved for fields added by newer releases.
+/// Space reserved for the fields after the level, including those of newer releases.
 const EXTENSION_LEN_MAX: usize = 256;
 const BODY_LEN_MAX: usize =
     1 + 16 + 8 + 8 + 2 + NAME_LEN_MAX + 2 + ADDRESS_LEN_MAX + 1 + EXTENSION_LEN_MAX;
@@ -57,7 +93,7 @@ impl Hello {
         Ok(())
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self, options: &LinkOptions) -> Vec<u8> {
         let mut body = Vec::new();
         body.put_u8(u8::from(self.cluster.is_some()));
         body.put_u128_le(self.cluster.unwrap_or_default());
@@ -69,6 +105,7 @@ impl Hello {
             body.put_slice(text.as_bytes());
         }
         body.put_u8(self.level.0);
+        options.encode(&mut body);
         let mut bytes = Vec::new();
         bytes.put_u32_le(self.version);
         bytes.put_u16_le(u16::try_from(body.len()).unwrap_or(u16::MAX));
@@ -80,7 +117,7 @@ impl Hello {
     pub(crate) async fn read(
         stream: &mut RecvStream,
         own_version: u32,
-    ) -> Result<Hello, HelloError> {
+    ) -> Result<(Hello, LinkOptions), HelloError> {
         let mut prefix = [0; 6];
         stream
             .read_exact(&mut prefix)
@@ -107,7 +144,7 @@ impl Hello {
             .ok_or_else(|| HelloError::Unacceptable("the peer's hello message is malformed".into()))
     }
 
-    fn decode(version: u32, mut body: &[u8]) -> Option<Hello> {
+    fn decode(version: u32, mut body: &[u8]) -> Option<(Hello, LinkOptions)> {
         let has_cluster = *body.split_off(..1)?.first()? != 0;
         let cluster = u128::from_le_bytes(body.split_off(..16)?.try_into().ok()?);
         let node = u64::from_le_bytes(body.split_off(..8)?.try_into().ok()?);
@@ -117,7 +154,8 @@ impl Hello {
             String::from_utf8(body.split_off(..usize::from(len))?.to_vec()).ok()
         };
         let (name, address) = (text()?, text()?);
-        let level = FeatureLevel(*body.first()?);
+        let level = FeatureLevel(*body.split_off_first()?);
+        let options = LinkOptions::decode(body)?;
         let hello = Hello {
             cluster: has_cluster.then_some(cluster),
             node: NodeId(node),
@@ -127,7 +165,7 @@ impl Hello {
             version,
             level,
         };
-        hello.validate().is_ok().then_some(hello)
+        hello.validate().is_ok().then_some((hello, options))
     }
 }
 
@@ -161,6 +199,13 @@ mod tests {
         }
     }
 
+    fn options() -> LinkOptions {
+        LinkOptions {
+            round_trip_max: RoundTripMax(200),
+            thread_ports: vec![40_000, 7],
+        }
+    }
+
     #[test]
     fn hello_round_trips() {
         for sent in [
@@ -171,19 +216,27 @@ mod tests {
                 ..hello()
             },
         ] {
-            assert_eq!(Hello::decode(9, &sent.encode()[6..]), Some(sent));
+            let bytes = sent.encode(&options());
+            assert_eq!(Hello::decode(9, &bytes[6..]), Some((sent, options())));
         }
     }
 
     #[test]
     fn malformed_hello_is_rejected() {
-        let body = hello().encode()[6..].to_vec();
+        let body = hello().encode(&options())[6..].to_vec();
+        let without_options = body.len() - 7;
         for cut in 0..body.len() {
-            assert_eq!(Hello::decode(9, &body[..cut]), None, "cut to {cut}");
+            let of_older_release =
+                (cut == without_options).then(|| (hello(), LinkOptions::default()));
+            assert_eq!(
+                Hello::decode(9, &body[..cut]),
+                of_older_release,
+                "cut to {cut}"
+            );
         }
         assert_eq!(
             Hello::decode(9, &[body, vec![0]].concat()),
-            Some(hello()),
+            Some((hello(), options())),
             "fields added by a newer release are ignored"
         );
         let unnamed = Hello {
@@ -191,7 +244,7 @@ mod tests {
             ..hello()
         };
         assert_eq!(
-            Hello::decode(9, &unnamed.encode()[6..]),
+            Hello::decode(9, &unnamed.encode(&options())[6..]),
             None,
             "without a name"
         );

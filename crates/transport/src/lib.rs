@@ -1,5 +1,5 @@
-//! Peer links between cluster nodes: QUIC with mutual TLS, with one connection per pair of nodes
-//! and one stream per traffic class.
+//! Peer links between cluster nodes: QUIC with mutual TLS, with one main connection per pair of
+//! nodes and one stream per traffic class.
 //!
 //! The main types are [`Transport`], which sends [`Frame`]s, and the [`Handler`] trait, which
 //! receives them. Within the workspace this crate may depend only on `warren-model`.
@@ -38,9 +38,10 @@
 //!
 //! # Runtime
 //!
-//! All tasks run on the tokio runtime on which [`Transport::start`] was called, regardless of where
-//! other methods are called. Use a dedicated runtime to keep links alive while other runtimes are
-//! busy.
+//! The main links run on the tokio runtime on which [`Transport::start`] was called, regardless of
+//! where other methods are called. Use a dedicated runtime to keep them alive while other runtimes
+//! are busy. [`Transport::request_for_shard`] moves replication to additional connections between
+//! the [`ShardThreads`] of two nodes.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod close;
@@ -57,9 +58,13 @@ mod loopback;
 mod network;
 mod peers;
 mod queue;
+mod quic;
 mod restart;
+mod round_trip;
 #[cfg(feature = "turmoil")]
 mod sim;
+mod thread_links;
+mod threads;
 mod tls;
 mod traffic;
 mod transport;
@@ -71,8 +76,10 @@ pub use handler::{Handler, ReplyTo};
 pub use hello::Hello;
 pub use link::{LinkId, LinkInfo};
 pub use network::{Network, TokioNetwork};
+pub use round_trip::RoundTripMax;
 #[cfg(feature = "turmoil")]
 pub use sim::SimNetwork;
+pub use threads::ShardThreads;
 pub use tls::{SERVER_NAME, Tls, TlsError};
 pub use traffic::{ClassTraffic, TrafficVolume};
 pub use transport::Transport;

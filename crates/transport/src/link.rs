@@ -11,6 +11,7 @@ use crate::{
     frame::{CLASSES, Decoder, Encoder, Envelope, FrameKind},
     handler::ReplyTo,
     queue::{PushError, SendQueue},
+    thread_links::{PacketCounts, ThreadLinks},
     traffic::{ClassTraffic, Counters},
 };
 use bytes::Bytes;
@@ -59,6 +60,8 @@ pub struct LinkInfo {
     pub sent_bytes: u64,
     /// Packets that QUIC declared lost.
     pub lost_packets: u64,
+    /// The number of open thread links. The other figures include theirs.
+    pub thread_links: usize,
     /// The traffic of each stream.
     pub classes: [ClassTraffic; CLASSES],
 }
@@ -75,11 +78,15 @@ pub(crate) struct Link {
     pub id: LinkId,
     pub hello: Hello,
     pub connection: Connection,
+    /// The ports of the peer's shard threads. Empty on a thread link.
+    pub thread_ports: Vec<u16>,
+    pub thread_links: ThreadLinks,
     dialled: bool,
     since: Instant,
     limits: TransportLimits,
     queues: [SendQueue; CLASSES],
-    counters: Counters,
+    /// Shared by a main link and its thread links.
+    counters: Arc<Counters>,
     requests: Mutex<PendingRequests>,
     /// Set as soon as the link starts closing, before it is removed from the link map.
     closing: AtomicBool,
@@ -106,14 +113,25 @@ impl Link {
             id,
             hello,
             connection,
+            thread_ports: Vec::new(),
+            thread_links: ThreadLinks::default(),
             dialled,
             since: Instant::now(),
             limits,
             queues: Default::default(),
-            counters: Counters::default(),
+            counters: Arc::default(),
             requests: Mutex::default(),
             closing: AtomicBool::new(false),
             local_close_reason: OnceLock::new(),
+        }
+    }
+
+    /// Creates a thread link to the same peer.
+    pub(crate) fn new_thread_link(&self, connection: Connection) -> Self {
+        let hello = self.hello.clone();
+        Self {
+            counters: self.counters.clone(),
+            ..Self::new(self.id, hello, connection, self.dialled, self.limits)
         }
     }
 
@@ -180,17 +198,23 @@ impl Link {
     }
 
     pub(crate) fn info(&self) -> LinkInfo {
-        let stats = self.connection.stats();
+        let (thread_links, ended) = self.thread_links.snapshot();
+        let all = || thread_links.iter().map(Arc::as_ref).chain([self]);
+        let packets = all().fold(ended, PacketCounts::plus);
         LinkInfo {
             hello: self.hello.clone(),
             link: self.id,
             rtt: self.connection.rtt(),
             since: self.since,
             dialled: self.dialled,
-            queued_bytes: self.queues.iter().map(SendQueue::bytes).sum(),
-            received_bytes: stats.udp_rx.bytes,
-            sent_bytes: stats.udp_tx.bytes,
-            lost_packets: stats.path.lost_packets,
+            queued_bytes: all()
+                .flat_map(|link| &link.queues)
+                .map(SendQueue::bytes)
+                .sum(),
+            received_bytes: packets.received_bytes,
+            sent_bytes: packets.sent_bytes,
+            lost_packets: packets.lost_packets,
+            thread_links: thread_links.len(),
             classes: self.counters.read(),
         }
     }
@@ -265,6 +289,11 @@ impl Link {
                 self.send_no_reply(class, id);
             }
         }
+    }
+
+    /// Sends a frame that the peer acknowledges in QUIC and otherwise ignores: no request has id 0.
+    pub(crate) fn ping(&self) {
+        self.send_no_reply(TrafficClass::Control, 0);
     }
 
     pub(crate) fn send_no_reply(&self, class: TrafficClass, id: u64) {

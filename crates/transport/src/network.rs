@@ -4,6 +4,7 @@
 use futures::future::{BoxFuture, FutureExt};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 use socket2::{Domain, Protocol, Socket, Type};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{io, net::SocketAddr, sync::Arc};
 
 /// Provides a transport's socket, name resolution and timers.
@@ -46,9 +47,12 @@ impl TokioNetwork {
         }
         // Small buffers are not fatal: they only drop packets under load.
         let requested_bytes = self.socket_buffer_bytes;
+        // All sockets of a process have the same limits.
+        static HAS_BOUND: AtomicBool = AtomicBool::new(false);
+        let has_warned = HAS_BOUND.swap(true, Ordering::Relaxed);
         for (sysctl, granted_bytes) in resize_buffers(&socket, requested_bytes)? {
-            if address.ip().is_loopback() {
-                // The socket serves a standalone node or a development cluster.
+            // A loopback socket serves a standalone node or a development cluster.
+            if address.ip().is_loopback() || has_warned {
                 tracing::debug!(sysctl, granted_bytes, "kernel limited a UDP buffer");
             } else {
                 tracing::warn!(

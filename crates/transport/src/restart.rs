@@ -10,7 +10,7 @@
 //! restart: a peer presents the old process's token to the new one, and would not follow a second
 //! retry.
 
-use crate::{Hello, Tls};
+use crate::{Hello, Tls, quic::EndpointRole};
 use quinn::{
     ConnectionId, ConnectionIdGenerator,
     crypto::{CryptoError, HandshakeTokenKey, HmacKey},
@@ -54,7 +54,7 @@ impl HmacKey for ResetKey {
     }
 }
 
-/// Generates connection ids that are unique to one incarnation of a node.
+/// Generates connection ids that are unique to one endpoint and incarnation of a node.
 #[derive(Clone)]
 pub(crate) struct ConnectionIds {
     key: [u8; 32],
@@ -64,12 +64,21 @@ pub(crate) struct ConnectionIds {
 const ID_LEN: usize = 8;
 
 impl ConnectionIds {
-    pub(crate) fn new(tls: &Tls, hello: &Hello, rng_seed: Option<[u8; 32]>) -> Self {
+    pub(crate) fn new(
+        tls: &Tls,
+        hello: &Hello,
+        rng_seed: Option<[u8; 32]>,
+        role: EndpointRole,
+    ) -> Self {
         let key = blake3::derive_key("warren transport: connection ids", &tls.secret);
         let mut hasher = blake3::Hasher::new_keyed(&key);
         hasher.update(&hello.node.0.to_le_bytes());
         hasher.update(&hello.incarnation.0.to_le_bytes());
         hasher.update(&rng_seed.unwrap_or_default());
+        if let EndpointRole::Thread(index) = role {
+            // Equal ids on two endpoints would have equal reset tokens.
+            hasher.update(&(index as u64).to_le_bytes());
+        }
         Self {
             key: *hasher.finalize().as_bytes(),
             next: 0,

@@ -1,7 +1,6 @@
 //! Per-stream traffic counters of a link, reported in `LinkInfo`.
 //!
-//! Each counter is updated by one task, the stream's reader or writer, once per batch. Any task may
-//! read it.
+//! A stream's reader or writer updates its counter once per batch. Any task may read it.
 
 use crate::{TrafficClass, frame::CLASSES};
 use std::sync::atomic::{AtomicU64, Ordering};

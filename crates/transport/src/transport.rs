@@ -8,19 +8,18 @@ use crate::{
     Config, Frame, Handler, Hello, LinkId, LinkInfo, Network, PeerAddress, RequestError,
     SendFrameError, StartError, TrafficClass, TransportLimits,
     close::{CloseCode, Disconnect},
-    handshake,
+    handshake::{self, Established},
+    hello::LinkOptions,
     link::{Link, Streams},
     loopback::Loopback,
     peers::{self, Peers},
-    restart,
+    quic::{self, EndpointRole},
+    thread_links::{self, ThreadEndpoint},
 };
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use quinn::{
-    ClientConfig, Connection, Endpoint, EndpointConfig, MtuDiscoveryConfig, ServerConfig,
-    TransportConfig, VarInt,
-};
+use quinn::Endpoint;
 use std::{
     collections::BTreeMap,
     fmt,
@@ -36,7 +35,7 @@ use tokio::{
     sync::watch,
     time::{Instant, timeout, timeout_at},
 };
-use warren_model::NodeId;
+use warren_model::{FeatureLevel, NodeId, ShardId};
 
 /// A handle to a node's peer links. Clones share one transport, which runs until
 /// [`Transport::shutdown`].
@@ -67,6 +66,10 @@ pub(crate) struct TransportState {
     /// Whether a peer's certificate must carry the peer's name.
     pub names_checked: bool,
     pub handshake_timeout: Duration,
+    idle_timeout: Duration,
+    pub options: LinkOptions,
+    /// The endpoints of the shard threads, by thread index.
+    pub threads: Vec<ThreadEndpoint>,
     pub handler: Arc<dyn Handler>,
     pub network: Arc<dyn Network>,
     pub endpoint: Endpoint,
@@ -88,7 +91,8 @@ pub(crate) struct TransportState {
 }
 
 impl Transport {
-    /// Binds the socket and starts dialling and accepting. All tasks run on the caller's runtime.
+    /// Binds the socket and starts dialling and accepting. The tasks of the main links run on the
+    /// caller's runtime.
     // Boxed so that crates that await this future do not compile QUIC again.
     pub fn start(
         config: Config,
@@ -105,30 +109,21 @@ impl Transport {
     ) -> Result<Transport, StartError> {
         config.hello.validate().map_err(StartError::Hello)?;
         config.validate().map_err(StartError::Config)?;
-        let bind = |source| StartError::Bind {
-            address: config.bind,
-            source,
+        let (endpoint, local) =
+            quic::bind(&config, &*network, config.bind, EndpointRole::Main).await?;
+        let threads = thread_links::bind_endpoints(&config, &network).await?;
+        let options = LinkOptions {
+            round_trip_max: config.round_trip_max,
+            thread_ports: thread_links::announced_ports(&config, local, &threads),
         };
-        let socket = network.bind_udp(config.bind).await.map_err(bind)?;
-        let quic = quic_config(&config)?;
-        let address_key = restart::address_key(&config.tls);
-        let mut server = ServerConfig::new(config.tls.server.clone(), address_key);
-        server.transport_config(quic.clone()).migration(false);
-        let mut client = ClientConfig::new(config.tls.client.clone());
-        client.transport_config(quic);
-        let mut endpoint = Endpoint::new_with_abstract_socket(
-            endpoint_config(&config)?,
-            Some(server),
-            socket,
-            network.runtime(),
-        )
-        .map_err(bind)?;
-        endpoint.set_default_client_config(client);
         let runtime = runtime::Handle::current();
         let inner = Arc::new(TransportState {
             node_id: config.hello.node,
             name: config.hello.name.clone(),
-            local: endpoint.local_addr().map_err(bind)?,
+            local,
+            idle_timeout: config.idle_timeout,
+            options,
+            threads,
             limits: config.limits,
             names_checked: config.tls.checks_peer_names(&config.hello.name),
             handshake_timeout: handshake::handshake_timeout(config.idle_timeout),
@@ -146,7 +141,11 @@ impl Transport {
             reported_errors: Mutex::default(),
             refusals: Mutex::default(),
         });
-        inner.runtime.spawn(handshake::accept_loop(inner.clone()));
+        let accept = |role| handshake::accept_loop(inner.clone(), role);
+        inner.runtime.spawn(accept(EndpointRole::Main));
+        for (index, thread) in inner.threads.iter().enumerate() {
+            thread.runtime.spawn(accept(EndpointRole::Thread(index)));
+        }
         peers::set(&inner, config.peers);
         Ok(Transport { inner })
     }
@@ -203,12 +202,34 @@ impl Transport {
             };
         }
         let link = self.inner.link(to).ok_or(RequestError::Unreachable)?;
-        let (id, outcome) = link.request(class, frame)?;
-        let _guard = RequestGuard { link: &link, id };
-        match timeout_at(expires_at, outcome).await {
-            Ok(outcome) => outcome.unwrap_or(Err(RequestError::LinkLost)),
-            Err(_) => Err(RequestError::TimedOut),
+        request_on(&link, class, frame, expires_at).await
+    }
+
+    /// Like [`Transport::request`] on [`TrafficClass::Shard`], but uses the link between the threads
+    /// that run `shard` on both nodes, once it is up. Requests can overtake earlier ones at that
+    /// moment, and can reach the peer's handler after it has seen the main link go down.
+    pub async fn request_for_shard(
+        &self,
+        to: NodeId,
+        shard: ShardId,
+        frame: Frame,
+        request_timeout: Duration,
+    ) -> Result<Frame, RequestError> {
+        let (inner, class) = (&self.inner, TrafficClass::Shard);
+        let main = inner.link(to);
+        let Some(link) = main.and_then(|main| thread_links::for_shard(inner, &main, shard)) else {
+            return self.request(to, class, frame, request_timeout).await;
+        };
+        tokio::select! {
+            biased;
+            reply = request_on(&link, class, frame, Instant::now() + request_timeout) => reply,
+            never = thread_links::close_when_silent(&link, inner.idle_timeout) => match never {},
         }
+    }
+
+    /// Returns the highest feature level that a node supports, or `None` if there is no link.
+    pub fn peer_level(&self, node: NodeId) -> Option<FeatureLevel> {
+        self.inner.link(node).map(|link| link.hello.level)
     }
 
     /// Returns whether a link to the node is established.
@@ -271,11 +292,27 @@ impl Transport {
         let mut changes = inner.changes.subscribe();
         // This cannot fail, because `inner` owns the sender.
         let _ = changes.wait_for(|_| inner.links.read().is_empty()).await;
-        inner
-            .endpoint
-            .close(CloseCode::Shutdown.value(), SHUTTING_DOWN.as_bytes());
+        let threads = inner.threads.iter().map(|thread| &thread.endpoint);
+        let closed = threads.chain([&inner.endpoint]).map(|endpoint| {
+            endpoint.close(CloseCode::Shutdown.value(), SHUTTING_DOWN.as_bytes());
+            endpoint.wait_idle()
+        });
         // Do not wait long for peers that fail to acknowledge the close.
-        let _ = timeout(SHUTDOWN_TIMEOUT, inner.endpoint.wait_idle()).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, futures::future::join_all(closed)).await;
+    }
+}
+
+async fn request_on(
+    link: &Link,
+    class: TrafficClass,
+    frame: Frame,
+    expires_at: Instant,
+) -> Result<Frame, RequestError> {
+    let (id, outcome) = link.request(class, frame)?;
+    let _guard = RequestGuard { link, id };
+    match timeout_at(expires_at, outcome).await {
+        Ok(outcome) => outcome.unwrap_or(Err(RequestError::LinkLost)),
+        Err(_) => Err(RequestError::TimedOut),
     }
 }
 
@@ -297,7 +334,7 @@ impl TransportState {
     }
 
     /// The link to a node, if it is up.
-    fn link(&self, to: NodeId) -> Option<Arc<Link>> {
+    pub(crate) fn link(&self, to: NodeId) -> Option<Arc<Link>> {
         self.links
             .read()
             .get(&to)
@@ -335,11 +372,15 @@ impl TransportState {
     /// down or the peer conflicts with another link.
     pub(crate) async fn establish(
         self: &Arc<Self>,
-        connection: Connection,
-        hello: Hello,
-        streams: Streams,
+        established: Established,
         dialled: bool,
     ) -> Result<(), Disconnect> {
+        let Established {
+            connection,
+            hello,
+            thread_ports,
+            streams,
+        } = established;
         let shut_down = self.install_lock.lock().await;
         if *shut_down {
             connection.close(CloseCode::Shutdown.value(), SHUTTING_DOWN.as_bytes());
@@ -357,7 +398,9 @@ impl TransportState {
                 .await;
         }
         let id = LinkId(self.last_link.fetch_add(1, Ordering::Relaxed) + 1);
-        let link = Arc::new(Link::new(id, hello, connection, dialled, self.limits));
+        let mut link = Link::new(id, hello, connection, dialled, self.limits);
+        link.thread_ports = thread_ports;
+        let link = Arc::new(link);
         self.links.write().insert(link.hello.node, link.clone());
         self.changes.send_modify(|n| *n += 1);
         self.clear_errors(&link.hello.name);
@@ -381,6 +424,7 @@ impl TransportState {
     /// Runs a link until it closes, then notifies the handler and removes it from the link map.
     async fn serve(self: Arc<Self>, link: Arc<Link>, streams: Streams) {
         let reason = link.run(streams, self.handler.clone()).await;
+        link.thread_links.close();
         tracing::info!(
             "link with node {:?} is down: {}, {reason}",
             link.hello.name,
@@ -453,71 +497,4 @@ impl TransportState {
             .lock()
             .retain(|peer_key, _| *peer_key != to && !peer_key.starts_with(&from));
     }
-}
-
-/// The upper bound for MTU discovery.
-///
-/// quinn passes up to ten packets to the kernel in one segmented send. Such a send fails above
-/// 65,507 bytes, and quinn treats the failure as a lost probe. With a payload above 6,550 bytes,
-/// every full batch would be lost.
-const MTU_MAX: u16 = 6_500;
-
-/// A packet is declared lost once a packet sent this many packets later is acknowledged.
-///
-/// RFC 9002 recommends 3, but reordering far exceeds that on bonded links, multi-core receive
-/// queues and virtual networks. Late packets would then repeatedly shrink the congestion window to
-/// its minimum. Real losses are detected by the time threshold instead, up to one round trip later
-/// than with the usual 9/8.
-const REORDERED_PACKETS_MAX: u32 = 64;
-/// A packet is also declared lost this many round trips after it was sent, if a later packet was
-/// acknowledged. This tolerates jitter of up to one round trip.
-const REORDERED_ROUND_TRIPS_MAX: f32 = 2.0;
-/// The delay before MTU discovery restarts after a suspected black hole.
-///
-/// quinn assumes a black hole after four loss bursts with no large packet delivered in between,
-/// which jitter can also cause. Small packets cost several times as much and may leave the link
-/// with too little throughput, so the delay is short. If the black hole is real, probing again only
-/// wastes a few packets.
-const BLACK_HOLE_COOLDOWN: Duration = Duration::from_secs(1);
-
-const CLASSES: u32 = TrafficClass::ALL.len() as u32;
-
-fn quic_config(config: &Config) -> Result<Arc<TransportConfig>, StartError> {
-    let window = config.limits.stream_window_bytes;
-    // Allow a full window for every stream plus the handshake, so that no stream blocks another.
-    let all = window * CLASSES + (64 << 10);
-    let mut quic = TransportConfig::default();
-    let idle = config
-        .idle_timeout
-        .try_into()
-        .map_err(|_| StartError::Config("the idle timeout is too long".into()))?;
-    let mut mtu = MtuDiscoveryConfig::default();
-    mtu.upper_bound(MTU_MAX)
-        .black_hole_cooldown(BLACK_HOLE_COOLDOWN);
-    quic.max_idle_timeout(Some(idle))
-        .keep_alive_interval(Some(config.heartbeat))
-        // One stream for the handshake and one per traffic class.
-        .max_concurrent_bidi_streams(VarInt::from_u32(CLASSES + 1))
-        .max_concurrent_uni_streams(VarInt::from_u32(0))
-        .datagram_receive_buffer_size(None)
-        .stream_receive_window(VarInt::from_u32(window))
-        .receive_window(VarInt::from_u32(all))
-        .send_window(u64::from(all))
-        // The default of 333 ms suits the Internet, and would make the first lost packet of a dial
-        // cost one second.
-        .initial_rtt(Duration::from_millis(50))
-        .packet_threshold(REORDERED_PACKETS_MAX)
-        .time_threshold(REORDERED_ROUND_TRIPS_MAX)
-        .mtu_discovery_config(Some(mtu));
-    Ok(Arc::new(quic))
-}
-
-fn endpoint_config(config: &Config) -> Result<EndpointConfig, StartError> {
-    let mut quic = EndpointConfig::new(restart::reset_key(&config.tls));
-    let ids = restart::ConnectionIds::new(&config.tls, &config.hello, config.rng_seed);
-    quic.cid_generator(move || Box::new(ids.clone()));
-    quic.rng_seed(config.rng_seed);
-    quic.max_udp_payload_size(MTU_MAX)
-        .map_err(|e| StartError::Config(e.to_string()))?;
-    Ok(quic)
 }

@@ -24,6 +24,7 @@ mod run;
 mod setup;
 mod telemetry;
 mod text_file;
+mod threads;
 
 use clap::{CommandFactory as _, Parser as _};
 use cli::{Arguments, Command};
@@ -32,10 +33,9 @@ use run::run;
 use setup::{client_tls, config_dir, files, link_certificates, peer_tls};
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 use telemetry::logging;
 use telemetry::traces::TraceExporter;
-use tokio::runtime::{Builder, Runtime};
+use threads::Threads;
 
 /// sysexits: the configuration is invalid.
 const EX_CONFIG: u8 = 78;
@@ -146,15 +146,15 @@ fn main() -> ExitCode {
         Ok(client_tls) => client_tls,
         Err(error) => return fail(EX_CONFIG, &error),
     };
-    let (control, work) = match runtimes() {
-        Ok(runtimes) => runtimes,
+    let started = Threads::start(file.runtime.threads);
+    let (runtimes, threads) = match started.and_then(|all| Ok((all.runtimes()?, all))) {
+        Ok(started) => started,
         Err(error) => return fail(EX_SOFTWARE, &error),
     };
     let files = files(&file, arguments.config.as_deref());
-    let running = run(file, files, tls, client_tls, links, work.handle().clone());
-    let result = control.block_on(running);
-    work.shutdown_timeout(Duration::from_secs(1));
-    control.shutdown_timeout(Duration::from_secs(1));
+    let running = run(file, files, tls, client_tls, links, runtimes);
+    let result = threads.control.block_on(running);
+    threads.shutdown();
     if let Some(traces) = traces {
         traces.finish();
     }
@@ -187,19 +187,4 @@ fn check(file: &ConfigFile, path: Option<&Path>) -> ExitCode {
 fn fail(code: u8, error: &(impl std::fmt::Display + ?Sized)) -> ExitCode {
     eprintln!("warren: {error}");
     ExitCode::from(code)
-}
-
-/// Builds the control and work runtimes. Consensus and peer links have their own, so that
-/// heartbeats and leases stay on time when queues and clients saturate the other.
-fn runtimes() -> std::io::Result<(Runtime, Runtime)> {
-    let control = Builder::new_multi_thread()
-        .worker_threads(1)
-        .thread_name("warren-control")
-        .enable_all()
-        .build()?;
-    let work = Builder::new_multi_thread()
-        .thread_name("warren-work")
-        .enable_all()
-        .build()?;
-    Ok((control, work))
 }

@@ -14,7 +14,9 @@ use crate::telemetry::logging;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use warren_node::{Certificate, Node, NodeError, ProcessFiles, RecoveryEvent, RecoveryHost};
+use warren_node::{
+    Certificate, Node, NodeError, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes,
+};
 use warren_storage::{Space, Storage as _, StorageError};
 use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 use warren_transport::{Tls, TokioNetwork};
@@ -32,7 +34,7 @@ pub(crate) async fn run(
     tls: Tls,
     client_tls: Option<Arc<ClientTls>>,
     links: Vec<Certificate>,
-    work: tokio::runtime::Handle,
+    runtimes: Runtimes,
 ) -> anyhow::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     // SIGHUP reloads certificates. Register a handler now, so that the signal does not terminate
@@ -82,7 +84,7 @@ pub(crate) async fn run(
         node_config(&file, files.clone(), tls, &definitions),
         storage.clone(),
         Arc::new(TokioNetwork::default()),
-        work.clone(),
+        runtimes.clone(),
     );
     let node = match (node.await, storage.corruption()) {
         (Err(error), Some(corruption)) => {
@@ -97,7 +99,7 @@ pub(crate) async fn run(
     node.sockets().set_limit(sockets_max);
     let mut serving = JoinSet::new();
     let mut api = JoinSet::new();
-    let work = &work;
+    let work = &runtimes.work;
     let mut import = JoinSet::new();
     import.spawn_on(definitions.import(node.clone()), work);
     let marker_renewal = copy_marker::renew_when_complete(node.clone(), file.node.data_dir.clone());

@@ -14,7 +14,7 @@ use warren_node::{
     Certificate, CertificateUse, Config, FreeDiskProbe, Limits, PasswordHashing, ProcessFiles,
     Settings, ShardLogLimits,
 };
-use warren_transport::{PeerAddress, Tls};
+use warren_transport::{PeerAddress, RoundTripMax, Tls};
 
 /// Returns the peer link certificates, for expiry monitoring. The self-signed certificate of a
 /// standalone node is omitted, because no peer relies on it.
@@ -136,6 +136,10 @@ pub(crate) fn node_config(
             unroutable_wait: Duration::from_millis(limits.unroutable_wait_ms),
             quorum_default_prefetch: limits.quorum_default_prefetch,
             snapshot_bytes_per_second: limits.snapshot_bytes_per_second,
+            // The value was validated when the file was loaded.
+            round_trip_max: RoundTripMax::from_millis(file.cluster.round_trip_max_ms)
+                .unwrap_or_default(),
+            first_thread_port: file.cluster.first_thread_port,
             memory_bytes: memory::available(),
             memory_limit_bytes: limits.memory_watermark.of(memory::available()),
             disk_free_limit_bytes: limits.disk_free_bytes_min.of(disk.unwrap_or_default()),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
 use warren_storage::StorageError;
-use warren_transport::PeerAddress;
+use warren_transport::{PeerAddress, RoundTripMax};
 
 use crate::BlockingPool;
 use crate::raft::entry::Malformed;
@@ -99,6 +99,27 @@ impl Config {
             seed,
             first_commands: Vec::new(),
         }
+    }
+
+    /// Scales the timers for a slower network.
+    #[must_use]
+    pub fn with_round_trip_max(self, round_trip_max: RoundTripMax) -> Self {
+        let scale = |timer| round_trip_max.scale_node_timer(timer);
+        Self {
+            heartbeat: scale(self.heartbeat),
+            election_timeout: (
+                scale(self.election_timeout.0),
+                scale(self.election_timeout.1),
+            ),
+            lease: scale(self.lease),
+            node_down_after: scale(self.node_down_after),
+            ..self
+        }
+    }
+
+    /// Returns how long a node that is looking for a cluster waits for a peer's reply.
+    pub(crate) fn probe_timeout(&self) -> Duration {
+        self.heartbeat * 5
     }
 
     pub(crate) fn validate(&self) -> Result<(), OpenError> {

@@ -169,6 +169,7 @@ impl Metadata {
             blocking: config.blocking,
             // Not throttled: the table is small, and a node cannot route until it has it.
             throttle: Arc::default(),
+            acks: None,
         };
         let spawner = Spawner::new(config.seed ^ config.node.0);
         let raft = spawner

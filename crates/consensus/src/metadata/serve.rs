@@ -149,6 +149,7 @@ impl MetadataCore {
                     acker,
                     &self.vote_policy,
                     bound,
+                    false,
                     VoteKind::Vote,
                     candidacy,
                 );
@@ -160,6 +161,7 @@ impl MetadataCore {
                     acker,
                     &self.vote_policy,
                     bound,
+                    false,
                     VoteKind::PreVote,
                     candidacy,
                 );

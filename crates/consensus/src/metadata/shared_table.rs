@@ -107,6 +107,12 @@ impl SharedTable {
         self.table.read()
     }
 
+    /// Like [`Self::read`], but returns `None` instead of waiting. The caller may already hold the
+    /// lock.
+    pub fn try_read(&self) -> Option<RwLockReadGuard<'_, Table>> {
+        self.table.try_read()
+    }
+
     /// Modifies the table through `change`, which must set the table's index to the new version.
     pub(crate) fn write<R>(&self, change: impl FnOnce(&mut RwLockWriteGuard<'_, Table>) -> R) -> R {
         let mut table = self.table.write();

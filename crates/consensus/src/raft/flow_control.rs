@@ -167,6 +167,20 @@ mod tests {
                 .boxed()
         }
 
+        fn request_for_shard(
+            &self,
+            to: NodeId,
+            _: ShardId,
+            frame: Frame,
+            timeout: Duration,
+        ) -> BoxFuture<'static, Result<Frame, RequestError>> {
+            self.request(to, TrafficClass::Shard, frame, timeout)
+        }
+
+        fn peer_level(&self, _: NodeId) -> Option<warren_model::FeatureLevel> {
+            Some(warren_model::FeatureLevel::NEWEST)
+        }
+
         fn is_linked(&self, _: NodeId) -> bool {
             true
         }
@@ -187,6 +201,7 @@ mod tests {
             generations: DataGenerations::unchecked(Arc::new(Disk::new().open())),
             blocking: BlockingPool::Threads,
             throttle: Arc::default(),
+            acks: None,
         };
         let mut connection = network.new_client(NodeId(2), &Member::default()).await;
         let leader = LeaderId {

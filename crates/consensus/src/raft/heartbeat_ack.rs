@@ -5,7 +5,8 @@
 //! during one lease period. openraft acknowledges a heartbeat only after all earlier entries are on
 //! disk, so a disk slower than the lease would cost the leader its healthy followers. A heartbeat
 //! that requires nothing new is therefore acknowledged here, as soon as the vote for its leader is
-//! on disk. openraft still receives the heartbeat, and refuses other candidates from then on.
+//! on disk. openraft still receives the heartbeat, and refuses other candidates from then on. A node
+//! heartbeat does not reach openraft, so `VotePolicy` refuses them instead.
 //!
 //! # Invariants
 //! - After an acknowledgement here, the follower does not vote against that leader for one lease
@@ -60,9 +61,6 @@ impl HeartbeatAcker {
     /// Waits until a heartbeat from `leader` at log position `previous` may be acknowledged, and
     /// records the acknowledgement.
     pub(crate) async fn ack_heartbeat(&self, leader: LeaderId, previous: Option<LogId>) {
-        if mutant!(HeartbeatsBehindDisk) {
-            return std::future::pending().await;
-        }
         let mut changes = self.state.subscribe();
         while !self.try_ack_heartbeat(leader, previous) {
             // Cannot fail: the sender lives as long as `self`.
@@ -70,7 +68,11 @@ impl HeartbeatAcker {
         }
     }
 
-    fn try_ack_heartbeat(&self, leader: LeaderId, previous: Option<LogId>) -> bool {
+    /// Records the acknowledgement of a heartbeat and returns true, if it may be acknowledged now.
+    pub(crate) fn try_ack_heartbeat(&self, leader: LeaderId, previous: Option<LogId>) -> bool {
+        if mutant!(HeartbeatsBehindDisk) {
+            return false;
+        }
         let mut can_ack = false;
         self.state.send_if_modified(|state| {
             can_ack = state.leader == Some(leader) && previous <= state.stored;
@@ -134,6 +136,12 @@ impl HeartbeatAcker {
             }
             (state.is_voting, state.cooldown_until) = (false, Some(Instant::now() + cooldown));
         });
+    }
+
+    /// Whether a leader still relies on a heartbeat that was acknowledged here.
+    pub(crate) fn has_live_leader(&self) -> bool {
+        let acked_at = self.state.borrow().acked_at;
+        acked_at.is_some_and(|acked_at| acked_at.elapsed() < self.lease)
     }
 
     /// Whether this replica voted so recently that the election may still produce a leader.

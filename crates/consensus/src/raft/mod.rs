@@ -4,6 +4,7 @@
 pub(crate) mod blocking;
 pub(crate) mod entry;
 pub(crate) mod flow_control;
+pub(crate) mod follower_acks;
 pub(crate) mod heartbeat_ack;
 pub(crate) mod in_order;
 pub(crate) mod log;

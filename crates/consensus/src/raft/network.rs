@@ -29,6 +29,7 @@ use openraft::raft::{
 use openraft::storage::Snapshot;
 use openraft::type_config::alias::CommittedLeaderIdOf;
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use tokio::time::Instant;
 use warren_model::NodeId;
 use warren_transport::{Frame, RequestError, TrafficClass};
 
@@ -36,6 +37,7 @@ use crate::metadata::machine::SnapshotData;
 use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::Malformed;
 use crate::raft::flow_control::{PeerWindow, Reservation, Throttle, transmission_time};
+use crate::raft::follower_acks::FollowerAcks;
 use crate::raft::vote_policy::{VoteKind, VotePolicy};
 use crate::raft::wire::{
     BulkFormat, Candidacy, GroupId, Reply, Request, WireSlot, pack_entries, single_entry,
@@ -105,6 +107,8 @@ pub(crate) struct GroupNetwork {
     pub(crate) generations: DataGenerations,
     pub(crate) blocking: BlockingPool,
     pub(crate) throttle: Arc<Throttle>,
+    /// The record of acknowledgements, in a group that uses node heartbeats.
+    pub(crate) acks: Option<Arc<FollowerAcks>>,
 }
 
 const NO_BULK: (BulkFormat, Bytes) = (BulkFormat::Packed, Bytes::new());
@@ -179,16 +183,10 @@ impl GroupConnection {
         (format, bulk): (BulkFormat, Bytes),
         timeout: Duration,
     ) -> impl Future<Output = Result<Reply, RaftRpcError>> + Send + use<> {
-        let sent = self
-            .network
-            .config
-            .group
-            .encode_head(request, format)
-            .map(|head| {
-                self.network
-                    .wire
-                    .request(self.to, class, Frame { head, bulk }, timeout)
-            });
+        let GroupNetwork { wire, config, .. } = &self.network;
+        let target = (self.to, config.group);
+        let sent = (config.group.encode_head(request, format))
+            .map(|head| wire.request_for_group(target, class, Frame { head, bulk }, timeout));
         async move {
             match Reply::decode(&sent?.await?.head)? {
                 Reply::Failed(reason) => Err(RaftRpcError::Failed(reason)),
@@ -267,9 +265,22 @@ impl GroupConnection {
                 pack_entries(&rpc.entries).map(|bulk| (BulkFormat::Packed, bulk))
             }
         };
-        let response = bulk.map(|bulk| self.send_request(class, &request, bulk, timeout));
+        let (to, term, sent_at) = (self.to, rpc.vote.leader_id.term, Instant::now());
+        let acks = self.network.acks.clone();
+        let is_redundant = first
+            && rpc.entries.is_empty()
+            && (acks.as_ref()).is_some_and(|acks| acks.is_settled(to, term, rpc.prev_log_id));
+        let send = || bulk.map(|bulk| self.send_request(class, &request, bulk, timeout));
+        let response = (!is_redundant).then(send);
         async move {
-            match response.map_err(RaftRpcError::from)?.await? {
+            let Some(response) = response else {
+                return Ok(AppendEntriesResponse::Success);
+            };
+            let reply = response.map_err(RaftRpcError::from)?.await?;
+            if let Some(acks) = acks.filter(|_| reply.accepts_leader()) {
+                acks.record(to, term, sent_at);
+            }
+            match reply {
                 Reply::Appended => Ok(AppendEntriesResponse::Success),
                 Reply::AppendedUpTo(id) => {
                     Ok(AppendEntriesResponse::PartialSuccess(id.map(Into::into)))

@@ -88,12 +88,14 @@ pub(crate) async fn append<M: RaftStateMachine<TypeConfig>>(
 }
 
 /// Checks a vote request against the group's `policy` within this call. The future passes the
-/// request to openraft, unless it was refused.
+/// request to openraft, unless it was refused. `has_lease` means that this replica is a leader with a
+/// valid lease.
 pub(crate) fn vote<M: RaftStateMachine<TypeConfig>>(
     raft: Raft<M>,
     acker: Arc<HeartbeatAcker>,
     policy: &Mutex<VotePolicy>,
     lower_bound: Option<RaftPosition>,
+    has_lease: bool,
     kind: VoteKind,
     candidacy: Candidacy,
 ) -> impl Future<Output = Reply> + use<M> {
@@ -110,6 +112,7 @@ pub(crate) fn vote<M: RaftStateMachine<TypeConfig>>(
         vote,
         is_candidate,
         is_in_cooldown: acker.is_in_vote_cooldown(),
+        has_live_leader: has_lease || acker.has_live_leader(),
     };
     let checked = policy.lock().check(kind, &candidacy, &voter);
     async move {

@@ -46,6 +46,8 @@ pub(crate) struct Voter {
     pub(crate) is_candidate: bool,
     /// Whether this replica voted so recently that the election may still produce a leader.
     pub(crate) is_in_cooldown: bool,
+    /// Whether this replica has acknowledged a leader within its lease, or is one with a lease.
+    pub(crate) has_live_leader: bool,
 }
 
 /// Why a request does not reach openraft. The checks run in this order.
@@ -55,6 +57,8 @@ pub(crate) enum VoteRefusal {
     BelowLowerBound(RaftPosition),
     /// A leader may still rely on an acknowledgement from before the restart.
     JustRestarted,
+    /// openraft does not see node heartbeats, and would let the candidate depose a healthy leader.
+    LeaderAlive,
     /// Other nodes may still count the entries that this replica held before it left the shard.
     LacksClearedEntries,
     /// openraft lets a node with a higher id take over a term that already has a leader. That is
@@ -91,6 +95,9 @@ impl VotePolicy {
             // A leader that transfers leadership no longer relies on its lease.
             if voter.now < *votes_from && !candidacy.transfer {
                 return Err(VoteRefusal::JustRestarted);
+            }
+            if voter.has_live_leader && !candidacy.transfer {
+                return Err(VoteRefusal::LeaderAlive);
             }
             if candidacy.last.map(LogId::from) < *last_cleared {
                 return Err(VoteRefusal::LacksClearedEntries);
@@ -153,6 +160,7 @@ impl From<VoteRefusal> for Reply {
                 };
             }
             VoteRefusal::JustRestarted => "vote refused: this node has just restarted",
+            VoteRefusal::LeaderAlive => "vote refused: the leader is responsive",
             VoteRefusal::LacksClearedEntries => {
                 "vote refused: the candidate lacks entries that this replica once held"
             }
@@ -206,6 +214,7 @@ mod tests {
             vote: (term, node),
             is_candidate: false,
             is_in_cooldown: false,
+            has_live_leader: false,
         }
     }
 

@@ -42,6 +42,16 @@ pub(crate) trait Wire: Send + Sync + 'static {
         frame: Frame,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>>;
+    /// Sends a request on [`TrafficClass::Shard`], from and to the threads that run `shard`.
+    fn request_for_shard(
+        &self,
+        to: NodeId,
+        shard: ShardId,
+        frame: Frame,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Frame, RequestError>>;
+    /// Returns the highest feature level that a node supports, or `None` if there is no link.
+    fn peer_level(&self, node: NodeId) -> Option<FeatureLevel>;
     /// Whether a link to the node is up.
     fn is_linked(&self, to: NodeId) -> bool;
     /// Sets the nodes to keep links to.
@@ -92,6 +102,22 @@ impl WireSlot {
             None => Box::pin(std::future::ready(Err(RequestError::Unreachable))),
         }
     }
+
+    /// Like [`Self::request`], but a shard's bulk traffic stays on the shard's threads.
+    pub(crate) fn request_for_group(
+        &self,
+        (to, group): (NodeId, GroupId),
+        class: TrafficClass,
+        frame: Frame,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Frame, RequestError>> {
+        if let (GroupId::Shard(shard), TrafficClass::Shard) = (group, class)
+            && let Some(wire) = self.get()
+        {
+            return wire.request_for_shard(to, shard, frame, timeout);
+        }
+        self.request(to, class, frame, timeout)
+    }
 }
 
 impl Wire for Transport {
@@ -110,6 +136,21 @@ impl Wire for Transport {
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
         let transport = self.clone();
         Box::pin(async move { transport.request(to, class, frame, timeout).await })
+    }
+
+    fn request_for_shard(
+        &self,
+        to: NodeId,
+        shard: ShardId,
+        frame: Frame,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Frame, RequestError>> {
+        let transport = self.clone();
+        Box::pin(async move { transport.request_for_shard(to, shard, frame, timeout).await })
+    }
+
+    fn peer_level(&self, node: NodeId) -> Option<FeatureLevel> {
+        Transport::peer_level(self, node)
     }
 
     fn is_linked(&self, to: NodeId) -> bool {
@@ -136,11 +177,14 @@ pub(crate) enum ReplySender {
 
 impl ReplySender {
     pub(crate) fn send(self, reply: &Reply) {
-        let frame = match reply.encode() {
-            Ok(head) => Frame::from_head(head),
+        match reply.encode() {
+            Ok(head) => self.send_frame(Frame::from_head(head)),
             // Dropping the sender signals to the requester that no reply will come.
-            Err(error) => return tracing::error!(%error, "failed to encode a reply"),
-        };
+            Err(error) => tracing::error!(%error, "failed to encode a reply"),
+        }
+    }
+
+    pub(crate) fn send_frame(self, frame: Frame) {
         match self {
             ReplySender::Transport(reply_to) => reply_to.send(frame),
             #[cfg(test)]
@@ -346,6 +390,16 @@ pub(crate) enum Reply {
     Refused(String),
     /// The receiver's Raft positions by log number, and the metadata group's members.
     Positions(Vec<(u64, RaftPosition)>, Members),
+}
+
+impl Reply {
+    /// Whether this reply to an append accepts its sender as the current leader.
+    pub(crate) fn accepts_leader(&self) -> bool {
+        matches!(
+            self,
+            Self::Appended | Self::AppendedUpTo(_) | Self::Conflict
+        )
+    }
 }
 
 /// The metadata group's members according to one node's log.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
+use warren_transport::{RoundTripMax, ShardThreads};
 
 use crate::BlockingPool;
 
@@ -15,7 +16,7 @@ pub struct ShardsConfig {
     /// Interval between a leader's heartbeats.
     pub heartbeat: Duration,
     /// How long after a leader's last message a follower refuses to vote for another node. A
-    /// replica starts an election after 1.5 to 2 times this long without a leader.
+    /// replica starts an election after 1.25 to 2 times this long without a leader.
     pub lease: Duration,
     /// Time after which an append is resent. Leader failure is detected by heartbeats, not by this
     /// timeout.
@@ -24,6 +25,8 @@ pub struct ShardsConfig {
     pub catch_up_timeout: Duration,
     /// Rate limit for all snapshots that this node sends; 0 means unlimited.
     pub snapshot_bytes_per_second: u64,
+    /// Where the groups run. With `None`, they run on the runtime that creates [`crate::Shards`].
+    pub threads: Option<ShardThreads>,
     /// Where disk reads and checksums run.
     pub blocking: BlockingPool,
     /// Seed of all randomness. In production it is chosen at random at each start.
@@ -41,8 +44,19 @@ impl ShardsConfig {
             append_timeout: Duration::from_secs(5),
             catch_up_timeout: Duration::from_secs(600),
             snapshot_bytes_per_second: 0,
+            threads: None,
             blocking: BlockingPool::Threads,
             seed,
+        }
+    }
+
+    /// Scales the timers for a slower network.
+    #[must_use]
+    pub fn with_round_trip_max(self, round_trip_max: RoundTripMax) -> Self {
+        Self {
+            heartbeat: round_trip_max.scale_shard_timer(self.heartbeat),
+            lease: round_trip_max.scale_shard_timer(self.lease),
+            ..self
         }
     }
 

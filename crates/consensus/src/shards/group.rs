@@ -13,9 +13,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{Instant as _, RaftMetrics, ServerState};
-use openraft_rt_tokio::TokioInstant;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -25,7 +24,7 @@ use warren_storage::StorageError;
 use warren_transport::TrafficClass;
 
 use super::config::{ShardOpenError, ShardsConfig};
-use super::heartbeats::LeaderMonitor;
+use super::leader_monitor::LeaderMonitor;
 use super::leadership::LogHistory;
 use super::machine::ShardMachine;
 use super::replica::Replica;
@@ -34,8 +33,9 @@ use super::snapshots::SnapshotTransfer;
 use super::status::{ReplicaStatus, ShardStatus};
 use crate::raft::entry::proposed_payload;
 use crate::raft::flow_control::Throttle;
+use crate::raft::follower_acks::FollowerAcks;
 use crate::raft::heartbeat_ack::HeartbeatAcker;
-use crate::raft::in_order::{self, CallQueue};
+use crate::raft::in_order::CallQueue;
 use crate::raft::log::{self, RaftLog};
 use crate::raft::network::{GroupNetwork, NetworkConfig};
 use crate::raft::vote_policy::VotePolicy;
@@ -67,6 +67,7 @@ pub(crate) struct ShardGroup {
     metrics: MetricsReceiver,
     log: RaftLog,
     pub(super) heartbeat_acker: Arc<HeartbeatAcker>,
+    pub(super) acks: Arc<FollowerAcks>,
     /// Keeps proposals in order on their way to openraft.
     proposals: Arc<CallQueue>,
     /// The last snapshot transfer to this node. Locked while a part is being processed.
@@ -92,6 +93,8 @@ pub(crate) struct ShardGroup {
     pub(super) vote_policy: Mutex<VotePolicy>,
     /// Counts heartbeat intervals without a message from the leader.
     pub(super) leader_monitor: LeaderMonitor,
+    /// Whether openraft's election timer is enabled.
+    pub(super) runs_timer: AtomicBool,
     spawner: Spawner,
     runtime: tokio::runtime::Handle,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -173,12 +176,14 @@ impl ShardGroup {
         }
         let machine = ShardMachine::new(Arc::clone(&feed), log.clone());
         let running = machine.running();
+        let acks = Arc::new(FollowerAcks::new(config.lease));
         let network = GroupNetwork {
             wire,
             config: network_config(shard, &config),
             generations: generations.clone(),
             blocking: config.blocking,
             throttle,
+            acks: Some(Arc::clone(&acks)),
         };
         let seed = config.seed ^ config.node.0 ^ (u64::from(shard.0) + 1).rotate_left(40);
         let spawner = Spawner::new(seed);
@@ -206,6 +211,7 @@ impl ShardGroup {
             };
         Ok(Arc::new(Self {
             shard,
+            leader_monitor: LeaderMonitor::new(&config, seed),
             config,
             generations,
             metrics: raft.metrics(),
@@ -213,6 +219,7 @@ impl ShardGroup {
             feed,
             log,
             heartbeat_acker,
+            acks,
             proposals: Arc::default(),
             incoming: Arc::default(),
             log_history: Mutex::default(),
@@ -225,7 +232,7 @@ impl ShardGroup {
             ended: AtomicBool::new(false),
             votes_from,
             vote_policy: Mutex::new(VotePolicy::for_shard(votes_from, last_cleared)),
-            leader_monitor: LeaderMonitor::new(),
+            runs_timer: AtomicBool::new(true),
             spawner,
             runtime,
             tasks: Mutex::default(),
@@ -268,7 +275,7 @@ impl ShardGroup {
         tasks.push(self.spawn(async move { group.purge_released().await }));
     }
 
-    /// Spawns a task that may call openraft on the groups' runtime.
+    /// Spawns a task that may call openraft on the group's runtime.
     pub(super) fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
@@ -285,8 +292,8 @@ impl ShardGroup {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// Passes an entry to openraft within the call. If openraft's queue is full, a task waits for
-    /// room, and later proposals queue behind it.
+    /// Passes an entry to openraft within the call. If openraft's queue is full or its lease must be
+    /// renewed, a task waits for that, and later proposals queue behind it.
     pub(crate) fn propose(self: &Arc<Self>, term: u64, payload: Bytes) -> bool {
         if self.feed.leading() != Some(term) {
             return false;
@@ -303,12 +310,13 @@ impl ShardGroup {
                 feed.fence(term);
             }
         });
-        let (raft, feed) = (self.raft.clone(), Arc::clone(&self.feed));
+        let group = Arc::clone(self);
         let write = async move {
-            let write = raft.write(payload).with_leader(leader);
+            group.renew_raft_lease().await;
+            let write = group.raft.write(payload).with_leader(leader);
             let sent = write.responder(callback).await;
             if sent.is_err() {
-                feed.fence(term);
+                group.feed.fence(term);
             }
             sent.is_ok()
         };
@@ -319,30 +327,10 @@ impl ShardGroup {
     }
 
     /// Whether this node is the only voter, or `None` while the voters are unknown.
-    fn is_only_voter(metrics: &Metrics) -> Option<bool> {
+    pub(super) fn is_only_voter(metrics: &Metrics) -> Option<bool> {
         let mut voters = metrics.membership_config.voter_ids();
         let first = voters.next()?;
         Some(first == metrics.id && voters.next().is_none())
-    }
-
-    /// Called once per heartbeat interval. A leader sends a heartbeat to each replica; a follower
-    /// runs its election timer only while the leader is unresponsive. Never waits: the heartbeat is
-    /// skipped if openraft's queue is full.
-    pub(super) fn heartbeat_tick(&self) {
-        let (state, last_log) =
-            self.with_metrics(|metrics| (metrics.state, metrics.last_log_index));
-        let leads = state == ServerState::Leader;
-        let leader_suspected = self.leader_monitor.tick();
-        self.raft.runtime_config().tick(!leads && leader_suspected);
-        if !leads {
-            return;
-        }
-        self.log_history.lock().sample(last_log);
-        let trigger = self.raft.trigger();
-        let sent = in_order::poll_first(&mut std::pin::pin!(trigger.heartbeat()));
-        if let Poll::Ready(Err(error)) = sent {
-            tracing::debug!(shard = self.shard.0, %error, "failed to send a heartbeat");
-        }
     }
 
     /// Reads the payload of a log entry.
@@ -421,26 +409,6 @@ impl ShardGroup {
         tokio::time::timeout(timeout, waiting).await.ok().flatten()
     }
 
-    /// Whether this node is the leader and a quorum has acknowledged it within the last `lease`.
-    pub(crate) fn has_leader_lease(&self, lease: Duration) -> bool {
-        if self.feed.leading().is_none() {
-            return false;
-        }
-        self.with_metrics(|metrics| {
-            if metrics.state != ServerState::Leader {
-                return false;
-            }
-            let recent = metrics
-                .last_quorum_acked
-                .is_some_and(|acked| TokioInstant::now() - acked.into_inner() <= lease);
-            recent
-                || metrics
-                    .membership_config
-                    .voter_ids()
-                    .all(|voter| voter == self.me())
-        })
-    }
-
     pub(crate) fn status(&self) -> ShardStatus {
         let (applied, checkpointed) = self.feed.progress();
         self.with_metrics(|metrics| ShardStatus {
@@ -479,7 +447,7 @@ impl ShardGroup {
                 .map(|(node, matched)| ReplicaStatus {
                     node: *node,
                     matched: matched.map(|id| id.index),
-                    acked_ago: acked_ago(metrics, *node),
+                    acked_ago: self.acked_ago(metrics, *node),
                 })
                 .collect(),
             failure: metrics
@@ -523,15 +491,6 @@ impl ShardGroup {
         forgotten.map_err(std::io::Error::other)?;
         self.log.finish_clearing(through).await
     }
-}
-
-/// On the leader, returns the age of the newest request that `node` has acknowledged.
-fn acked_ago(metrics: &Metrics, node: NodeId) -> Option<Duration> {
-    if node == metrics.id {
-        return Some(Duration::ZERO);
-    }
-    let sent = (*metrics.heartbeat.as_ref()?.get(&node)?)?;
-    Some(TokioInstant::now() - sent.into_inner())
 }
 
 /// Returns the voter sets of the newest membership, which takes effect as soon as it is in the log,

@@ -65,7 +65,7 @@ impl fmt::Debug for Shards {
 
 impl Shards {
     /// Creates an empty set of groups on the storage that `generations` wraps. Must be called on
-    /// the tokio runtime that will run the groups' tasks.
+    /// the tokio runtime that will send the heartbeats.
     #[must_use]
     pub fn new(config: ShardsConfig, generations: DataGenerations) -> Self {
         Self {
@@ -102,9 +102,10 @@ impl Shards {
         for group in groups.values() {
             group.run();
         }
-        drop(inner.runtime.spawn(heartbeats::run_heartbeats(
+        drop(inner.runtime.spawn(heartbeats::run(
             Arc::downgrade(&inner.groups),
-            inner.config.heartbeat,
+            Arc::clone(&inner.wire),
+            Arc::clone(&inner.config),
         )));
     }
 
@@ -141,17 +142,19 @@ impl Shards {
         if inner.stopped.load(Ordering::Acquire) {
             return Err(ShardOpenError::Stopped);
         }
+        let threads = inner.config.threads.as_ref();
+        let runtime = threads.map_or(&inner.runtime, |threads| threads.runtime_of(shard));
         let opening = ShardGroup::open(OpenGroupArgs {
             config: Arc::clone(&inner.config),
             generations: inner.generations.clone(),
             wire: Arc::clone(&inner.wire),
             throttle: Arc::clone(&inner.throttle),
-            runtime: inner.runtime.clone(),
+            runtime: runtime.clone(),
             shard,
             replica,
             bootstrap_members,
         });
-        let opened = inner.runtime.spawn(opening).await;
+        let opened = runtime.spawn(opening).await;
         let group = opened.map_err(|error| ShardOpenError::Raft {
             shard,
             reason: error.to_string(),
@@ -241,6 +244,13 @@ impl Shards {
     pub fn has_leader_lease(&self, shard: ShardId, lease: Duration) -> bool {
         self.group(shard)
             .is_some_and(|group| group.has_leader_lease(lease))
+    }
+
+    /// Whether this node leads the shard, and no successor can have been elected. The lease is
+    /// shortened by 5 %, to allow for clock drift.
+    #[must_use]
+    pub fn is_sole_leader(&self, shard: ShardId) -> bool {
+        self.has_leader_lease(shard, self.inner.config.lease * 19 / 20)
     }
 
     /// Returns the current status of a shard's group, or `None` if it is not open on this node.
@@ -370,6 +380,12 @@ impl Shards {
         // Use a weak reference: the groups own the gate in which the request may wait.
         let groups = Arc::downgrade(&self.inner.groups);
         self.inner.generations.enter(from, move || {
+            if frame.head == heartbeats::HEAD {
+                if let Some(groups) = groups.upgrade() {
+                    heartbeats::handle_request(&groups, from, &frame.bulk, reply_to);
+                }
+                return;
+            }
             let find = |shard| groups.upgrade()?.read().get(&shard).cloned();
             serve::handle_request(find, from, class, frame, reply_to);
         });

@@ -1,80 +1,205 @@
-//! One timer for the heartbeats of all shard groups on a node.
+//! Node heartbeats: one request per peer carries the heartbeats of all shards that this node leads.
 //!
-//! Heartbeats to one peer then share a packet and wake it only once. With a timer per group, an
-//! idle cluster would use several percent of a core.
+//! They are sent and answered beside openraft, on the runtime of the main links. An idle group
+//! therefore wakes no task, and a busy shard thread cannot delay a heartbeat. openraft's own
+//! heartbeats are used only for a follower that does not acknowledge the node heartbeat, such as one
+//! that has restarted, follows another leader or runs an older release.
+//!
+//! The request has [`HEAD`] as its head and an archived `Vec<Heartbeat>` as its bulk. The bulk of the
+//! reply has one byte per heartbeat, which is 1 if it was acknowledged.
 
-use std::sync::Weak;
-use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::task::Poll;
 
-use tokio::time::MissedTickBehavior;
+use bytes::Bytes;
+use openraft::ServerState;
+use rkyv::{Archive, Deserialize, Serialize, rancor};
+use tokio::time::{Instant, MissedTickBehavior};
+use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_transport::{Frame, TrafficClass};
 
+use super::config::ShardsConfig;
+use super::group::{Metrics, ShardGroup};
 use super::handle::Groups;
+use crate::raft::entry::{LogIdRecord, VoteRecord};
+use crate::raft::wire::{Reply, ReplySender, Wire, WireSlot};
+use crate::raft::{LeaderId, LogId, in_order, log, serve};
 
-/// Ticks every group once per `period`, until the set of groups is dropped.
-pub(super) async fn run_heartbeats(groups: Weak<Groups>, period: Duration) {
-    let mut interval = tokio::time::interval(period);
+/// The head of a node heartbeat. No request to a single group has this prefix.
+pub(super) const HEAD: &[u8] = &[0xff, 0xff, 2];
+
+/// The heartbeat of one shard.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+struct Heartbeat {
+    shard: u16,
+    term: u64,
+    /// The last entry that the receiver has acknowledged.
+    matched: Option<LogIdRecord>,
+    committed: Option<LogIdRecord>,
+}
+
+/// The heartbeats of one interval, by receiver.
+type Batches = BTreeMap<NodeId, Vec<(Arc<ShardGroup>, Heartbeat)>>;
+
+/// Ticks every group once per heartbeat interval, until the set of groups is dropped.
+pub(super) async fn run(groups: Weak<Groups>, wire: Arc<WireSlot>, config: Arc<ShardsConfig>) {
+    let mut interval = tokio::time::interval(config.heartbeat);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        let Some(groups) = groups.upgrade() else {
+        let (Some(groups), Some(wire)) = (groups.upgrade(), wire.get()) else {
             return;
         };
+        let mut batches = Batches::new();
         for group in groups.read().values() {
-            group.heartbeat_tick();
+            group.heartbeat_tick(&*wire, &mut batches);
+        }
+        for (to, batch) in batches {
+            tokio::spawn(send(Arc::clone(&wire), Arc::clone(&config), to, batch));
         }
     }
 }
 
-/// Tracks whether a group's leader is responsive. While it is, no election can be due, so the
-/// follower pauses openraft's election timer, which would be most of an idle group's cost.
-#[derive(Debug)]
-pub(super) struct LeaderMonitor {
-    /// Heartbeat intervals since the leader's last message, capped at [`Self::SUSPECT_AFTER`].
-    missed: AtomicU8,
+async fn send(
+    wire: Arc<dyn Wire>,
+    config: Arc<ShardsConfig>,
+    to: NodeId,
+    batch: Vec<(Arc<ShardGroup>, Heartbeat)>,
+) {
+    let heartbeats: Vec<Heartbeat> = batch.iter().map(|(_, heartbeat)| *heartbeat).collect();
+    let bulk = match rkyv::api::high::to_bytes_in::<_, rancor::Error>(&heartbeats, Vec::new()) {
+        Ok(bulk) => bulk,
+        Err(error) => return tracing::error!(%error, "failed to encode a node heartbeat"),
+    };
+    let (frame, sent_at) = (Frame::new(HEAD, bulk), Instant::now());
+    let reply = wire.request(to, TrafficClass::ShardHeartbeat, frame, config.lease);
+    let acked = reply.await.map(|reply| reply.bulk).unwrap_or_default();
+    for (index, (group, heartbeat)) in batch.into_iter().enumerate() {
+        if acked.get(index) == Some(&1) {
+            let matched = heartbeat.matched.map(LogId::from);
+            group.acks.settle(to, heartbeat.term, sent_at, matched);
+        } else {
+            group.acks.unsettle(to);
+        }
+    }
 }
 
-impl LeaderMonitor {
-    /// Number of intervals without a message after which the leader is suspected. One is too few,
-    /// because a tick can narrowly miss a leader with an equal interval. The total must be far
-    /// shorter than the lease that precedes any election.
-    const SUSPECT_AFTER: u8 = 2;
+/// Answers a peer's node heartbeat.
+pub(super) fn handle_request(groups: &Groups, from: NodeId, bulk: &[u8], reply_to: ReplySender) {
+    let heartbeats = match rkyv::from_bytes::<Vec<Heartbeat>, rancor::Error>(bulk) {
+        Ok(heartbeats) => heartbeats,
+        Err(error) => {
+            tracing::warn!(%from, %error, "failed to decode a node heartbeat");
+            return reply_to.send(&Reply::Failed(error.to_string()));
+        }
+    };
+    let acknowledge = |heartbeat: Heartbeat| {
+        let group = groups.read().get(&ShardId(heartbeat.shard)).cloned();
+        u8::from(group.is_some_and(|group| group.acknowledge(from, heartbeat)))
+    };
+    let acked: Vec<u8> = heartbeats.into_iter().map(acknowledge).collect();
+    reply_to.send_frame(Frame::new(Bytes::new(), acked));
+}
 
-    /// Creates a monitor for a group that has not heard from any leader yet.
-    pub(super) fn new() -> Self {
-        Self {
-            missed: AtomicU8::new(Self::SUSPECT_AFTER),
+impl ShardGroup {
+    /// A leader adds a heartbeat for each replica to `batches`; a follower runs its election timer
+    /// only while the leader is unresponsive.
+    fn heartbeat_tick(self: &Arc<Self>, wire: &dyn Wire, batches: &mut Batches) {
+        if self.ended.load(Ordering::Acquire) {
+            return;
+        }
+        let needs_raft = self.with_metrics(|metrics| {
+            let leads = metrics.state == ServerState::Leader;
+            leads.then(|| self.add_heartbeats(metrics, wire, batches))
+        });
+        let runs_timer = self.leader_monitor.tick() && needs_raft.is_none();
+        // Setting the flag wakes openraft's timer task, even if the value stays the same.
+        if self.runs_timer.swap(runs_timer, Ordering::Relaxed) != runs_timer {
+            self.raft.runtime_config().tick(runs_timer);
+        }
+        if needs_raft == Some(true) {
+            self.send_raft_heartbeat();
         }
     }
 
-    /// Records a message from the leader.
-    pub(super) fn reset(&self) {
-        self.missed.store(0, Ordering::Relaxed);
+    /// Makes openraft send a heartbeat to the followers that are not settled. Never waits: the
+    /// heartbeat is skipped if openraft's queue is full.
+    pub(super) fn send_raft_heartbeat(&self) {
+        let trigger = self.raft.trigger();
+        let sent = in_order::poll_first(&mut std::pin::pin!(trigger.heartbeat()));
+        if let Poll::Ready(Err(error)) = sent {
+            tracing::debug!(shard = self.shard.0, %error, "failed to send a heartbeat");
+        }
     }
 
-    /// Counts one heartbeat interval and returns whether the leader is suspected.
-    pub(super) fn tick(&self) -> bool {
-        // A concurrent reset can be lost, but only until the leader's next message.
-        let missed = self.missed.load(Ordering::Relaxed).saturating_add(1);
-        self.missed
-            .store(missed.min(Self::SUSPECT_AFTER), Ordering::Relaxed);
-        missed >= Self::SUSPECT_AFTER
+    /// Adds this leader's heartbeats to `batches`. Returns whether openraft must send its own too.
+    fn add_heartbeats(
+        self: &Arc<Self>,
+        metrics: &Metrics,
+        wire: &dyn Wire,
+        batches: &mut Batches,
+    ) -> bool {
+        let term = metrics.current_term;
+        self.log_history.lock().sample(metrics.last_log_index);
+        // During a leadership transfer, openraft decides when the heartbeats end.
+        let is_fenced = self.feed.is_fenced(term);
+        let mut needs_raft = false;
+        let replicas = metrics.replication.iter().flatten();
+        for (&node, &matched) in replicas.filter(|(node, _)| **node != self.me()) {
+            let Some(level) = wire.peer_level(node) else {
+                continue;
+            };
+            if is_fenced || level < FeatureLevel::NODE_HEARTBEATS {
+                self.acks.unsettle(node);
+            } else {
+                let heartbeat = Heartbeat {
+                    shard: self.shard.0,
+                    term,
+                    matched: matched.map(Into::into),
+                    committed: metrics.cluster_committed.map(Into::into),
+                };
+                let batch = batches.entry(node).or_default();
+                batch.push((Arc::clone(self), heartbeat));
+            }
+            // While entries are in flight, openraft's lease must not depend on the follower's disk.
+            let lags = matched.map(|id| id.index) < metrics.last_log_index;
+            needs_raft |= lags || !self.acks.is_settled(node, term, None);
+        }
+        needs_raft
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::LeaderMonitor;
-
-    #[test]
-    fn leader_is_suspected_after_two_missed_heartbeats() {
-        let monitor = LeaderMonitor::new();
-        assert!(monitor.tick(), "no leader has been seen yet");
-        monitor.reset();
-        assert!(!monitor.tick());
-        monitor.reset();
-        assert!(!monitor.tick(), "each message resets the count");
-        assert!(monitor.tick());
-        assert!(monitor.tick());
+    /// Returns whether this follower acknowledges a heartbeat from `from`. openraft receives it only
+    /// if it commits further entries.
+    fn acknowledge(self: &Arc<Self>, from: NodeId, heartbeat: Heartbeat) -> bool {
+        let (term, matched) = (heartbeat.term, heartbeat.matched.map(LogId::from));
+        let leader = LeaderId {
+            term,
+            node_id: from,
+        };
+        let bound = self.generations.enforced_bound(log::group_of(self.shard));
+        if self.ended.load(Ordering::Acquire)
+            || bound.is_some()
+            || !self.heartbeat_acker.try_ack_heartbeat(leader, matched)
+        {
+            return false;
+        }
+        self.leader_monitor.record_node_heartbeat();
+        let applicable = heartbeat.committed.map(LogId::from).min(matched);
+        if self.with_metrics(|metrics| metrics.last_applied < applicable) {
+            let vote = VoteRecord {
+                term,
+                node: from,
+                committed: true,
+            };
+            let request =
+                serve::append_request(vote, heartbeat.matched, heartbeat.committed, Vec::new());
+            // The first poll submits the request. If openraft's queue is full, the next heartbeat
+            // repeats it.
+            let mut append = std::pin::pin!(self.raft.append_entries(request));
+            drop(in_order::poll_first(&mut append));
+        }
+        true
     }
 }

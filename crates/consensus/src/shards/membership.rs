@@ -156,6 +156,7 @@ impl ShardGroup {
                 operation,
                 waited: COMMIT_TIMEOUT,
             };
+            self.renew_raft_lease().await;
             match tokio::time::timeout_at(until, change()).await {
                 Ok(Ok(_)) => return Ok(()),
                 Err(_) => return Err(timed_out),

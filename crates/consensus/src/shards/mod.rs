@@ -20,13 +20,15 @@
 //! # Cost
 //! An entry wakes no task of this module: it is passed to openraft within `propose` and to the
 //! replica within `apply`. It is copied once when encoded for the log, and once per follower if
-//! several entries are packed into one append.
+//! several entries are packed into one append. An idle group wakes no task at all.
 
 mod config;
 mod group;
 mod handle;
 mod heartbeats;
+mod leader_monitor;
 mod leadership;
+mod lease;
 mod machine;
 mod membership;
 mod replica;

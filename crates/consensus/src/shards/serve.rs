@@ -77,8 +77,8 @@ impl ShardGroup {
                     let group = Arc::clone(self);
                     let append = async move {
                         let reply = serve::append(raft, acker, rpc).await;
-                        if accepts_leader(&reply) {
-                            group.leader_monitor.reset();
+                        if reply.accepts_leader() {
+                            group.leader_monitor.record_append();
                         }
                         reply
                     };
@@ -92,6 +92,7 @@ impl ShardGroup {
                     acker,
                     &self.vote_policy,
                     bound,
+                    self.is_acked_within(self.config.lease),
                     VoteKind::Vote,
                     candidacy,
                 );
@@ -103,6 +104,7 @@ impl ShardGroup {
                     acker,
                     &self.vote_policy,
                     bound,
+                    self.is_acked_within(self.config.lease),
                     VoteKind::PreVote,
                     candidacy,
                 );
@@ -143,14 +145,6 @@ impl ShardGroup {
             )),
         }
     }
-}
-
-/// Whether the reply to an append accepts its sender as the current leader.
-fn accepts_leader(reply: &Reply) -> bool {
-    matches!(
-        reply,
-        Reply::Appended | Reply::AppendedUpTo(_) | Reply::Conflict
-    )
 }
 
 fn decode_entries(

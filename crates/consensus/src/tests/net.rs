@@ -305,6 +305,20 @@ impl Wire for Endpoint {
         })
     }
 
+    fn request_for_shard(
+        &self,
+        to: NodeId,
+        _: warren_model::ShardId,
+        frame: Frame,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Frame, RequestError>> {
+        self.request(to, TrafficClass::Shard, frame, timeout)
+    }
+
+    fn peer_level(&self, node: NodeId) -> Option<warren_model::FeatureLevel> {
+        (self.is_linked(node)).then_some(warren_model::FeatureLevel::NEWEST)
+    }
+
     fn is_linked(&self, to: NodeId) -> bool {
         self.net.state.lock().links.contains_key(&pair(self.me, to))
     }

@@ -11,7 +11,7 @@ pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
     if links.is_empty() {
         return;
     }
-    let gauges: [Family<LinkStatus, f64>; 3] = [
+    let gauges: [Family<LinkStatus, f64>; 4] = [
         (
             "warren_link_rtt_seconds",
             "Round-trip time to the peer, as estimated by QUIC",
@@ -26,6 +26,11 @@ pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
             "warren_link_age_seconds",
             "Time since the link was established",
             |link| link.age.as_secs_f64(),
+        ),
+        (
+            "warren_link_thread_links",
+            "Open connections between the shard threads of this node and the peer",
+            |link| link.thread_links as f64,
         ),
     ];
     for (name, help, value_of) in gauges {

@@ -121,6 +121,8 @@ pub struct LinkStatus {
     pub sent_bytes: u64,
     /// Packets that were lost and retransmitted.
     pub lost_packets: u64,
+    /// Open connections between the shard threads of the two nodes.
+    pub thread_links: usize,
     /// Frame counts per traffic class.
     pub classes: Vec<ClassTraffic>,
 }
@@ -142,6 +144,7 @@ impl Admin {
                 received_bytes: link.received_bytes,
                 sent_bytes: link.sent_bytes,
                 lost_packets: link.lost_packets,
+                thread_links: link.thread_links,
                 classes: link.classes.into(),
             })
             .collect()

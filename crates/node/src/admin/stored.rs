@@ -4,7 +4,6 @@
 //! stores. During an outage, this count shows operators that the messages are not lost.
 
 use crate::admin::Admin;
-use crate::cluster::directory::assignment::worker_index_of_shard;
 use crate::cluster::rpc::AdminRequest;
 use crate::worker::WorkerMessage;
 use serde::{Deserialize, Serialize};
@@ -58,7 +57,9 @@ impl Admin {
             let (sender, receiver) = oneshot::channel();
             let request = WorkerMessage::StoredCounts(shard, sender);
             // A failure drops the sender, which the receiver reports.
-            let _ = self.workers.send(worker_index_of_shard(shard), request);
+            let _ = self
+                .workers
+                .send(self.workers.index_of_shard(shard), request);
             let Ok(counts) = receiver.await else { continue };
             let stored = all.entry(shard.0).or_default();
             stored.applied = counts.applied;

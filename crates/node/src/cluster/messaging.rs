@@ -22,7 +22,12 @@ pub(crate) struct Unreachable;
 
 /// The queue workers of this node, as sessions see them.
 pub(crate) trait LocalWorkers: Send + Sync {
-    fn send_from_session(&self, worker: u8, message: ToQueueLeader) -> Result<(), Unreachable>;
+    fn send_from_session(
+        &self,
+        cluster: &Cluster,
+        slot: u8,
+        message: ToQueueLeader,
+    ) -> Result<(), Unreachable>;
 }
 
 /// Holds the inboxes of this node's sessions, and reaches any session or worker in the cluster.
@@ -54,7 +59,9 @@ impl Messenger {
         message: ToQueueLeader,
     ) -> Result<(), Unreachable> {
         if address.node == self.cluster.id() {
-            return self.workers.send_from_session(address.worker, message);
+            return self
+                .workers
+                .send_from_session(&self.cluster, address.worker, message);
         }
         let frame =
             encode_to_worker(address.worker, &message, self.cluster.level()).map_err(|error| {

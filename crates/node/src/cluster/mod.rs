@@ -8,6 +8,7 @@ pub(crate) mod broadcast;
 pub(crate) mod directory;
 pub(crate) mod inbox;
 pub(crate) mod messaging;
+pub(crate) mod round_trips;
 pub(crate) mod rpc;
 pub(crate) mod wire;
 
@@ -48,6 +49,8 @@ pub(crate) struct Cluster {
     /// Peers that currently have a link to this node.
     pub(crate) linked_peers: RwLock<BTreeSet<NodeId>>,
     pub(crate) assignment: OnceLock<AssignmentCache>,
+    /// Why the links are too slow for this node's timers, if they are.
+    pub(crate) network_failure: RwLock<Option<String>>,
     leaders: ShardLeaders,
     loopback: Box<dyn Loopback>,
 }
@@ -60,6 +63,7 @@ impl Cluster {
             transport: OnceLock::new(),
             linked_peers: RwLock::default(),
             assignment: OnceLock::new(),
+            network_failure: RwLock::default(),
             leaders: ShardLeaders::default(),
             loopback,
         }

@@ -15,7 +15,8 @@ use crate::auth::roster::Roster;
 use crate::cluster::Cluster;
 use crate::cluster::directory::assignment::AssignmentCache;
 use crate::cluster::messaging::Messenger;
-use crate::config::Config;
+use crate::cluster::round_trips::watch_round_trips;
+use crate::config::{Config, Runtimes};
 use crate::connection::ConnectionHandles;
 use crate::connection::registry::Registry;
 use crate::local::{LocalNode, random_bytes};
@@ -34,7 +35,6 @@ use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::time::Instant;
 use warren_consensus::{BlockingPool, DataGenerations, Metadata, Shards, ShardsConfig};
 use warren_model::command::PasswordHashing;
@@ -47,25 +47,25 @@ const LINK_VERSION: u32 = 2;
 impl Node {
     /// Starts a node.
     ///
-    /// Peer links and consensus run on the calling runtime, which should be otherwise idle so that
-    /// heartbeats and leases stay on time under load. Queue workers run on `runtime`, and so should
-    /// [`Node::serve`].
+    /// The main peer links, the metadata group and the shards' heartbeats run on the calling
+    /// runtime, which should be otherwise idle so that they stay on time under load.
+    /// [`Node::serve`] should run on [`Runtimes::work`].
     // Boxed, like the other start and stop functions. Otherwise every crate that awaits this future
     // would compile all of it again, including consensus and transport.
     pub fn start(
         config: Config,
         storage: Arc<dyn Storage>,
         network: Arc<dyn Network>,
-        runtime: Handle,
+        runtimes: Runtimes,
     ) -> BoxFuture<'static, Result<Arc<Self>, NodeError>> {
-        Self::unboxed_start(config, storage, network, runtime).boxed()
+        Self::unboxed_start(config, storage, network, runtimes).boxed()
     }
 
     async fn unboxed_start(
         config: Config,
         storage: Arc<dyn Storage>,
         network: Arc<dyn Network>,
-        runtime: Handle,
+        runtimes: Runtimes,
     ) -> Result<Arc<Self>, NodeError> {
         let mut random = match config.seed {
             Some(seed) => StdRng::seed_from_u64(seed),
@@ -74,7 +74,9 @@ impl Node {
         let generations = DataGenerations::new(storage);
         let storage = generations.storage();
         let (id, incarnation) = load_identity(&*storage, &mut random)?;
-        let (workers, inboxes) = WorkerInboxes::new();
+        let (runtime, threads) = (runtimes.work, runtimes.shards);
+        let round_trip_max = config.settings.round_trip_max;
+        let (workers, inboxes) = WorkerInboxes::new(threads.runtimes().len());
         let (raft_seed, shards_seed, quic_seed) = (
             random.next_u64(),
             random.next_u64(),
@@ -105,7 +107,8 @@ impl Node {
         let shards_config = ShardsConfig {
             snapshot_bytes_per_second: config.settings.snapshot_bytes_per_second,
             blocking,
-            ..ShardsConfig::new(id, shards_seed)
+            threads: Some(threads.clone()),
+            ..ShardsConfig::new(id, shards_seed).with_round_trip_max(round_trip_max)
         };
         let shards = Shards::new(shards_config, generations.clone());
         let local = LocalNode::new(id, incarnation, config, runtime.clone(), random);
@@ -120,7 +123,8 @@ impl Node {
             &config.name,
             &config.address,
             raft_seed,
-        );
+        )
+        .with_round_trip_max(round_trip_max);
         group.amqp = config.amqp.clone();
         group.http = config.http.clone();
         group.seeds = config.peers.clone();
@@ -153,9 +157,9 @@ impl Node {
             unreachable!("metadata group opened twice");
         }
         let handles = Arc::new(node.worker_handles());
-        for (index, inbox) in (0..).zip(inboxes) {
+        for ((index, inbox), thread) in (0..).zip(inboxes).zip(threads.runtimes()) {
             let (worker, node) = (Worker::run(handles.clone(), index, inbox), node.clone());
-            runtime.spawn(async move {
+            thread.spawn(async move {
                 // The callbacks refer to the node weakly, and must work while any worker runs.
                 let _node = node;
                 worker.await;
@@ -176,7 +180,10 @@ impl Node {
             hello,
             config.tls.clone(),
             config.peers.clone(),
-        );
+        )
+        .with_round_trip_max(round_trip_max);
+        links.threads = Some(threads);
+        links.first_thread_port = config.settings.first_thread_port;
         links.rng_seed = quic_seed;
         let transport = Transport::start(links, network, wiring).await?;
         let _ = node.cluster.transport.set(transport.clone());
@@ -184,6 +191,7 @@ impl Node {
         metadata.start(transport);
         runtime.spawn(Placer::run(node.placement.clone()));
         runtime.spawn(log_quorum_changes(node.placement.clone()));
+        runtime.spawn(watch_round_trips(Arc::downgrade(&node.cluster)));
         runtime.spawn(watch_disk(node.alarms.clone()));
         runtime.spawn(broadcast_usage(node.access.clone()));
         let rollback_status = node.metadata().watch_rollback_status();

@@ -8,11 +8,12 @@ use crate::auth::audit;
 use crate::cluster::Loopback;
 use crate::cluster::directory::leaders::{self, AnnouncedLeader};
 use crate::cluster::inbox::InboxMessage;
+use crate::cluster::messaging::LocalWorkers;
 use crate::cluster::wire::{NodeMessage, PeerMessage, decode_from_peer, decode_to_session};
 use crate::placement::placer;
 use crate::publish::replies;
 use crate::stats::churn::ChurnEvent;
-use crate::worker::{ShardMessage, WorkerMessage, worker_index_at};
+use crate::worker::{ShardMessage, WorkerMessage};
 use futures::future::BoxFuture;
 use std::sync::Weak;
 use warren_consensus::MetadataHooks;
@@ -67,9 +68,10 @@ impl MetadataHooks for NodeCallbacks {
                     };
                     if queue_leader == Some(node.id()) {
                         // Workers live as long as the node.
-                        let _ = node
-                            .workers
-                            .send(worker_index_at(*id, *place), WorkerMessage::Created(*id));
+                        let _ = node.workers.send(
+                            node.workers.index_at(*id, *place),
+                            WorkerMessage::Created(*id),
+                        );
                     }
                 }
                 TableEvent::QueueSettingsChanged => settings_changed = true,
@@ -185,8 +187,8 @@ impl Handler for NodeCallbacks {
                 replies::receive(&node.publish, &frame)
             }
             TrafficClass::Publish => decode_from_peer(frame).map(|message| match message {
-                PeerMessage::Worker(worker, message) => {
-                    let _ = node.workers.send(worker, WorkerMessage::Session(message));
+                PeerMessage::Worker(slot, message) => {
+                    let _ = node.workers.send_from_session(&node.cluster, slot, message);
                 }
                 PeerMessage::Node(message) => node.handle_node_message(from, message),
             }),

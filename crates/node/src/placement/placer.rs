@@ -19,7 +19,7 @@ use crate::cluster::wire::{LastLogIndex, NodeMessage};
 use crate::placement::PlacementView;
 use crate::placement::hand_over;
 use crate::worker::store::state_keys;
-use crate::worker::{LEADER_LEASE, ShardMessage, open_replica};
+use crate::worker::{ShardMessage, open_replica};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -532,5 +532,5 @@ pub(crate) fn has_removed(leader: &PlacementView, shard: ShardId, node: NodeId) 
                     && !status.learners.contains(&node)
             })
             // Require a valid leader lease: a later leader may have added the node again.
-            && leader.shards.has_leader_lease(shard, LEADER_LEASE)
+            && leader.shards.is_sole_leader(shard)
 }

@@ -14,7 +14,6 @@
 use crate::cluster::rpc::{AdminRequest, NodeResponses};
 use crate::placement::PlacementView;
 use crate::placement::placer::has_caught_up;
-use crate::worker::LEADER_LEASE;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -148,7 +147,7 @@ impl PlacementView {
         let led = self.cluster.leaders().led_by(self.cluster.id()).into_iter();
         let led = led.map(|(shard, _)| shard);
         let led: Vec<ShardId> = led
-            .filter(|shard| self.shards.has_leader_lease(*shard, LEADER_LEASE))
+            .filter(|shard| self.shards.is_sole_leader(*shard))
             .collect();
         let keeps_quorum = |shard: &&ShardId| {
             let status = self.shards.status(**shard);

@@ -8,7 +8,7 @@ use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, cc_keys};
 use crate::auth::audit::{self, Actor};
 use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
-use crate::cluster::directory::assignment::{RingAssignment, WorkerAddress, worker_index_of_queue};
+use crate::cluster::directory::assignment::{RingAssignment, WorkerAddress, slot_of_queue};
 use crate::cluster::inbox::ReplyHeader;
 use crate::publish::replies;
 use smallvec::SmallVec;
@@ -316,7 +316,7 @@ impl Publisher {
             QueueLocation::Node(node, incarnation) => {
                 let (leader, worker) = (
                     assignment.node_if_up(node, incarnation),
-                    worker_index_of_queue(queue),
+                    slot_of_queue(queue),
                 );
                 leader.map(|node| BatchTarget::Worker(WorkerAddress { node, worker }))
             }

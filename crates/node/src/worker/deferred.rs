@@ -51,6 +51,8 @@ impl Worker {
                 (call.session().node, Some(call.session())),
                 call.newest_queue(),
             )
+        } else if let WorkerMessage::Shared(shared) = &message {
+            ((shared.session.node, Some(shared.session)), shared.queue())
         } else if let WorkerMessage::PeerGone(node, _)
         | WorkerMessage::Shard(_, ShardMessage::Reattached { node, .. }) = &message
         {

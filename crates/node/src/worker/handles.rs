@@ -4,11 +4,8 @@ use super::{ShardMessage, WorkerMessage};
 use crate::alarms::Alarms;
 use crate::auth::proposals::Proposer;
 use crate::cluster::Cluster;
-use crate::cluster::directory::assignment::{WORKER_COUNT, worker_index_of_shard};
 use crate::cluster::directory::leaders::AnnouncedLeader;
-use crate::cluster::messaging::Messenger;
-use crate::cluster::messaging::{LocalWorkers, Unreachable};
-use crate::cluster::wire::ToQueueLeader;
+use crate::cluster::messaging::{Messenger, Unreachable};
 use crate::publish::PublishHandles;
 use crate::stats::Counters;
 use std::sync::Arc;
@@ -61,18 +58,23 @@ impl WorkerHandles {
 pub(crate) struct WorkerInboxes(Arc<[mpsc::UnboundedSender<WorkerMessage>]>);
 
 impl WorkerInboxes {
-    /// Creates a channel for each worker, and also returns the receivers.
-    pub(crate) fn new() -> (Self, Vec<mpsc::UnboundedReceiver<WorkerMessage>>) {
+    /// Creates a channel for each of `count` workers, and also returns the receivers.
+    pub(crate) fn new(count: usize) -> (Self, Vec<mpsc::UnboundedReceiver<WorkerMessage>>) {
         let (senders, receivers): (Vec<_>, Vec<_>) =
-            (0..WORKER_COUNT).map(|_| mpsc::unbounded_channel()).unzip();
+            (0..count).map(|_| mpsc::unbounded_channel()).unzip();
         (Self(senders.into()), receivers)
+    }
+
+    /// Returns the number of workers, which is at most `ShardThreads::MAX`.
+    pub(super) fn count(&self) -> u8 {
+        self.0.len() as u8
     }
 
     /// Sends a message to the local worker of a shard.
     pub(crate) fn send_to_shard(&self, shard: ShardId, message: ShardMessage) {
         // Workers live as long as the node.
         let _ = self.send(
-            worker_index_of_shard(shard),
+            self.index_of_shard(shard),
             WorkerMessage::Shard(shard, message),
         );
     }
@@ -90,11 +92,5 @@ impl WorkerInboxes {
         for worker in self.0.iter() {
             let _ = worker.send(message());
         }
-    }
-}
-
-impl LocalWorkers for WorkerInboxes {
-    fn send_from_session(&self, worker: u8, message: ToQueueLeader) -> Result<(), Unreachable> {
-        self.send(worker, WorkerMessage::Session(message))
     }
 }

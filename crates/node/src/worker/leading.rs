@@ -1,21 +1,16 @@
 //! The shard side of a queue worker: applies committed entries, and creates or drops a shard's
 //! leader when Raft leadership changes.
 
-use super::{ActiveLeader, QueueGroup, ShardMessage, ShardReplica, Worker, worker_index_at};
+use super::{ActiveLeader, QueueGroup, ShardMessage, ShardReplica, Worker};
 use crate::cluster::directory::leaders;
 use crate::worker::WorkerHandles;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 use warren_consensus::{Committed, Leadership};
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};
 use warren_queue::cause::ChangeCause;
 use warren_queue::entry::MessageSpan;
 use warren_queue::leader::{ConsumerRecovery, QueueLeader};
 use warren_queue::shard::ApplyEffect;
-
-/// A leader delivers only if a quorum acknowledged it within this time, which is shorter than the
-/// fastest possible election of a successor.
-pub(crate) const LEADER_LEASE: Duration = Duration::from_millis(190);
 
 impl Worker {
     pub(super) fn handle_shard_message(&mut self, shard: ShardId, message: ShardMessage) {
@@ -141,7 +136,9 @@ impl Worker {
             .map(|leader| leader.node);
         let earlier =
             earlier.and_then(|id| Some((id, handles.cluster.transport()?.datagrams_received(id)?)));
-        let recovery = ConsumerRecovery::new(missing, earlier, self.now.monotonic);
+        let round_trip_max = handles.cluster.settings().round_trip_max;
+        let recovery = ConsumerRecovery::new(missing, earlier, self.now.monotonic)
+            .with_scaled_timeouts(|timeout| round_trip_max.scale_node_timer(timeout));
         let leader = QueueLeader::for_shard((shard, term), state, recovery);
         self.leaders.insert(
             group,
@@ -174,7 +171,7 @@ impl Worker {
 
     pub(super) fn refresh_leader_leases(&mut self) {
         for shard in self.groups().into_iter().filter_map(QueueGroup::shard) {
-            let has_lease = self.handles.shards.has_leader_lease(shard, LEADER_LEASE);
+            let has_lease = self.handles.shards.is_sole_leader(shard);
             self.with_leader(QueueGroup::Shard(shard), |leader, context| {
                 leader.set_lease_valid(has_lease, context)
             });
@@ -190,7 +187,7 @@ impl Worker {
             );
             let of_worker = table
                 .queues_at(location)
-                .filter(|id| worker_index_at(*id, location) == self.index);
+                .filter(|id| self.handles.workers.index_at(*id, location) == self.index);
             (table.index(), of_worker.collect())
         };
         self.with_leader(group, |leader, context| {

@@ -1,10 +1,12 @@
 //! The messages that a queue worker receives from sessions, Raft groups and the rest of the node.
 
+use super::dispatch::SharedMessage;
 use super::store::{JobResult, StoreId};
 use super::{QueueGroup, ShardReplica};
 use crate::cluster::wire::ToQueueLeader;
 use crate::stats::queue_rows::{QueueStatsReport, ReplicaCounts};
 use bytes::Bytes;
+use std::sync::Arc;
 use tokio::sync::oneshot;
 use warren_consensus::{Committed, Leadership};
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};
@@ -15,6 +17,8 @@ use warren_storage::{Scan, StorageError};
 pub(crate) enum WorkerMessage {
     /// A message from a session.
     Session(ToQueueLeader),
+    /// A message from a session that other workers receive too.
+    Shared(Arc<SharedMessage>),
     /// A message about one of this worker's shards.
     Shard(ShardId, ShardMessage),
     /// A queue that this worker serves was added to the routing table.

@@ -1,5 +1,5 @@
 //! Queue workers: the tasks that own this node's queues. Each queue belongs to one worker, so
-//! queues need no locks.
+//! queues need no locks. Each shard thread has one worker.
 //!
 //! A worker performs the I/O for several [`QueueLeader`]s, which are pure state machines: one for
 //! its non-replicated queues, and one for each of its shards that this node leads. In each
@@ -15,6 +15,7 @@
 mod dead_letters;
 mod deferred;
 mod deleting;
+mod dispatch;
 mod environment;
 mod handles;
 mod leading;
@@ -28,13 +29,11 @@ mod snapshots;
 pub(crate) mod store;
 
 pub(crate) use handles::{LeadershipObserver, WorkerHandles, WorkerInboxes};
-pub(crate) use leading::LEADER_LEASE;
 pub(crate) use memory::reclaim_when_scarce;
 pub(crate) use message::{ShardMessage, WorkerMessage};
 pub(crate) use raft_adapter::open_replica;
 pub(crate) use replica::ShardReplica;
 
-use crate::cluster::directory::assignment::{worker_index_of_queue, worker_index_of_shard};
 use crate::cluster::wire::{QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader};
 use crate::stats::queue_rows::QueueStatsReport;
 use dead_letters::DeadLetterForwarder;
@@ -95,14 +94,6 @@ pub(crate) struct Worker {
     deletions: BTreeMap<SessionId, Vec<JoinHandle<()>>>,
 }
 
-/// Returns the index of the worker that serves a queue on its leader.
-pub(crate) fn worker_index_at(queue: QueueId, location: QueueLocation) -> u8 {
-    match location {
-        QueueLocation::Shard(shard) => worker_index_of_shard(shard),
-        QueueLocation::Node(..) => worker_index_of_queue(queue),
-    }
-}
-
 impl Worker {
     pub(crate) async fn run(
         handles: Arc<WorkerHandles>,
@@ -141,10 +132,10 @@ impl Worker {
             wake = worker
                 .end_iteration()
                 .map(|after| started + after.min(SLEEP_MAX));
-            if wake == Some(started) {
-                // More work is due immediately. Yield, because sessions woken by this iteration may
-                // be waiting for this thread, and tokio would otherwise let the worker run for
-                // about a hundred iterations.
+            if wake == Some(started) || !inbox.is_empty() {
+                // More work is due immediately. Yield, because the Raft groups and their links share
+                // this thread, and tokio would otherwise let the worker run for about a hundred
+                // iterations.
                 tokio::task::yield_now().await;
             }
         }
@@ -165,6 +156,7 @@ impl Worker {
     fn handle(&mut self, message: WorkerMessage) {
         match message {
             WorkerMessage::Session(message) => self.handle_session_message(message),
+            WorkerMessage::Shared(shared) => self.handle_shared(shared),
             WorkerMessage::Shard(shard, message) => self.handle_shard_message(shard, message),
             WorkerMessage::Created(queue) => {
                 if let Ok(group) = self.group_of(queue) {
@@ -295,6 +287,9 @@ impl Worker {
         }
         let table = self.handles.cluster.metadata().table().read();
         let location = table.queue_by_id(queue).ok_or(QueueAbsence::Deleted)?.place;
+        if self.handles.workers.index_at(queue, location) != self.index {
+            return Err(QueueAbsence::Elsewhere);
+        }
         let mut groups = self.leaders.keys().copied();
         groups
             .find(|group| group.location(&self.handles) == location)

@@ -23,6 +23,8 @@ pub struct ConsumerRecovery {
     missing: BTreeSet<NodeId>,
     previous_leader: Option<(NodeId, u64)>,
     started_at: Duration,
+    /// The timeouts for the previous leader, for unlinked nodes and for linked nodes.
+    timeouts: [Duration; 3],
 }
 
 impl ConsumerRecovery {
@@ -41,7 +43,15 @@ impl ConsumerRecovery {
             missing,
             previous_leader,
             started_at,
+            timeouts: [PREVIOUS_LEADER_TIMEOUT, UNLINKED_TIMEOUT, LINKED_TIMEOUT],
         }
+    }
+
+    /// Adapts the timeouts to links whose timers are scaled by `scale`.
+    #[must_use]
+    pub fn with_scaled_timeouts(self, scale: impl Fn(Duration) -> Duration) -> Self {
+        let timeouts = self.timeouts.map(scale);
+        Self { timeouts, ..self }
     }
 
     pub(super) fn is_complete(&self) -> bool {
@@ -57,7 +67,7 @@ impl ConsumerRecovery {
     }
 
     pub(super) fn next_deadline(&self, now: Duration) -> Option<Duration> {
-        let waits = [PREVIOUS_LEADER_TIMEOUT, UNLINKED_TIMEOUT, LINKED_TIMEOUT].into_iter();
+        let waits = self.timeouts.into_iter();
         let mut deadlines = waits.map(|wait| self.started_at + wait);
         (!self.is_complete()).then(|| deadlines.find(|at| *at > now))?
     }
@@ -65,14 +75,13 @@ impl ConsumerRecovery {
     /// Stops waiting for the nodes whose timeout has expired.
     pub(super) fn expire(&mut self, now: Duration, env: &dyn LeaderEnv) {
         let waited = now.saturating_sub(self.started_at);
-        if waited < PREVIOUS_LEADER_TIMEOUT || self.is_complete() {
+        let [previous_leader, unlinked, linked] = self.timeouts;
+        if waited < previous_leader || self.is_complete() {
             return;
         }
         self.missing.retain(|node| match env.peer_activity(*node) {
-            None => waited < UNLINKED_TIMEOUT,
-            Some(activity) => {
-                waited < LINKED_TIMEOUT && self.previous_leader != Some((*node, activity))
-            }
+            None => waited < unlinked,
+            Some(activity) => waited < linked && self.previous_leader != Some((*node, activity)),
         });
     }
 }

@@ -23,6 +23,7 @@ use crate::listen::proxy::TrustedProxies;
 use serde::Deserialize;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use warren_transport::RoundTripMax;
 
 /// Why a configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -89,6 +90,8 @@ pub struct ConfigFile {
     pub default: DefaultSection,
     /// Definitions to import at startup.
     pub definitions: DefinitionsSection,
+    /// The use of the machine's cores.
+    pub runtime: RuntimeSection,
     /// Protocol and resource limits.
     pub limits: LimitsSection,
     /// Restrictions on clients in addition to RabbitMQ's permissions.
@@ -192,6 +195,11 @@ pub struct ClusterSection {
     pub peers_dns: Option<String>,
     /// How many nodes `peers_dns` must list before a new node bootstraps or joins a cluster.
     pub initial_size: Option<usize>,
+    /// The round-trip time between nodes that all timers allow for. Must be equal on all nodes.
+    #[serde(deserialize_with = "units::milliseconds")]
+    pub round_trip_max_ms: u64,
+    /// The first of the consecutive UDP ports of the shard threads. With 0, the system chooses.
+    pub first_thread_port: u16,
     /// The number of shards, from 1 to 4096. It is fixed when the cluster is bootstrapped.
     pub shards: u16,
 }
@@ -204,6 +212,8 @@ impl Default for ClusterSection {
             peers: Vec::new(),
             peers_dns: None,
             initial_size: None,
+            round_trip_max_ms: (*RoundTripMax::MILLISECONDS.start()).into(),
+            first_thread_port: 0,
             shards: 12,
         }
     }
@@ -236,6 +246,22 @@ impl DefaultSection {
         let or_guest = |text: &Option<String>| text.as_deref().unwrap_or("guest").to_owned();
         (is_configured || !definitions_have_users)
             .then(|| (or_guest(&self.user), or_guest(&self.password)))
+    }
+}
+
+/// `[runtime]`
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct RuntimeSection {
+    /// The number of threads for shards, and of threads for clients.
+    pub threads: usize,
+}
+
+impl Default for RuntimeSection {
+    fn default() -> Self {
+        Self {
+            threads: crate::threads::available(),
+        }
     }
 }
 

@@ -242,6 +242,26 @@ fn error_in_variable_names_variable() {
 }
 
 #[test]
+fn threads_ports_and_round_trip_are_range_checked() {
+    for (text, expected) in [
+        ("runtime.threads = 0", "1 to 64"),
+        ("runtime.threads = 65", "1 to 64"),
+        ("cluster.round_trip_max_ms = '1s'", "50 to 300"),
+        ("cluster.round_trip_max_ms = 49", "50 to 300"),
+        (
+            "runtime.threads = 2\ncluster.first_thread_port = 7670",
+            "cluster.listen",
+        ),
+        (
+            "runtime.threads = 2\ncluster.first_thread_port = 65535",
+            "below 65536",
+        ),
+    ] {
+        assert!(error(text).contains(expected), "{text}");
+    }
+}
+
+#[test]
 fn sizes_and_durations_accept_units() {
     let limits = |key: &str, value: &str| {
         load(&format!("limits.{key} = {value}"), &[]).map(|file| file.limits)

@@ -1,11 +1,14 @@
 //! Checks the ranges of values and the rules that relate several keys.
 
 use super::{ConfigError, ConfigFile, VerifyMode};
+use warren_transport::{RoundTripMax, ShardThreads};
 
 impl ConfigFile {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
         self.validate_discovery()?;
         self.validate_cluster()?;
+        self.validate_threads()?;
+        self.validate_round_trip()?;
         self.validate_defaults()?;
         self.validate_listeners()?;
         self.validate_tracing()?;
@@ -30,6 +33,33 @@ impl ConfigFile {
             return Ok(());
         };
         self.invalid("cluster.peers_dns", format!("{name:?}"), allowed.into())
+    }
+
+    fn validate_threads(&self) -> Result<(), ConfigError> {
+        let (threads, first) = (self.runtime.threads, self.cluster.first_thread_port);
+        if !(1..=ShardThreads::MAX).contains(&threads) {
+            let allowed = format!("must be in the range 1 to {}", ShardThreads::MAX);
+            return self.invalid("runtime.threads", threads.to_string(), allowed);
+        }
+        let ports = usize::from(first)..usize::from(first) + threads;
+        if first != 0 && (ports.end > 1 << 16 || ports.contains(&self.cluster.listen.port().into()))
+        {
+            let allowed = format!(
+                "the {threads} ports from this one must be below 65536 and must not include that of cluster.listen"
+            );
+            return self.invalid("cluster.first_thread_port", first.to_string(), allowed);
+        }
+        Ok(())
+    }
+
+    fn validate_round_trip(&self) -> Result<(), ConfigError> {
+        let value = self.cluster.round_trip_max_ms;
+        if RoundTripMax::from_millis(value).is_some() {
+            return Ok(());
+        }
+        let (min, max) = RoundTripMax::MILLISECONDS.into_inner();
+        let allowed = format!("must be in the range {min} to {max}");
+        self.invalid("cluster.round_trip_max_ms", value.to_string(), allowed)
     }
 
     fn validate_defaults(&self) -> Result<(), ConfigError> {

@@ -34,7 +34,6 @@ use crate::raft::Member;
 use crate::raft::wire::{LeaderHint, Reply, Request};
 use crate::recovery::RollbackStatus;
 
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longer than a probe, because a join must commit a membership entry.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of lease periods without a lease after which a node probes its peers for another leader.
@@ -111,7 +110,7 @@ impl MetadataCore {
                 leader: Some(leader),
                 cluster,
                 ..
-            }) = self.send_request(peer, &Request::Probe, PROBE_TIMEOUT).await
+            }) = self.send_request(peer, &Request::Probe, self.config.probe_timeout()).await
                 // A link opened before this node became a member may lead to a different cluster.
                 && (own_cluster.is_none() || cluster == own_cluster)
                 && Some(leader.node) != *self.leader.borrow()
@@ -129,7 +128,7 @@ impl MetadataCore {
         let mut fresh: BTreeMap<String, Hello> = BTreeMap::new();
         for peer in peers {
             match self
-                .send_request(peer.node, &Request::Probe, PROBE_TIMEOUT)
+                .send_request(peer.node, &Request::Probe, self.config.probe_timeout())
                 .await
             {
                 Some(Reply::ClusterInfo { fresh: true, .. }) => {
@@ -161,7 +160,7 @@ impl MetadataCore {
                     &Request::BootstrapPromise {
                         names: names.clone(),
                     },
-                    PROBE_TIMEOUT,
+                    self.config.probe_timeout(),
                 )
                 .await
             {

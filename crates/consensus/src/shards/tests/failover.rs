@@ -491,7 +491,9 @@ async fn heartbeat_is_sent_with_exhausted_task_budget() {
     tokio::time::sleep(Duration::from_millis(10)).await;
     let before = sent();
     use_up_budget().await;
-    world.at(leader).group(SHARD).unwrap().heartbeat_tick();
+    let group = world.at(leader).group(SHARD).unwrap();
+    group.acks.unsettle(warren_model::NodeId(leader % 3 + 1));
+    group.send_raft_heartbeat();
     tokio::time::sleep(Duration::from_millis(10)).await;
     assert!(sent() > before);
 }

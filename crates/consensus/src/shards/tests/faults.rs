@@ -57,9 +57,9 @@ async fn run(seed: u64) -> (usize, u64) {
                     .release(SHARD, last.saturating_sub(rng.random_range(0..20)));
             }
         }
-        // Run for about one lease period, to hit the window in which the old leader's entries are
-        // rejected and no successor is elected yet.
-        for _ in 0..rng.random_range(10..120) {
+        // Run for about two lease periods, by which time the old leader's entries are rejected or
+        // a successor is elected.
+        for _ in 0..rng.random_range(10..170) {
             propose(&world, &mut proposed);
             tokio::time::sleep(Duration::from_millis(rng.random_range(1..6))).await;
         }

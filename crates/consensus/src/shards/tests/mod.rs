@@ -7,6 +7,7 @@ mod cluster;
 mod disks;
 mod failover;
 mod faults;
+mod idle;
 mod list_replica;
 mod net;
 mod restarts;

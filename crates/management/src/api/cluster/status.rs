@@ -56,6 +56,8 @@ pub(crate) fn unhealthy_reason(node: &Node) -> Option<String> {
         Some(format!(
             "{failure}; the node restarts once enough disk space is free"
         ))
+    } else if let Some(failure) = node.network_failure() {
+        Some(failure)
     } else if !node.metadata().may_route() || node.is_stopping() {
         Some(not_ready_reason(node))
     } else if node.is_importing_definitions() {

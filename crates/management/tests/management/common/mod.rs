@@ -92,7 +92,7 @@ async fn start_with(peers: &[&str], settings: Settings) -> Arc<Node> {
         config,
         Arc::new(Disk::new().open()),
         Arc::new(TokioNetwork::default()),
-        tokio::runtime::Handle::current(),
+        warren_node::Runtimes::current(2),
     )
     .await
     .unwrap()

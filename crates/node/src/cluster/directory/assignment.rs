@@ -6,27 +6,27 @@ use warren_model::{Incarnation, NodeId, QueueId, ShardId};
 use warren_placement::{Member, REPLICAS, Ring};
 use warren_routing::Table;
 
-/// Number of queue workers per node. It must be equal on all nodes, because sessions address remote
-/// workers by index.
-pub(crate) const WORKER_COUNT: u8 = 4;
+/// Number of worker slots. Sessions address a node's queue workers by slot, because they do not know
+/// how many workers it has. It must be equal on all nodes.
+pub(crate) const SLOT_COUNT: u8 = 4;
 
-/// Identifies a queue worker in the cluster.
+/// Identifies a worker slot in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct WorkerAddress {
     pub(crate) node: NodeId,
     pub(crate) worker: u8,
 }
 
-/// Returns the index of the worker that serves a shard's queues.
-pub(crate) fn worker_index_of_shard(shard: ShardId) -> u8 {
-    (shard.0 % u16::from(WORKER_COUNT)) as u8
+/// Returns the worker slot of a shard's queues.
+pub(crate) fn slot_of_shard(shard: ShardId) -> u8 {
+    (shard.0 % u16::from(SLOT_COUNT)) as u8
 }
 
-/// Returns the index of the worker that serves a non-replicated queue.
-pub(crate) fn worker_index_of_queue(queue: QueueId) -> u8 {
+/// Returns the worker slot of a non-replicated queue.
+pub(crate) fn slot_of_queue(queue: QueueId) -> u8 {
     // Mix all bits: ids from one log entry differ in the low bits, and ids from different entries
     // in the high bits.
-    (queue.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u8 % WORKER_COUNT
+    (queue.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u8 % SLOT_COUNT
 }
 
 /// The ring, each shard's preferred leader, and the nodes that are up, for one ring epoch.

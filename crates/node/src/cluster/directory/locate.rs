@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::directory::assignment::{
-    RingAssignment, WorkerAddress, worker_index_of_queue, worker_index_of_shard,
+    RingAssignment, WorkerAddress, slot_of_queue, slot_of_shard,
 };
 use crate::cluster::directory::leader_directory::LeaderDirectory;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl Cluster {
             QueueLocation::Shard(shard) => self.worker_for_shard(shard),
             QueueLocation::Node(node, incarnation) => Some(WorkerAddress {
                 node: self.current_assignment().node_if_up(node, incarnation)?,
-                worker: worker_index_of_queue(queue.id),
+                worker: slot_of_queue(queue.id),
             }),
         }
     }
@@ -38,7 +38,7 @@ impl Cluster {
     pub(crate) fn worker_for_shard(&self, shard: ShardId) -> Option<WorkerAddress> {
         Some(WorkerAddress {
             node: self.leaders.get(shard)?.node,
-            worker: worker_index_of_shard(shard),
+            worker: slot_of_shard(shard),
         })
     }
 

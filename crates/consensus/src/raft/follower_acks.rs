@@ -1,0 +1,138 @@
+//! [`FollowerAcks`]: what a shard's leader knows about its followers' acknowledgements.
+//!
+//! The leader lease is computed from this record and not from openraft's. openraft does not see node
+//! heartbeats, and its own heartbeats to a *settled* follower are answered without being sent. A
+//! follower is settled if it has acknowledged the last node heartbeat, within the lease.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use warren_model::NodeId;
+
+use crate::raft::LogId;
+
+/// The newest acknowledgement of each follower.
+#[derive(Debug)]
+pub(crate) struct FollowerAcks {
+    lease: Duration,
+    followers: Mutex<BTreeMap<NodeId, Follower>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Follower {
+    term: u64,
+    /// When the newest acknowledged request was sent.
+    sent_at: Instant,
+    /// The last node heartbeat, if it was acknowledged: when it was sent, and its log position.
+    settled: Option<(Instant, Option<LogId>)>,
+}
+
+impl FollowerAcks {
+    pub(crate) fn new(lease: Duration) -> Self {
+        let followers = Mutex::default();
+        Self { lease, followers }
+    }
+
+    /// Records that `node` has accepted this leader in reply to a request sent at `sent_at`.
+    pub(crate) fn record(&self, node: NodeId, term: u64, sent_at: Instant) {
+        self.update(node, term, sent_at, |_| {});
+    }
+
+    /// Records that `node` has acknowledged a node heartbeat at the log position `matched`.
+    pub(crate) fn settle(&self, node: NodeId, term: u64, sent_at: Instant, matched: Option<LogId>) {
+        self.update(node, term, sent_at, |follower| {
+            follower.settled = follower.settled.max(Some((sent_at, matched)));
+        });
+    }
+
+    fn update(
+        &self,
+        node: NodeId,
+        term: u64,
+        sent_at: Instant,
+        change: impl FnOnce(&mut Follower),
+    ) {
+        let first = Follower {
+            term,
+            sent_at,
+            settled: None,
+        };
+        let mut followers = self.followers.lock();
+        let follower = followers.entry(node).or_insert(first);
+        if follower.term < term {
+            *follower = first;
+        }
+        if follower.term == term {
+            follower.sent_at = follower.sent_at.max(sent_at);
+            change(follower);
+        }
+    }
+
+    /// Makes openraft's heartbeats reach `node` again.
+    pub(crate) fn unsettle(&self, node: NodeId) {
+        if let Some(follower) = self.followers.lock().get_mut(&node) {
+            follower.settled = None;
+        }
+    }
+
+    /// Whether `node` is settled in `term`, and has confirmed that its log reaches `previous`.
+    pub(crate) fn is_settled(&self, node: NodeId, term: u64, previous: Option<LogId>) -> bool {
+        let settled = self.get(node, term).and_then(|follower| follower.settled);
+        settled.is_some_and(|(at, matched)| at.elapsed() <= self.lease && previous <= matched)
+    }
+
+    /// Returns the age of the newest request that `node` has acknowledged in `term`.
+    pub(crate) fn age(&self, node: NodeId, term: u64) -> Option<Duration> {
+        Some(self.get(node, term)?.sent_at.elapsed())
+    }
+
+    fn get(&self, node: NodeId, term: u64) -> Option<Follower> {
+        let follower = self.followers.lock().get(&node).copied();
+        follower.filter(|follower| follower.term == term)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::LeaderId;
+
+    const LEASE: Duration = Duration::from_millis(200);
+    const NODE: NodeId = NodeId(2);
+
+    fn at(index: u64) -> Option<LogId> {
+        let leader = LeaderId {
+            term: 1,
+            node_id: NodeId(1),
+        };
+        Some(LogId::new(leader, index))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_replies_do_not_replace_newer_ones() {
+        let (acks, early) = (FollowerAcks::new(LEASE), Instant::now());
+        tokio::time::advance(LEASE).await;
+        acks.record(NODE, 2, Instant::now());
+        acks.record(NODE, 2, early);
+        acks.settle(NODE, 1, Instant::now(), at(5));
+        assert_eq!(acks.age(NODE, 2), Some(Duration::ZERO));
+        assert_eq!((acks.age(NODE, 1), acks.age(NODE, 3)), (None, None));
+        assert!(!acks.is_settled(NODE, 2, None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn follower_is_settled_up_to_its_position_for_one_lease() {
+        let acks = FollowerAcks::new(LEASE);
+        acks.settle(NODE, 1, Instant::now(), at(5));
+        assert!(acks.is_settled(NODE, 1, at(5)));
+        assert!(!acks.is_settled(NODE, 1, at(6)));
+        acks.unsettle(NODE);
+        assert!(!acks.is_settled(NODE, 1, at(5)));
+        acks.settle(NODE, 1, Instant::now(), at(5));
+        tokio::time::advance(LEASE * 2).await;
+        acks.record(NODE, 1, Instant::now());
+        assert!(!acks.is_settled(NODE, 1, at(5)));
+    }
+}

@@ -1,0 +1,62 @@
+//! The leader lease of a shard: the time after a quorum's acknowledgement in which no other node can
+//! be elected.
+
+use std::time::Duration;
+
+use openraft::{Instant as _, ServerState};
+use openraft_rt_tokio::TokioInstant;
+use warren_model::NodeId;
+
+use super::group::{Metrics, ShardGroup};
+
+impl ShardGroup {
+    /// Whether this node is the leader and a quorum has acknowledged it within the last `lease`.
+    pub(crate) fn has_leader_lease(&self, lease: Duration) -> bool {
+        self.feed.leading().is_some() && self.is_acked_within(lease)
+    }
+
+    /// Like [`Self::has_leader_lease`], but also true for a leader that may not propose.
+    pub(super) fn is_acked_within(&self, lease: Duration) -> bool {
+        self.with_metrics(|metrics| {
+            let is_recent = |node: &&NodeId| {
+                let age = self.acked_ago(metrics, **node);
+                age.is_some_and(|age| age <= lease)
+            };
+            let sets = metrics.membership_config.membership().get_joint_config();
+            metrics.state == ServerState::Leader
+                && (sets.iter()).all(|set| set.iter().filter(is_recent).count() * 2 > set.len())
+        })
+    }
+
+    /// On the leader, returns the age of the newest request that `node` has acknowledged.
+    pub(super) fn acked_ago(&self, metrics: &Metrics, node: NodeId) -> Option<Duration> {
+        if node == metrics.id {
+            return Some(Duration::ZERO);
+        }
+        self.acks.age(node, metrics.current_term)
+    }
+
+    /// Lets openraft renew its own lease, without which it rejects writes. That lease runs out in an
+    /// idle group, because openraft does not see node heartbeats. Renewing it takes no round trip if
+    /// the followers are settled. Gives up after one lease period, or at once if the real lease
+    /// has expired.
+    pub(super) async fn renew_raft_lease(&self) {
+        let lease = self.config.lease;
+        // The limit is fixed now, so that the reply to the heartbeat counts however slow it is.
+        let began = TokioInstant::now();
+        let is_renewed = |metrics: &Metrics| {
+            let acked = metrics.last_quorum_acked;
+            acked.is_some_and(|at| at.into_inner() + lease / 2 >= began)
+                || Self::is_only_voter(metrics) == Some(true)
+                || self.feed.leading() != Some(metrics.current_term)
+        };
+        if !self.with_metrics(is_renewed)
+            && self.has_leader_lease(lease)
+            && self.raft.trigger().heartbeat().await.is_ok()
+        {
+            let renewed = |metrics: &Metrics| is_renewed(metrics).then_some(());
+            // After a timeout, openraft decides whether it accepts the write.
+            let _ = self.wait_for_metrics(lease, renewed).await;
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Tests of groups that only exchange node heartbeats.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use warren_model::NodeId;
+
+use super::cluster::{SHARD, ShardCluster, bytes, texts};
+
+const IDLE: Duration = Duration::from_secs(3);
+
+/// Returns a cluster that has been idle for a while, with its leader and term.
+async fn idle_cluster() -> (ShardCluster, u64, u64) {
+    let cluster = ShardCluster::bootstrapped(&[1, 2, 3]).await;
+    cluster.propose("first").await;
+    sleep(IDLE).await;
+    let (leader, term) = cluster.leader().await;
+    (cluster, leader, term)
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_leader_keeps_its_lease_without_openraft() {
+    let (cluster, leader, term) = idle_cluster().await;
+    let group = cluster.at(leader).group(SHARD).unwrap();
+    let raft_ack = || group.with_metrics(|metrics| metrics.last_quorum_acked);
+    let before = raft_ack();
+    sleep(IDLE).await;
+    assert_eq!(raft_ack(), before);
+    assert!(cluster.at(leader).is_sole_leader(SHARD));
+    assert_eq!(cluster.leader().await, (leader, term));
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_leader_accepts_proposals_in_its_term_and_followers_apply_them() {
+    let (cluster, leader, term) = idle_cluster().await;
+    for payload in ["a", "b"] {
+        assert!(cluster.at(leader).propose(SHARD, term, bytes(payload)));
+    }
+    sleep(IDLE).await;
+    let entries = cluster.converged(&[1, 2, 3]).await;
+    assert_eq!(texts(&entries), ["first", "a", "b"]);
+    assert_eq!(cluster.leader().await, (leader, term));
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_that_misses_heartbeats_cannot_depose_an_idle_leader() {
+    let (cluster, leader, term) = idle_cluster().await;
+    cluster.net.cut(NodeId(leader), NodeId(leader % 3 + 1));
+    sleep(IDLE).await;
+    assert_eq!(cluster.leading(leader), Some(term));
+}
+
+#[tokio::test(start_paused = true)]
+async fn isolated_idle_leader_loses_its_lease_before_a_successor_is_elected() {
+    let (cluster, leader, _) = idle_cluster().await;
+    let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
+    let began = Instant::now();
+    cluster.isolate(leader);
+    cluster.leader_among(&others).await;
+    assert!(!cluster.at(leader).is_sole_leader(SHARD));
+    assert!(began.elapsed() < Duration::from_millis(450));
+}

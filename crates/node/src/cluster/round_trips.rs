@@ -1,0 +1,103 @@
+//! Compares the measured round-trip times with `cluster.round_trip_max_ms`, warns of slow links, and
+//! reports a node whose links are too slow for it to lead a shard.
+
+use super::Cluster;
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::time::Duration;
+use warren_transport::{RoundTripMax, Transport};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// A link is judged by the fastest of this many samples, because QUIC's estimate also rises while
+/// either process is busy or paused.
+const SAMPLES: usize = 5;
+
+/// The recent round-trip times of one link.
+#[derive(Default)]
+struct Samples {
+    recent: [Duration; SAMPLES],
+    has_warned: bool,
+}
+
+impl Samples {
+    /// Adds a sample and returns the fastest recent one, which is zero until there are enough.
+    fn add(&mut self, sample: Duration) -> Duration {
+        self.recent.rotate_right(1);
+        self.recent[0] = sample;
+        self.recent.into_iter().min().unwrap_or_default()
+    }
+}
+
+/// Samples the links until the node stops.
+pub(crate) async fn watch_round_trips(cluster: Weak<Cluster>) {
+    let mut peers: BTreeMap<String, Samples> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        let Some(cluster) = cluster.upgrade() else {
+            return;
+        };
+        let limit = cluster.settings().round_trip_max;
+        let links = cluster.transport().map_or_else(Vec::new, Transport::links);
+        peers.retain(|peer, _| links.iter().any(|link| link.hello.name == *peer));
+        let mut measured = Vec::new();
+        for link in links {
+            let peer = link.hello.name;
+            let samples = peers.entry(peer.clone()).or_default();
+            let round_trip = samples.add(link.rtt);
+            if round_trip > limit.duration() && !samples.has_warned {
+                tracing::warn!(
+                    peer,
+                    round_trip_ms = round_trip.as_millis(),
+                    limit_ms = limit.duration().as_millis(),
+                    "the round-trip time to a peer exceeds cluster.round_trip_max_ms, which can cause elections; raise that setting on all nodes"
+                );
+                samples.has_warned = true;
+            }
+            samples.has_warned &= round_trip > limit.duration() / 2;
+            measured.push((peer, round_trip));
+        }
+        let members = cluster.metadata().table().read().nodes().count();
+        *cluster.network_failure.write() = failure(limit, members, &measured);
+    }
+}
+
+/// Describes the failure if the peers that are too slow leave this node without a majority.
+fn failure(limit: RoundTripMax, members: usize, measured: &[(String, Duration)]) -> Option<String> {
+    // Beyond this, the acknowledgement of one heartbeat expires before that of the next arrives.
+    let fatal = limit.duration() * 5 / 2;
+    let slow: Vec<String> = (measured.iter())
+        .filter(|(_, round_trip)| *round_trip > fatal)
+        .map(|(peer, round_trip)| format!("{} ms to {peer}", round_trip.as_millis()))
+        .collect();
+    let usable = 1 + measured.len() - slow.len();
+    (!slow.is_empty() && usable * 2 <= members).then(|| {
+        format!(
+            "the round-trip time is {}, but the timers allow for {limit}; raise cluster.round_trip_max_ms on all nodes",
+            slow.join(" and ")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_sustained_round_trips_count() {
+        let (mut samples, slow) = (Samples::default(), Duration::from_millis(200));
+        let judged = [slow; SAMPLES].map(|sample| samples.add(sample).as_millis());
+        assert_eq!(judged, [0, 0, 0, 0, 200]);
+        assert_eq!(samples.add(slow / 100), slow / 100);
+    }
+
+    #[test]
+    fn node_fails_only_without_a_fast_majority() {
+        let fails = |members, round_trips_ms: &[u64]| {
+            let measure = |ms: &u64| ("peer".to_owned(), Duration::from_millis(*ms));
+            let measured: Vec<_> = round_trips_ms.iter().map(measure).collect();
+            failure(RoundTripMax::default(), members, &measured).is_some()
+        };
+        assert!(fails(3, &[200, 200]) && fails(3, &[200]) && fails(5, &[1, 200, 200, 200]));
+        assert!(!fails(3, &[1, 200]) && !fails(3, &[100, 100]) && !fails(3, &[]));
+    }
+}

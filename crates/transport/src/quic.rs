@@ -1,0 +1,115 @@
+//! Creates QUIC endpoints, and holds their protocol parameters.
+
+use crate::thread_links::KEEP_ALIVE;
+use crate::{Config, Network, StartError, TrafficClass, restart};
+use quinn::{
+    ClientConfig, Endpoint, EndpointConfig, MtuDiscoveryConfig, ServerConfig, TransportConfig,
+    VarInt,
+};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+/// The kind of link that an endpoint dials and accepts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum EndpointRole {
+    /// Main links.
+    Main,
+    /// The thread links of the shard thread with this index.
+    Thread(usize),
+}
+
+/// Binds an endpoint and returns it with its address. Its tasks run on the caller's runtime.
+pub(crate) async fn bind(
+    config: &Config,
+    network: &dyn Network,
+    address: SocketAddr,
+    role: EndpointRole,
+) -> Result<(Endpoint, SocketAddr), StartError> {
+    let failed = |source| StartError::Bind { address, source };
+    let socket = network.bind_udp(address).await.map_err(failed)?;
+    let quic = quic_config(config, role)?;
+    let address_key = restart::address_key(&config.tls);
+    let mut server = ServerConfig::new(config.tls.server.clone(), address_key);
+    server.transport_config(quic.clone()).migration(false);
+    let mut client = ClientConfig::new(config.tls.client.clone());
+    client.transport_config(quic);
+    let mut endpoint = Endpoint::new_with_abstract_socket(
+        endpoint_config(config, role)?,
+        Some(server),
+        socket,
+        network.runtime(),
+    )
+    .map_err(failed)?;
+    endpoint.set_default_client_config(client);
+    let local = endpoint.local_addr().map_err(failed)?;
+    Ok((endpoint, local))
+}
+
+/// The upper bound for MTU discovery.
+///
+/// quinn passes up to ten packets to the kernel in one segmented send. Such a send fails above
+/// 65,507 bytes, and quinn treats the failure as a lost probe. With a payload above 6,550 bytes,
+/// every full batch would be lost.
+const MTU_MAX: u16 = 6_500;
+
+/// A packet is declared lost once a packet sent this many packets later is acknowledged.
+///
+/// RFC 9002 recommends 3, but reordering far exceeds that on bonded links, multi-core receive
+/// queues and virtual networks. Late packets would then repeatedly shrink the congestion window to
+/// its minimum. Real losses are detected by the time threshold instead, up to one round trip later
+/// than with the usual 9/8.
+const REORDERED_PACKETS_MAX: u32 = 64;
+/// A packet is also declared lost this many round trips after it was sent, if a later packet was
+/// acknowledged. This tolerates jitter of up to one round trip.
+const REORDERED_ROUND_TRIPS_MAX: f32 = 2.0;
+/// The delay before MTU discovery restarts after a suspected black hole.
+///
+/// quinn assumes a black hole after four loss bursts with no large packet delivered in between,
+/// which jitter can also cause. Small packets cost several times as much and may leave the link
+/// with too little throughput, so the delay is short. If the black hole is real, probing again only
+/// wastes a few packets.
+const BLACK_HOLE_COOLDOWN: Duration = Duration::from_secs(1);
+
+const CLASSES: u32 = TrafficClass::ALL.len() as u32;
+
+fn quic_config(config: &Config, role: EndpointRole) -> Result<Arc<TransportConfig>, StartError> {
+    let (keep_alive, idle) = match role {
+        EndpointRole::Main => (config.heartbeat, config.idle_timeout),
+        EndpointRole::Thread(_) => (KEEP_ALIVE, KEEP_ALIVE * 3),
+    };
+    let window = config.limits.stream_window_bytes;
+    // Allow a full window for every stream plus the handshake, so that no stream blocks another.
+    let all = window * CLASSES + (64 << 10);
+    let mut quic = TransportConfig::default();
+    let idle = idle
+        .try_into()
+        .map_err(|_| StartError::Config("the idle timeout is too long".into()))?;
+    let mut mtu = MtuDiscoveryConfig::default();
+    mtu.upper_bound(MTU_MAX)
+        .black_hole_cooldown(BLACK_HOLE_COOLDOWN);
+    quic.max_idle_timeout(Some(idle))
+        .keep_alive_interval(Some(keep_alive))
+        // One stream for the handshake and one per traffic class.
+        .max_concurrent_bidi_streams(VarInt::from_u32(CLASSES + 1))
+        .max_concurrent_uni_streams(VarInt::from_u32(0))
+        .datagram_receive_buffer_size(None)
+        .stream_receive_window(VarInt::from_u32(window))
+        .receive_window(VarInt::from_u32(all))
+        .send_window(u64::from(all))
+        // The default of 333 ms suits the Internet, and would make the first lost packet of a dial
+        // cost one second.
+        .initial_rtt(config.round_trip_max.duration())
+        .packet_threshold(REORDERED_PACKETS_MAX)
+        .time_threshold(REORDERED_ROUND_TRIPS_MAX)
+        .mtu_discovery_config(Some(mtu));
+    Ok(Arc::new(quic))
+}
+
+fn endpoint_config(config: &Config, role: EndpointRole) -> Result<EndpointConfig, StartError> {
+    let mut quic = EndpointConfig::new(restart::reset_key(&config.tls));
+    let ids = restart::ConnectionIds::new(&config.tls, &config.hello, config.rng_seed, role);
+    quic.cid_generator(move || Box::new(ids.clone()));
+    quic.rng_seed(config.rng_seed);
+    quic.max_udp_payload_size(MTU_MAX)
+        .map_err(|e| StartError::Config(e.to_string()))?;
+    Ok(quic)
+}

@@ -1,0 +1,96 @@
+"""Shard threads with their own links, and timers for slow networks."""
+
+from __future__ import annotations
+
+import contextlib
+import urllib.request
+from pathlib import Path
+
+from amqp import Connection
+from own import OwnCluster
+from targets import HOST, ApiError, eventually, from_environment
+
+TIMEOUT_S = 60
+
+
+@contextlib.contextmanager
+def cluster_with(folder, variables, far=False):
+    """Starts a cluster whose nodes have these environment variables, one list per node."""
+    from_environment().skip_on("rabbitmq", "the test configures Warren")
+    cluster = OwnCluster(folder, far=far)
+    for node, own in zip(cluster.nodes, variables, strict=True):
+        node.within = ["env", *own]
+    try:
+        cluster.up()
+        yield cluster
+    finally:
+        cluster.down()
+
+
+def thread_names(cluster, node):
+    names = []
+    for comm in Path(f"/proc/{cluster.pid(node)}/task").glob("*/comm"):
+        with contextlib.suppress(OSError):  # blocking threads come and go
+            names.append(comm.read_text().strip())
+    return names
+
+
+def thread_links(cluster, node):
+    with urllib.request.urlopen(f"http://{HOST}:{cluster.nodes[node - 1].http}/metrics", timeout=TIMEOUT_S) as response:
+        lines = response.read().decode().splitlines()
+    return [float(line.split()[-1]) for line in lines if line.startswith("warren_link_thread_links{")]
+
+
+def send_and_receive(cluster, queue, durable, declare_at, consume_at):
+    """Passes messages through a new queue, and checks that closing the consumer requeues them."""
+    publisher = Connection(cluster.amqp(declare_at), timeout=TIMEOUT_S).channel()
+    publisher.queue_declare(queue, durable=durable)
+    publisher.confirm_select()
+    bodies = [f"{queue} {number}".encode() for number in range(5)]
+    for body in bodies:
+        publisher.publish("", queue, body)
+    assert set(publisher.confirms(range(1, len(bodies) + 1)).values()) == {"ack"}
+    for _ in range(2):
+        consumer = Connection(cluster.amqp(consume_at), timeout=TIMEOUT_S).channel()
+        consumer.consume(queue)
+        assert [event.body for event in consumer.deliveries(len(bodies))] == bodies
+        consumer.connection.close()
+    publisher.connection.close()
+
+
+def test_nodes_with_different_thread_counts_serve_all_queues(tmp_path):
+    counts = [1, 3, 8]
+    with cluster_with(tmp_path, [[f"WARREN_RUNTIME_THREADS={count}"] for count in counts]) as cluster:
+        for node, count in enumerate(counts, 1):
+            assert len({name for name in thread_names(cluster, node) if name.startswith("warren-shard-")}) == count
+        for number in range(30):
+            send_and_receive(cluster, f"q{number}", number % 5 != 0, number % 3 + 1, number // 3 % 3 + 1)
+        for node in cluster.all():
+            eventually(lambda node=node: min(thread_links(cluster, node), default=0) > 0, TIMEOUT_S, "the threads are linked")
+
+
+def test_slow_links_are_logged_and_make_the_node_unhealthy(tmp_path):
+    with cluster_with(tmp_path, [[]] * 3, far=True) as cluster:
+        cluster.relay.delay_s = 0.1
+
+        def names_the_setting():
+            try:
+                cluster.api(3).get("health")
+            except ApiError as error:
+                return "cluster.round_trip_max_ms" in str(error)
+            return False
+
+        eventually(names_the_setting, TIMEOUT_S, "the far node reports the round-trip time")
+        eventually(lambda: "exceeds cluster.round_trip_max_ms" in cluster.nodes[0].log, TIMEOUT_S, "a near node warns")
+        cluster.relay.delay_s = 0
+        eventually(cluster.nodes[2].healthy, TIMEOUT_S, "the far node recovers")
+
+
+def test_cluster_works_at_200_ms_with_the_setting(tmp_path):
+    with cluster_with(tmp_path, [["WARREN_CLUSTER_ROUND_TRIP_MAX_MS=250ms"]] * 3, far=True) as cluster:
+        cluster.relay.delay_s = 0.1
+        # Every commit and every lease now needs the slow link.
+        cluster.nodes[1].stop()
+        send_and_receive(cluster, "q", True, 1, 3)
+        assert cluster.nodes[0].healthy()
+        assert cluster.nodes[2].healthy()
