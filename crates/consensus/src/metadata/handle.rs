@@ -249,6 +249,7 @@ impl Metadata {
             core.start_task(|core| async move { core.catch_up_to_lower_bounds().await });
         }
         core.start_task(|core| async move { core.watch_leadership().await });
+        core.start_task(|core| async move { core.pause_election_timer().await });
         core.start_task(|core| async move { core.lease_table.run().await });
         core.start_task(|core| {
             let (proposer, leaders, weak) = (

@@ -4,6 +4,7 @@
 mod batcher;
 pub(crate) mod config;
 mod dedup;
+mod election_timer;
 mod handle;
 mod lease;
 pub(crate) mod machine;

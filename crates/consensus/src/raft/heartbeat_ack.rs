@@ -45,6 +45,8 @@ struct FollowerState {
     stored: Option<LogId>,
     /// When a heartbeat was last acknowledged here.
     acked_at: Option<Instant>,
+    /// The number of heartbeats that were acknowledged here.
+    acknowledgements: u64,
     /// The candidate that this process last voted for, or is about to vote for.
     vote: Option<LeaderId>,
     is_voting: bool,
@@ -78,6 +80,7 @@ impl HeartbeatAcker {
             can_ack = state.leader == Some(leader) && previous <= state.stored;
             if can_ack {
                 state.acked_at = Some(Instant::now());
+                state.acknowledgements += 1;
             }
             false
         });
@@ -136,6 +139,11 @@ impl HeartbeatAcker {
             }
             (state.is_voting, state.cooldown_until) = (false, Some(Instant::now() + cooldown));
         });
+    }
+
+    /// Returns the number of heartbeats that were acknowledged here.
+    pub(crate) fn acknowledgements(&self) -> u64 {
+        self.state.borrow().acknowledgements
     }
 
     /// Whether a leader still relies on a heartbeat that was acknowledged here.
