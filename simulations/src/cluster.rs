@@ -24,6 +24,7 @@ use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Command, FeatureLevel, NodeId, ShardId};
 use warren_node::{
     Config, FreeDiskProbe, Node, NodeError, RecoveryAction, RollbackStatus, Settings,
+    StoredCluster, Survivor,
 };
 use warren_protocol::OwnedTable;
 use warren_storage::memory::{Completion, Disk, InjectedCorruption, Job};
@@ -66,6 +67,8 @@ struct Inner {
     pending_restarts: RefCell<Vec<usize>>,
     /// The highest feature level that each node supports at its next start.
     supported_levels: RefCell<Vec<FeatureLevel>>,
+    /// The node that forces a new cluster at its next start, and the other survivors.
+    founder: RefCell<Option<(usize, Vec<usize>)>>,
 }
 
 /// The corruption and rollback that have been injected into one disk.
@@ -122,6 +125,7 @@ impl Cluster {
                 forget_requested: Cell::new(false),
                 damage: RefCell::new((0..hosts).map(|_| DiskDamage::default()).collect()),
                 pending_restarts: RefCell::default(),
+                founder: RefCell::default(),
                 supported_levels: RefCell::new(
                     (0..hosts)
                         .map(|node| initial_level(options, node))
@@ -238,6 +242,40 @@ impl Cluster {
         std::mem::take(&mut damage.detected)
     }
 
+    /// Makes `founder` force a new cluster before its next start, with the disks of `others`.
+    pub(crate) fn force_at_next_start(&self, founder: usize, others: Vec<usize>) {
+        *self.inner.founder.borrow_mut() = Some((founder, others));
+    }
+
+    /// Does what `warren force-new-cluster` does, if that was requested for this node.
+    async fn force_if_requested(
+        &self,
+        node: usize,
+        oracle: &Oracle,
+    ) -> Result<(), Box<dyn std::error::Error>> {
+        let requested = (self.inner.founder.borrow_mut()).take_if(|(founder, _)| *founder == node);
+        let Some((_, others)) = requested else {
+            return Ok(());
+        };
+        let survivor = |node| Survivor {
+            name: node_name(node),
+            storage: Arc::new(self.disk(node).open()),
+        };
+        let stored =
+            StoredCluster::read(survivor(node), others.into_iter().map(survivor).collect())?;
+        let (old_cluster, _) = stored.table().read().cluster().unwrap_or_default();
+        let (report, next_publisher) = (stored.shards().to_vec(), oracle.new_publisher());
+        oracle.record_disturbance(format_args!("{} forces a new cluster", node_name(node)));
+        oracle
+            .state()
+            .forced_recovery
+            .recovered(old_cluster, report, next_publisher);
+        let address = format!("{}:{PEER_PORT}", node_name(node));
+        Ok(stored
+            .force_new_cluster(&address, self.inner.options.seed as u32)
+            .await?)
+    }
+
     /// Takes the list of nodes that must be restarted to recover their data.
     pub(crate) fn take_pending_restarts(&self) -> Vec<usize> {
         std::mem::take(&mut self.inner.pending_restarts.borrow_mut())
@@ -344,6 +382,7 @@ impl Cluster {
         self.inner.damage.borrow_mut()[number].detected = false;
         // The operating system would have closed the previous process's sockets.
         self.inner.networks[number].close_all();
+        self.force_if_requested(number, oracle).await?;
         let (storage, network) = (
             Arc::new(self.disk(number).open()),
             Arc::new(self.inner.networks[number].clone()),

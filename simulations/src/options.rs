@@ -47,6 +47,8 @@ const MANY_SHARD_SEEDS: u64 = 10_000_000;
 const BACKUP_SEEDS: u64 = 11_000_000;
 /// First seed of the family in which a node catches up on a backlog through a slow snapshot.
 const CATCH_UP_SEEDS: u64 = 12_000_000;
+/// The family in which a cluster loses its majority and a new one is forced.
+const DISASTER_SEEDS: Range<u64> = 14_000_000..15_000_000;
 /// First seed of the family with round-trip times of 2, 50 and 200 ms.
 const SLOW_NETWORK_SEEDS: u64 = 18_000_000;
 /// This many seeds at the start of each family omit the fault kinds that were added later, so that
@@ -155,10 +157,16 @@ impl Options {
         (BACKUP_SEEDS..CATCH_UP_SEEDS).contains(&self.seed)
     }
 
+    /// Returns whether the run is a forced recovery, which has its own phases and clients.
+    pub(crate) fn is_disaster(&self) -> bool {
+        DISASTER_SEEDS.contains(&self.seed)
+    }
+
     /// Returns the rate limit for snapshots. A low one makes a small backlog take many parts and
     /// several seconds.
     pub(crate) fn snapshot_bytes_per_second(&self) -> u64 {
         match self.seed {
+            _ if self.is_disaster() => Settings::default().snapshot_bytes_per_second,
             CATCH_UP_SEEDS.. => 256 << 10,
             ..CATCH_UP_SEEDS => Settings::default().snapshot_bytes_per_second,
         }
@@ -192,6 +200,7 @@ impl Options {
     #[must_use]
     pub fn from_seed(seed: u64, work: Option<Duration>) -> Self {
         let options = match seed {
+            _ if DISASTER_SEEDS.contains(&seed) => return Self::disaster_run(seed, work),
             SLOW_NETWORK_SEEDS.. => return Self::slow_network_run(seed, work),
             CATCH_UP_SEEDS.. => return Self::catch_up_run(seed, work),
             // The faults added below could destroy the data of a second node.
@@ -556,6 +565,22 @@ impl Options {
         options
     }
 
+    /// A run in which one node of three survives, or two of five if the seed is odd.
+    fn disaster_run(seed: u64, work: Option<Duration>) -> Self {
+        let nodes = if seed % 2 == 1 { 5 } else { 3 };
+        Self {
+            nodes,
+            shards: 4,
+            workloads: vec![Workload::Publish],
+            drifts: vec![0.0; nodes],
+            disconnect_probability: 0.0,
+            consume_modes: vec![ConsumeMode::ManualAck],
+            kinds: Vec::new(),
+            faults: Vec::new(),
+            ..Self::queue_run(seed, Some(work.unwrap_or(Duration::from_secs(4))))
+        }
+    }
+
     /// A run that kills one node at a time, at a round-trip time that the seed selects.
     fn slow_network_run(seed: u64, work: Option<Duration>) -> Self {
         let one_way = Duration::from_millis([1, 25, 100][(seed % 3) as usize]);
@@ -700,6 +725,7 @@ impl fmt::Display for Options {
         let names = |names: &mut dyn Iterator<Item = String>| names.collect::<Vec<_>>().join("+");
         let workloads = names(&mut self.workloads.iter().map(|w| w.name().to_owned()));
         let kinds = match self.kinds.len() {
+            0 if self.is_disaster() => "a forced recovery".to_owned(),
             0 => "no faults".to_owned(),
             _ => format!(
                 "{} faults of {}",

@@ -8,8 +8,8 @@
 //! long ago the last disturbance was.
 
 use crate::invariants::{
-    Breach, Declares, Digests, Exclusives, HashRing, Homes, Inspections, Levels, Messages, Moves,
-    ObservedShard, Role, SettingsChecker, SteadyState, UnackedTracker,
+    Breach, Declares, Digests, Exclusives, ForcedRecovery, HashRing, Homes, Inspections, Levels,
+    Messages, Moves, ObservedShard, Role, SettingsChecker, SteadyState, UnackedTracker,
 };
 use crate::options::node_name;
 use crate::timeline::Timeline;
@@ -69,6 +69,7 @@ pub(crate) struct OracleState {
     pub(crate) homes: Homes,
     pub(crate) ring: HashRing,
     pub(crate) exclusives: Exclusives,
+    pub(crate) forced_recovery: ForcedRecovery,
     pub(crate) holds: UnackedTracker,
     pub(crate) inspections: Inspections,
     pub(crate) steady_state: SteadyState,
@@ -133,6 +134,7 @@ impl Oracle {
             homes: Homes,
             ring: HashRing::default(),
             exclusives: Exclusives::default(),
+            forced_recovery: ForcedRecovery::default(),
             holds: UnackedTracker::default(),
             inspections: Inspections::default(),
             steady_state: SteadyState::default(),
@@ -443,6 +445,11 @@ impl Oracle {
             .collect()
     }
 
+    /// Returns whether a node is running and able to route.
+    pub(crate) fn routes(&self, node: usize) -> bool {
+        self.state().nodes[node].routes
+    }
+
     /// Returns whether each of the first `nodes` nodes is running and able to route.
     pub(crate) fn all_route(&self, nodes: usize) -> bool {
         self.state()
@@ -563,6 +570,11 @@ impl Oracle {
                 verdicts.push((HashRing::NAME, state.ring.check(&name, &table)));
             }
             if routes {
+                let cluster = table.cluster().map(|(cluster, _)| cluster);
+                verdicts.push((
+                    ForcedRecovery::NAME,
+                    state.forced_recovery.check_routing(&name, cluster),
+                ));
                 verdicts.push((
                     Declares::NAME,
                     state.declares.check_routing(number, &table, full_check),

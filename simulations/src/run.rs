@@ -7,6 +7,8 @@
 //! 5. The shared queues are drained, exclusive queues must be gone, and the routing tables must
 //!    have converged.
 
+mod disaster;
+
 use crate::certificates::Certificates;
 use crate::cluster::{Cluster, NodeCommand};
 use crate::faults::FaultDriver;
@@ -130,6 +132,9 @@ fn clients(
     cluster: &Cluster,
     oracle: &Oracle,
 ) -> Vec<LocalBoxFuture<'static, ()>> {
+    if options.is_disaster() {
+        return disaster::clients(options, oracle);
+    }
     let work = |(number, workload): (usize, &Workload)| {
         let ctx = WorkloadContext::new(options, number, cluster.clone(), oracle.clone());
         ctx.run(*workload).boxed_local()
@@ -215,6 +220,9 @@ impl<'a> Run<'a> {
                 .state()
                 .declares
                 .establish(Fact::Queue("nobody declares this".into()), true);
+        }
+        if self.options.is_disaster() {
+            return self.run_disaster();
         }
         if let Some(replicas) = self.options.replicas {
             self.cluster

@@ -39,6 +39,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod metadata;
+pub mod offline;
 mod raft;
 mod recovery;
 mod shards;

@@ -48,7 +48,9 @@ mod server;
 mod ui;
 
 pub use api::cluster::log::LogWriter;
+pub use api::definitions::export::export_definitions;
 pub use api::definitions::startup::{DefinitionsError, DefinitionsFile, import_files};
+pub use api::messages::transfer::export_message;
 pub use router::router;
 pub use serve::{serve, serve_with};
 

@@ -90,6 +90,8 @@ mutants! {
     RollbackIgnored "rollback-ignored" "rolled-back publishes are included in the next commit",
     RepliesDoubled "replies-doubled" "a direct reply from another node is delivered twice",
     FloorsIgnored "floors-ignored" "a node with restored data ignores the vote lower bound reported by its peers",
+    FenceForgotten "fence-forgotten" "a member that a forced recovery left out participates again after a restart",
+    StaleSurvivorChosen "stale-survivor-chosen" "a forced recovery takes the first survivor's replica although another is newer",
     CopiesImpatient "copies-impatient" "a node with restored data does not wait for unreachable peers",
 }
 

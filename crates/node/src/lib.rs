@@ -22,7 +22,7 @@
 //! | `worker` | the tasks that own queues | `Worker` |
 //! | `placement` | moves of replicas and leadership | `Placer`, [`PlacementView`] |
 //! | `admin` | queries and operations for the HTTP API | [`Admin`] |
-//! | `recovery` | recovery from a data rollback | [`RecoveryAction`] |
+//! | `recovery` | recovery from a data rollback or a lost majority | [`RecoveryAction`] |
 //! | `node` | assembly, callbacks and the public API | [`Node`] |
 //!
 //! A subsystem holds handles to the earlier subsystems that it uses, never to [`Node`]. To notify a
@@ -75,10 +75,10 @@ pub use auth::login::counts::{LoginCount, LoginProtocol};
 pub use auth::principal::Principal;
 pub use auth::tickets::{Ticket, TicketError};
 pub use auth::{AccessControl, audit};
-pub use cluster::CLUSTER_NAME;
 pub use cluster::directory::assignment::{PlannedShard, plan_drain, preferred_leader_among};
 pub use cluster::directory::leader_directory::LeaderDirectory;
 pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkAmount, WatermarkUpdate};
+pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION};
 pub use config::{
     Config, FreeDiskProbe, LogControl, ProcessFiles, Runtimes, Settings, ShardLogLimits,
 };
@@ -92,6 +92,10 @@ pub use placement::quorum_critical::CriticalShards;
 pub use publish::OutgoingMessage;
 pub use publish::single::PublishError;
 pub use recovery::RecoveryAction;
+pub use recovery::stored_cluster::{
+    OfflineError, QueueReport, ShardReport, StoredCluster, Survivor,
+};
+pub use recovery::stored_shard::StoredMessage;
 pub use recovery::supervisor::{RecoveryEvent, RecoveryHost};
 pub use stats::Counters;
 pub use stats::connection::{ChannelInfo, ConnectionStatus, ConsumerInfo};

@@ -5,6 +5,7 @@ use base64::Engine;
 use parking_lot::Mutex;
 use rand::RngCore;
 use rand::rngs::StdRng;
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -105,6 +106,15 @@ impl LocalNode {
     pub(crate) fn begin_shutdown(&self) {
         self.stopping.store(true, Ordering::Release);
     }
+}
+
+/// Reads the node's `identity` or `incarnation`. Fails with [`io::ErrorKind::InvalidData`] if the
+/// record is not a number.
+pub(crate) fn load_number(storage: &dyn Storage, key: &str) -> io::Result<Option<u64>> {
+    let stored = storage.state().get(Space::Node, key.as_bytes());
+    let number = |bytes: bytes::Bytes| bytes[..].try_into().map(u64::from_be_bytes);
+    let number = stored.map_err(io::Error::other)?.map(number).transpose();
+    number.map_err(|_| io::Error::new(io::ErrorKind::InvalidData, format!("its {key} is corrupt")))
 }
 
 /// Persists the incarnation, so that the next start uses a later one.

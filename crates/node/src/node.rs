@@ -34,6 +34,7 @@ use crate::publish::OutgoingMessage;
 use crate::publish::PublishHandles;
 use crate::publish::single::{self, PublishError};
 use crate::recovery::RecoveryAction;
+use crate::recovery::fence::Fence;
 use crate::recovery::supervisor::{self, Faults, RecoveryEvent, RecoveryHost};
 use crate::stats::Counters;
 use crate::worker::WorkerInboxes;
@@ -90,6 +91,7 @@ pub struct Node {
     connections: Arc<ConnectionHandles>,
     /// The action required after a data rollback. It is set at most once per process.
     recovery_action: Arc<OnceLock<RecoveryAction>>,
+    fence: Fence,
     incarnations: Mutex<IncarnationTracker>,
 }
 
@@ -289,6 +291,11 @@ impl Node {
     /// decided. The node does not participate in Raft until the action is taken.
     pub fn recovery_action(&self) -> Option<RecoveryAction> {
         self.recovery_action.get().copied()
+    }
+
+    /// Returns why this node refuses all peers, if a forced recovery has fenced it.
+    pub fn fence_reason(&self) -> Option<&str> {
+        self.fence.reason()
     }
 
     /// Waits until failed, rolled-back or corrupt storage requires the caller to act, and acting is

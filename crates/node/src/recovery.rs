@@ -8,7 +8,12 @@
 //! everything that was ever confirmed, so the node rejoins with its older data.
 //!
 //! [`supervisor`] combines the resulting action with the other storage faults.
+//! [`stored_cluster`], [`force`] and [`fence`] recover a cluster that has lost its majority.
 
+pub(crate) mod fence;
+mod force;
+pub(crate) mod stored_cluster;
+pub(crate) mod stored_shard;
 pub(crate) mod supervisor;
 
 use crate::cluster::rpc::{AdminRequest, NodeResponses};

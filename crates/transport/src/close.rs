@@ -20,6 +20,8 @@ pub(crate) enum CloseCode {
     Requested,
     /// A dial-back request was accepted. This is not an error.
     DialBackAccepted,
+    /// A forced recovery has replaced the peer's cluster by this node's.
+    Superseded,
 }
 
 impl CloseCode {
@@ -32,6 +34,7 @@ impl CloseCode {
             CloseCode::Stalled => 4,
             CloseCode::Requested => 5,
             CloseCode::DialBackAccepted => 6,
+            CloseCode::Superseded => 7,
         })
     }
 }
@@ -57,7 +60,8 @@ impl Disconnect {
                 Disconnect::DialBackAccepted
             }
             ConnectionError::ApplicationClosed(close)
-                if close.error_code == CloseCode::Refused.value() =>
+                if close.error_code == CloseCode::Refused.value()
+                    || close.error_code == CloseCode::Superseded.value() =>
             {
                 Disconnect::Refused(String::from_utf8_lossy(&close.reason).into_owned())
             }

@@ -36,6 +36,12 @@ pub trait Handler: Send + Sync + 'static {
         let _ = (peer_address, reason);
     }
 
+    /// Called when the node named `peer` belongs to a cluster that has replaced this node's by a
+    /// forced recovery. Called on every attempt to link with it.
+    fn superseded(&self, peer: &str) {
+        let _ = peer;
+    }
+
     /// Called when an incoming connection from `address` is refused. `peer` describes the remote
     /// node as far as it is known. Called once per distinct reason, not on every attempt.
     fn incoming_refused(&self, peer: &str, address: &str, reason: &str) {

@@ -18,7 +18,7 @@ use crate::{
     link::Streams,
     peers,
     quic::EndpointRole,
-    thread_links,
+    succession, thread_links,
     tls::SERVER_NAME,
     transport::TransportState,
 };
@@ -162,7 +162,10 @@ async fn dialler_handshake(
     send.write_all(&opening_bytes).await.map_err(|e| lost(&e))?;
     let (hello, options) = match Hello::read(&mut recv, own.version).await {
         Ok(read) => read,
-        Err(HelloError::Lost(problem)) => return Err(Disconnect::Lost(problem)),
+        Err(HelloError::Lost(problem)) => {
+            succession::check_closed(inner, connection, name);
+            return Err(Disconnect::Lost(problem));
+        }
         Err(HelloError::Unacceptable(problem)) => return Err(refuse(connection, problem)),
     };
     if hello.name != name {
@@ -326,6 +329,7 @@ async fn acceptor_handshake(
     };
     verify_peer_name(inner, &identity, &hello).map_err(|problem| refuse(connection, problem))?;
     *peer_label = Some(format!("node {:?}", hello.name));
+    succession::check(inner, connection, &own, &hello)?;
     validate_peer(inner, &own, &hello, &options).map_err(|problem| refuse(connection, problem))?;
     let requested = Purpose::from_byte(purpose[0]);
     if (requested == Some(Purpose::ThreadLink)) == (role == EndpointRole::Main) {

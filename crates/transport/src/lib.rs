@@ -63,6 +63,7 @@ mod restart;
 mod round_trip;
 #[cfg(feature = "turmoil")]
 mod sim;
+mod succession;
 mod thread_links;
 mod threads;
 mod tls;
@@ -79,6 +80,7 @@ pub use network::{Network, TokioNetwork};
 pub use round_trip::RoundTripMax;
 #[cfg(feature = "turmoil")]
 pub use sim::SimNetwork;
+pub use succession::successor_cluster;
 pub use threads::ShardThreads;
 pub use tls::{SERVER_NAME, Tls, TlsError};
 pub use traffic::{ClassTraffic, TrafficVolume};

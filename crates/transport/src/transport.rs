@@ -158,6 +158,12 @@ impl Transport {
     /// Sets the cluster id that this node sends in future handshakes.
     pub fn set_cluster(&self, cluster: u128) {
         self.inner.hello.lock().cluster = Some(cluster);
+        // A node without a cluster links to members of any.
+        for link in self.inner.links.read().values() {
+            if link.hello.cluster.is_some_and(|theirs| theirs != cluster) {
+                link.close(CloseCode::Requested, "the node has joined another cluster");
+            }
+        }
     }
 
     /// Replaces the list of peers to connect to. An entry for this node is ignored. If a name

@@ -24,7 +24,7 @@ pub(crate) struct Arguments {
     pub(crate) command: Option<Command>,
 }
 
-/// Commands for a node that is running on this machine.
+/// Commands for a node on this machine.
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// Make a user an administrator with a new password, to recover from a lockout.
@@ -39,7 +39,43 @@ pub(crate) enum Command {
         /// The user's name.
         name: String,
     },
+    /// Make a stopped node the start of a new cluster, after a majority of the nodes is lost.
+    ///
+    /// Without --yes, reports which shards the node holds and which are lost, and changes nothing.
+    /// Recently confirmed messages may be missing. Run this on one node only, as the node's user.
+    /// The other nodes then join with empty data directories; with their old data they are fenced.
+    #[command(
+        after_help = "Example: sudo -u warren warren force-new-cluster --config /etc/warren/warren.toml --yes"
+    )]
+    ForceNewCluster {
+        #[command(flatten)]
+        survivors: Survivors,
+        /// Rewrite the data directory. This cannot be undone.
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Export the definitions and messages of a stopped node, for another cluster.
+    ///
+    /// Writes definitions.json for `warrenctl definitions import`, and messages.jsonl for
+    /// `warrenctl message import`. The node keeps its data. Run this as the node's user.
+    #[command(
+        after_help = "Example: sudo -u warren warren export /tmp/export --config /etc/warren/warren.toml"
+    )]
+    Export {
+        /// The directory for the files; it is created if necessary.
+        dir: PathBuf,
+        #[command(flatten)]
+        survivors: Survivors,
+    },
     /// Write the manual pages to a directory.
     #[command(hide = true)]
     Manual { dir: PathBuf },
+}
+
+/// The data of further nodes, for the commands that work on a stopped node.
+#[derive(clap::Args)]
+pub(crate) struct Survivors {
+    /// Also use the data directory of another stopped node, or a copy of it; may be repeated.
+    #[arg(long = "survivor", value_name = "DIR")]
+    pub(crate) dirs: Vec<PathBuf>,
 }

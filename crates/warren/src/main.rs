@@ -18,6 +18,7 @@ mod definitions;
 mod discovery;
 mod listen;
 mod memory;
+mod offline;
 mod open_files;
 mod recover;
 mod run;
@@ -102,6 +103,12 @@ fn main() -> ExitCode {
             .and_then(|()| clap_mangen::generate_to(Arguments::command(), dir));
         return written.map_or_else(|error| fail(EX_UNAVAILABLE, &error), |()| ExitCode::SUCCESS);
     }
+    if let Some(Command::ForceNewCluster { survivors, yes }) = &arguments.command {
+        return exit_code(offline::force::run(&file, &survivors.dirs, *yes));
+    }
+    if let Some(Command::Export { survivors, dir }) = &arguments.command {
+        return exit_code(offline::export::run(&file, &survivors.dirs, dir));
+    }
     if let Some(Command::RecoverAdmin { name }) = arguments.command {
         return match recover::recover_administrator(&name, &file.node.data_dir) {
             Ok(done) => {
@@ -182,6 +189,13 @@ fn check(file: &ConfigFile, path: Option<&Path>) -> ExitCode {
     let subject = path.map_or("the configuration".into(), Path::to_string_lossy);
     println!("{subject} {verdict}");
     ExitCode::SUCCESS
+}
+
+fn exit_code(result: anyhow::Result<()>) -> ExitCode {
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => fail(EX_UNAVAILABLE, &format!("{error:#}")),
+    }
 }
 
 fn fail(code: u8, error: &(impl std::fmt::Display + ?Sized)) -> ExitCode {

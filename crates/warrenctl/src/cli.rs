@@ -328,9 +328,10 @@ mod tests {
 
     #[test]
     fn manual_commands_parse() {
-        const PAGES: [&str; 12] = [
+        const PAGES: &[&str] = &[
             include_str!("../../../README.md"),
             include_str!("../../docs/operate/backup.md"),
+            include_str!("../../docs/operate/disaster-recovery.md"),
             include_str!("../../docs/operate/migration.md"),
             include_str!("../../docs/operate/monitoring.md"),
             include_str!("../../docs/operate/nodes.md"),

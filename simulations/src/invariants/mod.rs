@@ -10,6 +10,7 @@ mod deadlines;
 mod declares;
 mod digests;
 mod exclusives;
+mod forced_recovery;
 mod hash_ring;
 mod homes;
 mod inspections;
@@ -29,6 +30,7 @@ pub(crate) use deadlines::Deadline;
 pub use declares::{Declares, Fact};
 pub use digests::Digests;
 pub use exclusives::Exclusives;
+pub use forced_recovery::ForcedRecovery;
 pub use hash_ring::HashRing;
 pub use homes::Homes;
 pub use inspections::{Inspection, InspectionResponse, Inspections, QueueBounds, QueueModel};
@@ -47,7 +49,7 @@ pub(crate) use steady_state::{Breach, SteadyState, Verdict};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 21] = [
+pub const ALL: [(&str, &str); 22] = [
     (
         Digests::NAME,
         "routing tables at the same applied index have the same digest",
@@ -107,6 +109,10 @@ pub const ALL: [(&str, &str); 21] = [
     (
         Exclusives::NAME,
         "exclusive queues are deleted after their connection ends",
+    ),
+    (
+        ForcedRecovery::NAME,
+        "a forced recovery keeps the messages that its report promises, and no former member routes again with its old data",
     ),
     (
         "no-hang",

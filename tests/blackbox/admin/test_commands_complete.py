@@ -105,6 +105,7 @@ CASES = {
     "parameter list": Case(), "parameter show": Case("one"), "parameter set": Case("one 1"), "parameter clear": Case("gone --yes", first=("parameter set gone 1",)),
     "connection list": Case(), "connection show": Case("{connection}"), "connection close": Case("none --yes", **NONE), "connection close-all": Case("--of-user one --yes"),
     "channel list": Case(), "channel show": Case("{channel}"), "consumer list": Case(), "node list": Case(), "node show": Case("node3"),
+    "message import": Case("{folder}/messages.jsonl"),
     "message publish": Case(f"--key q --payload x {IN}"), "message get": Case(f"q {IN}"), "message purge": Case(f"q --yes {IN}"),
     "definitions export": Case(), "definitions import": Case("{definitions}"), "check": Case("alarms"), "log level": Case(), "log tail": Case(),
     "password hash": Case("x", **ALONE), "cert generate": Case("n --folder {folder}", **ALONE), "completions": Case("bash", **ALONE),
@@ -142,6 +143,7 @@ def told(admin_cluster, tmp_path_factory):
     admin_cluster.heal()
     run = admin_cluster.run
     folder = tmp_path_factory.mktemp("complete")
+    (folder / "messages.jsonl").write_text('{"vhost": "complete", "queue": "q", "exchange": "", "routing_key": "q", "properties": {}, "payload": "x", "payload_encoding": "string"}')
     (folder / "new.json").write_text('{"vhosts": [{"name": "complete"}]}')
     for command in ("vhost declare complete", f"queue declare q --type quorum {IN}", f"binding declare amq.topic q {IN}", "user declare tagless --new-password secret",
                     f"permission set tagless --configure .* --write .* --read .* {IN}", "user declare one --new-password p", "parameter set one 1",

@@ -78,6 +78,7 @@ CHANGES = [
     ("POST", "queues/%2F/w/get", {"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"}), ("DELETE", "queues/%2F/w/contents", None),
     ("PUT", "queues/%2F/w/pause", None), ("DELETE", "queues/%2F/w/pause", None), ("POST", "queues/%2F/w/move", {"queue": "w"}), ("POST", "queues/%2F/w/return", {}),
     ("DELETE", "queues/%2F/w/parked", None), ("POST", "queues/%2F/w/parked/return", None), ("POST", "queues/%2F/w/parked/move", {"queue": "w"}),
+    ("POST", "queues/%2F/w/import", {"messages": []}),
     ("DELETE", "connections/username/guest", None), ("PUT", "policies/%2F/w", {"pattern": "", "definition": {"max-length": 1}}), ("DELETE", "policies/%2F/w", None),
     ("PUT", "operator-policies/%2F/w", {"pattern": "", "definition": {"max-length": 1}}), ("DELETE", "operator-policies/%2F/w", None),
     ("PUT", "vhost-limits/%2F/max-queues", {"value": 1}), ("DELETE", "vhost-limits/%2F/max-queues", None),

@@ -21,6 +21,8 @@
 //! Applying an entry updates the table and its version, then the mirror, and then calls the hooks,
 //! the entry's responder and the observer of the applied index, in that order.
 
+pub(crate) mod offline;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -87,6 +89,8 @@ struct Mirror {
     /// Whether a background write is running.
     is_busy: AtomicBool,
     has_failed: AtomicBool,
+    /// Whether the store has the cluster id, or a sync for it has been started.
+    has_cluster: AtomicBool,
 }
 
 /// The applied state other than the table.
@@ -150,6 +154,7 @@ impl MetadataMachine {
                 .scan(Space::Table)?
                 .map(|record| record.map_err(OpenError::from)),
         )?;
+        let has_cluster = AtomicBool::new(restored.table.cluster().is_some());
         Ok(Self {
             me,
             incarnation,
@@ -160,6 +165,7 @@ impl MetadataMachine {
                 failure: Mutex::default(),
                 is_busy: AtomicBool::new(false),
                 has_failed: AtomicBool::new(false),
+                has_cluster,
             }),
             blocking,
             hooks,
@@ -218,6 +224,22 @@ impl MetadataMachine {
             }));
         }
         Ok(())
+    }
+
+    /// Starts a sync when the table first has a cluster id. A node needs that id for its hello
+    /// before it replays its log, or it would link to members of any cluster.
+    fn persist_cluster_id(&self) {
+        let has_cluster = &self.mirror.has_cluster;
+        if has_cluster.load(Ordering::Acquire) || self.table.read().cluster().is_none() {
+            return;
+        }
+        has_cluster.store(true, Ordering::Release);
+        let machine = self.clone();
+        drop(tokio::spawn(async move {
+            if let Err(error) = machine.with_current_store(|store| store.sync()).await {
+                tracing::debug!(%error, "failed to persist the cluster id; the next entry stops the group");
+            }
+        }));
     }
 
     /// Returns the members' names and whether each votes. Empty before bootstrap.
@@ -452,6 +474,7 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
             last = Some(id);
             self.write_if_due().await?;
         }
+        self.persist_cluster_id();
         if let Some(id) = last {
             self.observe(id);
         }

@@ -74,10 +74,11 @@ impl ShardGroup {
                 let latest = metrics.borrow_watched();
                 let vote = &latest.vote;
                 let mine = vote.committed && vote.leader_id.node_id == self.me();
-                let removed = latest.committed_membership_config.log_id().is_some()
-                    && !latest
-                        .committed_membership_config
-                        .voter_ids()
+                // After a forced recovery, only an uncommitted membership may name this node.
+                let committed = &latest.committed_membership_config;
+                let removed = committed.log_id().is_some()
+                    && !(committed.voter_ids())
+                        .chain(latest.membership_config.voter_ids())
                         .any(|voter| voter == self.me());
                 (
                     (latest.state == ServerState::Leader && mine).then_some(vote.leader_id.term),

@@ -42,4 +42,5 @@ mod tests;
 pub use config::{ChangeError, ShardOpenError, ShardsConfig};
 pub use handle::Shards;
 pub use replica::{Committed, Leadership, Replica};
+pub(crate) use replica_feed::ShardPosition;
 pub use status::{ReplicaStatus, ShardStatus};

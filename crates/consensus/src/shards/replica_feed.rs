@@ -86,7 +86,7 @@ impl ShardPosition {
         })
     }
 
-    fn encode(&self) -> Result<Bytes, Malformed> {
+    pub(crate) fn encode(&self) -> Result<Bytes, Malformed> {
         let record = PositionRecord {
             applied: self.applied.map(Into::into),
             membership: MembershipRecord::stored(&self.membership),

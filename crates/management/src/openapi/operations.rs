@@ -314,6 +314,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     delete("/api/queues/{vhost}/{queue}/pause", Vhost, "Resume a paused queue"),
     get("/api/queues/{vhost}/{queue}/messages", Vhost, "Browse the first `count` ready messages without consuming them", Array("Peeked")),
     post("/api/queues/{vhost}/{queue}/move", Vhost, "Move ready messages to another queue", Some("NewMove"), One("Moved")),
+    post("/api/queues/{vhost}/{queue}/import", Administrator, "Append the messages of an offline export to a queue, without routing them", Some("NewMessages"), Done),
     post("/api/queues/{vhost}/{queue}/return", Vhost, "Return dead letters to the queues from which they were last dead-lettered", Some("NewReturn"), One("Moved")),
     get("/api/queues/{vhost}/{queue}/parked", Vhost, "Browse the first `count` parked messages, with the reason for each", Array("Peeked")),
     Operation { response: One("Moved"), ..delete("/api/queues/{vhost}/{queue}/parked", Vhost, "Delete the parked messages") },

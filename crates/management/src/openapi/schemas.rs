@@ -525,6 +525,13 @@ fn request_schemas() -> Map<String, Value> {
             ),
         ),
         (
+            "NewMessages",
+            schema(
+                &["messages"],
+                json!({"messages": {"type": "array", "items": {"type": "object"}}}),
+            ),
+        ),
+        (
             "NewReturn",
             schema(
                 &[],

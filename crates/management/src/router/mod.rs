@@ -323,6 +323,10 @@ fn message_routes(node: &Node, bounds: &ResourceLimits) -> Router<Arc<Node>> {
             "/api/exchanges/{vhost}/{exchange}/publish",
             post(messages::publish),
         )
+        .route(
+            "/api/queues/{vhost}/{queue}/import",
+            post(messages::transfer::import),
+        )
         .route_layer(DefaultBodyLimit::max(body_max))
         .route_layer(session_limit(body_max));
     let others = Router::new()

@@ -7,6 +7,7 @@ pub mod browse;
 pub(crate) mod certificates;
 pub(crate) mod counts;
 pub(crate) mod history;
+mod import;
 pub(crate) mod log_level;
 pub(crate) mod observe;
 pub(crate) mod process;

@@ -27,7 +27,7 @@ use warren_transport::{TrafficClass, Transport};
 use wire::{NodeMessage, encode_to_node};
 
 /// The RabbitMQ version whose behaviour clients can rely on.
-const COMPATIBLE_VERSION: &str = "4.3.0";
+pub const COMPATIBLE_VERSION: &str = "4.3.0";
 /// Name of the global parameter that holds the cluster name.
 pub const CLUSTER_NAME: &str = "cluster_name";
 

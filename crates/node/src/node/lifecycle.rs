@@ -5,6 +5,7 @@ use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::CUT_OFF_REASON;
 use crate::local::store_incarnation;
 use crate::placement::hand_over::transfer_all_shards;
+use crate::recovery::{RecoveryAction, fence};
 use crate::worker::WorkerMessage;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -44,6 +45,26 @@ impl Node {
             tracing::error!(%error, "failed to close storage cleanly");
         }
         tracing::info!(node = %self.id(), "node stopped");
+    }
+
+    /// Fences this node because a forced recovery has replaced its cluster by that of `peer`. The
+    /// restart closes its client connections and ends any lease.
+    pub(super) fn on_superseded(self: Arc<Self>, peer: &str) {
+        let Some(reason) = self.fence.supersede(peer) else {
+            return;
+        };
+        if let Some(transport) = self.cluster.transport() {
+            for linked in self.cluster.linked_peers() {
+                transport.close_link(linked, "the node is fenced");
+            }
+        }
+        let node = self.clone();
+        self.cluster.local.spawn_blocking(move || {
+            match fence::store(&*node.storage, Some(reason)) {
+                Ok(()) => drop(node.recovery_action.set(RecoveryAction::Restart)),
+                Err(error) => tracing::error!(%error, "failed to persist the fence; empty the data directory before this node restarts"),
+            }
+        });
     }
 
     pub(super) fn name_members_in_log(&self, table: &Table) {

@@ -25,6 +25,7 @@ use crate::placement::placer::Placer;
 use crate::placement::quorum_log::log_quorum_changes;
 use crate::publish::PublishHandles;
 use crate::publish::replies::Recipients;
+use crate::recovery::fence::Fence;
 use crate::stats::Counters;
 use crate::streams::Streams;
 use crate::worker::{Worker, WorkerHandles, WorkerInboxes, reclaim_when_scarce};
@@ -113,8 +114,9 @@ impl Node {
         let shards = Shards::new(shards_config, generations.clone());
         let local = LocalNode::new(id, incarnation, config, runtime.clone(), random);
         local.name_in_log(id, &local.config.name);
+        let fence = Fence::load(&*storage)?;
         let node = Arc::new_cyclic(|node| {
-            Self::assemble(node, local, storage, shards, workers, login_key)
+            Self::assemble(node, local, storage, shards, workers, login_key, fence)
         });
         let config = node.config();
         let mut group = warren_consensus::Config::new(
@@ -212,6 +214,7 @@ impl Node {
         shards: Shards,
         workers: WorkerInboxes,
         login_key: [u8; 32],
+        fence: Fence,
     ) -> Self {
         let (shards, registry) = (Arc::new(shards), Arc::new(Registry::default()));
         let counters = Arc::new(Counters::new(Instant::now()));
@@ -288,6 +291,7 @@ impl Node {
             admin,
             connections,
             recovery_action: Arc::default(),
+            fence,
             incarnations: Mutex::default(),
         }
     }

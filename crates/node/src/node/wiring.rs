@@ -124,6 +124,16 @@ impl MetadataHooks for NodeCallbacks {
 
 impl Handler for NodeCallbacks {
     fn admit(&self, peer: &Hello) -> Result<(), String> {
+        if let Some(node) = self
+            .0
+            .upgrade()
+            .filter(|node| node.fence_reason().is_some())
+        {
+            return Err(format!(
+                "node {:?} is fenced; its log has the reason",
+                node.name()
+            ));
+        }
         match self
             .0
             .upgrade()
@@ -132,6 +142,12 @@ impl Handler for NodeCallbacks {
         {
             Some(metadata) => metadata.admit(peer),
             None => Err("the node is stopping".into()),
+        }
+    }
+
+    fn superseded(&self, peer: &str) {
+        if let Some(node) = self.0.upgrade() {
+            node.on_superseded(peer);
         }
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use warren_model::Refusal;
-use warren_session::{MessageCounts, check_properties, check_size, with_reply_address};
+use warren_session::{Limits, MessageCounts, check_properties, check_size, with_reply_address};
 
 /// Size of a content header frame without its properties: framing, class, weight and body size.
 const HEADER_FRAME_BYTES: usize = warren_protocol::FRAME_OVERHEAD + 12;
@@ -100,7 +100,15 @@ fn check(
         }
         return Err(refusal);
     }
-    let limits = handles.cluster.settings().limits;
+    check_sizes(&handles.cluster.settings().limits, message)?;
+    with_reply_address(message.properties, None)?;
+    check_properties(message.properties, principal.name(), || {
+        principal.may_impersonate(&table)
+    })
+}
+
+/// Checks that consumers could receive the message.
+pub(crate) fn check_sizes(limits: &Limits, message: &OutgoingMessage<'_>) -> Result<(), Refusal> {
     check_size(message.body.len() as u64, limits.message_max)?;
     // Consumers receive the properties in a single frame, so they must fit in one.
     let (frame, max) = (
@@ -111,10 +119,7 @@ fn check(
         let text = format!("the properties need a frame of {frame} bytes; frame_max is {max}");
         return Err(Refusal::precondition_failed(text));
     }
-    with_reply_address(message.properties, None)?;
-    check_properties(message.properties, principal.name(), || {
-        principal.may_impersonate(&table)
-    })
+    Ok(())
 }
 
 /// Routes and enqueues the message. Returns the number of outcomes to expect.

@@ -146,6 +146,15 @@ impl Table {
         self.put_vhost("/", applied)
     }
 
+    /// Gives a bootstrapped cluster a new id. Only a forced recovery does so, outside the log.
+    pub fn replace_cluster_id(&mut self, cluster: u128, applied: &mut ApplyOutput) {
+        if let Some((before, shards)) = self.cluster {
+            self.cluster = Some((cluster, shards));
+            let [before, after] = [before, cluster].map(|id| record::cluster_value(id, shards));
+            self.replace(applied, record::cluster_key(), &before, after);
+        }
+    }
+
     pub(crate) fn node_up(
         &mut self,
         up: &NodeUp,

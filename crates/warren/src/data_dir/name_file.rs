@@ -10,7 +10,7 @@ pub(super) const NAME_FILE: &str = "node-name";
 /// The temporary name used while the file is written.
 const PARTIAL_FILE: &str = "node-name.part";
 /// A file that the storage has from its first start on.
-const STORAGE_FILE: &str = "CURRENT";
+pub(crate) const STORAGE_FILE: &str = "CURRENT";
 
 /// Returns the name under which a node last ran on this data directory. A node keeps its name when
 /// its data is quarantined.

@@ -126,6 +126,7 @@ impl MetadataCore {
     async fn join_or_bootstrap(&self) {
         let peers: Vec<Hello> = self.links.lock().values().cloned().collect();
         let mut fresh: BTreeMap<String, Hello> = BTreeMap::new();
+        let mut has_member = false;
         for peer in peers {
             match self
                 .send_request(peer.node, &Request::Probe, self.config.probe_timeout())
@@ -134,6 +135,9 @@ impl MetadataCore {
                 Some(Reply::ClusterInfo { fresh: true, .. }) => {
                     drop(fresh.insert(peer.name.clone(), peer))
                 }
+                // Another peer may know a leader. This one may be a former member that a forced
+                // recovery left out.
+                Some(Reply::ClusterInfo { leader: None, .. }) => has_member = true,
                 Some(Reply::ClusterInfo { leader, .. }) => {
                     return self.join_through(peer.node, leader).await;
                 }
@@ -141,7 +145,7 @@ impl MetadataCore {
             }
         }
         let names = self.config.names();
-        if names.first() != Some(&self.config.name) || !self.may_bootstrap() {
+        if has_member || names.first() != Some(&self.config.name) || !self.may_bootstrap() {
             return;
         }
         let others: Vec<&Hello> = names

@@ -12,6 +12,7 @@
 //! Cost: an entry is encoded once when appended and decoded on each read. The store's tail cache
 //! makes reading recent entries cheap. openraft's other reads run on the blocking pool.
 
+mod offline;
 mod records;
 mod storage;
 #[cfg(test)]

@@ -73,6 +73,8 @@ pub(crate) fn not_ready_reason(node: &Node) -> String {
     let awaited = node.metadata().awaited_peers().join(", ");
     let reason = if node.is_stopping() {
         "this node is stopping"
+    } else if let Some(reason) = node.fence_reason() {
+        reason
     } else if let RollbackStatus::RolledBack { .. } = rollback_status {
         "data rollback detected (restored backup?); this node is not voting and will resync once its peers are up to date"
     } else if !awaited.is_empty() {

@@ -23,9 +23,10 @@ use axum::http::header::CONTENT_DISPOSITION;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use serde_json::{Value, json};
+use std::ops::Deref;
 use std::sync::Arc;
-use warren_node::Node;
-use warren_routing::{BindingCopy, BindingFilter};
+use warren_node::{COMPATIBLE_VERSION, Node};
+use warren_routing::{BindingCopy, BindingFilter, BindingScan, Table};
 
 /// Exports the definitions of the whole cluster.
 pub(crate) async fn export_cluster(
@@ -33,19 +34,49 @@ pub(crate) async fn export_cluster(
     parameters: QueryParams,
 ) -> Result<(HeaderMap, Response), Error> {
     let headers = download_headers(&parameters)?;
-    let (document, vhosts) = {
-        let table = node.metadata().table().read();
-        let names: Vec<String> = table.vhosts().map(str::to_owned).collect();
-        let document = json!({
-            "users": table.users().map(|user| users::user_json(&table, user)).collect::<Vec<_>>(),
-            "vhosts": names.iter().map(|name| vhosts::export_json(&table, name)).collect::<Vec<_>>(),
-            "permissions": table.permissions().map(permissions::permission_json).collect::<Vec<_>>(),
-            "topic_permissions": table.topic_permissions().map(topic_permissions::topic_permission_json).collect::<Vec<_>>(),
-            "global_parameters": table.global_parameters().map(globals::global_parameter_json).collect::<Vec<_>>(),
-        });
-        (document, names)
-    };
+    let (document, vhosts) = cluster_document(&node.metadata().table().read());
     Ok((headers, stream_export(node, document, vhosts, true)))
+}
+
+/// Exports all definitions in a routing table that no node is using, as JSON text.
+pub fn export_definitions(table: &Table) -> Vec<u8> {
+    let (document, vhosts) = cluster_document(table);
+    let mut export = Export::begin(|| table, document, &vhosts, true);
+    let mut vhosts: Vec<_> = vhosts.into_iter().map(ExportedVhost::new).collect();
+    export.text.write_raw(",\"exchanges\":[");
+    for vhost in &mut vhosts {
+        let mut after = String::new();
+        while export.put_exchanges(table, vhost, &mut after) {}
+    }
+    export.text.write_raw("],\"queues\":[");
+    for vhost in &mut vhosts {
+        let mut after = String::new();
+        while export.put_queues(table, vhost, &mut after) {}
+    }
+    export.text.write_raw("],\"bindings\":[");
+    for vhost in &vhosts {
+        let mut scan = BindingScan::new(&vhost.name, BindingFilter::All);
+        while table.copy_bindings(&mut scan, CHUNK_SIZE) {}
+        let mut bindings = scan.into_bindings();
+        bindings.retain(|binding| vhost.has_endpoints_of(binding));
+        bindings.sort_unstable();
+        export.rows.write_rows(&bindings, &mut export.text);
+    }
+    export.text.write_raw("]}");
+    export.text.take()
+}
+
+/// Returns the definitions that belong to no virtual host, and the names of all virtual hosts.
+fn cluster_document(table: &Table) -> (Value, Vec<String>) {
+    let names: Vec<String> = table.vhosts().map(str::to_owned).collect();
+    let document = json!({
+        "users": table.users().map(|user| users::user_json(table, user)).collect::<Vec<_>>(),
+        "vhosts": names.iter().map(|name| vhosts::export_json(table, name)).collect::<Vec<_>>(),
+        "permissions": table.permissions().map(permissions::permission_json).collect::<Vec<_>>(),
+        "topic_permissions": table.topic_permissions().map(topic_permissions::topic_permission_json).collect::<Vec<_>>(),
+        "global_parameters": table.global_parameters().map(globals::global_parameter_json).collect::<Vec<_>>(),
+    });
+    (document, names)
 }
 
 /// Builds the `Content-Disposition` header if the `download` parameter gives a file name.
@@ -84,48 +115,22 @@ fn is_built_in(exchange: &str) -> bool {
 /// Streams the fields of `document`, followed by the definitions of `vhosts`.
 fn stream_export(
     node: Arc<Node>,
-    mut document: Value,
+    document: Value,
     vhosts: Vec<String>,
     includes_vhost: bool,
 ) -> Response {
-    let version = node.compatible_version();
-    document["rabbit_version"] = version.as_str().into();
-    document["rabbitmq_version"] = version.into();
-    document["product_name"] = "Warren".into();
-    document["product_version"] = env!("CARGO_PKG_VERSION").into();
-    let strip_vhost = |mut row: Value| {
-        if let Some(fields) = row.as_object_mut().filter(|_| !includes_vhost) {
-            fields.remove("vhost");
-        }
-        row
-    };
-    let (mut all_parameters, mut all_policies) = (Vec::new(), Vec::new());
-    for vhost in &vhosts {
-        let table = node.metadata().table().read();
-        let parameters = parameters::parameter_rows(&table, vhost).into_iter();
-        all_parameters.extend(parameters.map(strip_vhost));
-        let policies = table.policies(vhost, false).map(policies::policy_json);
-        all_policies.extend(policies.map(strip_vhost));
-    }
-    document["parameters"] = all_parameters.into();
-    document["policies"] = all_policies.into();
-    let mut prefix = document.to_string();
-    // Remove the closing brace, because more lists follow.
-    prefix.pop();
-    let mut text = JsonWriter::default();
-    text.write_raw(&prefix);
-    let export = Export {
-        node,
-        rows: ExportRows { includes_vhost },
-        text,
-    };
+    let export = Export::begin(
+        || node.metadata().table().read(),
+        document,
+        &vhosts,
+        includes_vhost,
+    );
     let vhosts = vhosts.into_iter().map(ExportedVhost::new).collect();
-    streamed_response(|sender| export.write(vhosts, sender))
+    streamed_response(|sender| export.write(node, vhosts, sender))
 }
 
 /// An export in progress.
 struct Export {
-    node: Arc<Node>,
     rows: ExportRows,
     text: JsonWriter,
 }
@@ -163,28 +168,66 @@ impl ExportedVhost {
 }
 
 impl Export {
+    /// Writes the fields of `document`, and the parameters and policies of `vhosts`. The table is
+    /// read once for each virtual host.
+    fn begin<T: Deref<Target = Table>>(
+        read_table: impl Fn() -> T,
+        mut document: Value,
+        vhosts: &[String],
+        includes_vhost: bool,
+    ) -> Self {
+        document["rabbit_version"] = COMPATIBLE_VERSION.into();
+        document["rabbitmq_version"] = COMPATIBLE_VERSION.into();
+        document["product_name"] = "Warren".into();
+        document["product_version"] = env!("CARGO_PKG_VERSION").into();
+        let strip_vhost = |mut row: Value| {
+            if let Some(fields) = row.as_object_mut().filter(|_| !includes_vhost) {
+                fields.remove("vhost");
+            }
+            row
+        };
+        let (mut all_parameters, mut all_policies) = (Vec::new(), Vec::new());
+        for vhost in vhosts {
+            let table = read_table();
+            let parameters = parameters::parameter_rows(&table, vhost).into_iter();
+            all_parameters.extend(parameters.map(strip_vhost));
+            let policies = table.policies(vhost, false).map(policies::policy_json);
+            all_policies.extend(policies.map(strip_vhost));
+        }
+        document["parameters"] = all_parameters.into();
+        document["policies"] = all_policies.into();
+        let mut prefix = document.to_string();
+        // Remove the closing brace, because more lists follow.
+        prefix.pop();
+        let mut text = JsonWriter::default();
+        text.write_raw(&prefix);
+        let rows = ExportRows { includes_vhost };
+        Self { rows, text }
+    }
+
     async fn write(
         mut self,
+        node: Arc<Node>,
         mut vhosts: Vec<ExportedVhost>,
         sender: ChunkSender,
     ) -> Result<(), ClientDisconnected> {
         self.text.write_raw(",\"exchanges\":[");
         for vhost in &mut vhosts {
             let mut after = String::new();
-            while self.put_exchanges(vhost, &mut after) {
+            while self.put_exchanges(&node.metadata().table().read(), vhost, &mut after) {
                 sender.send(&mut self.text).await?;
             }
         }
         self.text.write_raw("],\"queues\":[");
         for vhost in &mut vhosts {
             let mut after = String::new();
-            while self.put_queues(vhost, &mut after) {
+            while self.put_queues(&node.metadata().table().read(), vhost, &mut after) {
                 sender.send(&mut self.text).await?;
             }
         }
         self.text.write_raw("],\"bindings\":[");
         for vhost in vhosts {
-            let mut bindings = collect_bindings(&self.node, &vhost.name, BindingFilter::All).await;
+            let mut bindings = collect_bindings(&node, &vhost.name, BindingFilter::All).await;
             let filter_bindings = move || {
                 bindings.retain(|binding| vhost.has_endpoints_of(binding));
                 bindings
@@ -199,8 +242,12 @@ impl Export {
     }
 
     /// Writes the next chunk of exchanges. Returns whether more may follow.
-    fn put_exchanges(&mut self, vhost: &mut ExportedVhost, after: &mut String) -> bool {
-        let table = self.node.metadata().table().read();
+    fn put_exchanges(
+        &mut self,
+        table: &Table,
+        vhost: &mut ExportedVhost,
+        after: &mut String,
+    ) -> bool {
         let (from, mut visited) = (std::mem::take(after), 0);
         for exchange in table.exchanges_after(&vhost.name, &from).take(CHUNK_SIZE) {
             visited += 1;
@@ -223,8 +270,7 @@ impl Export {
     }
 
     /// Writes the next chunk of queues. Returns whether more may follow.
-    fn put_queues(&mut self, vhost: &mut ExportedVhost, after: &mut String) -> bool {
-        let table = self.node.metadata().table().read();
+    fn put_queues(&mut self, table: &Table, vhost: &mut ExportedVhost, after: &mut String) -> bool {
         let (from, mut visited) = (std::mem::take(after), 0);
         for queue in table.queues_after(&vhost.name, &from).take(CHUNK_SIZE) {
             visited += 1;

@@ -10,6 +10,7 @@
 
 pub(crate) mod amqp;
 pub(crate) mod browse;
+pub(crate) mod transfer;
 
 use crate::api::messages::amqp::{FetchedMessage, LocalClient, SESSION_TIMEOUT, SettleMode};
 use crate::api::topology::queues;
@@ -42,16 +43,7 @@ pub(crate) async fn publish(
     mut body: JsonBody,
 ) -> Result<Json<Value>, Error> {
     let key = body.required_str("routing_key")?.to_owned();
-    let properties = match body.0.get("properties") {
-        None => return Err(Error::bad_request("key_missing: properties")),
-        Some(Value::Object(fields)) => properties::encode(fields)?,
-        Some(Value::Array(items)) if items.is_empty() => properties::encode(&Default::default())?,
-        Some(other) => {
-            return Err(Error::bad_request(format!(
-                "properties must be an object, not {other}"
-            )));
-        }
-    };
+    let properties = parse_properties(&body)?;
     let payload = take_payload(&mut body)?;
     drop(body);
     let exchange = exchange_name(&exchange);
@@ -77,13 +69,29 @@ pub(crate) async fn publish_as(
 ) -> Result<bool, Error> {
     let (user, actor) = (&login.principal, login.audit_actor());
     let published = warren_node::publish(node, user, &actor, vhost, message, SESSION_TIMEOUT).await;
-    published.map_err(|error| match error {
+    published.map_err(publish_error)
+}
+
+fn publish_error(error: PublishError) -> Error {
+    match error {
         PublishError::Refused(refusal) => refusal.into(),
         PublishError::Blocked
         | PublishError::NoLease
         | PublishError::Nacked
         | PublishError::Unknown(_) => Error::unavailable(error.to_string()),
-    })
+    }
+}
+
+/// Encodes the `properties` field of a request body.
+fn parse_properties(body: &JsonBody) -> Result<Vec<u8>, Error> {
+    match body.0.get("properties") {
+        None => Err(Error::bad_request("key_missing: properties")),
+        Some(Value::Object(fields)) => properties::encode(fields),
+        Some(Value::Array(items)) if items.is_empty() => properties::encode(&Default::default()),
+        Some(other) => Err(Error::bad_request(format!(
+            "properties must be an object, not {other}"
+        ))),
+    }
 }
 
 /// Removes the payload from the request body and decodes it.

@@ -2,6 +2,7 @@
 //! troubleshooting. Applications should use AMQP.
 
 pub mod browse;
+mod import;
 
 use std::io::Read as _;
 
@@ -52,6 +53,9 @@ pub enum Verb {
         after_help = "Example: warrenctl message return orders.dead --reason rejected --dry-run"
     )]
     Return(browse::Return),
+    /// Append the messages that `warren export` wrote to their queues, which must exist.
+    #[command(after_help = "Example: warrenctl message import export/messages.jsonl")]
+    Import(import::Import),
     /// Delete all ready messages from a queue.
     #[command(after_help = "Example: warrenctl message purge orders --yes")]
     Purge(VhostResource),
@@ -122,6 +126,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Peek(options) => browse::peek(context, options),
         Verb::Move(options) => browse::move_to(context, options),
         Verb::Return(options) => browse::return_dead_letters(context, options),
+        Verb::Import(options) => import::run(context, options),
         Verb::Purge(queue) => {
             context.confirm(&format!(
                 "Purge all ready, delayed and parked messages from queue '{}' in vhost '{}'",

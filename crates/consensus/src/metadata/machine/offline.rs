@@ -1,0 +1,67 @@
+//! Loads and replaces the metadata group's state on a stopped node, for [`crate::offline`].
+
+use std::io;
+use std::sync::Arc;
+
+use warren_model::{FeatureLevel, Incarnation, NodeId};
+use warren_routing::{Table, TableEvent};
+use warren_storage::{Space, StateStore, Write};
+
+use super::{
+    LOG_ID, MEMBERSHIP, MetadataMachine, TABLE, archive_log_id, archive_membership, into_write,
+};
+use crate::metadata::shared_table::SharedTable;
+use crate::raft::entry::{Malformed, MembershipRecord};
+use crate::raft::log::RaftLog;
+use crate::raft::{LogId, Membership};
+use crate::{BlockingPool, MetadataHooks};
+
+struct NoHooks;
+
+impl MetadataHooks for NoHooks {
+    fn applied(&self, _: u64, _: &[TableEvent]) {}
+}
+
+/// Returns the routing table after the last entry of `log`, and that entry's id. Writes nothing.
+pub(crate) fn load(
+    state: Arc<dyn StateStore>,
+    log: &RaftLog,
+) -> io::Result<(Arc<SharedTable>, Option<LogId>)> {
+    let machine = MetadataMachine::open(
+        NodeId::default(),
+        Incarnation::default(),
+        FeatureLevel::NEWEST,
+        (state, BlockingPool::Threads),
+        Arc::new(NoHooks),
+        Arc::new(|_, _| {}),
+    );
+    let machine = machine.map_err(io::Error::other)?;
+    let end = log.replay(machine.applied(), |entry| {
+        let applied = machine.apply_entry(entry.log_id, entry.payload);
+        machine.position.lock().outstanding.clear();
+        applied.map(drop).map_err(Malformed::io)
+    })?;
+    Ok((machine.table, end))
+}
+
+/// Atomically and durably replaces the stored state by `table` and `membership`, both as of `id`.
+pub(crate) fn replace(
+    state: &dyn StateStore,
+    table: &Table,
+    membership: &Membership,
+    id: LogId,
+) -> io::Result<()> {
+    let membership = archive_membership(&MembershipRecord::new(Some(id), membership));
+    let position = [
+        (vec![LOG_ID], archive_log_id(id).map_err(Malformed::io)?),
+        (vec![MEMBERSHIP], membership.map_err(Malformed::io)?),
+    ];
+    let records = (table.records()).map(|(key, value)| ([&[TABLE][..], &key].concat(), value));
+    let puts =
+        (position.into_iter().chain(records)).map(|(key, value)| into_write((key, Some(value))));
+    let writes = std::iter::once(Write::DeleteAll).chain(puts).collect();
+    let written = state.write(Space::Table, writes);
+    written
+        .and_then(|()| state.sync())
+        .map_err(io::Error::other)
+}

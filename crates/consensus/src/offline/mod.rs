@@ -1,0 +1,31 @@
+//! Access to the Raft groups of a stopped node: reading them to the end of their logs, and making
+//! the node their only voter.
+//!
+//! A stopped node does not know which of its entries were committed, so all of them count. Among
+//! several copies of a group, the one with the highest [`LogEnd`] has every committed entry that any
+//! of them has, as in a Raft election.
+//!
+//! Rewriting a membership breaks Raft's guarantees towards the former members. The caller must
+//! rewrite the metadata group too, whose new cluster id keeps them out.
+
+mod metadata;
+mod shard;
+
+pub use metadata::StoredMetadata;
+pub use shard::{StoredShardLog, discard_shard, make_sole_voter};
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use warren_model::NodeId;
+
+use crate::raft::{LogId, Member, Membership};
+
+/// How far one copy of a group reaches. Only copies of the same group are comparable.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct LogEnd(LogId);
+
+fn sole_membership(node: NodeId, member: Member) -> io::Result<Membership> {
+    let (voters, members) = (BTreeSet::from([node]), BTreeMap::from([(node, member)]));
+    Membership::new(vec![voters], members).map_err(io::Error::other)
+}

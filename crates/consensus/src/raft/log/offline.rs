@@ -1,0 +1,100 @@
+//! Reads and rewrites the log of a stopped node, for [`crate::offline`]. Reads block on the disk.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::entry::RaftEntry;
+use warren_model::NodeId;
+use warren_storage::{LogEntry, LogStore};
+
+use super::RaftLog;
+use super::records::{CLEARED, PURGED, VOTE};
+use crate::raft::blocking::BlockingPool;
+use crate::raft::entry::{LogIdRecord, Malformed, VoteRecord, decode_entry, encode_entry};
+use crate::raft::heartbeat_ack::HeartbeatAcker;
+use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Membership, Vote};
+
+impl RaftLog {
+    /// Opens the log of a group that is not running.
+    pub(crate) fn open_offline(store: Arc<dyn LogStore>, group: u64) -> io::Result<Self> {
+        let acker = Arc::new(HeartbeatAcker::new(Duration::ZERO));
+        Self::open_read_only(store, group, acker, BlockingPool::Threads)
+    }
+
+    /// Passes every entry after `applied` to `apply`, whether or not it is known to be committed.
+    /// Returns the id of the last entry that the state then includes.
+    pub(crate) fn replay(
+        &self,
+        applied: Option<LogId>,
+        mut apply: impl FnMut(Entry) -> io::Result<()>,
+    ) -> io::Result<Option<LogId>> {
+        // A node that stopped just after installing a snapshot still has the log from before it.
+        let end = self.last(self.purged()?)?.max(applied);
+        let until = end.map_or(0, |id| id.index + 1);
+        let mut next = applied.map_or(0, |id| id.index + 1);
+        while next < until {
+            let (from, to) = (self.base + next + 1, self.base + until + 1);
+            let stored = self.store.read(self.group, from, to, self.read_bytes_max);
+            let stored = stored.map_err(io::Error::other)?;
+            if stored.first().is_none_or(|first| first.index != from) {
+                return Err(Malformed::new("log", format!("entry {next} is missing")).io());
+            }
+            for entry in stored {
+                apply(decode_entry(next, &entry.bytes).map_err(Malformed::io)?)?;
+                next += 1;
+            }
+        }
+        Ok(end)
+    }
+
+    /// Removes all entries without reading any. `delete_state` runs once the intent is durable.
+    pub(crate) async fn discard(
+        &self,
+        delete_state: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        let bounds = self.store.bounds(self.group).map_err(io::Error::other)?;
+        self.put_number(CLEARED, Some(bounds.last)).await?;
+        delete_state()?;
+        self.finish_clearing(bounds.last).await
+    }
+
+    /// Makes the log continue after `applied`, if it ends before it. Returns its last log id.
+    pub(crate) async fn align_with(&self, applied: Option<LogId>) -> io::Result<Option<LogId>> {
+        let last = self.last(self.purged()?)?;
+        let Some(applied) = applied.filter(|applied| Some(*applied) > last) else {
+            return Ok(last);
+        };
+        let through = self.base + applied.index + 1;
+        self.durable(|done| self.store.truncate_after(self.group, through, done))
+            .await?;
+        self.put(PURGED, &LogIdRecord::from(applied)).await?;
+        self.durable(|done| self.store.purge(self.group, through, done))
+            .await?;
+        Ok(Some(applied))
+    }
+
+    /// Persists a vote for `me` in a term after the stored vote's and after `last`.
+    pub(crate) async fn begin_term(&self, me: NodeId, last: Option<LogId>) -> io::Result<LeaderId> {
+        let voted = self.vote()?.map_or(0, |vote| vote.leader_id.term);
+        let written = last.map_or(0, |id| id.committed_leader_id().term);
+        let vote = Vote::new(voted.max(written) + 1, me);
+        self.put(VOTE, &VoteRecord::from(vote)).await?;
+        Ok(vote.leader_id)
+    }
+
+    /// Appends a membership entry, which takes effect without being committed.
+    pub(crate) async fn append_membership(
+        &self,
+        id: LogId,
+        membership: Membership,
+    ) -> io::Result<()> {
+        let entry = Entry::new(id, EntryPayload::Membership(membership));
+        let stored = LogEntry {
+            index: self.base + id.index + 1,
+            bytes: encode_entry(&entry).map_err(Malformed::io)?,
+        };
+        self.durable(|done| self.store.append(self.group, vec![stored], done))
+            .await
+    }
+}

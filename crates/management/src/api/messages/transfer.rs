@@ -1,0 +1,153 @@
+//! The JSON form in which `warren export` writes messages, and the handler that imports it.
+//!
+//! A row has the fields of a fetched message. Where JSON would change the exchange, the routing key
+//! or the properties, the row also has their exact bytes in a field that ends in `_base64`, which
+//! the import prefers.
+
+use super::{optional_u64, parse_properties, publish_error, take_payload};
+use crate::NodeState;
+use crate::api::topology::queues;
+use crate::auth::access::HttpLogin;
+use crate::error::Error;
+use crate::json::properties;
+use crate::server::extract::{JsonBody, PathParams};
+use axum::Extension;
+use axum::extract::State;
+use axum::http::StatusCode;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use warren_model::QueueRef;
+use warren_model::message::{MalformedRecord, Message};
+use warren_node::{OutgoingMessage, StoredMessage, audit};
+use warren_queue::headers::rewrite_for_delivery;
+
+/// Larger bodies are written as base64, because escaping could make text exceed the request limit.
+const TEXT_BYTES_MAX: usize = 64 << 10;
+
+/// Formats a stored message as one row of an export, in the form that a consumer would receive.
+///
+/// # Errors
+/// Fails if the record is malformed.
+pub fn export_message(
+    vhost: &str,
+    queue: &str,
+    stored: &StoredMessage,
+) -> Result<Value, MalformedRecord> {
+    let as_delivered = rewrite_for_delivery(&stored.record, None);
+    let message = Message::read(as_delivered.as_deref().unwrap_or(&stored.record), 0)?;
+    let text = str::from_utf8(message.body).ok();
+    let (payload, encoding) = match text.filter(|text| text.len() <= TEXT_BYTES_MAX) {
+        Some(text) => (text.to_owned(), "string"),
+        None => (STANDARD.encode(message.body), "base64"),
+    };
+    let fields = properties::to_json(message.properties);
+    // Go through text, in which floating-point numbers may change slightly.
+    let parsed = serde_json::from_str(&fields.to_string()).ok();
+    let encoded = parsed.and_then(|fields| properties::encode(&fields).ok());
+    let mut row = json!({
+        "vhost": vhost, "queue": queue, "properties": fields,
+        "payload": payload, "payload_encoding": encoding,
+    });
+    if encoded.as_deref() != Some(message.properties) {
+        row["properties_base64"] = STANDARD.encode(message.properties).into();
+    }
+    for (key, name) in [
+        ("exchange", message.exchange),
+        ("routing_key", message.routing_key),
+    ] {
+        row[key] = String::from_utf8_lossy(name).into();
+        if str::from_utf8(name).is_err() {
+            row[format!("{key}_base64")] = STANDARD.encode(name).into();
+        }
+    }
+    if let Some(due_ms) = stored.due_ms {
+        row["deliver_at_ms"] = due_ms.into();
+    }
+    Ok(row)
+}
+
+/// Appends exported messages to a queue. Responds once the queue has accepted all of them.
+pub(crate) async fn import(
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    mut body: JsonBody,
+) -> Result<StatusCode, Error> {
+    let queue = {
+        let table = node.metadata().table().read();
+        let view = table.queue(&vhost, &name);
+        let view = view.ok_or_else(|| queues::queue_not_found(&vhost, &name))?;
+        QueueRef {
+            id: view.id,
+            location: view.place,
+        }
+    };
+    let Some(Value::Array(rows)) = body.0.remove("messages") else {
+        return Err(Error::bad_request("messages must be an array"));
+    };
+    let rows = rows.into_iter().map(ImportedMessage::parse);
+    let rows = rows.collect::<Result<Vec<_>, _>>()?;
+    let messages: Vec<_> = rows.iter().map(ImportedMessage::borrow).collect();
+    let imported = node.admin().import_messages(queue, &messages).await;
+    imported.map_err(publish_error)?;
+    let (actor, detail) = (login.audit_actor(), format!("{} messages", rows.len()));
+    audit::queue_changed(&actor, "message.import", &vhost, &name, &detail);
+    Ok(StatusCode::NO_CONTENT)
+}
+
+struct ImportedMessage {
+    exchange: Vec<u8>,
+    routing_key: Vec<u8>,
+    properties: Vec<u8>,
+    body: Vec<u8>,
+    due_ms: u64,
+}
+
+impl ImportedMessage {
+    fn parse(row: Value) -> Result<Self, Error> {
+        let Value::Object(fields) = row else {
+            return Err(Error::bad_request("each message must be an object"));
+        };
+        let mut row = JsonBody(fields);
+        Ok(Self {
+            exchange: short_string(&row, "exchange")?,
+            routing_key: short_string(&row, "routing_key")?,
+            properties: exact(&row, "properties")?.map_or_else(|| parse_properties(&row), Ok)?,
+            due_ms: optional_u64(&row, "deliver_at_ms")?.unwrap_or(0),
+            body: take_payload(&mut row)?,
+        })
+    }
+
+    fn borrow(&self) -> (OutgoingMessage<'_>, u64) {
+        let message = OutgoingMessage {
+            exchange: &self.exchange,
+            routing_key: &self.routing_key,
+            properties: &self.properties,
+            body: &self.body,
+        };
+        (message, self.due_ms)
+    }
+}
+
+/// Returns the exact bytes of the field `key`, if the row has them.
+fn exact(row: &JsonBody, key: &str) -> Result<Option<Vec<u8>>, Error> {
+    let key = format!("{key}_base64");
+    let decoded = row.optional_str(&key)?.map(|text| STANDARD.decode(text));
+    let invalid = |error| Error::bad_request(format!("{key} is not base64: {error}"));
+    decoded.transpose().map_err(invalid)
+}
+
+fn short_string(row: &JsonBody, key: &str) -> Result<Vec<u8>, Error> {
+    let bytes = match exact(row, key)? {
+        Some(bytes) => bytes,
+        None => row.required_str(key)?.into(),
+    };
+    if bytes.len() > crate::NAME_BYTES_MAX {
+        let (len, max) = (bytes.len(), crate::NAME_BYTES_MAX);
+        return Err(Error::bad_request(format!(
+            "{key} is too long: {len} bytes, maximum {max}"
+        )));
+    }
+    Ok(bytes)
+}

@@ -1,0 +1,210 @@
+//! What remains of a cluster in the storage of stopped nodes: the newest routing table and the
+//! newest replica of each shard. Offline export and [forced recovery](super::force) start from it.
+//!
+//! Reading changes no definition and no message, and blocks on the disk.
+//!
+//! Cost: one replay of each replica's log. Only queue indexes stay in memory.
+
+use super::stored_shard::{StoredMessage, StoredShard};
+use crate::local::load_number;
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use warren_consensus::SharedTable;
+use warren_consensus::offline::StoredMetadata;
+use warren_model::command::QueueLocation;
+use warren_model::{NodeId, QueueRef, ShardId, mutant};
+use warren_storage::Storage;
+
+/// The storage of a stopped node.
+#[derive(Clone)]
+pub struct Survivor {
+    /// The name of the node, for reports and errors.
+    pub name: String,
+    /// Its storage, which no node may be using.
+    pub storage: Arc<dyn Storage>,
+}
+
+/// An error in reading or rewriting the storage of stopped nodes.
+#[derive(Debug, thiserror::Error)]
+pub enum OfflineError {
+    /// The node has never joined a cluster.
+    #[error("node '{0}' has no cluster data: it has never joined a cluster")]
+    NoCluster(String),
+    /// The nodes' data cannot be combined.
+    #[error(
+        "nodes '{0}' and '{1}' belong to different clusters, so their data cannot be combined; if one has already been recovered, use `warren export` on the other"
+    )]
+    DifferentClusters(String, String),
+    /// The node's identity or routing table is unreadable.
+    #[error("failed to read the data of node '{0}': {1}")]
+    Read(String, io::Error),
+    /// The rewrite is incomplete, and the node stays fenced until it is repeated.
+    #[error("failed to rewrite the data of node '{0}': {1}; fix the cause and repeat the command")]
+    Write(String, io::Error),
+}
+
+/// The state of a shard in the survivors' storage.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ShardReport {
+    /// The shard.
+    pub shard: ShardId,
+    /// The survivor with the newest replica, or `None` if the shard is lost.
+    pub source: Option<String>,
+    /// Whether the survivors are certain to have every confirmed message.
+    pub is_complete: bool,
+    /// The shard's queues.
+    pub queues: Vec<QueueReport>,
+    /// Why replicas could not be used, one sentence for each.
+    pub unreadable: Vec<String>,
+}
+
+/// A queue of a [`ShardReport`].
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct QueueReport {
+    /// The virtual host.
+    pub vhost: String,
+    /// The queue's name.
+    pub name: String,
+    /// The number of surviving messages, including unacked ones. A stream's sub-batch counts as one.
+    pub messages: u64,
+    /// The queue's id and location.
+    pub queue: QueueRef,
+}
+
+/// The combined data of one or more stopped nodes of a cluster.
+pub struct StoredCluster {
+    pub(super) survivors: Vec<(NodeId, Survivor)>,
+    pub(super) metadata: StoredMetadata,
+    metadata_source: usize,
+    /// For each shard, the newest replica with the index of its survivor.
+    pub(super) replicas: Vec<Option<(usize, StoredShard)>>,
+    reports: Vec<ShardReport>,
+}
+
+impl StoredCluster {
+    /// Reads the data of `first` and `others`. An unreadable replica is reported and left out.
+    ///
+    /// # Errors
+    /// Fails if a routing table is unreadable or missing, or the nodes are not of one cluster.
+    pub fn read(first: Survivor, others: Vec<Survivor>) -> Result<Self, OfflineError> {
+        let (id, metadata) = read_metadata(&first)?;
+        let mut cluster = Self {
+            survivors: vec![(id, first)],
+            metadata,
+            metadata_source: 0,
+            replicas: Vec::new(),
+            reports: Vec::new(),
+        };
+        for other in others {
+            let (id, metadata) = read_metadata(&other)?;
+            if metadata.cluster() != cluster.metadata.cluster() {
+                let first = cluster.survivors[0].1.name.clone();
+                return Err(OfflineError::DifferentClusters(first, other.name));
+            }
+            if metadata.end() > cluster.metadata.end() {
+                (cluster.metadata, cluster.metadata_source) = (metadata, cluster.survivors.len());
+            }
+            cluster.survivors.push((id, other));
+        }
+        for shard in cluster.metadata.shards() {
+            cluster.read_shard(shard);
+        }
+        Ok(cluster)
+    }
+
+    /// Returns the newest routing table.
+    pub fn table(&self) -> &SharedTable {
+        self.metadata.table()
+    }
+
+    /// Returns the name of the survivor that has the newest routing table.
+    pub fn table_source(&self) -> &str {
+        &self.survivors[self.metadata_source].1.name
+    }
+
+    /// Returns the state of each shard, in order.
+    pub fn shards(&self) -> &[ShardReport] {
+        &self.reports
+    }
+
+    /// Returns the surviving messages of a queue, in order of arrival. An unreadable message yields
+    /// an error, and the iteration continues after it.
+    pub fn messages(&self, queue: &QueueReport) -> impl Iterator<Item = io::Result<StoredMessage>> {
+        let replica = match queue.queue.location {
+            QueueLocation::Shard(shard) => self.replicas.get(usize::from(shard.0)),
+            QueueLocation::Node(..) => None,
+        };
+        let replica = replica.and_then(Option::as_ref).into_iter();
+        let stored = replica.flat_map(|(_, replica)| replica.messages(queue.queue.id));
+        stored.flat_map(|message| match message {
+            Ok(message) => message
+                .into_amqp091(&queue.name)
+                .into_iter()
+                .map(Ok)
+                .collect(),
+            Err(error) => vec![Err(error)],
+        })
+    }
+
+    fn read_shard(&mut self, shard: ShardId) {
+        let mut newest: Option<(usize, StoredShard)> = None;
+        let (mut holders, mut unreadable) = (BTreeSet::new(), Vec::new());
+        for (source, (id, survivor)) in self.survivors.iter().enumerate() {
+            match StoredShard::read(&*survivor.storage, shard) {
+                Ok(None) => {}
+                Ok(Some(replica)) => {
+                    holders.insert(*id);
+                    let is_newer = |(_, other): &(usize, StoredShard)| {
+                        replica.log.end() > other.log.end() && !mutant!(StaleSurvivorChosen)
+                    };
+                    if newest.as_ref().is_none_or(is_newer) {
+                        newest = Some((source, replica));
+                    }
+                }
+                Err(error) => unreadable.push(format!(
+                    "failed to read the replica of shard {} on node '{}': {error}",
+                    shard.0, survivor.name
+                )),
+            }
+        }
+        let replica = newest.as_ref().map(|(_, replica)| replica);
+        let name = |(source, _): &(usize, _)| self.survivors[*source].1.name.clone();
+        self.reports.push(ShardReport {
+            shard,
+            source: newest.as_ref().map(name),
+            is_complete: replica.is_some_and(|replica| replica.log.meets_every_quorum(&holders)),
+            queues: self.queues_of(shard, replica),
+            unreadable,
+        });
+        self.replicas.push(newest);
+    }
+
+    fn queues_of(&self, shard: ShardId, replica: Option<&StoredShard>) -> Vec<QueueReport> {
+        let (table, location) = (self.table().read(), QueueLocation::Shard(shard));
+        let views = (table.queues_at(location)).filter_map(|id| table.queue_by_id(id));
+        // Exclusive queues ended with their connections. An exchange's history has no name under
+        // which it could be reported or imported.
+        let queues = views.filter(|view| view.exclusive.is_none() && !table.is_history(view.id));
+        let report = queues.map(|view| QueueReport {
+            vhost: view.vhost.to_owned(),
+            name: view.name.to_owned(),
+            messages: replica.map_or(0, |replica| replica.message_count(view.id)),
+            queue: QueueRef {
+                id: view.id,
+                location,
+            },
+        });
+        report.collect()
+    }
+}
+
+fn read_metadata(survivor: &Survivor) -> Result<(NodeId, StoredMetadata), OfflineError> {
+    let read = || {
+        let id = load_number(&*survivor.storage, "identity")?.map(NodeId);
+        Ok(id.zip(StoredMetadata::read(&*survivor.storage)?))
+    };
+    read()
+        .map_err(|error| OfflineError::Read(survivor.name.clone(), error))?
+        .ok_or_else(|| OfflineError::NoCluster(survivor.name.clone()))
+}

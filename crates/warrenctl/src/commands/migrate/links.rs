@@ -1,0 +1,299 @@
+//! The parameters and policies by which a migration links queues. Their names start with [`NAME`].
+//!
+//! A drained queue has a shovel. Other queues are federated with one upstream per virtual host.
+//! Federation needs a policy, and only one policy applies to a queue. So the migration copies each
+//! queue's policy, adds the upstream and raises the priority; the originals are never changed. A
+//! copy lists its queues by name, because a temporary queue of a moved client must not be federated.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::progress::QueueProgress;
+use super::source::AmqpAddress;
+use super::{import, list, text};
+use crate::client::{Client, Method, Request, segment};
+use crate::failure::Failure;
+
+/// The name of the upstream, the prefix of all other names, and the links' consumer tag.
+pub(super) const NAME: &str = "warren-migration";
+const SHOVEL: &str = "shovel";
+const UPSTREAM: &str = "federation-upstream";
+/// Keeps a policy's pattern far below the size limit for compiled patterns.
+const QUEUES_PER_POLICY: usize = 32;
+const NAME_BYTES_MAX: usize = 255;
+
+/// How a queue is linked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum LinkKind {
+    /// Messages move while a consumer of this cluster is waiting.
+    Federation,
+    /// All messages move.
+    Shovel,
+}
+
+/// This cluster's policies and parameters in the selected virtual hosts.
+pub(super) struct Links {
+    /// The policies of each virtual host, by name.
+    policies: BTreeMap<String, BTreeMap<String, Value>>,
+    /// The virtual hosts in which a new upstream could federate exchanges.
+    unfederable: BTreeSet<String>,
+    /// The API paths of the migration's objects. Upstreams come last, after the policies that
+    /// name them.
+    own: Vec<String>,
+}
+
+impl Links {
+    pub(super) fn read(client: &Client, only: Option<&str>) -> Result<Self, Failure> {
+        let read = |path| {
+            let mut rows = list(client, path, &[])?;
+            rows.retain(|row| only.is_none_or(|vhost| row["vhost"] == vhost));
+            Ok::<_, Failure>(rows)
+        };
+        Ok(Self::new(read("/api/policies")?, &read("/api/parameters")?))
+    }
+
+    fn new(all_policies: Vec<Value>, parameters: &[Value]) -> Self {
+        let of = |component| {
+            parameters
+                .iter()
+                .filter(move |row| row["component"] == component)
+        };
+        let own = of(SHOVEL).chain(&all_policies).chain(of(UPSTREAM));
+        let own = own.filter(|row| is_own(text(row, "name")));
+        let own = own.map(path_of).collect();
+        let (mut policies, mut unfederable) =
+            (BTreeMap::<_, BTreeMap<_, _>>::new(), BTreeSet::new());
+        for policy in all_policies {
+            let (vhost, name) = (
+                text(&policy, "vhost").to_owned(),
+                text(&policy, "name").to_owned(),
+            );
+            if federates_exchanges_widely(&policy) {
+                unfederable.insert(vhost.clone());
+            }
+            policies.entry(vhost).or_default().insert(name, policy);
+        }
+        Self {
+            policies,
+            unfederable,
+            own,
+        }
+    }
+
+    /// Whether queues in `vhost` can be federated. A federated exchange would deliver a second copy
+    /// of each message.
+    pub(super) fn may_federate(&self, vhost: &str) -> bool {
+        !self.unfederable.contains(vhost)
+    }
+
+    /// Makes `wanted` the migration's links: creates them in one change, and removes all others.
+    pub(super) fn replace(
+        &self,
+        client: &Client,
+        wanted: &[(&QueueProgress, LinkKind)],
+        address: &AmqpAddress,
+    ) -> Result<(), Failure> {
+        let (policies, parameters) = self.define(wanted, |vhost| address.uri(vhost));
+        let kept = policies.iter().chain(&parameters).map(path_of).collect();
+        let definitions = json!({"policies": policies, "parameters": parameters});
+        import(client, &definitions, &[("start_links", "true")])?;
+        self.remove_except(client, &kept)
+    }
+
+    /// Removes all of the migration's links.
+    pub(super) fn remove(&self, client: &Client) -> Result<(), Failure> {
+        self.remove_except(client, &BTreeSet::new())
+    }
+
+    fn remove_except(&self, client: &Client, kept: &BTreeSet<String>) -> Result<(), Failure> {
+        for path in self.own.iter().filter(|path| !kept.contains(*path)) {
+            let response = client.send_raw(&Request::new(Method::Delete, path))?;
+            if response.status != 404 {
+                client.parse_response(response)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the policies and parameters that make up `wanted`.
+    fn define(
+        &self,
+        wanted: &[(&QueueProgress, LinkKind)],
+        uri: impl Fn(&str) -> String,
+    ) -> (Vec<Value>, Vec<Value>) {
+        let mut parameters = Vec::new();
+        let mut federated = BTreeMap::<&str, BTreeMap<&str, Vec<&str>>>::new();
+        for (queue, kind) in wanted {
+            match kind {
+                LinkKind::Shovel => parameters.push(shovel(queue, &uri(&queue.vhost))),
+                LinkKind::Federation => {
+                    let groups = federated.entry(&queue.vhost).or_default();
+                    groups
+                        .entry(original_policy(&queue.policy))
+                        .or_default()
+                        .push(&queue.name);
+                }
+            }
+        }
+        let mut policies = Vec::new();
+        for (vhost, groups) in federated {
+            parameters.push(upstream(vhost, &uri(vhost)));
+            policies.extend(self.policy_copies(vhost, &groups));
+        }
+        (policies, parameters)
+    }
+
+    /// Returns the policies that federate `groups`, which lists queues by their original policy.
+    fn policy_copies(&self, vhost: &str, groups: &BTreeMap<&str, Vec<&str>>) -> Vec<Value> {
+        let existing = self.policies.get(vhost);
+        let originals = existing
+            .into_iter()
+            .flatten()
+            .filter(|(name, _)| !is_own(name));
+        let highest = originals
+            .filter_map(|(_, policy)| policy["priority"].as_i64())
+            .max();
+        let mut copies = Vec::new();
+        for (original, queues) in groups {
+            let policy = existing.and_then(|policies| policies.get(*original));
+            let definition = policy.and_then(|policy| policy["definition"].as_object());
+            let mut definition = definition.cloned().unwrap_or_default();
+            definition.retain(|key, _| !key.starts_with(UPSTREAM));
+            definition.insert(UPSTREAM.into(), NAME.into());
+            copies.extend(queues.chunks(QUEUES_PER_POLICY).zip(1..).map(|(queues, number)| {
+                json!({
+                    "vhost": vhost, "name": format!("{NAME}:{number}:{original}"),
+                    "pattern": exact_pattern(queues), "apply-to": "queues",
+                    "priority": highest.unwrap_or(0).saturating_add(1), "definition": definition,
+                })
+            }));
+        }
+        copies
+    }
+}
+
+/// Whether a policy or parameter belongs to a migration.
+pub(super) fn is_own(name: &str) -> bool {
+    name.strip_prefix(NAME)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
+}
+
+/// Whether a policy could federate exchanges with an upstream that it does not name.
+pub(super) fn federates_exchanges_widely(policy: &Value) -> bool {
+    let keys = &policy["definition"];
+    matches!(text(policy, "apply-to"), "" | "all" | "exchanges")
+        && (keys["federation-upstream-set"] == "all"
+            || keys["federation-upstream-pattern"].is_string())
+}
+
+/// Returns the name of the shovel that drains a queue.
+pub(super) fn shovel_name(queue: &str) -> String {
+    let name = format!("{NAME}:{queue}");
+    match name.len() <= NAME_BYTES_MAX {
+        true => name,
+        false => format!("{NAME}:{:x}", Sha256::digest(queue)),
+    }
+}
+
+/// Returns the name of the policy of which `policy` is a copy, or else `policy` itself.
+fn original_policy(policy: &str) -> &str {
+    match is_own(policy) {
+        true => policy.splitn(3, ':').nth(2).unwrap_or_default(),
+        false => policy,
+    }
+}
+
+/// Returns a pattern that matches exactly these names.
+fn exact_pattern(names: &[&str]) -> String {
+    let escape = |name: &&str| {
+        let escaped = name.chars().flat_map(|c| {
+            let backslash = r"\.+*?()|[]{}^$".contains(c).then_some('\\');
+            backslash.into_iter().chain([c])
+        });
+        escaped.collect::<String>()
+    };
+    format!(
+        r"^(?:{})\z",
+        names.iter().map(escape).collect::<Vec<_>>().join("|")
+    )
+}
+
+fn upstream(vhost: &str, uri: &str) -> Value {
+    let value = json!({
+        "uri": uri, "ack-mode": "on-confirm", "trust-user-id": true, "consumer-tag": NAME,
+        "reconnect-delay": 1,
+    });
+    json!({"component": UPSTREAM, "vhost": vhost, "name": NAME, "value": value})
+}
+
+fn shovel(queue: &QueueProgress, uri: &str) -> Value {
+    let value = json!({
+        "src-uri": uri, "src-queue": queue.name, "src-predeclared": true, "src-consumer-name": NAME,
+        "dest-uri": format!("amqp:///{}", segment(&queue.vhost)), "dest-queue": queue.name,
+        "dest-predeclared": true, "ack-mode": "on-confirm", "reconnect-delay": 1,
+    });
+    json!({"component": SHOVEL, "vhost": queue.vhost, "name": shovel_name(&queue.name), "value": value})
+}
+
+/// Returns the API path of a parameter or policy.
+fn path_of(row: &Value) -> String {
+    let (vhost, name) = (segment(text(row, "vhost")), segment(text(row, "name")));
+    match row["component"].as_str() {
+        Some(component) => format!("/api/parameters/{component}/{vhost}/{name}"),
+        None => format!("/api/policies/{vhost}/{name}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn policy_copies_are_stable_and_outrank_their_original() {
+        let keys = json!({"max-length": 5, "federation-upstream-set": "eu"});
+        let original = json!({"vhost": "/", "name": "a:b", "priority": 7, "definition": keys});
+        let define = |policies: Vec<Value>, applied: &str| {
+            let queue = |number| QueueProgress {
+                vhost: "/".into(),
+                name: format!("q.{number}"),
+                policy: applied.into(),
+                ..QueueProgress::default()
+            };
+            let queues: Vec<_> = (0..=QUEUES_PER_POLICY).map(queue).collect();
+            let wanted: Vec<_> = queues
+                .iter()
+                .map(|queue| (queue, LinkKind::Federation))
+                .collect();
+            Links::new(policies, &[]).define(&wanted, str::to_owned).0
+        };
+        let copies = define(vec![original.clone()], "a:b");
+        let last = json!({
+            "vhost": "/", "name": "warren-migration:2:a:b", "pattern": r"^(?:q\.32)\z", "apply-to": "queues",
+            "priority": 8, "definition": {"max-length": 5, "federation-upstream": NAME},
+        });
+        assert_eq!(copies[1..], [last]);
+        let all = [&copies[..], &[original]].concat();
+        assert_eq!(define(all, "warren-migration:1:a:b"), copies);
+    }
+
+    #[test]
+    fn only_open_ended_exchange_federation_prevents_an_upstream() {
+        let may_federate = |apply_to: &str, set: &str| {
+            let keys = json!({"federation-upstream-set": set});
+            let policy =
+                json!({"vhost": "/", "name": "p", "apply-to": apply_to, "definition": keys});
+            Links::new(vec![policy], &[]).may_federate("/")
+        };
+        assert!(!may_federate("all", "all"));
+        assert!(may_federate("queues", "all") && may_federate("all", "eu"));
+    }
+
+    #[test]
+    fn long_queue_names_get_distinct_valid_shovel_names() {
+        let [a, b] = ["a", "b"].map(|end| shovel_name(&("q".repeat(254) + end)));
+        assert!(a != b && a.len() <= NAME_BYTES_MAX && is_own(&a));
+        assert!(!is_own("warren-migrations"));
+    }
+}
