@@ -15,7 +15,7 @@ use crate::commands::cluster::{check, log, node, ring};
 use crate::commands::local::{cert, completions, config, manual};
 use crate::commands::topology::{binding, exchange, limit, parameter, policy, queue, vhost};
 use crate::commands::users::{password, permission, topic_permission, user};
-use crate::commands::{cluster, definitions, doctor, message, rabbitmqctl, routing};
+use crate::commands::{cluster, definitions, doctor, message, migrate, rabbitmqctl, routing};
 use crate::{help, vhost_option};
 
 /// Inspect and manage a Warren cluster through the HTTP API of any node.
@@ -270,6 +270,9 @@ pub enum Noun {
     /// Export and import definitions.
     #[command(subcommand)]
     Definitions(definitions::Verb),
+    /// Migrate from a running RabbitMQ without downtime.
+    #[command(subcommand)]
+    Migrate(migrate::Verb),
     /// Run a health check on the node.
     Check(check::Options),
     /// Hash passwords for definitions files.
@@ -360,7 +363,12 @@ mod tests {
         let lines: Vec<&str> = lines.filter(|l| l.starts_with("warrenctl ")).collect();
         assert!(lines.len() > 45, "{lines:#?}");
         for line in lines {
-            if let Err(error) = parse_verb(line) {
+            // The migration page sets `--from` once, through its environment variable.
+            let verbs =
+                ["start", "status", "drain", "finish"].map(|verb| format!("migrate {verb}"));
+            let with_source =
+                |line: String, verb: &String| line.replace(verb, &format!("{verb} --from URL"));
+            if let Err(error) = parse_verb(&verbs.iter().fold(line.to_owned(), with_source)) {
                 use clap::error::ErrorKind;
                 // The manual may name a noun without a verb to refer to the whole command group.
                 let names_a_noun =

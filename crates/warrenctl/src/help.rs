@@ -38,6 +38,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     (
         "Set up and migrate",
         &[
+            "migrate",
             "definitions",
             "parameter",
             "config",

@@ -13,7 +13,7 @@ from typing import Iterator, NamedTuple
 
 import pytest
 
-OK, USAGE, DATA, UNAVAILABLE, NOPERM = 0, 64, 65, 69, 77
+OK, USAGE, DATA, UNAVAILABLE, NOPERM, CONFIG = 0, 64, 65, 69, 77, 78
 # A node that is down makes no command longer than 2 s; the rest is for the process itself on a busy machine.
 SECONDS_MAX = 2.5
 REPOSITORY = Path(__file__).resolve().parents[3]
@@ -105,6 +105,8 @@ CASES = {
     "parameter list": Case(), "parameter show": Case("one"), "parameter set": Case("one 1"), "parameter clear": Case("gone --yes", first=("parameter set gone 1",)),
     "connection list": Case(), "connection show": Case("{connection}"), "connection close": Case("none --yes", **NONE), "connection close-all": Case("--of-user one --yes"),
     "channel list": Case(), "channel show": Case("{channel}"), "consumer list": Case(), "node list": Case(), "node show": Case("node3"),
+    "migrate start": Case("--from=", CONFIG, CONFIG), "migrate status": Case("--from=", CONFIG, CONFIG), "migrate drain": Case("--from=", CONFIG, CONFIG),
+    "migrate finish": Case("--from=", CONFIG, CONFIG), "migrate unlink": Case("--yes"),
     "message import": Case("{folder}/messages.jsonl"),
     "message publish": Case(f"--key q --payload x {IN}"), "message get": Case(f"q {IN}"), "message purge": Case(f"q --yes {IN}"),
     "definitions export": Case(), "definitions import": Case("{definitions}"), "check": Case("alarms"), "log level": Case(), "log tail": Case(),

@@ -15,7 +15,7 @@ const RABBITMQ_VARIABLES: [(&str, &str); 3] = [
     ("RABBITMQ_DEFAULT_VHOST", "default.vhost"),
 ];
 /// Variables that the command lines of `warren` and `warrenctl` read.
-const COMMAND_LINE_VARIABLES: [&str; 7] = [
+const COMMAND_LINE_VARIABLES: [&str; 12] = [
     "WARREN_CONFIG",
     "WARREN_URL",
     "WARREN_USER",
@@ -23,6 +23,11 @@ const COMMAND_LINE_VARIABLES: [&str; 7] = [
     "WARREN_CA",
     "WARREN_PROFILE",
     "WARREN_PROFILES",
+    "WARREN_FROM",
+    "WARREN_FROM_USER",
+    "WARREN_FROM_PASSWORD",
+    "WARREN_FROM_CA",
+    "WARREN_FROM_AMQP",
 ];
 /// The greatest edit distance at which a variable is suggested in place of an unknown one.
 const SUGGESTION_DISTANCE_MAX: usize = 4;

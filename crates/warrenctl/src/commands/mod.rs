@@ -12,6 +12,7 @@ pub mod doctor;
 mod listing;
 pub mod local;
 pub mod message;
+pub mod migrate;
 pub mod rabbitmqctl;
 pub mod routing;
 pub mod topology;
@@ -343,6 +344,7 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
         Noun::Node(verb) => node::run(&context, verb),
         Noun::Message(verb) => message::run(&context, verb),
         Noun::Definitions(verb) => definitions::run(&context, verb),
+        Noun::Migrate(verb) => migrate::run(&context, verb),
         Noun::Check(options) => check::run(&context, options),
         Noun::Alias(command) => rabbitmqctl::run(&context, command, &arguments.rabbitmqctl_options),
         Noun::Log(verb) => log::run(&context, verb),

@@ -243,7 +243,7 @@ fn is_single_vhost_export(definitions: &Value) -> bool {
 }
 
 /// Rewrites the API's hint about `?ignore=` to name the `--ignore` flag.
-fn rewrite_ignore_hint(failure: Failure) -> Failure {
+pub(super) fn rewrite_ignore_hint(failure: Failure) -> Failure {
     if let Failure::Data(text) = &failure {
         let hint = "use `definitions import` with --ignore ";
         return Failure::Data(text.replace("add ?ignore=", hint));
@@ -263,7 +263,7 @@ fn format_dry_run(report: &Value) -> String {
 }
 
 /// Summarizes how many objects an import creates and changes.
-fn import_summary(report: &Value) -> String {
+pub(super) fn import_summary(report: &Value) -> String {
     let new = match format_counts(report, "creates", "") {
         Some(new) => format!("new {new}"),
         None => "nothing new".to_owned(),
@@ -276,7 +276,7 @@ fn import_summary(report: &Value) -> String {
 
 /// Summarizes the changes to existing objects, if any. Users are listed by name, because a wrong
 /// change locks them out.
-fn change_summary(report: &Value) -> Option<String> {
+pub(super) fn change_summary(report: &Value) -> Option<String> {
     let users = report.get("changed_users").and_then(Value::as_array);
     let named = users.into_iter().flatten().map(|user| {
         let parts = user["changes"].as_array().into_iter().flatten();
@@ -312,7 +312,7 @@ fn format_counts(report: &Value, key: &str, users: &str) -> Option<String> {
 }
 
 /// Lists the imported settings that have no effect in Warren, one line per object.
-fn format_without_effect(report: &Value) -> String {
+pub(super) fn format_without_effect(report: &Value) -> String {
     let rows = report.get("without_effect").and_then(Value::as_array);
     let text = |row: &Value, key: &str| output::cell(row.get(key).unwrap_or(&Value::Null));
     let mut lines: Vec<(String, String)> = Vec::new();

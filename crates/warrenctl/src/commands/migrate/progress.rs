@@ -84,7 +84,7 @@ impl Progress {
     pub(super) fn read(client: &Client, source: &Source<'_>) -> Result<Self, Failure> {
         let links = Links::read(client, source.vhost())?;
         // Clients come first: one that publishes and leaves then shows in at least one list.
-        let mut clients = BTreeMap::new();
+        let mut clients = BTreeMap::<(String, String), usize>::new();
         for connection in source
             .list("connections")?
             .iter()

@@ -13,7 +13,7 @@ use crate::profile::ApiTarget;
 /// Selects the RabbitMQ to migrate.
 #[derive(Debug, clap::Args)]
 pub struct SourceOptions {
-    /// RabbitMQ's management address, for example http://rabbit:15672.
+    /// RabbitMQ's management address, usually on port 15672.
     #[arg(long, value_name = "URL", env = "WARREN_FROM", hide_env_values = true)]
     from: String,
     /// An administrator of RabbitMQ. The links log in as this user too.
@@ -39,8 +39,8 @@ pub struct SourceOptions {
 /// The option of the commands that create links.
 #[derive(Debug, clap::Args)]
 pub struct AmqpOption {
-    /// Where Warren's nodes reach RabbitMQ, as amqp[s]://HOST:PORT[?OPTIONS] [default: the host of
-    /// --from, with RabbitMQ's AMQP port].
+    /// Where Warren's nodes reach RabbitMQ, as an amqp or amqps URI without a login or a virtual
+    /// host [default: the host of --from, with RabbitMQ's AMQP port].
     #[arg(
         long,
         value_name = "URI",
