@@ -20,12 +20,12 @@ PLUGINS = "[rabbitmq_management,rabbitmq_consistent_hash_exchange,rabbitmq_shove
 class RabbitMQ:
     """Its addresses, its API and its command line."""
 
-    def __init__(self, installed: Path, folder: Path) -> None:
+    def __init__(self, installed: Path, folder: Path, plugins: str = PLUGINS, settings: str = "") -> None:
         self.folder = folder
         self.amqp, http, distribution, epmd = free_ports(4)
         self.api = Api(http)
-        (folder / "plugins").write_text(PLUGINS)
-        (folder / "rabbitmq.conf").write_text(f"management.tcp.ip = {HOST}\nmanagement.tcp.port = {http}\n")
+        (folder / "plugins").write_text(plugins)
+        (folder / "rabbitmq.conf").write_text(f"management.tcp.ip = {HOST}\nmanagement.tcp.port = {http}\n{settings}")
         # Schedulers that do not spin leave the processor to the nodes under test.
         erlang = "+S 1 +sbwt none +sbwtdcpu none +sbwtdio none -start_epmd false -kernel inet_dist_use_interface {127,0,0,1}"
         self.environment = {
@@ -68,12 +68,12 @@ class RabbitMQ:
 
 
 @contextlib.contextmanager
-def own_rabbitmq(version: str, folder: Path) -> Iterator[RabbitMQ]:
+def own_rabbitmq(version: str, folder: Path, **options: str) -> Iterator[RabbitMQ]:
     """A node that is up, and is gone afterwards."""
     installed = Path(os.environ.get("WARREN_PACKAGES", "")) / f"rabbitmq-server-{version}"
     if not installed.is_dir():
         pytest.skip(f"RabbitMQ {version} is not installed: `cargo xtask test blackbox` does that where it finds micromamba")
-    rabbit = RabbitMQ(installed, folder)
+    rabbit = RabbitMQ(installed, folder, **options)
     with rabbit.running("epmd"), rabbit.running("rabbitmq-server"):
         eventually(rabbit.serves, 180, f"RabbitMQ serves; its logs are in {folder}")
         yield rabbit

@@ -1,5 +1,6 @@
 //! Backends, and the ordered list in which a node tries them.
 
+use crate::sign_on::SingleSignOn;
 use crate::{Credentials, Identity};
 use futures::future::BoxFuture;
 use std::fmt::Debug;
@@ -11,6 +12,10 @@ use std::sync::Arc;
 pub struct AuthSettings {
     /// The backends, in the order in which they are tried.
     pub backends: Vec<BackendEntry>,
+    /// Single sign-on for the management UI.
+    pub sign_on: Option<Arc<dyn SingleSignOn>>,
+    /// Whether the HTTP API refuses passwords.
+    pub disable_basic_auth: bool,
 }
 
 impl Default for AuthSettings {
@@ -20,6 +25,8 @@ impl Default for AuthSettings {
                 backend: Backend::Internal,
                 permissions_from: None,
             }],
+            sign_on: None,
+            disable_basic_auth: false,
         }
     }
 }

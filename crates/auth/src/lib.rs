@@ -12,6 +12,7 @@ mod backend;
 mod credentials;
 mod identity;
 mod scopes;
+pub mod sign_on;
 mod wildcard;
 
 pub use backend::{AuthSettings, Backend, BackendEntry, BackendError, ExternalBackend};

@@ -13,6 +13,7 @@ use warren_transport::{Tls, TlsError};
 
 /// Runs the checks that [`ConfigFile::load`] does not.
 pub(crate) fn check_config(file: &ConfigFile) -> Result<(), ConfigError> {
+    file.auth_settings()?;
     let config_dir = file.sources.dir();
     let first_problem = check_peer_tls(file, config_dir)
         .or_else(|| check_client_tls(file, config_dir))

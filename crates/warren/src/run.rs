@@ -41,6 +41,7 @@ pub(crate) async fn run(
     // the process when the certificate watcher is not running.
     let _hangup = signal(SignalKind::hangup())?;
     let definitions = StartupDefinitions::read(&file)?;
+    let auth = file.auth_settings()?;
     let amqp = listener::bind_all(&file.amqp.listen)?;
     let http = listener::bind_all(&file.http.listen)?;
     let amqps = listener::bind_all(&file.amqp.tls_listen)?;
@@ -81,7 +82,7 @@ pub(crate) async fn run(
         };
     }
     let node = Node::start(
-        node_config(&file, files.clone(), tls, &definitions),
+        node_config(&file, files.clone(), tls, auth, &definitions),
         storage.clone(),
         Arc::new(TokioNetwork::default()),
         runtimes.clone(),

@@ -10,6 +10,7 @@ use rustls::pki_types::pem::PemObject as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use warren_auth::AuthSettings;
 use warren_node::{
     Certificate, CertificateUse, Config, FreeDiskProbe, Limits, PasswordHashing, ProcessFiles,
     Settings, ShardLogLimits,
@@ -82,6 +83,7 @@ pub(crate) fn node_config(
     file: &ConfigFile,
     files: ProcessFiles,
     tls: Tls,
+    auth: AuthSettings,
     definitions: &StartupDefinitions,
 ) -> Config {
     let address = |peer: &config::Peer| PeerAddress {
@@ -144,7 +146,7 @@ pub(crate) fn node_config(
             memory_limit_bytes: limits.memory_watermark.of(memory::available()),
             disk_free_limit_bytes: limits.disk_free_bytes_min.of(disk.unwrap_or_default()),
             loopback_users: limits.loopback_users.clone(),
-            auth: Settings::default().auth,
+            auth,
             password_hashing: PasswordHashing::Argon2id,
             login_failures_per_minute: limits.login_failures_per_minute,
             queue_write_checks: file.authorization.queue_write_checks,

@@ -14,7 +14,7 @@ use crate::commands::clients::{channel, connection, consumer};
 use crate::commands::cluster::{check, log, node, ring};
 use crate::commands::local::{cert, completions, config, manual};
 use crate::commands::topology::{binding, exchange, limit, parameter, policy, queue, vhost};
-use crate::commands::users::{password, permission, topic_permission, user};
+use crate::commands::users::{auth, password, permission, topic_permission, user};
 use crate::commands::{cluster, definitions, doctor, message, migrate, rabbitmqctl, routing};
 use crate::{help, vhost_option};
 
@@ -178,6 +178,9 @@ pub struct ConnectionOptions {
     /// Password; safer in the environment or a profile [default: guest].
     #[arg(long, global = true, env = "WARREN_PASSWORD", hide_env_values = true)]
     pub password: Option<String>,
+    /// OAuth 2.0 access token, in place of a login; safer in the environment.
+    #[arg(long, global = true, env = "WARREN_TOKEN", hide_env_values = true)]
+    pub token: Option<String>,
     /// PEM file with the CA of the nodes' certificates, for https.
     #[arg(long, global = true, env = "WARREN_CA", value_name = "FILE")]
     pub ca: Option<std::path::PathBuf>,
@@ -234,6 +237,9 @@ pub enum Noun {
     /// Manage users, their passwords and their tags.
     #[command(subcommand)]
     User(user::Verb),
+    /// Explain why a login is accepted or refused.
+    #[command(subcommand)]
+    Auth(auth::Verb),
     /// Manage user permissions in virtual hosts.
     #[command(subcommand)]
     Permission(permission::Verb),

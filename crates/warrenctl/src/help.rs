@@ -29,6 +29,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &[
             "vhost",
             "user",
+            "auth",
             "permission",
             "topic-permission",
             "limit",

@@ -1,9 +1,10 @@
 //! Connection profiles: named sets of a node address and credentials.
 //!
 //! The profiles file is TOML with one table per profile. Its keys are `url`, `user`, `password` or
-//! `password_file`, and `ca`. The command line and the environment override the profile, which
-//! overrides the defaults. Without `--profile`, the profile named `default` is used if it exists. A
-//! file that contains a password is rejected if other users can access it.
+//! `password_file`, `token_file` and `ca`.
+//! The command line and the environment override the profile, which overrides the defaults. Without
+//! `--profile`, the profile named `default` is used if it exists. A file that contains a password
+//! or a token is rejected if other users can access it.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -28,6 +29,8 @@ struct Profile {
     password: Option<String>,
     /// File whose first line is the password, relative to the profiles file.
     password_file: Option<PathBuf>,
+    /// File whose first line is an OAuth 2.0 token, relative to the profiles file.
+    token_file: Option<PathBuf>,
     /// CA file, relative to the profiles file.
     ca: Option<PathBuf>,
 }
@@ -41,6 +44,8 @@ pub struct ApiTarget {
     pub user: String,
     /// Password.
     pub password: String,
+    /// OAuth 2.0 token, which replaces the user and password.
+    pub token: Option<String>,
     /// CA that signed the nodes' certificates.
     pub ca: Option<PathBuf>,
 }
@@ -52,9 +57,16 @@ pub fn resolve(connection: &ConnectionOptions) -> Result<ApiTarget, Failure> {
         url,
         user,
         password,
+        token,
         ca,
         ..
     } = connection.clone();
+    let token = match (token.filter(|token| !token.is_empty()), &profile.token_file) {
+        (None, Some(file)) if user.is_none() && password.is_none() => {
+            Some(read_password_file(file)?)
+        }
+        (token, _) => token,
+    };
     let or = |explicit: Option<String>, from_profile: Option<String>, default: &str| {
         explicit
             .or(from_profile)
@@ -64,6 +76,7 @@ pub fn resolve(connection: &ConnectionOptions) -> Result<ApiTarget, Failure> {
         url: or(url, profile.url, DEFAULT_URL),
         user: or(user, profile.user, GUEST),
         password: or(password, profile.password, GUEST),
+        token,
         ca: ca.or(profile.ca),
     })
 }
@@ -98,6 +111,7 @@ fn load_profile(connection: &ConnectionOptions) -> Result<Profile, Failure> {
         require_private(&path)?;
     }
     let resolve_path = |file: PathBuf| path.parent().map_or(file.clone(), |dir| dir.join(&file));
+    profile.token_file = profile.token_file.map(resolve_path);
     profile.ca = profile.ca.map(resolve_path);
     if let Some(file) = profile.password_file.take().map(resolve_path) {
         profile.password = Some(read_password_file(&file)?);
@@ -158,6 +172,7 @@ mod tests {
             url: None,
             user: Some("said".into()),
             password: None,
+            token: None,
             ca: None,
             profile: profile.map(str::to_owned),
             profiles: Some(path),
@@ -173,6 +188,7 @@ mod tests {
             url: "http://p:1".into(),
             user: "said".into(),
             password: "p".into(),
+            token: None,
             ca: Some(dir.path().join("ca.pem")),
         };
         assert_eq!(prod, expected);

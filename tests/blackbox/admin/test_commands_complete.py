@@ -93,7 +93,7 @@ CASES = {
     "binding delete": Case(f"amq.topic q --key gone --yes {IN}", first=(BINDING,)),
     "vhost list": Case(), "vhost show": Case("complete"), "vhost declare": Case("complete --description d"), "vhost delete": Case("gone --yes", first=(VHOST,)),
     "user list": Case(), "user show": Case("one"), "user declare": Case("one --new-password p"), "user change-password": Case("one --new-password p"),
-    "user set-tags": Case("one management"), "user delete": Case("gone --yes", first=(USER,)),
+    "auth explain": Case("guest"), "user set-tags": Case("one management"), "user delete": Case("gone --yes", first=(USER,)),
     "permission list": Case(), "permission set": Case(f"one --read .* {IN}"), "permission clear": Case(f"one --yes {IN}", first=(f"permission set one --read .* {IN}",)),
     "topic-permission list": Case(), "topic-permission set": Case(f"one amq.topic --read .* --write .* {IN}"),
     "topic-permission clear": Case(f"one --yes {IN}", first=(f"topic-permission set one amq.topic --read .* --write .* {IN}",)),

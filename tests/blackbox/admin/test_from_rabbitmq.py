@@ -76,7 +76,7 @@ def test_converted_file_runs_node(tmp_path: Path) -> None:
         "vm_memory_high_watermark.relative": "takes precedence",
         "consumer_timeout": "policy",
         "cluster_partition_handling": "Raft",
-        "auth_ldap.dn_lookup_bind.password": "its own users",
+        "auth_ldap.dn_lookup_bind.password": "does not use this backend",
         "cluster_name": "WARREN_CLUSTER_NAME",
         "no_such_key": "no such setting",
     }

@@ -10,6 +10,8 @@ REPOSITORY = Path(__file__).resolve().parents[3]
 
 #: Health checks that depend on what is configured, and logins, which every user may begin and end; they have tests of their own.
 ELSEWHERE = {("get", "/api/health/checks/port-listener/{port}"), ("post", "/api/session"), ("delete", "/api/session")}
+#: The tests of external logins cover these.
+ELSEWHERE |= {("post", f"/api/auth/{path}") for path in ("explain", "sso/authorize", "sso/token")} | {("get", "/js/oidc-oauth/login-callback.html")}
 
 
 def arguments(source: str, start: int) -> str:
@@ -28,7 +30,7 @@ def routes() -> set[tuple[str, str]]:
     for match in re.finditer(r"\.route\(", source):
         text = arguments(source, match.end())
         path = re.search(r'"([^"]+)"', text)[1]
-        paths = [path if path == "/" or path.startswith(("/api", "/metrics", "/web")) else f"/api/health/checks{path}"]
+        paths = [path if path == "/" or path.startswith(("/api", "/metrics", "/web", "/js")) else f"/api/health/checks{path}"]
         if "{path}" in path:
             paths = [path.replace("{path}", kind).replace("{{", "{").replace("}}", "}") for kind in ("policies", "operator-policies")]
         found |= {(method, path) for path in paths for method in re.findall(r"\b(get|put|post|delete)\(", text)}

@@ -279,6 +279,12 @@ async fn identify(
     password: Vec<u8>,
     peer: SocketAddr,
 ) -> Result<(Access, HttpLogin), Error> {
+    if node.settings().auth.disable_basic_auth && !is_token(node, &password) {
+        let why = "Login failed: this node accepts only tokens of its identity provider";
+        node.access().count_login(LoginProtocol::Http, false);
+        report_refused_login(&String::from_utf8_lossy(&user), peer, why);
+        return Err(Error::not_authorised(why));
+    }
     let table = || node.metadata().table().read();
     // Read this first: a refusal is delayed, and the cluster may bootstrap in the meantime.
     let is_bootstrapped = table().cluster().is_some();

@@ -317,6 +317,9 @@ fn response_schemas() -> Map<String, Value> {
         ("Nothing", ""),
         ("Document", "openapi:s info:o paths:o"),
         ("Auth", "oauth_enabled:b"),
+        ("LoginReport", "accepted:b backends:a"),
+        ("SignOn", "url:s state:s verifier:s"),
+        ("SignOnTokens", "access_token:s"),
         (
             "LoginAttempts",
             "protocol:s auth_attempts:n auth_attempts_failed:n auth_attempts_succeeded:n",
@@ -490,6 +493,21 @@ fn request_schemas() -> Map<String, Value> {
             schema(
                 &[],
                 json!({"durable": flag(), "auto_delete": flag(), "arguments": any()}),
+            ),
+        ),
+        (
+            "NewLogin",
+            schema(
+                &[],
+                json!({"token": text(), "user": text(), "password": text()}),
+            ),
+        ),
+        ("NewSignOn", schema(&["ui_url"], json!({"ui_url": text()}))),
+        (
+            "NewGrant",
+            schema(
+                &["ui_url"],
+                json!({"ui_url": text(), "code": text(), "verifier": text(), "refresh_token": text()}),
             ),
         ),
         (

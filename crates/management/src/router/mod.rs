@@ -78,6 +78,10 @@ pub fn router(node: Arc<Node>) -> Router {
     Router::new()
         .route("/", get(ui::files::index))
         .route("/web/{*file}", get(ui::files::file))
+        .route(
+            "/js/oidc-oauth/login-callback.html",
+            get(ui::sign_on::callback),
+        )
         .merge(standard)
         .merge(exports)
         .fallback(|| async { Error::not_found("Not Found") })
@@ -145,7 +149,10 @@ fn with_middleware(
 fn status_routes() -> Router<Arc<Node>> {
     Router::new()
         .route("/api/health", get(status::health))
-        .route("/api/auth", get(checks::auth))
+        .route("/api/auth", get(ui::sign_on::settings))
+        .route("/api/auth/explain", post(users::explain::explain))
+        .route("/api/auth/sso/authorize", post(ui::sign_on::authorize))
+        .route("/api/auth/sso/token", post(ui::sign_on::token))
         .route("/api/version", get(checks::version))
         .route("/api/openapi.json", get(openapi::document))
         .route("/metrics", get(metrics::aggregated))

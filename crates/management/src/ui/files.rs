@@ -34,6 +34,7 @@ const FILES: &[(&str, &str)] = embedded![
     "lib/json-text.js",
     "lib/session.js",
     "lib/shards.js",
+    "lib/sign-on.js",
     "lib/view.js",
     "logo.svg",
     "parts/banners.js",

@@ -8,5 +8,6 @@ pub(crate) mod history;
 pub(crate) mod move_preview;
 pub(crate) mod preview;
 pub(crate) mod session;
+pub(crate) mod sign_on;
 pub(crate) mod topology;
 pub(crate) mod what_if;

@@ -58,7 +58,12 @@ pub(crate) async fn create(
         })?;
     let ticket = node
         .access()
-        .issue_ticket(&login.user, &login.password, Duration::from_secs(seconds))
+        .issue_ticket(
+            &login.principal,
+            &login.user,
+            &login.password,
+            Duration::from_secs(seconds),
+        )
         .map_err(|error| Error::unavailable(format!("failed to generate a token: {error}")))?;
     let body = json!({"token": ticket.encode(), "seconds": seconds});
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(body)))

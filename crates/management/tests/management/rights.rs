@@ -91,7 +91,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
     // Changes that only administrators may make.
     (
         ["--", "--", "--", "++"],
-        "put cluster-name, put nodes/{node}/log-level, put nodes/{node}/watermarks, put feature-flags/{name}/enable, delete reset, delete reset/{node}, delete auth/attempts/{node},
+        "put cluster-name, post auth/explain, put nodes/{node}/log-level, put nodes/{node}/watermarks, put feature-flags/{name}/enable, delete reset, delete reset/{node}, delete auth/attempts/{node},
         delete auth/attempts/{node}/source, post all-configuration, post definitions, post definitions/{vhost},
         delete connections/{name}, delete connections/username/{user}, delete users/{user}/connections,
         put queues/quorum/{vhost}/{queue}/leader, post queues/quorum/replicas/on/{node}/grow, delete queues/quorum/replicas/on/{node}/shrink,
@@ -106,7 +106,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
     // Public routes that need no authentication.
     (
         ["++", "++", "++", "++"],
-        "get version, get auth, get openapi.json, get health, get health/checks/below-node-connection-limit,
+        "get version, get auth, post auth/sso/authorize, post auth/sso/token, get openapi.json, get health, get health/checks/below-node-connection-limit,
         get health/checks/ready-to-serve-clients, get health/checks/is-in-service, get health/checks/reached-target-cluster-size",
     ),
 ];

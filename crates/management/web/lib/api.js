@@ -11,6 +11,8 @@ export const token = {
   key: `warren.token${location.pathname.replace(/\/$/, "")}`,
   get: () => localStorage.getItem(token.key),
   set: (/** @type {string} */ value) => localStorage.setItem(token.key, value),
+  /** Renews the token if it is about to expire. Single sign-on replaces this. */
+  keepFresh: () => Promise.resolve(),
   drop() {
     if (!token.get()) return;
     localStorage.removeItem(token.key);
@@ -59,6 +61,7 @@ export function search(query) {
  * @returns {Promise<Response>}
  */
 export async function send(method, target, body, headers) {
+  await token.keepFresh();
   const sentToken = token.get();
   const timeoutMs = target.startsWith("definitions") ? DEFINITIONS_TIMEOUT_MS : TIMEOUT_MS;
   const response = await fetch(`api/${target}`, {

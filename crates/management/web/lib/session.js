@@ -2,6 +2,7 @@
 
 /** @import { AllowedNames, Session } from "../api.js" */
 import { get, path, send, token } from "./api.js";
+import { isSignedOn, providerLogoutUrl } from "./sign-on.js";
 
 /** @type {Session} */
 export const session = { name: "", tags: [], node: "", cluster_name: "", vhosts: [] };
@@ -18,9 +19,11 @@ export async function logIn(user, password) {
 }
 
 export async function logOut() {
-  // Drop the token locally even if the request fails.
-  await send("DELETE", "session").catch(console.warn);
+  const providerUrl = providerLogoutUrl();
+  // Drop the token locally even if the request fails. Only the node's own tokens can be revoked.
+  if (!isSignedOn()) await send("DELETE", "session").catch(console.warn);
   token.drop();
+  if (providerUrl) location.assign(providerUrl);
 }
 
 /**

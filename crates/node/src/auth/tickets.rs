@@ -9,6 +9,7 @@
 //! a different node. Tickets do not survive a restart of their issuer.
 
 use crate::auth::AccessControl;
+use crate::auth::principal::Principal;
 use crate::cluster::rpc::{AdminRequest, TicketId};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -134,16 +135,25 @@ pub(crate) struct TicketStub {
     is_aead: bool,
 }
 
-/// The stubs of the tickets that this node has issued, with their expiry times.
+/// The tickets that this node has issued.
 #[derive(Default)]
-pub(crate) struct Tickets(Mutex<BTreeMap<TicketId, (Instant, TicketStub)>>);
+pub(crate) struct Tickets(Mutex<BTreeMap<TicketId, IssuedTicket>>);
+
+#[derive(Clone)]
+struct IssuedTicket {
+    /// The user's backend and name. The name in the stub would not do for the limit, because a
+    /// directory accepts many spellings of it.
+    owner: (&'static str, String),
+    expires_at: Instant,
+    stub: TicketStub,
+}
 
 impl Tickets {
-    fn insert(&self, id: TicketId, stub: TicketStub, lifetime: Duration) {
+    fn insert(&self, id: TicketId, ticket: IssuedTicket) {
         let (mut all, now) = (self.0.lock(), Instant::now());
-        all.retain(|_, (end, _)| *end > now);
-        let of_user = all.iter().filter(|(_, (_, kept))| kept.user == stub.user);
-        let ends: Vec<_> = of_user.map(|(id, (end, _))| (*end, *id)).collect();
+        all.retain(|_, kept| kept.expires_at > now);
+        let of_user = all.iter().filter(|(_, kept)| kept.owner == ticket.owner);
+        let ends: Vec<_> = of_user.map(|(id, kept)| (kept.expires_at, *id)).collect();
         if let Some((_, first)) = ends
             .iter()
             .min()
@@ -151,25 +161,26 @@ impl Tickets {
         {
             all.remove(first);
         }
-        all.insert(id, (now + lifetime, stub));
+        all.insert(id, ticket);
     }
 
     /// Returns the stub of an unexpired ticket, and removes it if `revoke` is set.
     pub(crate) fn stub(&self, id: &TicketId, revoke: bool) -> Option<TicketStub> {
         let mut all = self.0.lock();
-        let (end, stub) = if revoke {
+        let ticket = if revoke {
             all.remove(id)?
         } else {
             all.get(id)?.clone()
         };
-        (end > Instant::now()).then_some(stub)
+        (ticket.expires_at > Instant::now()).then_some(ticket.stub)
     }
 }
 
 impl AccessControl {
-    /// Issues a ticket for credentials that the caller has already verified.
+    /// Issues a ticket for the credentials with which `owner` has logged in.
     pub fn issue_ticket(
         &self,
+        owner: &Principal,
         user: &[u8],
         password: &[u8],
         lifetime: Duration,
@@ -179,8 +190,12 @@ impl AccessControl {
         OsRng.try_fill_bytes(&mut key)?;
         let issuer = self.cluster.id();
         let ticket = Ticket { issuer, key };
-        let stub = ticket.seal(user, password, self.cluster.level());
-        self.tickets.insert(ticket.id(), stub, lifetime);
+        let issued = IssuedTicket {
+            owner: (owner.backend(), owner.name().to_owned()),
+            expires_at: Instant::now() + lifetime,
+            stub: ticket.seal(user, password, self.cluster.level()),
+        };
+        self.tickets.insert(ticket.id(), issued);
         Ok(ticket)
     }
 

@@ -15,11 +15,12 @@ const RABBITMQ_VARIABLES: [(&str, &str); 3] = [
     ("RABBITMQ_DEFAULT_VHOST", "default.vhost"),
 ];
 /// Variables that the command lines of `warren` and `warrenctl` read.
-const COMMAND_LINE_VARIABLES: [&str; 12] = [
+const COMMAND_LINE_VARIABLES: [&str; 13] = [
     "WARREN_CONFIG",
     "WARREN_URL",
     "WARREN_USER",
     "WARREN_PASSWORD",
+    "WARREN_TOKEN",
     "WARREN_CA",
     "WARREN_PROFILE",
     "WARREN_PROFILES",

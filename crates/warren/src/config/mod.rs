@@ -4,6 +4,7 @@
 //! field to a section and document it; `schema` derives its environment variable.
 
 mod addresses;
+mod auth;
 mod environment;
 mod node_name;
 mod schema;
@@ -94,6 +95,8 @@ pub struct ConfigFile {
     pub runtime: RuntimeSection,
     /// Protocol and resource limits.
     pub limits: LimitsSection,
+    /// The backends that check logins.
+    pub auth: auth::AuthSection,
     /// Restrictions on clients in addition to RabbitMQ's permissions.
     pub authorization: AuthorizationSection,
     /// The log.

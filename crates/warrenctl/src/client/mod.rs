@@ -1,7 +1,8 @@
 //! Blocking client for one node's HTTP API, used by all commands.
 //!
-//! Requests use basic authentication and exchange JSON. Transport errors and error statuses become
-//! a `Failure` with a remedy, which includes the node's own `error` and `reason` fields.
+//! Requests use basic authentication or a bearer token, and exchange JSON. Transport errors and error
+//! statuses become a `Failure` with a remedy, which includes the node's own `error` and `reason`
+//! fields.
 //!
 //! Every request has a timeout, so that a hung node produces an error. A node must accept the
 //! connection and start responding to a read within [`READ_TIMEOUT`], and to a change within
@@ -148,6 +149,8 @@ const NOT_FOUND: &str = "Object Not Found: ";
 /// Command that restores an administrator. An error reason that mentions it already includes its
 /// remedy.
 const RECOVER_ADMIN_COMMAND: &str = "warren recover-admin";
+/// Start of the `Authorization` header for a token.
+const BEARER: &str = "Bearer ";
 /// Remedy shown after a failed login.
 const LOGIN_HINT: &str = "set --user and --password, or WARREN_USER and WARREN_PASSWORD";
 
@@ -167,7 +170,10 @@ impl Client {
                 grace: PEER_WAIT_GRACE,
             },
             url,
-            authorization: authorization(&target.user, &target.password),
+            authorization: match &target.token {
+                Some(token) => format!("{BEARER}{}", token.trim()),
+                None => authorization(&target.user, &target.password),
+            },
             user: target.user.clone(),
             is_other_node: false,
         })
@@ -348,7 +354,12 @@ impl Client {
             "" => String::new(),
             reason => format!(": {reason}"),
         };
+        let uses_token = self.authorization.starts_with(BEARER);
         match status {
+            401 | 403 if uses_token => Failure::NoPermission(format!(
+                "{} refused the token{cause}; an administrator can check it with `warrenctl auth explain --token-stdin`",
+                self.url
+            )),
             401 => {
                 let refused = format!("{} refused user '{}'{cause}", self.url, self.user);
                 if let Some(command) = grant_command(&reason, &self.user) {
@@ -381,7 +392,7 @@ impl Client {
             )),
             404 if reason.starts_with(NOT_FOUND) => {
                 let detail = &reason[NOT_FOUND.len()..];
-                Failure::Data(match missing_vhost(detail) {
+                Failure::Data(match missing_vhost(detail).filter(|_| !uses_token) {
                     // A node does not reveal whether a vhost exists to a user without access to it,
                     // so offer both remedies.
                     Some(vhost) => format!(

@@ -34,7 +34,7 @@ use clients::{channel, connection, consumer};
 use cluster::{check, log, new_cluster, node, ring};
 use local::{cert, completions, config, manual};
 use topology::{binding, exchange, limit, parameter, policy, queue, vhost};
-use users::{password, permission, topic_permission, user};
+use users::{auth, password, permission, topic_permission, user};
 
 /// The API client and output settings that are passed to every command.
 pub struct Context {
@@ -331,6 +331,7 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
         Noun::Queue(verb) => queue::run(&context, verb),
         Noun::Binding(verb) => binding::run(&context, verb),
         Noun::Vhost(verb) => vhost::run(&context, verb),
+        Noun::Auth(verb) => auth::run(&context, verb),
         Noun::User(verb) => user::run(&context, verb),
         Noun::Permission(verb) => permission::run(&context, verb),
         Noun::TopicPermission(verb) => topic_permission::run(&context, verb),

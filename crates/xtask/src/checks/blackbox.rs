@@ -18,6 +18,9 @@ use crate::system_packages::{self, Requirement};
 /// Debian packages that are extracted but not installed. The tests run RabbitMQ's admin tool,
 /// Prometheus and HAProxy from them.
 const UNPACKED: [&str; 3] = ["rabbitmq-server", "prometheus", "haproxy"];
+/// OpenLDAP's server and its libraries. They are only extracted, because installing the server
+/// would start it.
+const OPENLDAP: [&str; 3] = ["slapd", "libltdl7", "libwrap0"];
 /// RabbitMQ versions that the migration tests migrate from.
 const RABBITMQ_VERSIONS: [&str; 2] = ["3.10.8", "4.2.5"];
 
@@ -30,6 +33,7 @@ pub enum Suite {
     Tools,
     Rabbitmq,
     Browser,
+    Providers,
     Packages,
     Soak,
     Timed,
@@ -65,6 +69,7 @@ fn prepare_programs(repository: &Repository, suite: Suite) -> Result<Vec<(&'stat
             ("WARREN_RUST_EXAMPLES", repository.build_examples()?),
         ]),
         Suite::Tools => system_packages::unpack(&UNPACKED, &directory)?,
+        Suite::Providers => system_packages::unpack(&OPENLDAP, &directory)?,
         Suite::Rabbitmq => {
             for version in RABBITMQ_VERSIONS {
                 system_packages::install_from_conda_forge("rabbitmq-server", version, &directory)?;
@@ -178,6 +183,14 @@ fn requirements(suite: Suite) -> Vec<Requirement> {
             Requirement::package("liblua5.3-0", "a library of HAProxy"),
             Requirement::package("libopentracing-c-wrapper0", "a library of HAProxy"),
         ]),
+        Suite::Providers => {
+            required.extend(browser_requirements());
+            required.extend([
+                Requirement::program("node", "nodejs", "Node.js, for the OpenID Connect provider"),
+                Requirement::program("npm", "npm", "npm, for the OpenID Connect provider"),
+                Requirement::package("ldap-utils", "the libraries of OpenLDAP"),
+            ]);
+        }
         Suite::Packages => {
             required.push(crate::package::requirement());
             required.extend(systemd_requirement());

@@ -19,6 +19,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-test-support", &[]),
     ("warren-protocol", &[]),
     ("warren-auth", &[]),
+    ("warren-auth-backends", &["warren-auth"]),
     ("warren-model", &["warren-protocol"]),
     ("warren-session", &["warren-model"]),
     ("warren-routing", &["warren-model"]),
@@ -51,7 +52,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-management", &["warren-node", "warren-client"]),
     (
         "warren",
-        &["warren-node", "warren-management", "warren-storage-rocksdb"],
+        &[
+            "warren-node",
+            "warren-management",
+            "warren-storage-rocksdb",
+            "warren-auth-backends",
+        ],
     ),
     // Generates certificate files and needs no other Warren crate.
     ("warren-certificates", &[]),

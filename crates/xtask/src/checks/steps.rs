@@ -70,6 +70,8 @@ pub enum Step {
     Rabbitmq,
     /// Every view and action of the management UI, in Chromium.
     Browser,
+    /// Logins through OpenLDAP, and single sign-on at an OpenID Connect provider in Chromium.
+    Providers,
     /// Build the Debian package, then install, upgrade and remove it.
     Packages,
     /// Rolling upgrades from all releases.
@@ -129,7 +131,7 @@ const MOSTLY_IDLE: [Step; 5] = [
 
 /// The steps that the full tier adds. They run one at a time, because even idle-priority work
 /// triples the latencies that some of them check.
-pub const FULL_ONLY: [Step; 18] = [
+pub const FULL_ONLY: [Step; 19] = [
     Step::Deny,
     Step::Programs,
     Step::Clients,
@@ -137,6 +139,7 @@ pub const FULL_ONLY: [Step; 18] = [
     Step::Tools,
     Step::Rabbitmq,
     Step::Browser,
+    Step::Providers,
     Step::Packages,
     Step::Upgrades,
     Step::Install,
@@ -186,6 +189,7 @@ impl Step {
             Self::Tools => suite(Suite::Tools),
             Self::Rabbitmq => suite(Suite::Rabbitmq),
             Self::Browser => suite(Suite::Browser),
+            Self::Providers => suite(Suite::Providers),
             Self::Packages => suite(Suite::Packages),
             Self::Upgrades => released::check_all_upgrades(repository),
             Self::Install => install::check(repository),

@@ -336,11 +336,6 @@ pub(crate) async fn aliveness(
     Ok(Json(json!({"status": "ok"})))
 }
 
-/// Reports that OAuth is disabled, so clients log in with a password. Requires no authentication.
-pub(crate) async fn auth() -> Json<Value> {
-    Json(json!({"oauth_enabled": false}))
-}
-
 /// Returns, as a JSON string, the RabbitMQ version that this API is compatible with. Tools request
 /// it without authentication, as in RabbitMQ.
 pub(crate) async fn version(State(node): NodeState) -> Json<Value> {

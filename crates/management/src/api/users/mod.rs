@@ -1,5 +1,6 @@
 //! Handlers for users, and parsing of tags and password hashes for both requests and imports.
 
+pub(crate) mod explain;
 pub(crate) mod logins;
 pub(crate) mod permissions;
 pub(crate) mod topic_permissions;

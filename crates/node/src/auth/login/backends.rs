@@ -265,6 +265,9 @@ impl AccessControl {
                 break;
             }
         }
+        // Backends that ran concurrently may have answered in any order.
+        let position = |name| (self.backends().iter()).position(|e| e.backend.name() == name);
+        report.refusals.sort_by_key(|(name, _)| position(*name));
         report
     }
 

@@ -79,6 +79,7 @@ impl<'a> Source<'a> {
             url: options.from.clone(),
             user: options.from_user.clone(),
             password: options.from_password.clone(),
+            token: None,
             ca: options.from_ca.clone(),
         };
         let client = Client::new(&target, None);

@@ -15,6 +15,7 @@ use crate::run;
 
 const CONFIGURATION_PAGE: &str = "crates/docs/reference/configuration.md";
 const SERVER_SOURCES: &str = "crates/warren/src/*.rs";
+const BACKEND_SECTIONS: &str = "crates/auth-backends/src/config.rs";
 
 /// Checks the documentation and reports every problem at once.
 pub fn check(repository: &Repository) -> Result<()> {
@@ -23,7 +24,7 @@ pub fn check(repository: &Repository) -> Result<()> {
     for page in files(root, "*.md")? {
         problems.extend(links::broken(root, &page)?);
     }
-    let sources = files(root, SERVER_SOURCES)?;
+    let sources = [files(root, SERVER_SOURCES)?, files(root, BACKEND_SECTIONS)?].concat();
     let sources = sources.iter().map(|file| read(&root.join(file)));
     let sources = sources.collect::<Result<String>>()?;
     let page = read(&root.join(CONFIGURATION_PAGE))?;

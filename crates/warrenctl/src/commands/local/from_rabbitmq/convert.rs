@@ -79,6 +79,7 @@ impl Conversion {
         conversion.convert_integers()?;
         conversion.convert_watermarks()?;
         conversion.convert_logins()?;
+        conversion.convert_auth()?;
         conversion.convert_log()?;
         for setting in std::mem::take(&mut conversion.settings.0) {
             if reasons::is_unnecessary(&setting) {

@@ -4,6 +4,7 @@
 //! rest, so that no setting is dropped silently. Values appear only in the converted keys, because
 //! the others may hold the secrets of plugins.
 
+mod auth;
 mod convert;
 mod network;
 mod parse;

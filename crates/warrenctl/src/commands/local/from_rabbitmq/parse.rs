@@ -51,7 +51,8 @@ impl Settings {
     /// Adds the settings of a file. As in RabbitMQ, the last value of a key counts.
     pub(super) fn add_file(&mut self, name: &str, text: &str) -> Result<(), Failure> {
         let lines = text.replace("\r\n", "\n");
-        for (number, line) in (1..).zip(lines.split(['\n', '\r']).map(str::trim)) {
+        let mut lines = (1..).zip(lines.split(['\n', '\r']).map(str::trim));
+        while let Some((number, line)) = lines.next() {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
@@ -64,11 +65,19 @@ impl Settings {
                 };
                 return Err(Failure::Data(format!("{location}: {problem}")));
             };
+            let value = if value == MULTI_LINE {
+                let rest = lines.by_ref().map(|(_, line)| line);
+                rest.take_while(|line| *line != MULTI_LINE)
+                    .collect::<Vec<_>>()
+                    .join("\n")
+            } else {
+                value.to_owned()
+            };
             self.0
                 .retain(|earlier| earlier.key != key || key == INCLUDE);
             self.0.push(Setting {
                 key: key.to_owned(),
-                value: value.to_owned(),
+                value,
                 location,
             });
         }
@@ -94,6 +103,8 @@ impl Settings {
     }
 }
 
+/// Opens and closes a value of several lines, such as an LDAP query.
+const MULTI_LINE: &str = "'''";
 /// The directive that reads other files. It is kept as a key, so that it is reported.
 const INCLUDE: &str = "include";
 

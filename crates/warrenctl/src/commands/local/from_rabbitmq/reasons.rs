@@ -4,10 +4,10 @@ use super::parse::Setting;
 
 /// Settings that describe what Warren does anyway: a key or its prefix, and those values.
 const UNNECESSARY: &[(&str, &[&str])] = &[
-    (
-        "auth_backends",
-        &["internal", "rabbit_auth_backend_internal"],
-    ),
+    ("auth_ldap.ssl_options.verify", &["verify_peer"]),
+    ("auth_http.ssl_options.verify", &["verify_peer"]),
+    ("auth_oauth2.https.peer_verification", &["verify_peer"]),
+    ("auth_oauth2.https.verify", &["verify_peer"]),
     (
         "cluster_formation.peer_discovery_backend",
         &[
@@ -72,8 +72,28 @@ const REASONS: &[(&[&str], &str)] = &[
         "Warren does not offer the ANONYMOUS mechanism",
     ),
     (
+        &["auth_ldap.queries"],
+        "Warren has no LDAP queries; map groups to scopes in auth.ldap.groups",
+    ),
+    (
+        &[
+            "auth_ldap.ssl_options",
+            "auth_http.ssl_options",
+            "auth_oauth2.https",
+        ],
+        "Warren always verifies a provider's certificate, and presents none of its own",
+    ),
+    (
+        &[
+            "auth_oauth2.resource_servers",
+            "auth_oauth2.oauth_providers",
+            "management.oauth_resource_servers",
+        ],
+        "Warren has one resource server and one provider; set them in [auth.oauth2]",
+    ),
+    (
         &["auth_", "http_dispatch", "management.oauth", "oauth"],
-        "Warren authenticates only its own users, by password or client certificate",
+        "Warren's authentication backends have no such setting",
     ),
     (
         &["password_hashing_module"],

@@ -1,0 +1,104 @@
+//! The identity provider's published documents: its OpenID Connect metadata and its keys.
+
+use crate::cache::Cache;
+use crate::config::{InvalidKey, Oauth2Section};
+use crate::web::{Form, Url, WebClient};
+use rustls::pki_types::CertificateDer;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+use warren_auth::BackendError::{self, Unavailable};
+
+const METADATA_LIFETIME: Duration = Duration::from_secs(600);
+
+#[derive(Debug)]
+pub(super) struct Provider {
+    pub(super) discovery: Option<Url>,
+    jwks: Option<Url>,
+    pub(super) roots: Vec<CertificateDer<'static>>,
+    client: WebClient,
+    metadata: Cache<Arc<Value>>,
+}
+
+impl Provider {
+    pub(super) fn new(
+        section: &Oauth2Section,
+        roots: Vec<CertificateDer<'static>>,
+        timeout: Duration,
+    ) -> Result<Self, InvalidKey> {
+        let url = |key, text: Option<&String>| {
+            let url = text.map(|text| Url::parse_secure(text)).transpose();
+            url.map_err(|problem| InvalidKey::new(key, problem))
+        };
+        let discovery = match (&section.discovery_url, &section.issuer) {
+            (None, Some(issuer)) => {
+                let issuer = issuer.trim_end_matches('/');
+                url(
+                    "issuer",
+                    Some(&format!("{issuer}/.well-known/openid-configuration")),
+                )?
+            }
+            (explicit, _) => url("discovery_url", explicit.as_ref())?,
+        };
+        Ok(Self {
+            discovery,
+            jwks: url("jwks_uri", section.jwks_uri.as_ref())?,
+            client: WebClient::new(&roots, timeout),
+            roots,
+            metadata: Cache::new(METADATA_LIFETIME),
+        })
+    }
+
+    pub(super) fn publishes_keys(&self) -> bool {
+        self.discovery.is_some() || self.jwks.is_some()
+    }
+
+    /// Returns the JSON Web Keys that the provider publishes now.
+    pub(super) async fn fetch_keys(&self) -> Result<Vec<Value>, BackendError> {
+        let url = match &self.jwks {
+            Some(url) => url.clone(),
+            None => self.endpoint("jwks_uri").await?,
+        };
+        let keys = self.fetch_json(&url).await?["keys"].as_array().cloned();
+        keys.ok_or_else(|| Unavailable(format!("{url} did not return a key set")))
+    }
+
+    /// Returns the URL with this name in the metadata.
+    pub(super) async fn endpoint(&self, name: &str) -> Result<Url, BackendError> {
+        let metadata = self.metadata().await?;
+        Url::parse_secure(metadata[name].as_str().unwrap_or_default())
+            .map_err(|problem| Unavailable(format!("{name} in the provider's metadata: {problem}")))
+    }
+
+    pub(super) async fn metadata(&self) -> Result<Arc<Value>, BackendError> {
+        let url = self.discovery.as_ref();
+        let url = url.ok_or_else(|| Unavailable("auth.oauth2.issuer is not set".to_owned()))?;
+        let fetch = async {
+            let metadata = self.fetch_json(url).await?;
+            // Do not keep the JSON of an error page.
+            if !metadata["jwks_uri"].is_string() {
+                return Err(Unavailable(format!(
+                    "{url} did not return OpenID Connect metadata"
+                )));
+            }
+            Ok(Arc::new(metadata))
+        };
+        self.metadata.get(&[], fetch).await
+    }
+
+    async fn fetch_json(&self, url: &Url) -> Result<Value, BackendError> {
+        let response = self
+            .client
+            .get(url, &Form::default())
+            .await
+            .map_err(Unavailable)?;
+        if response.status != 200 {
+            return Err(Unavailable(format!(
+                "{url} returned status {}",
+                response.status
+            )));
+        }
+        serde_json::from_slice(&response.body)
+            .map_err(|_| Unavailable(format!("{url} did not return JSON")))
+    }
+}

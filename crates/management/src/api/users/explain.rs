@@ -1,0 +1,86 @@
+//! `POST /api/auth/explain`: tries a login, and reports what each backend made of it.
+
+use crate::NodeState;
+use crate::auth::access::HttpLogin;
+use crate::error::Error;
+use crate::server::extract::JsonBody;
+use axum::extract::State;
+use axum::{Extension, Json};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use warren_auth::{BackendError, Credentials};
+use warren_node::{Node, Principal};
+
+/// Explains a `token`, a `user` with a `password`, or the permissions of a `user` alone.
+pub(crate) async fn explain(
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    body: JsonBody,
+) -> Result<Json<Value>, Error> {
+    let [token, user, password] = ["token", "user", "password"].map(|key| body.optional_str(key));
+    let credentials = match (token?, user?, password?) {
+        (Some(token), None, None) => Credentials::Token(token),
+        (None, Some(user), None) => Credentials::Verified(user),
+        (None, Some(user), Some(password)) => node
+            .access()
+            .credentials(user.as_bytes(), password.as_bytes()),
+        _ => {
+            return Err(Error::bad_request(
+                "give either a token, or a user with an optional password",
+            ));
+        }
+    };
+    let report = node
+        .access()
+        .explain_login(credentials, login.peer.ip())
+        .await;
+    let refusals = report.refusals.iter().map(|(backend, error)| match error {
+        BackendError::Refused(why) => {
+            json!({"backend": backend, "result": "refused", "details": [why]})
+        }
+        BackendError::Unavailable(why) => {
+            json!({"backend": backend, "result": "unavailable", "details": [why]})
+        }
+    });
+    let mut backends: Vec<_> = refusals.collect();
+    let mut response = json!({"accepted": report.principal.is_some()});
+    if let Some(principal) = &report.principal {
+        let backend = principal.backend();
+        backends.push(json!({"backend": backend, "result": "accepted", "details": report.notes}));
+        response["user"] = principal.decide(|| describe(&node, principal)).await;
+    }
+    response["backends"] = backends.into();
+    Ok(Json(response))
+}
+
+fn describe(node: &Node, user: &Principal) -> Value {
+    let table = node.metadata().table().read();
+    let vhosts: Vec<_> = table
+        .vhosts()
+        .filter(|vhost| user.may_access_vhost(&table, vhost))
+        .collect();
+    let permissions: Vec<String> = if let Some(scopes) = user.scopes() {
+        scopes.permissions().collect()
+    } else if user.is_internal() {
+        let granted = vhosts
+            .iter()
+            .filter_map(|vhost| table.permission(user.name(), vhost));
+        let lines = granted.map(|p| {
+            format!(
+                "in '{}': configure '{}', write '{}', read '{}'",
+                p.vhost, p.configure, p.write, p.read
+            )
+        });
+        lines.collect()
+    } else {
+        vec!["the HTTP service decides on each queue and exchange".to_owned()]
+    };
+    let remaining = |at: Instant| at.saturating_duration_since(Instant::now()).as_secs();
+    json!({
+        "name": user.name(),
+        "tags": user.tags(&table),
+        "vhosts": vhosts,
+        "permissions": permissions,
+        "expires_in_s": user.expires_at().map(remaining),
+    })
+}

@@ -1,0 +1,192 @@
+"""The LDAP backend, against OpenLDAP."""
+
+import contextlib
+import os
+import socket
+import ssl
+import subprocess
+import threading
+from pathlib import Path
+
+import pika
+import pytest
+from identity import explain, is_permitted, last_details, logs_in, node_with, server_certificate, with_token, written_by
+from ports import free_ports
+from servers import WARRENCTL, run
+from targets import HOST, eventually
+
+PEOPLE, GROUPS = "ou=people,dc=example", "ou=groups,dc=example"
+USERS = {"ann": "ann", "Bob": "Bob", "guest": "guest", "o,dd*(x)": r"o\,dd*(x)"}
+MEMBERS = {
+    "admins": [f"uid=ann,{PEOPLE}"],
+    "shop-users": [f"uid=Bob,{PEOPLE}"],
+    "team": [f"uid=Bob,{PEOPLE}", rf"uid=o\,dd*(x),{PEOPLE}", f"cn=readers,{GROUPS}"],
+    "readers": [f"cn=team,{GROUPS}"],
+}
+RIGHTS = f"""
+group_lookup_base = "{GROUPS}"
+nested_group_depth = 5
+[auth.ldap.groups]
+"CN=Admins, {GROUPS}" = ["tag:administrator", "configure:*/*", "write:*/*/*", "read:*/*/*"]
+"cn=readers,{GROUPS}" = ["tag:management", "read:%2F/*", "configure:%2F/{{username}}.*"]
+"cn=${{vhost}}-users,{GROUPS}" = ["write:{{vhost}}/*"]
+"cn=missing,{GROUPS}" = ["tag:monitoring"]
+"""
+BY_PATTERN = f'user_dn_pattern = "uid=${{username}},{PEOPLE}"\n'
+BY_SEARCH = f'dn_lookup_base = "{PEOPLE}"\ndn_lookup_attribute = "uid"\nbind_dn = "cn=service,dc=example"\nbind_password = "service-secret"\n'
+TRUST = 'ca = "{}/certificates/ca.pem"\n'
+
+
+class Slapd:
+    """OpenLDAP on loopback. Like Active Directory, it reports success for a bind with an empty password."""
+
+    def __init__(self, directory):
+        packages = Path(os.environ["WARREN_PACKAGES"])
+        self.directory, self.program = directory, packages / "slapd/usr/sbin/slapd"
+        libraries = [path for name in ("slapd", "libltdl7", "libwrap0") for path in (packages / name).glob("usr/lib/*-linux-gnu")]
+        self.environment = {"LD_LIBRARY_PATH": ":".join(map(str, libraries))}
+        self.ports = free_ports(2)
+        self.ldap, self.ldaps = f"ldap://{HOST}:{self.ports[0]}", f"ldaps://{HOST}:{self.ports[1]}"
+        server_certificate(directory)
+        (directory / "db").mkdir()
+        schemas = "".join(f"include {packages}/slapd/etc/ldap/schema/{name}.schema\n" for name in ("core", "cosine", "inetorgperson"))
+        (directory / "slapd.conf").write_text(
+            f"{schemas}modulepath {packages}/slapd/usr/lib/ldap\nmoduleload back_mdb.so\nallow bind_anon_dn\n"
+            "TLSCertificateFile certificates/provider.pem\nTLSCertificateKeyFile certificates/provider.key\n"
+            "database mdb\nsuffix dc=example\ndirectory db\nrootdn cn=service,dc=example\nrootpw service-secret\n"
+        )
+        entries = ["dn: dc=example\nobjectClass: domain\n", f"dn: {PEOPLE}\nobjectClass: organizationalUnit\n", f"dn: {GROUPS}\nobjectClass: organizationalUnit\n"]
+        entries += [f"dn: uid={rdn},{PEOPLE}\nobjectClass: inetOrgPerson\ncn: c\nsn: s\nuserPassword: ldap-secret\n" for rdn in USERS.values()]
+        entries += [f"dn: cn={name},{GROUPS}\nobjectClass: groupOfNames\n" + "".join(f"member: {dn}\n" for dn in dns) for name, dns in MEMBERS.items()]
+        subprocess.run([self.program, "-T", "add", "-f", "slapd.conf"], input="\n".join(entries).encode(), cwd=directory, env=self.environment, check=True)
+
+    def start(self):
+        with (self.directory / "slapd.log").open("ab") as log:
+            command = [self.program, "-f", "slapd.conf", "-h", f"{self.ldap} {self.ldaps}", "-d", "stats"]
+            self.process = subprocess.Popen(command, cwd=self.directory, env=self.environment, stderr=log)
+        eventually(lambda: socket.create_connection((HOST, self.ports[0])).close() or True, 30, "slapd listens")
+
+    def stop(self):
+        self.process.kill()
+        self.process.wait(30)
+
+    def count(self, text):
+        return (self.directory / "slapd.log").read_text().count(text)
+
+
+@pytest.fixture(scope="module")
+def slapd(tmp_path_factory):
+    server = Slapd(tmp_path_factory.mktemp("slapd"))
+    server.start()
+    yield server
+    server.stop()
+
+
+def ldap_node(directory, servers, settings, auth=""):
+    return node_with(directory, f'[auth]\nbackends = ["internal", "ldap"]\n{auth}\n[auth.ldap]\nservers = {servers}\n{settings}')
+
+
+@pytest.fixture(scope="module", params=["pattern over StartTLS", "search over LDAPS"])
+def node(request, slapd, tmp_path_factory):
+    server, settings = (slapd.ldap, BY_PATTERN + "use_starttls = true\n") if "pattern" in request.param else (slapd.ldaps, BY_SEARCH)
+    with ldap_node(tmp_path_factory.mktemp("ldap"), [server], TRUST.format(slapd.directory) + settings + RIGHTS) as node:
+        yield node
+
+
+def test_groups_become_tags_and_permissions(node):
+    assert node.api("ann", "ldap-secret").get("whoami") == {"name": "ann", "tags": ["administrator"], "is_internal_user": False}
+    bob = explain(node, user="BOB", password="ldap-secret")["user"]
+    assert (bob["name"], bob["tags"], sorted(bob["permissions"])) == ("Bob", ["management"], ["configure:%2F/Bob.*", "read:%2F/*", "write:shop/*"])
+    with node.connect("bob", "ldap-secret") as connection:
+        assert [is_permitted(connection, lambda channel: channel.queue_declare(name)) for name in ("Bob.q", "ann.q")] == [True, False]
+
+
+def test_directory_user_does_not_inherit_from_internal_user(node):
+    guest = explain(node, user="guest", password="ldap-secret")["user"]
+    assert (guest["tags"], guest["vhosts"]) == ([], [])
+    assert logs_in(node, "guest", "guest") and not logs_in(node, "guest", "ldap-secret")
+
+
+def test_wrong_and_empty_passwords_are_refused(node):
+    assert logs_in(node, "ann", "ldap-secret")
+    assert not logs_in(node, "ann", "wrong-secret") and not logs_in(node, "ann", "")
+    assert "result code 49" in written_by(node) and "-secret" not in written_by(node)
+
+
+def test_ui_sessions_of_all_spellings_share_one_limit(node):
+    tickets = [node.api("ann" + " " * spaces, "ldap-secret").post("session")["token"] for spaces in range(65)]
+    assert [with_token(node.http, ticket, "whoami").status_code for ticket in tickets[:2]] == [401, 200]
+
+
+def test_special_characters_in_names_are_literal(node):
+    assert node.api("o,dd*(x)", "ldap-secret").get("whoami")["name"] == "o,dd*(x)"
+    for name in ("an*", "ann)(uid=*", r"\61nn", f"ann,{PEOPLE}"):
+        assert [entry["result"] for entry in explain(node, user=name, password="ldap-secret")["backends"]] == ["refused"] * 2
+
+
+def test_logins_are_cached_and_connections_reused(node, slapd):
+    assert logs_in(node, "ann", "ldap-secret")
+    binds, connections = slapd.count("method=128"), slapd.count("ACCEPT from")
+    assert all(node.api("ann", "ldap-secret").get("whoami") for _ in range(20))
+    assert slapd.count("method=128") <= binds + 3
+    assert all(logs_in(node, name, "ldap-secret") for name in ("aNn", "anN", "aNN"))
+    assert slapd.count("ACCEPT from") == connections
+
+
+@pytest.mark.parametrize("scheme", ["ldap", "ldaps"])
+def test_untrusted_certificate_is_refused_before_any_bind(tmp_path, slapd, scheme):
+    binds = slapd.count("method=128")
+    with ldap_node(tmp_path, [getattr(slapd, scheme)], BY_PATTERN + "use_starttls = true\n" + RIGHTS) as node:
+        assert not logs_in(node, "ann", "ldap-secret")
+        assert "invalid peer certificate" in node.log and slapd.count("method=128") == binds
+
+
+def test_login_fails_over_and_recovers(tmp_path, slapd):
+    with socket.create_server((HOST, 0)) as silent, socket.create_server((HOST, 0)) as malformed:
+
+        def respond():
+            with contextlib.suppress(OSError):
+                while True:
+                    with malformed.accept()[0] as peer:
+                        peer.recv(1000)
+                        peer.sendall(b"\x30\x00")
+
+        threading.Thread(target=respond, daemon=True).start()
+        servers = [f"ldap://{HOST}:{server.getsockname()[1]}" for server in (silent, malformed)] + [slapd.ldap]
+        with ldap_node(tmp_path, servers, BY_PATTERN + RIGHTS, "cache_s = 0\ntimeout_ms = 2000") as node, node.connect("ann", "ldap-secret") as connection:
+            assert "no response within 2000 ms" in node.log and "not valid LDAP" in node.log
+            slapd.stop()
+            try:
+                assert not logs_in(node, "ann", "ldap-secret") and logs_in(node, "guest", "guest")
+                assert "authentication backend is unavailable" in node.log
+                assert is_permitted(connection, lambda channel: channel.queue_declare("still"))
+            finally:
+                slapd.start()
+            assert logs_in(node, "ann", "ldap-secret")
+
+
+def test_converted_configuration_takes_permissions_from_internal_users(tmp_path, slapd):
+    (tmp_path / "rabbitmq.conf").write_text(
+        f"auth_backends.1.authn = ldap\nauth_backends.1.authz = internal\nauth_backends.2 = internal\nauth_ldap.servers.1 = {HOST}\n"
+        f"auth_ldap.port = {slapd.ports[0]}\nauth_ldap.user_dn_pattern = uid=${{username}},{PEOPLE}\nauth_ldap.queries.tags = '''\n[]\n'''\n"
+    )
+    converted = run(WARRENCTL, "config", "from-rabbitmq", "rabbitmq.conf", cwd=tmp_path)
+    assert "map groups to scopes" in converted.stderr
+    with node_with(tmp_path, converted.stdout) as node:
+        node.api().put("users", "Bob", body={"password_hash": "", "tags": "monitoring"})
+        assert node.api("bob", "ldap-secret").get("whoami")["tags"] == ["monitoring"]
+        assert "internal has no permissions for them" in str(explain(node, user="ann", password="ldap-secret"))
+
+
+def test_certificate_login_looks_user_up(tmp_path, slapd):
+    server_certificate(tmp_path)
+    run(WARRENCTL, "cert", "generate", "--client", "ann", "--folder", "certificates", cwd=tmp_path)
+    (port,) = free_ports(1)
+    tls = f'[amqp]\ntls_listen = "{HOST}:{port}"\n[client_tls]\nlogin_from = "common_name"\n'
+    tls += 'certificate = "certificates/provider.pem"\nkey = "certificates/provider.key"\nca = "certificates/ca.pem"\n'
+    context = ssl.create_default_context(cafile=tmp_path / "certificates/ca.pem")
+    context.load_cert_chain(tmp_path / "certificates/ann.pem", tmp_path / "certificates/ann.key")
+    parameters = pika.ConnectionParameters(HOST, port, credentials=pika.credentials.ExternalCredentials(), ssl_options=pika.SSLOptions(context, HOST))
+    with ldap_node(tmp_path, [slapd.ldap], BY_SEARCH + "certificate_logins = true\n" + RIGHTS + tls) as node, pika.BlockingConnection(parameters) as connection:
+        assert is_permitted(connection, lambda channel: channel.queue_declare("q"))
+        assert "0 entries" in last_details(explain(node, user="nobody"))

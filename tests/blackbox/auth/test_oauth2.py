@@ -1,0 +1,207 @@
+"""The OAuth 2.0 backend: published keys, expiry and renewal, the HTTP API and `warrenctl`."""
+
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from identity import FULL_ACCESS, SigningKey, WebService, closed_with, explain, is_permitted, last_details
+from identity import logs_in, node_with, server_certificate, warrenctl, with_token, written_by
+from servers import WARREN, run
+from targets import ApiError, eventually
+
+KEY = SigningKey("k1", "ES256")
+ADMINISTRATOR = f"{FULL_ACCESS} warren.tag:administrator"
+OAUTH2 = '[auth]\nbackends = ["internal", "oauth2"]\n{auth}\n[auth.oauth2]\nresource_server_id = "warren"\n'
+STATIC = OAUTH2 + 'signing_keys = {{ k1 = "k1.pub" }}\n'
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("oauth2")
+    (directory / "k1.pub").write_bytes(KEY.pem())
+    with node_with(directory, STATIC.format(auth="")) as node:
+        yield node
+
+
+def wait_for_events(connection):
+    for _ in range(300):
+        connection.process_data_events(0.1)
+
+
+def test_connection_ends_when_token_expires_unless_renewed(node):
+    expires = time.time() + 5
+    with node.connect("", KEY.token(exp=expires)) as renewed:
+        renewed.update_secret(KEY.token(), "renewal")
+        connection = node.connect("", KEY.token(exp=expires + 0.5))
+        with closed_with(320, "credential expired"):
+            wait_for_events(connection)
+        assert time.time() >= expires
+        assert is_permitted(renewed, lambda channel: channel.basic_publish("", "q", b""))
+
+
+def test_new_token_replaces_permissions_of_cached_routes_and_consumers(node):
+    with node.connect("", KEY.token()) as connection:
+        channel, cancelled = connection.channel(), []
+        channel.basic_consume(channel.queue_declare("", exclusive=True).method.queue, print)
+        channel.add_on_cancel_callback(cancelled.append)
+        assert is_permitted(connection, lambda channel: channel.basic_publish("amq.fanout", "", b""))
+        connection.update_secret(KEY.token("warren.configure:*/*"), "fewer rights")
+        assert not is_permitted(connection, lambda channel: channel.basic_publish("amq.fanout", "", b""))
+        eventually(lambda: connection.process_data_events(0.1) or cancelled, 30, "the consumer is cancelled")
+
+
+@pytest.mark.parametrize(
+    ("secret", "text"),
+    [
+        (lambda: KEY.token(sub="bob"), "New secret was refused"),
+        (lambda: KEY.token(exp=1), "New secret was refused"),
+        (SigningKey("k1", "ES256").token, "New secret was refused"),
+        (lambda: "guest", "Secret update failed"),
+        (lambda: KEY.token("warren.read:other/*"), "access to vhost '/' refused"),
+    ],
+)
+def test_unsuitable_new_secret_closes_connection(node, secret, text):
+    connection = node.connect("", KEY.token())
+    with closed_with(530, text):
+        connection.update_secret(secret(), "renewal")
+
+
+def test_token_user_is_not_the_internal_user_of_the_same_name(node):
+    api = node.api()
+    api.put("users", "twin", body={"password": "p", "tags": "administrator"})
+    api.put("permissions", "/", "twin", body={"configure": ".*", "write": ".*", "read": ".*"})
+    token = KEY.token("warren.tag:management warren.read:%2F/none", sub="twin")
+    internal = node.connect("twin", "p")
+    (name,) = [client["name"] for client in api.get("connections") if client["user"] == "twin"]
+    assert with_token(node.http, token, "connections").json() == []
+    for method, path in [("DELETE", f"connections/{name}"), ("DELETE", "connections/username/twin"), ("GET", "users"), ("PUT", "queues/%2F/q")]:
+        assert with_token(node.http, token, path, method, {}).status_code == 401, path
+    assert with_token(node.http, KEY.token(ADMINISTRATOR, sub="twin"), "vhosts/new", "PUT", {}).status_code == 201
+    assert api.get("vhosts", "new", "permissions") == []
+    with node.connect("", token) as external:
+        api.delete("users", "twin")
+        with closed_with(320, "is deleted"):
+            wait_for_events(internal)
+        assert external.channel().is_open
+
+
+def test_claim_in_pattern_is_literal(node):
+    with node.connect("", KEY.token("warren.write:*/amq.{sub}", sub="*")) as connection:
+        assert not is_permitted(connection, lambda channel: channel.basic_publish("amq.fanout", "", b""))
+
+
+def test_http_api_publishes_and_gets_with_token(node):
+    token = KEY.token(ADMINISTRATOR)
+    assert with_token(node.http, token, "queues/%2F/web", "PUT", {}).status_code == 201
+    message = {"properties": {"user_id": "ann"}, "routing_key": "web", "payload": "hi", "payload_encoding": "string"}
+    assert with_token(node.http, token, "exchanges/%2F/amq.default/publish", "POST", message).json() == {"routed": True}
+    got = node.api("anybody", token).post("queues", "/", "web", "get", body={"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"})
+    assert got[0]["payload"] == "hi"
+    assert with_token(node.http, token, "session", "POST").status_code == 401
+
+
+def test_refusal_names_its_cause_but_not_the_token(node):
+    token = KEY.token(aud="account")
+    assert not logs_in(node, "", token)
+    assert "audience (aud) is 'account'" in with_token(node.http, token, "whoami").json()["reason"]
+    eventually(lambda: "audience (aud) is 'account'" in node.log, 30, "the cause is logged")
+    assert not any(part in written_by(node) for part in token.split("."))
+
+
+def test_warrenctl_logs_in_with_token_and_explains_one(node, tmp_path):
+    token = KEY.token("openid warren.read:%2F/q-{sub}* warren.tag:monitoring")
+    result = warrenctl(node, "auth", "explain", "--token-stdin", stdin=token + "\n", WARREN_TOKEN=KEY.token(ADMINISTRATOR))
+    assert result.returncode == 0, result
+    for line in ["oauth2: accepted", "  ignored the scope 'openid': it does not start with 'warren.'", "user: ann", "tags: monitoring", "  read:%2F/q-ann*"]:
+        assert line in result.stdout.splitlines()
+    result = warrenctl(node, "auth", "explain", "--token-stdin", stdin=KEY.token(exp=1))
+    assert result.returncode == 65 and "the token expired" in result.stdout
+    result = warrenctl(node, "auth", "explain", "guest", "--password-stdin", stdin="wrong\n")
+    assert result.returncode == 65 and "wrong password" in result.stdout
+    result = warrenctl(node, "auth", "explain", "guest", "--token", token)
+    assert result.returncode == 77 and "refused the token" in result.stderr and "Not administrator user" in result.stderr
+    (tmp_path / "token").write_text(token)
+    (tmp_path / "token").chmod(0o600)
+    (tmp_path / "profiles.toml").write_text('[default]\ntoken_file = "token"\n')
+    assert "refused the token" in warrenctl(node, "user", "list", "--profiles", str(tmp_path / "profiles.toml")).stderr
+
+
+def test_passwords_can_be_disabled_and_rights_taken_from_internal_users(tmp_path):
+    (tmp_path / "k1.pub").write_bytes(KEY.pem())
+    node = node_with(tmp_path, STATIC.format(auth='disable_basic_auth = true\npermissions_from = { oauth2 = "internal" }'))
+    with node:
+        with pytest.raises(ApiError, match="only tokens"):
+            node.api().get("whoami")
+        assert with_token(node.http, KEY.token(None, sub="guest"), "whoami").json()["tags"] == ["administrator"]
+        assert not logs_in(node, "", KEY.token(ADMINISTRATOR))
+
+
+class Provider(WebService):
+    def __init__(self, tls=None):
+        super().__init__(self.document, tls)
+        self.keys, self.responsive = [KEY], threading.Event()
+        self.responsive.set()
+
+    def document(self, path, _):
+        self.responsive.wait(60)
+        unusable = [{"kty": "future", "kid": "x"}, {"kty": "oct", "kid": "shared", "k": "c2VjcmV0"}]
+        return {"keys": unusable + [key.jwk() for key in self.keys]} if path == "/keys" else {"jwks_uri": f"{self.url}/keys"}
+
+
+def test_keys_are_discovered_and_rotated(tmp_path):
+    with Provider(server_certificate(tmp_path)) as provider:
+        configuration = OAUTH2.format(auth="key_refresh_s = 1") + f'issuer = "{provider.url}"\nca = "certificates/ca.pem"'
+        with node_with(tmp_path, configuration) as node:
+            assert logs_in(node, "", KEY.token(iss=provider.url))
+            for issuer in ("https://other.example", None):
+                assert "issuer (iss)" in last_details(explain(node, token=KEY.token(iss=issuer)))
+            assert "no signing key" in last_details(explain(node, token=KEY.token(header={"kid": "shared"})))
+            provider.keys = [new := SigningKey("k2")]
+            eventually(lambda: not logs_in(node, "", KEY.token(iss=provider.url)), 30, "the withdrawn key is refused")
+            assert logs_in(node, "", new.token(iss=provider.url))
+            provider.respond = lambda *_: (500, "")
+            eventually(lambda: "failed to refresh the signing keys" in node.log, 30, "a refresh fails")
+            assert logs_in(node, "", new.token(iss=provider.url))
+
+
+def test_provider_with_untrusted_certificate_is_refused(tmp_path):
+    with Provider(server_certificate(tmp_path)) as provider, node_with(tmp_path, OAUTH2.format(auth="") + f'jwks_uri = "{provider.url}/keys"') as node:
+        assert not logs_in(node, "", KEY.token())
+        assert "certificate" in last_details(explain(node, token=KEY.token())) and not provider.requests
+
+
+def test_unknown_key_ids_cause_few_fetches_and_delay_no_other_login(tmp_path):
+    with Provider() as provider, node_with(tmp_path, OAUTH2.format(auth='timeout_ms = "60s"') + f'jwks_uri = "{provider.url}/keys"') as node:
+        started = time.monotonic()
+        assert logs_in(node, "", KEY.token())
+        assert not any(logs_in(node, "", KEY.token(header={"kid": str(n), "jku": f"{provider.url}/other"})) for n in range(30))
+        fetches = len(provider.requests)
+        assert fetches <= 1 + (time.monotonic() - started) / 3 and not provider.asked("/other")
+        provider.responsive.clear()
+        new = SigningKey("k2", "EdDSA")
+        provider.keys.append(new)
+        with ThreadPoolExecutor() as pool:
+            waiting = pool.submit(eventually, lambda: with_token(node.http, new.token(ADMINISTRATOR), "whoami").ok, 60, "the new key works")
+            eventually(lambda: len(provider.requests) > fetches, 30, "a fetch hangs")
+            assert logs_in(node, "", KEY.token()) and logs_in(node, "guest", "guest") and not waiting.done()
+            provider.responsive.set()
+            assert waiting.result()
+
+
+@pytest.mark.parametrize(
+    ("configuration", "expected"),
+    [
+        ('[auth]\nbackends = ["ldap"]', "the section [auth.ldap] is missing"),
+        ('[auth.http]\nuser_path = "http://a/"', "has no effect unless auth.backends"),
+        (OAUTH2.format(auth=""), "set signing_keys, issuer or jwks_uri"),
+        (OAUTH2.format(auth="") + 'issuer = "http://login.example"', "warren.toml:6: auth.oauth2.issuer"),
+        (OAUTH2.format(auth="") + 'algorithms = ["none"]', "none is not one of"),
+        (OAUTH2.format(auth="") + 'signing_keys = { k = "warren.toml" }', "is not an RSA"),
+        ('[auth]\nbackends = ["ldap"]\n[auth.ldap]\nservers = ["ldap://a"]\ngroups = { "*" = ["read:/"], "cn=a" = ["write"] }', "invalid scope 'write'"),
+    ],
+)
+def test_invalid_configuration_is_refused(tmp_path, configuration, expected):
+    (tmp_path / "warren.toml").write_text(configuration)
+    for options in (["--check"], []):
+        assert expected in run(WARREN, "--config", "warren.toml", *options, cwd=tmp_path, status=78).stderr
