@@ -307,6 +307,8 @@ export type Step = {
   bindings: BindingMatch[];
   alternate: string | null;
   alternate_outcome: string | null;
+  /** Whether the message takes one of the matching bindings, chosen at random. */
+  random?: boolean;
 };
 export type Explanation = {
   /** Set by the UI, not the API: why the trace request failed. */

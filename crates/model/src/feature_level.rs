@@ -91,6 +91,8 @@ impl FeatureLevel {
     pub const LOG_LEVEL_REQUESTS: FeatureLevel = FeatureLevel(7);
     /// Enables streams: their queue type, log operations, indexes and requests.
     pub const STREAMS: FeatureLevel = FeatureLevel(8);
+    /// Enables the exchange types `x-random`, `x-local-random` and `x-modulus-hash`.
+    pub const SINGLE_DESTINATION_EXCHANGES: FeatureLevel = FeatureLevel(8);
 }
 
 impl Default for FeatureLevel {

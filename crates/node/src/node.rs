@@ -227,6 +227,11 @@ impl Node {
         self.cluster.queue_leaders(table)
     }
 
+    /// Returns the test for the queues that this node currently serves.
+    pub fn locality(&self) -> warren_routing::Locality {
+        self.cluster.locality()
+    }
+
     /// Returns the location that a queue would get if declared on this node now, unless it is
     /// pinned to its connection's node. Returns `None` while no eligible node is up.
     pub fn locate_new_queue(&self, table: &Table, queue: &DeclareQueue) -> Option<QueueLocation> {

@@ -53,6 +53,7 @@ pub use policy::stream_arguments::stream_consumer;
 pub use record::RoutingRecordError;
 pub use record::describe::{RecordDescription, describe_record};
 pub use route::explain::{BindingExplanation, ReachedVia, RouteExplanation, RouteStep};
+pub use route::origin::Locality;
 pub use route::{Publish, Route, RouteError, RouteTarget};
 pub use table::Table;
 pub use table::binding_scan::{BindingCopy, BindingFilter, BindingScan};

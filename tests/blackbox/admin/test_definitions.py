@@ -244,7 +244,7 @@ def test_what_warren_lacks_is_passed_over_and_named(cluster):
     file = {
         "vhosts": [{"name": "lacks", "metadata": {"default_queue_type": "stream"}}],
         "users": [{"name": "md5", "password_hash": "A" * 27 + "=", "hashing_algorithm": "rabbit_password_hashing_md5", "tags": "management"}],
-        "exchanges": [{"name": "dice", "type": "x-random", **there}],
+        "exchanges": [{"name": "dice", "type": "x-jms-topic", **there}],
         "queues": [*queues, {"name": "implied", **there}],
         "bindings": [{"source": "dice", "destination": "quorum", **binding}, {"source": "amq.topic", "destination": "mqtt", **binding}],
     }

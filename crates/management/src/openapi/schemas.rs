@@ -483,7 +483,7 @@ fn request_schemas() -> Map<String, Value> {
             schema(
                 &[],
                 json!({
-                    "type": one_of(&["direct", "fanout", "headers", "topic", "x-consistent-hash", "x-delayed-message"]),
+                    "type": one_of(&crate::api::cluster::nodes::EXCHANGE_TYPES),
                     "durable": flag(), "auto_delete": flag(), "internal": flag(), "arguments": any(),
                 }),
             ),

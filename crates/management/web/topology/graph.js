@@ -177,13 +177,16 @@ export function matchesHeaders(type, binding) {
   return type === "headers";
 }
 
+/** The exchange types that ignore binding keys. */
+const KEYLESS_TYPES = new Set(["fanout", "x-local-random", "x-modulus-hash", "x-random"]);
+
 /**
  * Returns the edge label: the routing key or headers that a message needs to reach the destination.
  * @param {string | undefined} type @param {Destination} end
  * @param {BindingMatch | undefined} result
  */
 function condition(type, end, result) {
-  if (type === "fanout") return "";
+  if (KEYLESS_TYPES.has(type ?? "")) return "";
   if (result && !matchesHeaders(type, result)) return result.routing_key;
   const headers = Object.entries(result?.arguments ?? {});
   const text = result

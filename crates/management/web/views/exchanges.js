@@ -27,7 +27,17 @@ import {
   pairs,
 } from "../parts/widgets.js";
 
-const TYPES = ["direct", "topic", "fanout", "headers", "x-consistent-hash", "x-delayed-message"];
+const TYPES = [
+  "direct",
+  "topic",
+  "fanout",
+  "headers",
+  "x-consistent-hash",
+  "x-delayed-message",
+  "x-local-random",
+  "x-modulus-hash",
+  "x-random",
+];
 const ARGUMENTS = ["alternate-exchange", "hash-header", "hash-property", "x-delayed-type"];
 
 /** @extends {View<Page<QueueOrExchange>>} */

@@ -122,12 +122,13 @@ impl Publisher {
     /// Creates a publisher for a session that is registered with the node.
     pub(crate) fn new(handles: Arc<PublishHandles>, id: SessionId) -> Self {
         Self {
+            route: handles.cluster.new_route(id.number),
             handles,
             id,
             cache: RouteCache::default(),
             traffic: SessionTraffic::default(),
             unroutable: UnroutableBatch::default(),
-            route: Route::default(),
+
             outgoing: Vec::new(),
             in_flight: BTreeMap::new(),
             to_shards: BTreeMap::new(),

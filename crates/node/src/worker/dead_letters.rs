@@ -63,7 +63,8 @@ struct InFlightLetter {
 impl InFlightLetter {
     /// Returns whether a target that refused the message still exists and is still bound. Unbinding
     /// a full queue thus releases the dead letters that wait for it, and those behind them.
-    fn still_routes_to(&self, target: QueueId, handles: &WorkerHandles, route: &mut Route) -> bool {
+    fn still_routes_to(&self, target: QueueId, handles: &WorkerHandles) -> bool {
+        let route = &mut Route::of_all_candidates();
         let table = handles.cluster.metadata().table().read();
         let letter = (&self.record[..], &self.keys[..]);
         let found = (table.queue_by_id(target))
@@ -143,6 +144,7 @@ impl DeadLetterForwarder {
             publisher: InternalPublisher::start(handles.publish.clone(), move |results| {
                 drop(report.send(results))
             }),
+            route: (handles.cluster).new_route((handles.cluster.settings().wall_clock_ms)()),
             handles,
             source: group,
             unrouted: VecDeque::new(),
@@ -150,7 +152,6 @@ impl DeadLetterForwarder {
             last_letter: 0,
             backlogs: BTreeMap::new(),
             results: BTreeMap::new(),
-            route: Route::default(),
         };
         tokio::spawn(async move {
             loop {
@@ -362,9 +363,7 @@ impl ForwarderTask {
             backlog.sent -= 1;
             if outcome == internal::PublishResult::Accepted {
                 letter.result = DeadLetterOutcome::Confirmed;
-            } else if !letter.is_at_most_once
-                && letter.still_routes_to(target.id, &self.handles, &mut self.route)
-            {
+            } else if !letter.is_at_most_once && letter.still_routes_to(target.id, &self.handles) {
                 backlog.unsent.insert(number);
                 backlog.backoff = Some((1, Instant::now() + RETRY_DELAY));
                 continue;

@@ -154,15 +154,14 @@ impl Table {
             if name.starts_with(RESERVED_PREFIX) {
                 return Err(text::reserved("exchange", name));
             }
-            return Exchange::new(
-                number,
-                name,
-                kind,
-                [*durable, *auto_delete, *internal],
-                arguments,
-                vhost,
-            )
-            .map(|_| CheckResult::New);
+            let flags = [*durable, *auto_delete, *internal];
+            let exchange = Exchange::new(number, name, kind, flags, arguments, vhost)?;
+            if exchange.matcher.level() > self.level() {
+                return Err(Refusal::precondition_failed(format!(
+                    "unknown exchange type '{kind}': it requires a newer release on all nodes"
+                )));
+            }
+            return Ok(CheckResult::New);
         };
         let existing = &self.exchanges[slot];
         let resource = text::exchange(vhost, name);

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::arguments::as_text;
 use crate::table::bindings::DestinationSlot;
-use warren_model::Refusal;
+use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::Table;
 
 /// The type name of delayed-message exchanges.
@@ -66,5 +66,13 @@ impl ExchangeType for Delayed {
 
     fn reads_message(&self) -> bool {
         self.0.reads_message()
+    }
+
+    fn is_random(&self) -> bool {
+        self.0.is_random()
+    }
+
+    fn level(&self) -> FeatureLevel {
+        self.0.level().max(FeatureLevel::QUEUE_SETTINGS)
     }
 }

@@ -5,22 +5,28 @@
 //! update the matcher, and routing queries it.
 //!
 //! Invariant: a matcher's result depends only on its set of bindings, never on the order in which
-//! they were added.
+//! they were added. For the random types, that holds for the distribution of their results.
 
 mod consistent_hash;
 pub(crate) mod delayed;
 mod direct;
 mod fanout;
 mod headers;
+mod local_random;
+mod modulus_hash;
+mod random;
 mod topic;
 
+use crate::route::origin::{Chooser, Locality};
 use crate::table::bindings::{Bindings, DestinationSlot, ListHead};
 use crate::table::hash::NumberSet;
 use crate::table::names::Interner;
+use crate::table::queue::Queue;
+use crate::table::slab::Slab;
 use smallvec::SmallVec;
 use std::cell::OnceCell;
 use std::sync::Arc;
-use warren_model::Refusal;
+use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::{Properties, Table, Value};
 
 /// The table's in-memory definition of an exchange.
@@ -67,6 +73,8 @@ pub(crate) struct NewBinding<'a> {
 pub(crate) struct MatchContext<'a, 'm> {
     pub bindings: &'a Bindings,
     pub names: &'a Interner,
+    pub queues: &'a Slab<Queue>,
+    pub locality: &'a Locality,
     /// The exchange's bindings.
     pub outgoing: ListHead,
     pub message: &'a Message<'m>,
@@ -109,13 +117,24 @@ pub(crate) trait ExchangeType: Sized {
     fn reads_message(&self) -> bool {
         false
     }
+
+    /// Whether the exchange chooses at random among the bindings that [`Self::explain`] matches.
+    fn is_random(&self) -> bool {
+        false
+    }
+
+    /// The lowest feature level at which all nodes support the type.
+    fn level(&self) -> FeatureLevel {
+        FeatureLevel::FIRST
+    }
 }
 
-/// Buffers that are reused across routing calls.
+/// State that is kept across routing calls.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scratch {
     pub current: NumberSet,
     pub next: NumberSet,
+    pub chooser: Chooser,
 }
 
 macro_rules! exchange_types {
@@ -169,6 +188,15 @@ macro_rules! exchange_types {
             pub fn reads_message(&self) -> bool {
                 match self { $(Self::$variant(matcher) => matcher.reads_message(),)+ }
             }
+
+            #[inline]
+            pub fn is_random(&self) -> bool {
+                match self { $(Self::$variant(matcher) => matcher.is_random(),)+ }
+            }
+
+            pub fn level(&self) -> FeatureLevel {
+                match self { $(Self::$variant(matcher) => matcher.level(),)+ }
+            }
         }
     };
 }
@@ -180,6 +208,9 @@ exchange_types! {
     Headers(headers::Headers) = "headers";
     ConsistentHash(consistent_hash::ConsistentHash) = "x-consistent-hash";
     Delayed(delayed::Delayed) = "x-delayed-message";
+    Random(random::Random) = "x-random";
+    LocalRandom(local_random::LocalRandom) = "x-local-random";
+    ModulusHash(modulus_hash::ModulusHash) = "x-modulus-hash";
 }
 
 /// The name and type of each exchange that is created with a virtual host.

@@ -5,6 +5,7 @@
 //! uses, so tests cross-check the two.
 
 use crate::exchange::{BadProperties, MatchContext, Message};
+use crate::route::origin::Locality;
 use crate::route::{Publish, RouteError, RouteTarget};
 use crate::table::Table;
 use crate::table::bindings::{BindingList, DestinationSlot};
@@ -28,6 +29,8 @@ pub struct RouteStep {
     pub exchange: String,
     /// The exchange's type.
     pub kind: &'static str,
+    /// Whether the message takes only one of the matching bindings, chosen at random.
+    pub is_random: bool,
     /// How the message reached the exchange.
     pub via: ReachedVia,
     /// The exchange's bindings, in canonical order. For the default exchange, only the implicit
@@ -72,10 +75,16 @@ pub struct BindingExplanation {
 }
 
 impl Table {
-    /// Returns a trace of how `publish` would be routed.
+    /// Returns a trace of how `publish` would be routed if every queue were local.
     pub fn explain(&self, publish: &Publish<'_>) -> RouteExplanation {
+        self.explain_from(publish, &Locality::default())
+    }
+
+    /// Returns a trace of how a node would route `publish`. Where an exchange chooses at random, the
+    /// trace follows all candidates.
+    pub fn explain_from(&self, publish: &Publish<'_>, locality: &Locality) -> RouteExplanation {
         let mut explanation = RouteExplanation::default();
-        if let Err(error) = self.try_explain(publish, &mut explanation) {
+        if let Err(error) = self.try_explain(publish, locality, &mut explanation) {
             explanation.error = Some(error);
         }
         explanation
@@ -88,6 +97,7 @@ impl Table {
     fn try_explain(
         &self,
         publish: &Publish<'_>,
+        locality: &Locality,
         out: &mut RouteExplanation,
     ) -> Result<(), RouteError> {
         let (vhost, first) = self.resolve_exchange(publish)?;
@@ -105,7 +115,7 @@ impl Table {
         let mut pending = vec![(first, ReachedVia::Publish)];
         while let Some((slot, via)) = pending.pop() {
             let exchange = &self.exchanges[slot];
-            let (step, ends) = self.explain_exchange(slot, via, &message)?;
+            let (step, ends) = self.explain_exchange(slot, via, &message, locality)?;
             out.steps.push(step);
             let mut enter = |slot: u32, via: ReachedVia| {
                 let new = !visited.contains(&slot);
@@ -166,11 +176,14 @@ impl Table {
         slot: u32,
         via: ReachedVia,
         message: &Message<'_>,
+        locality: &Locality,
     ) -> Result<(RouteStep, Vec<DestinationSlot>), BadProperties> {
         let exchange = &self.exchanges[slot];
         let lookup = MatchContext {
             bindings: &self.bindings,
             names: &self.names,
+            queues: &self.queues,
+            locality,
             outgoing: exchange.outgoing,
             message,
         };
@@ -203,6 +216,7 @@ impl Table {
         let step = RouteStep {
             exchange: exchange.name.to_string(),
             kind: exchange.matcher.name(),
+            is_random: exchange.matcher.is_random(),
             via,
             bindings,
             alternate: exchange.alternate().map(str::to_owned),

@@ -13,12 +13,14 @@
 //! [`Route`] has reached its usual capacity.
 
 pub(crate) mod explain;
+pub(crate) mod origin;
 
 use crate::exchange::{BadProperties, MatchContext, Matcher, Message, Scratch};
 use crate::table::Table;
 use crate::table::bindings::DestinationSlot;
 use crate::table::hash::NumberSet;
 use crate::text;
+use origin::{Chooser, Locality};
 use warren_model::command::QueueLocation;
 use warren_model::{QueueId, Refusal};
 
@@ -53,9 +55,28 @@ pub struct Route {
     pending: Vec<Visit>,
     visited: NumberSet,
     scratch: Scratch,
+    locality: Locality,
 }
 
 impl Route {
+    /// Creates a route for the messages of one publisher. `seed` determines its random choices.
+    pub fn from_origin(locality: Locality, seed: u64) -> Self {
+        let mut route = Self {
+            locality,
+            ..Self::default()
+        };
+        route.scratch.chooser = Chooser::Random(crate::table::hash::mix(seed));
+        route
+    }
+
+    /// Creates a route that lists every queue that a message could reach, from any node and whatever
+    /// the random choices are.
+    pub fn of_all_candidates() -> Self {
+        let mut route = Self::default();
+        route.scratch.chooser = Chooser::All;
+        route
+    }
+
     /// Returns whether the `x-delay` header applies to the message in `queue`.
     pub fn is_delayed(&self, queue: QueueId) -> bool {
         self.delayed.binary_search(&queue).is_ok()
@@ -312,10 +333,12 @@ impl Table {
         let lookup = MatchContext {
             bindings: &self.bindings,
             names: &self.names,
+            queues: &self.queues,
+            locality: &out.locality,
             outgoing: exchange.outgoing,
             message,
         };
-        out.cacheable &= !exchange.matcher.reads_message();
+        out.cacheable &= !(exchange.matcher.reads_message() || exchange.matcher.is_random());
         exchange
             .matcher
             .route(&lookup, &mut out.scratch, &mut out.hits)?;

@@ -1,7 +1,7 @@
 //! Hash functions, and a small set of slot numbers.
 //!
 //! The fast hashes serve in-memory indexes and may change in any build. The stable hash chooses the
-//! destination in an `x-consistent-hash` exchange and must never change.
+//! destination in `x-consistent-hash` and `x-modulus-hash` exchanges, and must never change.
 
 use crate::table::slab::NONE;
 

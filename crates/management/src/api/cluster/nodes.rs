@@ -17,13 +17,16 @@ use warren_node::{Certificate, Node, NodeInfo, NodeResponses};
 use warren_routing::{NodeRecord, Table};
 
 /// The exchange types that can be declared.
-pub(crate) const EXCHANGE_TYPES: [&str; 6] = [
+pub(crate) const EXCHANGE_TYPES: [&str; 9] = [
     "direct",
     "fanout",
     "headers",
     "topic",
     "x-consistent-hash",
     "x-delayed-message",
+    "x-local-random",
+    "x-modulus-hash",
+    "x-random",
 ];
 /// The supported SASL mechanisms and their descriptions.
 const AUTH_MECHANISMS: [(&str, &str); 3] = [

@@ -235,12 +235,13 @@ pub(crate) async fn explain(
     }
     let user = user.map(Principal::internal);
     let user = user.as_ref();
-    let explanation = table.explain(&Publish {
+    let publish = Publish {
         vhost,
         exchange: exchange.as_bytes(),
         routing_keys: &keys,
         properties: &properties,
-    });
+    };
+    let explanation = table.explain_from(&publish, &node.locality());
     let ownership = node.queue_leaders(&table);
     let refused = user.and_then(|user| {
         node.access()
@@ -311,6 +312,7 @@ fn step_json(step: &RouteStep) -> Value {
     json!({
         "exchange": step.exchange,
         "type": step.kind,
+        "random": step.is_random,
         "via": via,
         "bindings": step.bindings.iter().map(binding_json).collect::<Vec<_>>(),
         "alternate": step.alternate,

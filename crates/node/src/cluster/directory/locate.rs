@@ -8,7 +8,7 @@ use crate::cluster::directory::leader_directory::LeaderDirectory;
 use std::sync::Arc;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{NodeId, QueueRef, ShardId};
-use warren_routing::Table;
+use warren_routing::{Locality, Route, Table};
 
 impl Cluster {
     /// Returns the ring assignment for this version of `table`.
@@ -86,6 +86,24 @@ impl Cluster {
     ) -> Option<QueueLocation> {
         self.assignment(table)
             .locate_new_queue(table, self.id(), queue)
+    }
+
+    /// Returns the test for the queues that this node currently serves.
+    pub(crate) fn locality(self: &Arc<Self>) -> Locality {
+        let cluster = self.clone();
+        Locality::new(move |location| match location {
+            QueueLocation::Node(node, _) => node == cluster.id(),
+            QueueLocation::Shard(shard) => {
+                (cluster.leaders.get(shard)).is_some_and(|leader| leader.node == cluster.id())
+            }
+        })
+    }
+
+    /// Creates a route for messages published on this node. Each `stream` number gets its own sequence
+    /// of random choices.
+    pub(crate) fn new_route(self: &Arc<Self>, stream: u64) -> Route {
+        let seed = self.id().0 ^ self.incarnation().0.rotate_left(48) ^ stream;
+        Route::from_origin(self.locality(), seed)
     }
 
     /// Returns the node that currently serves the queues at `location`.

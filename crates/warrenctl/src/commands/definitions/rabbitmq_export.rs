@@ -14,9 +14,11 @@ const RABBITMQ_4_3_KEYS: [&str; 4] = [
     "consumer-disconnected-timeout",
 ];
 /// Exchange types and the RabbitMQ plugins that provide them.
-const PLUGINS: [(&str, &str); 2] = [
+const PLUGINS: [(&str, &str); 4] = [
     ("x-delayed-message", "rabbitmq_delayed_message_exchange"),
     ("x-consistent-hash", "rabbitmq_consistent_hash_exchange"),
+    ("x-modulus-hash", "rabbitmq_sharding"),
+    ("x-random", "rabbitmq_random_exchange"),
 ];
 
 /// Removes everything that RabbitMQ would reject. Returns notes on the removals and on features

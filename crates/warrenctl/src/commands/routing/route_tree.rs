@@ -142,7 +142,14 @@ fn result(response: &Value) -> String {
     }
     let queues = items(&response["queues"]).iter();
     let reached = queues.filter(|queue| queue["left_out"] != true).count();
-    format!("Routed to {}.", output::count(reached, "queue"))
+    let reached = output::count(reached, "queue");
+    match items(&response["steps"])
+        .iter()
+        .any(|step| step["random"] == true)
+    {
+        true => format!("Can reach {reached}, depending on a random choice."),
+        false => format!("Routed to {reached}."),
+    }
 }
 
 fn exchange_label(step: &Value) -> String {

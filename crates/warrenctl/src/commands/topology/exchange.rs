@@ -44,7 +44,8 @@ pub enum Verb {
 pub struct Declare {
     #[command(flatten)]
     exchange: VhostResource,
-    /// Exchange type: direct, fanout, topic, headers, x-consistent-hash or x-delayed-message.
+    /// Exchange type: direct, fanout, topic, headers, x-consistent-hash, x-delayed-message,
+    /// x-local-random, x-modulus-hash or x-random.
     #[arg(long = "type", default_value = "direct")]
     kind: String,
     /// Make the exchange non-durable: it is deleted once all nodes have stopped.

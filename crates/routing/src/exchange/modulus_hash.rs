@@ -1,0 +1,90 @@
+//! The `x-modulus-hash` exchange type: each message takes the binding at the hash of its routing
+//! key, modulo the number of bindings.
+//!
+//! Bindings are ordered by destination name, so a key has the same destination on every node and
+//! after a restart. Binding keys are ignored, and each binding is one share.
+//!
+//! Cost: one hash per message. The first message after a change of the bindings sorts them.
+
+use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
+use crate::table::bindings::DestinationSlot;
+use crate::table::hash::StableHasher;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use warren_model::{FeatureLevel, Refusal};
+use warren_protocol::Table;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ModulusHash {
+    /// The name and slot of each binding's destination, by binding number.
+    bindings: BTreeMap<u32, (Arc<str>, DestinationSlot)>,
+    /// The destinations in order. Built on demand, so that a series of changes is sorted once.
+    shares: OnceLock<Box<[DestinationSlot]>>,
+}
+
+impl ModulusHash {
+    /// Returns the share that the message's own routing key selects, and its destination.
+    fn select(&self, lookup: &MatchContext<'_, '_>) -> Option<(u64, DestinationSlot)> {
+        let shares = self.shares.get_or_init(|| {
+            let mut all: Vec<_> = self.bindings.values().collect();
+            all.sort_unstable_by_key(|(name, end)| (name, end.as_exchange().is_some()));
+            all.into_iter().map(|(_, end)| *end).collect()
+        });
+        let mut hash = StableHasher::new();
+        hash.write(lookup.message.first_key());
+        let share = hash.finish().checked_rem(shares.len() as u64)?;
+        Some((share, shares[share as usize]))
+    }
+}
+
+impl ExchangeType for ModulusHash {
+    fn new(_: Table<'_>, _: &str) -> Result<Self, Refusal> {
+        Ok(Self::default())
+    }
+
+    fn check_binding(&self, _: &[u8], _: Table<'_>) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn add(&mut self, _: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
+        let name = Arc::clone(binding.destination_name);
+        self.bindings
+            .insert(binding.number, (name, binding.destination));
+        self.shares.take();
+    }
+
+    fn remove(&mut self, _: &mut MatcherStore<'_>, number: u32) {
+        self.bindings.remove(&number);
+        self.shares.take();
+    }
+
+    fn route(
+        &self,
+        lookup: &MatchContext<'_, '_>,
+        _: &mut Scratch,
+        hits: &mut Vec<DestinationSlot>,
+    ) -> Result<(), BadProperties> {
+        hits.extend(self.select(lookup).map(|(_, destination)| destination));
+        Ok(())
+    }
+
+    fn explain(
+        &self,
+        lookup: &MatchContext<'_, '_>,
+        number: u32,
+    ) -> Result<(bool, String), BadProperties> {
+        let Some((share, selected)) = self.select(lookup) else {
+            unreachable!("an exchange with a binding has a share");
+        };
+        let matched = selected == lookup.bindings.get(number).destination;
+        let owner = if matched { "this" } else { "another" };
+        let (share, count) = (share + 1, self.bindings.len());
+        let why =
+            format!("the key hashes to share {share} of {count}, which {owner} destination has");
+        Ok((matched, why))
+    }
+
+    fn level(&self) -> FeatureLevel {
+        FeatureLevel::SINGLE_DESTINATION_EXCHANGES
+    }
+}
