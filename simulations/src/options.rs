@@ -49,6 +49,8 @@ const BACKUP_SEEDS: u64 = 11_000_000;
 const CATCH_UP_SEEDS: u64 = 12_000_000;
 /// The family in which a cluster loses its majority and a new one is forced.
 const DISASTER_SEEDS: Range<u64> = 14_000_000..15_000_000;
+/// The family of short runs that target deduplication.
+const MESSAGE_KEY_SEEDS: Range<u64> = 15_000_000..16_000_000;
 /// First seed of the family with round-trip times of 2, 50 and 200 ms.
 const SLOW_NETWORK_SEEDS: u64 = 18_000_000;
 /// This many seeds at the start of each family omit the fault kinds that were added later, so that
@@ -167,6 +169,7 @@ impl Options {
     pub(crate) fn snapshot_bytes_per_second(&self) -> u64 {
         match self.seed {
             _ if self.is_disaster() => Settings::default().snapshot_bytes_per_second,
+            seed if MESSAGE_KEY_SEEDS.contains(&seed) => 16 << 20,
             CATCH_UP_SEEDS.. => 256 << 10,
             ..CATCH_UP_SEEDS => Settings::default().snapshot_bytes_per_second,
         }
@@ -202,6 +205,7 @@ impl Options {
         let options = match seed {
             _ if DISASTER_SEEDS.contains(&seed) => return Self::disaster_run(seed, work),
             SLOW_NETWORK_SEEDS.. => return Self::slow_network_run(seed, work),
+            seed if MESSAGE_KEY_SEEDS.contains(&seed) => Self::message_key_run(seed, work),
             CATCH_UP_SEEDS.. => return Self::catch_up_run(seed, work),
             // The faults added below could destroy the data of a second node.
             BACKUP_SEEDS.. => return Self::backup_run(seed, work).with_more_replicas(),
@@ -493,6 +497,15 @@ impl Options {
             options.use_sequential_faults(FaultKind::Kill);
         }
         options
+    }
+
+    /// A run whose clients test deduplication while leaders change.
+    fn message_key_run(seed: u64, work: Option<Duration>) -> Self {
+        Self {
+            workloads: vec![Workload::Deduplicate; 2],
+            think: Duration::from_millis(100),
+            ..Self::inspection_run(seed, Some(work.unwrap_or(Duration::from_secs(12))))
+        }
     }
 
     /// A run with one shard whose five voters are split repeatedly. An entry that is on two of them

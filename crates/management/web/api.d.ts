@@ -158,6 +158,8 @@ export type Queue = QueueOrExchange &
     messages_parked?: number;
     messages_delayed?: number;
     messages_dead_lettering?: number;
+    deduplication_keys?: number;
+    messages_deduplicated?: number;
     oldest_message_age_ms?: number;
     head_message_timestamp?: number;
     delivery_limit?: number | "unlimited";

@@ -93,6 +93,9 @@ impl FeatureLevel {
     pub const STREAMS: FeatureLevel = FeatureLevel(8);
     /// Enables the exchange types `x-random`, `x-local-random` and `x-modulus-hash`.
     pub const SINGLE_DESTINATION_EXCHANGES: FeatureLevel = FeatureLevel(8);
+    /// Enables deduplication: message keys in shard log entries and queue indexes, and their
+    /// statistics.
+    pub const DEDUPLICATION: FeatureLevel = FeatureLevel(8);
 }
 
 impl Default for FeatureLevel {

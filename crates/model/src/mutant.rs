@@ -93,6 +93,7 @@ mutants! {
     FenceForgotten "fence-forgotten" "a member that a forced recovery left out participates again after a restart",
     StaleSurvivorChosen "stale-survivor-chosen" "a forced recovery takes the first survivor's replica although another is newer",
     CopiesImpatient "copies-impatient" "a node with restored data does not wait for unreachable peers",
+    KeysForgotten "keys-forgotten" "a new leader does not know a queue's deduplication keys",
 }
 
 #[cfg(feature = "mutants")]

@@ -44,6 +44,27 @@ pub struct QueueSettings {
     pub single_active_consumer: bool,
     /// Set if the queue is a stream. No other setting applies then.
     pub stream: Option<crate::stream::StreamSettings>,
+    /// How the queue recognizes duplicates, if it drops them.
+    pub deduplication: Option<Deduplication>,
+}
+
+/// How long a queue remembers the keys of its messages, and how many.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Deduplication {
+    /// How long a key counts after its message arrived. Without this, it counts while the message
+    /// is in the queue.
+    pub ttl_ms: Option<u64>,
+    /// Maximum number of keys.
+    pub keys_max: u32,
+}
+
+impl Deduplication {
+    /// The header that holds a message's key.
+    pub const HEADER: &str = "x-deduplication-header";
+    /// The default of `keys_max`.
+    pub const DEFAULT_KEYS: u32 = 100_000;
+    /// The highest value of `keys_max`.
+    pub const KEYS_MAX: u32 = 1_000_000;
 }
 
 /// The behaviour of a full queue.

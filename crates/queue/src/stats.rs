@@ -47,6 +47,18 @@ pub struct QueueGauges {
     /// does not include it.
     #[rkyv(with = rkyv::with::Skip)]
     pub head_timestamp: Option<u64>,
+    /// Set if the queue drops duplicates. The released encoding of this type does not include it.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub deduplication: Option<DeduplicationStats>,
+}
+
+/// The statistics of a queue that drops duplicates.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DeduplicationStats {
+    /// Keys that the queue remembers.
+    pub keys: u64,
+    /// Duplicates dropped since the leader opened the queue.
+    pub duplicates: u64,
 }
 
 macro_rules! flow {

@@ -2,6 +2,8 @@
 //! purges and conditional deletes.
 
 use super::{Client, ClientResult, short};
+use crate::message::MessageId;
+use std::time::Duration;
 use warren_client::{ReplyMethod, request};
 use warren_protocol::{ExchangeDeclare, OwnedTable, QueueDeclare, QueueDelete, QueuePurge, Table};
 
@@ -52,6 +54,27 @@ impl Client {
             return Err(self.report_protocol_error("queue.declare-ok without counts"));
         };
         Ok((ready.into(), consumers))
+    }
+
+    /// Gets all messages of a private queue, without acknowledging them, and returns the verdict of
+    /// `check` on them.
+    pub(crate) async fn check_contents(
+        &mut self,
+        queue: &str,
+        check: impl Fn(&[MessageId]) -> Result<(), String>,
+    ) -> ClientResult<Result<(), String>> {
+        let mut received = Vec::new();
+        // A get that is retried around a leader change can hide a message for a moment.
+        for _ in 0..3 {
+            while let Some(got) = self.get(queue, false).await? {
+                received.extend(MessageId::from_body(&got.body));
+            }
+            if check(&received).is_ok() {
+                break;
+            }
+            self.next_event(Duration::from_secs(1)).await?;
+        }
+        Ok(check(&received))
     }
 
     /// Purges a queue and returns the number of messages removed.

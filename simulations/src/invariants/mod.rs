@@ -8,6 +8,7 @@
 
 mod deadlines;
 mod declares;
+mod deduplication;
 mod digests;
 mod exclusives;
 mod forced_recovery;
@@ -28,6 +29,7 @@ mod unacked;
 
 pub(crate) use deadlines::Deadline;
 pub use declares::{Declares, Fact};
+pub(crate) use deduplication::Deduplication;
 pub use digests::Digests;
 pub use exclusives::Exclusives;
 pub use forced_recovery::ForcedRecovery;
@@ -85,6 +87,10 @@ pub const ALL: [(&str, &str); 22] = [
     (
         SettingsChecker::NAME,
         "no message is lost during dead-lettering, or delivered after it, early, out of order or beyond a limit; only one consumer is active; in steady state nothing is late or duplicated",
+    ),
+    (
+        Deduplication::NAME,
+        "a queue with deduplication holds one message for each confirmed key, and never two for any key",
     ),
     (
         Leaders::NAME,

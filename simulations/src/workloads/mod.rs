@@ -6,6 +6,7 @@
 
 mod consume;
 mod contend;
+mod deduplicate;
 mod exclusive;
 mod hash;
 mod inspect;
@@ -43,11 +44,13 @@ pub enum Workload {
     /// Tests queue settings: TTLs, length limits, dead-lettering, priorities, consumer options,
     /// direct reply-to and transactions.
     Rules,
+    /// Publishes repeated keys to private queues with deduplication.
+    Deduplicate,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -56,6 +59,7 @@ impl Workload {
         Self::Contend,
         Self::Inspect,
         Self::Rules,
+        Self::Deduplicate,
     ];
 
     /// Returns the name used in output.
@@ -70,6 +74,7 @@ impl Workload {
             Self::Contend => "contend",
             Self::Inspect => "inspect",
             Self::Rules => "rules",
+            Self::Deduplicate => "deduplicate",
         }
     }
 
@@ -83,7 +88,7 @@ impl Workload {
             | Self::Exclusive
             | Self::Hash
             | Self::Contend => false,
-            Self::Inspect | Self::Rules => true,
+            Self::Inspect | Self::Rules | Self::Deduplicate => true,
         }
     }
 }
@@ -157,6 +162,7 @@ impl WorkloadContext {
             Workload::Contend => contend::run(&mut self).await,
             Workload::Inspect => inspect::run(&mut self).await,
             Workload::Rules => rules::run(&mut self).await,
+            Workload::Deduplicate => deduplicate::run(&mut self).await,
         }
         self.oracle.client_done();
     }

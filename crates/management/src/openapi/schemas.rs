@@ -407,7 +407,7 @@ fn response_schemas() -> Map<String, Value> {
         ),
         (
             "Queue",
-            "name:s vhost:s type:s durable:b auto_delete:b exclusive:b arguments:o state:s effective_policy_definition:o delivery_limit:x head_message_timestamp:x",
+            "name:s vhost:s type:s durable:b auto_delete:b exclusive:b arguments:o state:s effective_policy_definition:o delivery_limit:x head_message_timestamp:x deduplication_keys:x messages_deduplicated:x",
         ),
         (
             "Binding",

@@ -144,6 +144,8 @@ function details(queue, missing) {
     Redelivered: rated("redeliver"),
     "Dead-lettered": rated("dead_letter"),
     Dropped: rated("drop"),
+    "Duplicates dropped": ifAny(queue.messages_deduplicated),
+    "Deduplication keys": ifAny(queue.deduplication_keys),
     Delayed: ifAny(queue.messages_delayed),
     Parked: ifAny(queue.messages_parked),
     "Dead-lettering": ifAny(queue.messages_dead_lettering),

@@ -24,6 +24,9 @@ const ARGUMENTS = [
   "x-delivery-limit",
   "x-max-priority",
   "x-single-active-consumer",
+  "x-message-deduplication",
+  "x-cache-ttl",
+  "x-cache-size",
 ];
 
 /** @extends {View<Page<Queue>>} */

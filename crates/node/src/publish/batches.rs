@@ -4,6 +4,7 @@
 //! for a shard is kept until its outcome is known and is resent to each new leader, which uses the
 //! batch number to discard duplicates.
 
+use super::routes::Hop;
 use super::{BATCH_BYTES, BatchTarget, PublishTag, Publisher};
 use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::wire::{
@@ -12,6 +13,7 @@ use crate::cluster::wire::{
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_model::queue_settings::Deduplication;
 use warren_model::{NodeId, QueueId, ShardId, mutant};
 
 /// How long to wait for the outcome of a batch that a leader may have received.
@@ -121,6 +123,24 @@ impl Publisher {
         match self.outgoing[index].target {
             BatchTarget::Worker(address) => self.flush_to_worker(index, address),
             BatchTarget::Shard(shard) => self.flush_to_shard(index, shard),
+        }
+    }
+
+    /// Sends pending settlements ahead of a message that has a deduplication key, because one of them
+    /// may free that key. A worker otherwise gets a batch's publishes before its settlements.
+    pub(super) fn settle_before_keyed_publish(
+        &mut self,
+        hops: &[Hop],
+        headers: warren_protocol::Table<'_>,
+    ) {
+        for index in hops.iter().filter_map(|hop| hop.outgoing).map(usize::from) {
+            let out = &self.outgoing[index];
+            if !out.settled.is_empty() && matches!(out.target, BatchTarget::Worker(_)) {
+                if headers.get(Deduplication::HEADER).is_none() {
+                    return;
+                }
+                self.flush_one(index);
+            }
         }
     }
 

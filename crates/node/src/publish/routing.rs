@@ -82,6 +82,7 @@ impl Publisher {
         let cc_keys = cc_keys::from_headers(properties.headers.unwrap_or_default())?;
         self.resolve_route(publishing_user, message, &cc_keys, &mut hops)?;
         let flags = self.flags(&hops, &properties)?;
+        self.settle_before_keyed_publish(&hops, properties.headers.unwrap_or_default());
         let keeps_bcc = flags.has(RecordFlags::HAS_BCC);
         let rewritten = (!keeps_bcc)
             .then(|| properties.without_header("BCC"))

@@ -11,7 +11,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::time::Duration;
 use warren_model::{FeatureLevel, QueueId, ShardId};
 use warren_queue::MessageCounts;
-use warren_queue::stats::{Flow, FlowStats, QueueGauges};
+use warren_queue::stats::{DeduplicationStats, Flow, FlowStats, QueueGauges};
 
 /// A worker's statistics for one queue.
 pub(crate) type QueueStatsEntry = (QueueId, MessageCounts, QueueStats);
@@ -140,6 +140,30 @@ impl From<StatsV3> for FlowStats {
     }
 }
 
+/// The format from feature level 8.
+#[derive(Archive, Serialize, Deserialize)]
+struct StatsV4 {
+    stats: StatsV3,
+    deduplication: Option<DeduplicationStats>,
+}
+
+impl From<FlowStats> for StatsV4 {
+    fn from(stats: FlowStats) -> Self {
+        Self {
+            stats: stats.into(),
+            deduplication: stats.details.deduplication,
+        }
+    }
+}
+
+impl From<StatsV4> for FlowStats {
+    fn from(row: StatsV4) -> Self {
+        let mut stats = Self::from(row.stats);
+        stats.details.deduplication = row.deduplication;
+        stats
+    }
+}
+
 impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
     fn all(queues: &[(QueueId, MessageCounts, QueueStats)]) -> Vec<Self> {
         let row = |(id, counts, stats): &(QueueId, MessageCounts, QueueStats)| Self {
@@ -169,7 +193,9 @@ impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
 
 /// Returns the tag of the newest row format that the cluster's feature level allows.
 pub(crate) fn format_tag(level: FeatureLevel) -> Bytes {
-    Bytes::from_static(if level >= FeatureLevel::HEAD_TIMESTAMPS {
+    Bytes::from_static(if level >= FeatureLevel::DEDUPLICATION {
+        &[4]
+    } else if level >= FeatureLevel::HEAD_TIMESTAMPS {
         &[3]
     } else if level >= FeatureLevel::QUEUE_SETTINGS {
         &[2]
@@ -185,6 +211,7 @@ pub(crate) fn encode(
     match format {
         [] => rkyv::to_bytes(&Row::<StatsV1>::all(queues)),
         [3] => rkyv::to_bytes(&Row::<StatsV3>::all(queues)),
+        [4] => rkyv::to_bytes(&Row::<StatsV4>::all(queues)),
         _ => rkyv::to_bytes(&Row::<FlowStats>::all(queues)),
     }
 }
@@ -196,6 +223,7 @@ pub(crate) fn decode(
     match format {
         [] => rkyv::from_bytes(bytes).map(Row::<StatsV1>::read),
         [3] => rkyv::from_bytes(bytes).map(Row::<StatsV3>::read),
+        [4] => rkyv::from_bytes(bytes).map(Row::<StatsV4>::read),
         _ => rkyv::from_bytes(bytes).map(Row::<FlowStats>::read),
     }
 }

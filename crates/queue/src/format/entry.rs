@@ -35,6 +35,7 @@
 //! horizon   15 queue (8) horizon                     see `DeliveryHorizon`
 //!
 //! from feature level 8:
+//! keys      16 queue (8) update                      see `KeyUpdate`
 //! stream    24 queue (8) change                      see `StreamChange`
 //! ```
 //!
@@ -49,6 +50,7 @@ use crate::format::codec::{ByteReader, put_consumer, put_session, put_u32, put_u
 use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::index::DeliveryHorizon;
+use crate::replica::keys::KeyUpdate;
 use crate::replica::refusals::RefusedItems;
 use crate::stream::StreamChange;
 use bytes::Bytes;
@@ -71,6 +73,7 @@ const ACTIVE: u8 = 12;
 const CAUSE: u8 = 13;
 const UNUSED: u8 = 14;
 const HORIZON: u8 = 15;
+const KEYS: u8 = 16;
 const STREAM: u8 = 24;
 /// Size of a batch header, excluding the op code.
 const BATCH_HEADER_BYTES: usize = 24 + 8 + 4 * 4;
@@ -144,6 +147,8 @@ pub enum EntryOp<'a> {
     Horizon(QueueId, DeliveryHorizon),
     /// A stream was changed other than by an append.
     Stream(QueueId, StreamChange),
+    /// Keys of the queue's messages were added or have expired.
+    Keys(QueueId, KeyUpdate),
 }
 
 /// A borrowed view of a batch within an entry.
@@ -374,6 +379,13 @@ impl EntryBuilder {
         change.encode(bytes);
     }
 
+    /// Records a change of a queue's keys.
+    pub fn keys(&mut self, queue: QueueId, update: &KeyUpdate) {
+        let bytes = self.op(KEYS);
+        put_u64(bytes, queue.0);
+        update.encode(bytes);
+    }
+
     /// Returns the encoded entry and resets the builder.
     pub fn take(&mut self) -> Bytes {
         std::mem::take(self).bytes.into()
@@ -520,6 +532,10 @@ impl<'a> EntryReader<'a> {
             [HORIZON] => EntryOp::Horizon(
                 QueueId(self.read(ByteReader::u64)?),
                 self.read(DeliveryHorizon::decode)?,
+            ),
+            [KEYS] => EntryOp::Keys(
+                QueueId(self.read(ByteReader::u64)?),
+                self.read(KeyUpdate::decode)?,
             ),
             _ => return Err(bad),
         })

@@ -37,12 +37,13 @@ pub(super) struct BatchIntake {
 #[derive(Default)]
 struct BatchAdmission {
     refused: Vec<u32>,
-    /// The refused items that are not written to the log.
+    /// The refused and duplicate items, which are not written to the log.
     omitted: Vec<u32>,
     /// Whether a length limit caused a refusal. A later leader could not infer that from the
     /// routing table, so it must be logged.
     hit_length_limit: bool,
-    /// State changes of items that are dead-lettered on arrival. They follow the batch in the log.
+    /// The keys of accepted items, and state changes of items that are dead-lettered on arrival.
+    /// They follow the batch in the same entry.
     state_changes: Vec<(QueueId, QueueChange)>,
 }
 
@@ -258,7 +259,9 @@ impl QueueLeader {
                     &batch.block[item.offset as usize..][..item.len as usize],
                     now_ms,
                 );
-                if !admission.is_confirmed() {
+                if admission == Admission::Duplicate {
+                    admitted.omitted.push(n);
+                } else if !admission.is_confirmed() {
                     admitted.hit_length_limit = true;
                     admitted.refused.push(n);
                     admitted

@@ -169,8 +169,9 @@ impl QueueLeader {
         };
         let Some(served) = self.queues.get(&id) else {
             let index = step.state.queue(id);
-            if settings.expires_ms.is_some() || index.is_some_and(|i| i.live() > 0 || i.is_paused())
-            {
+            let has_state =
+                index.is_some_and(|i| i.live() > 0 || i.is_paused() || i.keys().is_some());
+            if settings.expires_ms.is_some() || has_state {
                 self.open(id, step);
             }
             return;

@@ -26,21 +26,31 @@ pub(crate) enum Admission {
     /// A dead letter that is confirmed and immediately dead-lettered again. If it were refused, its
     /// sender would retry forever and each attempt would leave a copy.
     Forwarded,
+    /// Confirmed but not stored, because the queue knows the message's key.
+    Duplicate,
 }
 
 impl Admission {
     /// Whether the publisher receives an ack.
     #[inline]
     pub(crate) fn is_confirmed(self) -> bool {
-        matches!(self, Self::Accepted | Self::Forwarded)
+        matches!(self, Self::Accepted | Self::Forwarded | Self::Duplicate)
     }
 }
 
 impl Queue {
-    /// Decides whether to accept a publish. Unless they are `Refused`, messages must be passed to
-    /// [`Queue::enqueue`] in the order of their admission.
+    /// Decides whether to accept a publish. Unless they are `Refused` or `Duplicate`, messages must
+    /// be passed to [`Queue::enqueue`] in the order of their admission.
     #[inline]
     pub(crate) fn admit(&mut self, record: &[u8], now_ms: u64) -> Admission {
+        match self.settings.deduplication {
+            None => self.admit_within_limits(record, now_ms),
+            Some(rule) => self.admit_unless_duplicate(record, rule, now_ms),
+        }
+    }
+
+    #[inline]
+    pub(super) fn admit_within_limits(&mut self, record: &[u8], now_ms: u64) -> Admission {
         // A returning dead letter is accepted, or two queues could wait for each other forever.
         if self.is_full_of_dead_letters(now_ms) && !has_died_in(record, &self.name) {
             return Admission::Refused;
@@ -139,7 +149,7 @@ impl Queue {
         let (position, admission) = (self.next, self.admit(record.bytes(), arrived_ms));
         match admission {
             Admission::Accepted => self.enqueue(position, &record, context),
-            Admission::Refused => {}
+            Admission::Refused | Admission::Duplicate => {}
             Admission::RefusedAndDeadLettered | Admission::Forwarded => {
                 self.next += 1;
                 self.records.push(position, &record);

@@ -7,7 +7,7 @@ use super::{MessageInfo, Queue, QueueChange, QueueEnv};
 use crate::message::cause::ChangeCause;
 use crate::protocol::{BrowseCursor, BrowsedMessage, MessageSet};
 use crate::replica::delivery_state::{DeliveryPhase, DeliveryState};
-use crate::stats::QueueGauges;
+use crate::stats::{DeduplicationStats, QueueGauges};
 use warren_model::message::Message;
 use warren_protocol::Properties;
 
@@ -49,6 +49,10 @@ impl Queue {
             paused: self.paused,
             has_capacity: self.consumers.next_receiver().is_some(),
             head_timestamp: self.head_timestamp(context),
+            deduplication: self.settings.deduplication.map(|_| DeduplicationStats {
+                keys: self.keyed.as_ref().map_or(0, |keyed| keyed.index.len()),
+                duplicates: self.keyed.as_ref().map_or(0, |keyed| keyed.duplicates),
+            }),
         }
     }
 

@@ -5,6 +5,7 @@ use super::{DeadLetter, RecordBuffer, WantedRecords};
 use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::index::DeliveryHorizon;
+use crate::replica::keys::KeyUpdate;
 use bytes::Bytes;
 use std::ops::Range;
 use warren_model::ConsumerId;
@@ -70,4 +71,5 @@ pub(crate) enum QueueChange {
     Paused(bool),
     Active(ConsumerId),
     Horizon(DeliveryHorizon),
+    Keys(Box<KeyUpdate>),
 }

@@ -24,6 +24,7 @@ mod dead_letter;
 mod delivery;
 mod expiry;
 mod horizon;
+mod keyed;
 mod lookup;
 mod memory;
 mod read_ahead;
@@ -56,6 +57,7 @@ use claims::Claims;
 use consumers::Consumers;
 use dead_letter::DeadLetterState;
 use expiry::Expiry;
+use keyed::KeyedState;
 use ready::{REQUEUED_RANK, Rank, ReadyMessages};
 use recount::ByteRecount;
 use replicated::ReplicatedState;
@@ -127,6 +129,7 @@ pub(crate) struct Queue {
     delayed_bytes: u64,
     dead_letters: Option<Box<DeadLetterState>>,
     expiry: Expiry,
+    keyed: Option<Box<KeyedState>>,
     replicated: Option<ReplicatedState>,
     recount: Option<Box<ByteRecount>>,
     /// Whether the ready messages may be out of date, because a timer or limit is waiting for a
@@ -216,6 +219,7 @@ impl Queue {
             due_ms.filter(|due_ms| !self.is_behind || *due_ms > now_ms),
             self.expiry.timeout_ms,
             self.evict_idle_records(now_ms),
+            self.sweep_keys(now_ms),
         ];
         next.into_iter().flatten().min()
     }

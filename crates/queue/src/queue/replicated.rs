@@ -2,6 +2,7 @@
 //! opens it, and collecting the changes to write to the shard's log.
 
 use super::horizon::HorizonState;
+use super::keyed::KeyedState;
 use super::lookup::ReadState;
 use super::{Queue, QueueChange, QueueEnv, ServiceMode};
 use crate::message::cause::ChangeCause;
@@ -59,6 +60,12 @@ impl Queue {
         };
         if mutant!(PauseForgotten) {
             queue.paused = false;
+        }
+        if let Some(keys) = index.keys().filter(|_| !mutant!(KeysForgotten)) {
+            queue.keyed = Some(Box::new(KeyedState {
+                index: keys.clone(),
+                duplicates: 0,
+            }));
         }
         queue.consumers.active = index.active();
         queue.expiry.message_ttl_end = index.expiring_to();
@@ -162,8 +169,12 @@ impl Queue {
         replicated.map_or(0, |r| r.delivered_to.max(r.inherited))
     }
 
+    /// Records a change. Every removal passes through here, also in an unreplicated queue.
     #[inline]
     pub(super) fn log(&mut self, change: QueueChange) {
+        if let (Some(keyed), QueueChange::Removed(run, _)) = (&mut self.keyed, &change) {
+            keyed.index.messages_removed(run.clone());
+        }
         let Some(ReplicatedState { changes, .. }) = &mut self.replicated else {
             return;
         };
@@ -178,6 +189,11 @@ impl Queue {
                 QueueChange::StateSet(run, state, cause),
             ) if last.end == run.start && last_state == state && last_cause == cause => {
                 last.end = run.end;
+            }
+            (Some(QueueChange::Keys(last)), QueueChange::Keys(update))
+                if (last.now_ms, last.capacity) == (update.now_ms, update.capacity) =>
+            {
+                last.added.extend_from_slice(&update.added);
             }
             _ => changes.push(change),
         }

@@ -2,5 +2,6 @@
 
 pub mod delivery_state;
 pub mod index;
+pub(crate) mod keys;
 pub mod refusals;
 pub mod shard;

@@ -226,6 +226,11 @@ impl ShardState {
                     self.removed_bytes += before - index.bytes();
                     effects(ApplyEffect::StreamChanged(queue, 0));
                 }
+                EntryOp::Keys(queue, update) => {
+                    if let Some(index) = self.queues.get_mut(&queue) {
+                        index.update_keys(&update);
+                    }
+                }
                 EntryOp::Cause(next) => cause = Some(next),
                 EntryOp::Unused(queue, ms) => {
                     self.queues.entry(queue).or_default().set_unused_ms(ms)

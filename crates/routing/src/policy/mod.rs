@@ -78,13 +78,14 @@ const CLASSIC_KEYS: [&str; 8] = [
     "queue-mode",
 ];
 /// Keys that streams do not support, in addition to the previous two lists.
-const QUEUE_KEYS: [&str; 6] = [
+const QUEUE_KEYS: [&str; 7] = [
     "dead-letter-exchange",
     "dead-letter-routing-key",
     "expires",
     "max-length",
     "message-ttl",
     "overflow",
+    "x-message-deduplication",
 ];
 /// Limit on the compiled size of a policy's pattern.
 const PATTERN_BYTES_MAX: usize = 1 << 20;

@@ -12,6 +12,7 @@ use crate::policy::stream_arguments::{
 };
 use crate::text;
 use warren_model::command::DeclareQueue;
+use warren_model::queue_settings::Deduplication;
 use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::{Table, Value};
 
@@ -197,11 +198,24 @@ pub(crate) fn check_server_named(arguments: &[u8]) -> Result<(), Refusal> {
 /// logs contain them.
 pub(crate) fn check_supported_values(declare: &DeclareQueue) -> Result<(), Refusal> {
     let table = parse(&declare.arguments)?;
-    for argument in [VERSION, "x-queue-mode", "x-queue-master-locator"] {
+    for argument in [
+        VERSION,
+        "x-queue-mode",
+        "x-queue-master-locator",
+        "x-message-deduplication",
+        "x-cache-size",
+        "x-cache-ttl",
+    ] {
         if let Some(value) = table.get(argument) {
             check_supported_value(argument, &value)
                 .map_err(|reason| invalid(declare, argument, &reason))?;
         }
+    }
+    if type_name(&declare.arguments) == STREAM
+        && table.get("x-message-deduplication") == Some(Value::Bool(true))
+    {
+        let reason = "\"streams do not support this argument\"";
+        return Err(invalid(declare, "x-message-deduplication", reason));
     }
     Ok(())
 }
@@ -219,7 +233,20 @@ fn check_supported_value(argument: &str, value: &Value<'_>) -> Result<(), Reason
                 Err(format!("\"unsupported queue mode '{other}'\""))
             }
         },
+        "x-message-deduplication" if matches!(value, Value::Bool(_)) => Ok(()),
+        "x-message-deduplication" => Err(unacceptable(value)),
+        "x-cache-size" => positive_up_to(value, Deduplication::KEYS_MAX.into()),
+        "x-cache-ttl" => positive_up_to(value, MILLISECONDS_MAX),
         _ => check_locator(value),
+    }
+}
+
+fn positive_up_to(value: &Value<'_>, max: i128) -> Result<(), Reason> {
+    match integer(value)? {
+        number if (1..=max).contains(&number) => Ok(()),
+        number => Err(format!(
+            "\"expected an integer from 1 to {max}, got {number}\""
+        )),
     }
 }
 

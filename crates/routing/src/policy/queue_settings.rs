@@ -2,8 +2,9 @@
 //! operator policy. The queue's leader enforces them.
 //!
 //! [`KEYS`] lists each setting by its policy key. The corresponding argument is that key prefixed
-//! with `x-`. If both are set, the key's [`MergeRule`] picks one, as in RabbitMQ. A value of the
-//! wrong type is treated as absent, because releases that ignored the setting may have stored one.
+//! with `x-`, unless the key has the prefix itself. If both are set, the key's [`MergeRule`] picks
+//! one, as in RabbitMQ. A value of the wrong type is treated as absent, because releases that
+//! ignored the setting may have stored one.
 
 use crate::arguments::as_text;
 use crate::policy::queue_arguments::{QUORUM, STREAM};
@@ -11,7 +12,9 @@ use crate::policy::stream_arguments;
 use crate::table::Table;
 use crate::table::view::QueueView;
 use warren_model::command::DeclareQueue;
-use warren_model::queue_settings::{DeadLetterStrategy, DeadLetterTarget, DelayedRetry, Overflow};
+use warren_model::queue_settings::{
+    DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow,
+};
 use warren_model::{FeatureLevel, QueueSettings};
 use warren_protocol::{OwnedValue, Table as FieldTable, Value};
 
@@ -33,7 +36,7 @@ enum MergeRule {
     ArgumentOnly,
 }
 
-const KEYS: [(&str, MergeRule); 23] = [
+const KEYS: [(&str, MergeRule); 26] = [
     ("message-ttl", MergeRule::Lower),
     ("expiry", MergeRule::Argument),
     ("expires", MergeRule::Lower),
@@ -57,12 +60,20 @@ const KEYS: [(&str, MergeRule); 23] = [
     ("single-active-consumer", MergeRule::ArgumentOnly),
     ("max-age", MergeRule::Argument),
     ("stream-max-segment-size-bytes", MergeRule::Argument),
+    // RabbitMQ's deduplication plugin keeps the prefix in its policy keys.
+    ("x-message-deduplication", MergeRule::Argument),
+    ("x-cache-size", MergeRule::Lower),
+    ("x-cache-ttl", MergeRule::Argument),
 ];
+
+fn is_argument_for(argument: &[u8], key: &str) -> bool {
+    argument.strip_prefix(b"x-") == Some(key.trim_start_matches("x-").as_bytes())
+}
 
 /// Returns whether `name` is a queue argument that controls a queue setting.
 pub fn is_setting_argument(name: &str) -> bool {
     KEYS.iter()
-        .any(|(key, _)| name.strip_prefix("x-") == Some(key))
+        .any(|(key, _)| is_argument_for(name.as_bytes(), key))
 }
 
 /// Returns whether `name` is a policy key that controls a queue setting.
@@ -99,7 +110,7 @@ impl Table {
         if is_plain || self.level() < FeatureLevel::QUEUE_SETTINGS {
             return QueueSettings::default();
         }
-        SettingInputs::new(queue, &policies.definition).to_settings()
+        SettingInputs::new(queue, &policies.definition).to_settings(self.level())
     }
 
     /// Returns whether the declared queue must be placed in a shard, the only location with disk
@@ -150,7 +161,7 @@ impl<'a> SettingInputs<'a> {
         }
     }
 
-    fn to_settings(&self) -> QueueSettings {
+    fn to_settings(&self, level: FeatureLevel) -> QueueSettings {
         if self.stream {
             return QueueSettings {
                 stream: Some(stream_arguments::settings(|key| self.value(key))),
@@ -189,7 +200,20 @@ impl<'a> SettingInputs<'a> {
             default_prefetch: None,
             single_active_consumer: self.value("single-active-consumer") == Some(Value::Bool(true)),
             stream: None,
+            deduplication: self
+                .deduplication()
+                .filter(|_| level >= FeatureLevel::DEDUPLICATION),
         }
+    }
+
+    fn deduplication(&self) -> Option<Deduplication> {
+        let positive = |key| self.number(key).filter(|number| *number > 0);
+        (self.value("x-message-deduplication")? == Value::Bool(true)).then(|| Deduplication {
+            ttl_ms: positive("x-cache-ttl"),
+            keys_max: positive("x-cache-size").map_or(Deduplication::DEFAULT_KEYS, |size| {
+                size.min(Deduplication::KEYS_MAX.into()) as u32
+            }),
+        })
     }
 
     fn dead_letters(&self) -> Option<DeadLetterTarget> {
@@ -245,8 +269,7 @@ impl<'a> SettingInputs<'a> {
     fn resolve(&self, key: &str) -> Option<(Value<'a>, SettingSource)> {
         let (_, merge) = *KEYS.iter().find(|(name, _)| *name == key)?;
         let mut arguments = self.arguments.iter();
-        let argument =
-            arguments.find(|(name, _)| name.as_bytes().strip_prefix(b"x-") == Some(key.as_bytes()));
+        let argument = arguments.find(|(name, _)| is_argument_for(name.as_bytes(), key));
         let argument = argument.map(|(_, value)| (value, SettingSource::Argument));
         let policy = self
             .policies

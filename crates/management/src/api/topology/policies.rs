@@ -62,6 +62,8 @@ enum ValueType {
     Factor,
     /// The current queue version. Exports may also use version 1.
     QueueVersion,
+    /// `true` or `false`.
+    Flag,
     /// Any string.
     Text,
     /// An age such as `7D`.
@@ -77,7 +79,7 @@ const fn at_least(min: i64) -> ValueType {
 
 /// All policy keys up to RabbitMQ 4.3, with their value types and whether operator policies may set
 /// them.
-const KEYS: [(&str, ValueType, bool); 28] = [
+const KEYS: [(&str, ValueType, bool); 31] = [
     ("alternate-exchange", ValueType::Text, false),
     ("message-ttl", at_least(0), true),
     ("expires", at_least(1), true),
@@ -129,6 +131,16 @@ const KEYS: [(&str, ValueType, bool); 28] = [
     ("delayed-retry-min", at_least(1), true),
     ("delayed-retry-max", at_least(1), true),
     ("delayed-retry-multiplier", ValueType::Factor, true),
+    ("x-message-deduplication", ValueType::Flag, false),
+    (
+        "x-cache-size",
+        ValueType::Number(
+            1,
+            warren_model::queue_settings::Deduplication::KEYS_MAX as i64,
+        ),
+        false,
+    ),
+    ("x-cache-ttl", at_least(1), false),
     ("expiry", ValueType::OneOf(&["head", "exact"]), true),
     ("max-age", ValueType::Age, false),
     ("stream-max-segment-size-bytes", at_least(0), false),
@@ -315,6 +327,7 @@ fn check_definition(
                 *value == QUEUE_VERSION || origin == PolicySource::Export && *value == 1,
                 QUEUE_VERSION.to_string(),
             ),
+            ValueType::Flag => (value.is_boolean(), "true or false".to_owned()),
             ValueType::Text => (value.is_string(), "a string".to_owned()),
             ValueType::Age => (
                 value

@@ -57,6 +57,10 @@ pub(crate) fn put_details(
     if let Some(timestamp) = details.head_timestamp {
         fields.put("head_message_timestamp", || timestamp);
     }
+    if let Some(deduplication) = details.deduplication {
+        fields.put("deduplication_keys", || deduplication.keys);
+        fields.put("messages_deduplicated", || deduplication.duplicates);
+    }
     fields.put("paused", || details.paused);
     for name in ["consumer_utilisation", "consumer_capacity"] {
         fields.put(name, || f64::from(u8::from(details.has_capacity)));

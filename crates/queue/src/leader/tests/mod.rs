@@ -2,6 +2,7 @@
 
 mod causes;
 mod clocks;
+mod deduplication;
 mod failover;
 mod growth;
 mod harness;

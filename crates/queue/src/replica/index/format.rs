@@ -10,6 +10,8 @@
 //!               `DeliveryStateMap`; used from feature level 5 if there are delivery states
 //! version 5   5 horizon, then an index of an earlier version; used only if the delivery horizon
 //!               has a bound, which requires feature level 7
+//! version 6   6 keys, then an index of an earlier version; used only if the queue has keys, which
+//!               requires feature level 8
 //! version 16  16 stream index, then an index of an earlier version; used only for streams
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
 //!               has gaps (1) [bitmap of removed messages]
@@ -23,6 +25,7 @@ use super::{DeliveryHorizon, Extent, ExtentLocation, ExtentSummary, QueueIndex};
 use crate::format::codec::{ByteReader, put_consumer, put_u32, put_u64};
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::delivery_state::DeliveryStateMap;
+use crate::replica::keys::KeyIndex;
 use crate::stream::StreamIndex;
 use warren_model::FeatureLevel;
 
@@ -32,6 +35,8 @@ const STORED: u64 = u64::MAX;
 const WITH_HORIZON: u8 = 5;
 /// The version that prefixes an index with the state of its stream.
 const WITH_STREAM: u8 = 16;
+/// The version that prefixes an index with its keys.
+const WITH_KEYS: u8 = 6;
 
 impl QueueIndex {
     /// Encodes the index in a format that a cluster at `level` can read.
@@ -43,6 +48,10 @@ impl QueueIndex {
         if let Some(stream) = &self.stream {
             out.push(WITH_STREAM);
             stream.encode(&mut out);
+        }
+        if let Some(keys) = &self.keys {
+            out.push(WITH_KEYS);
+            keys.encode(&mut out);
         }
         if !self.horizon.is_unbounded() {
             out.push(WITH_HORIZON);
@@ -84,7 +93,11 @@ impl QueueIndex {
             read = ByteReader(rest);
             stream = Some(Box::new(StreamIndex::decode(&mut read)?));
         }
-        let (horizon, [version]) = match read.take()? {
+        let (keys, version) = match read.take()? {
+            [WITH_KEYS] => (Some(Box::new(KeyIndex::decode(&mut read)?)), read.take()?),
+            version => (None, version),
+        };
+        let (horizon, [version]) = match version {
             [WITH_HORIZON] => (DeliveryHorizon::decode(&mut read)?, read.take()?),
             version => (DeliveryHorizon::default(), version),
         };
@@ -99,6 +112,7 @@ impl QueueIndex {
             delivered_to: read.u64()?,
             horizon,
             stream,
+            keys,
             needs_v2: is_v2,
             unused_ms,
             dirty: false,

@@ -22,6 +22,7 @@ pub(crate) use horizon::Sequence;
 
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::delivery_state::DeliveryStateMap;
+use crate::replica::keys::{KeyIndex, KeyUpdate};
 use crate::stream::StreamIndex;
 use std::collections::VecDeque;
 use warren_model::ConsumerId;
@@ -47,6 +48,8 @@ pub struct QueueIndex {
     states: DeliveryStateMap,
     delivered_to: u64,
     horizon: DeliveryHorizon,
+    /// `None` while there are no keys.
+    keys: Option<Box<KeyIndex>>,
     expiring_to: u64,
     paused: bool,
     active: Option<ConsumerId>,
@@ -70,6 +73,7 @@ impl Default for QueueIndex {
             states: DeliveryStateMap::default(),
             delivered_to: 0,
             horizon: DeliveryHorizon::default(),
+            keys: None,
             expiring_to: 0,
             paused: false,
             active: None,
@@ -213,6 +217,10 @@ impl QueueIndex {
             self.live -= u64::from(removed);
             self.trim();
             self.states.remove(position..end);
+            if let Some(keys) = &mut self.keys {
+                keys.messages_removed(position..end);
+                self.keys.take_if(|keys| keys.len() == 0);
+            }
         }
         removed
     }
@@ -273,6 +281,17 @@ impl QueueIndex {
     /// Records a new delivery horizon.
     pub fn set_horizon(&mut self, horizon: DeliveryHorizon) {
         (self.dirty, self.horizon) = (true, horizon);
+    }
+
+    /// Returns the keys of the queue's messages, if there are any.
+    pub(crate) fn keys(&self) -> Option<&KeyIndex> {
+        self.keys.as_deref()
+    }
+
+    pub(crate) fn update_keys(&mut self, update: &KeyUpdate) {
+        self.dirty = true;
+        self.keys.get_or_insert_default().apply(update);
+        self.keys.take_if(|keys| keys.len() == 0);
     }
 
     /// Returns the extent of a live message and the message's offset within it.

@@ -13,6 +13,8 @@ const RABBITMQ_4_3_KEYS: [&str; 4] = [
     "delayed-retry-max",
     "consumer-disconnected-timeout",
 ];
+/// Policy keys that RabbitMQ accepts only with its deduplication plugin.
+const DEDUPLICATION_KEYS: [&str; 3] = ["x-message-deduplication", "x-cache-size", "x-cache-ttl"];
 /// Exchange types and the RabbitMQ plugins that provide them.
 const PLUGINS: [(&str, &str); 4] = [
     ("x-delayed-message", "rabbitmq_delayed_message_exchange"),
@@ -80,6 +82,11 @@ fn adapt_policy(name: &str, definition: &mut Value, notes: &mut Vec<String>) -> 
         .filter(|key| keys.contains_key(**key))
     {
         notes.push(format!("{name}: {key} needs RabbitMQ 4.3"));
+    }
+    if DEDUPLICATION_KEYS.iter().any(|key| keys.contains_key(*key)) {
+        notes.push(format!(
+            "{name} needs the plugin rabbitmq_message_deduplication"
+        ));
     }
     if keys.is_empty() {
         notes.push(format!("{name} has no remaining keys and was omitted"));

@@ -1,0 +1,123 @@
+//! Deduplication: a queue drops a message whose key it already knows.
+//!
+//! The decision is part of admission. A key is recorded only for an accepted message, and in the
+//! same log entry, so the retry of a refused or lost publish is never taken for a duplicate. A
+//! duplicate is left out of its batch. That batch follows the original in the log, so its confirm
+//! implies that the original is committed.
+
+use super::admission::Admission;
+use super::{Queue, QueueChange};
+use crate::message::death::has_died_in;
+use crate::replica::keys::{KeyHolder, KeyIndex, KeyUpdate, MessageKey, WITH_MESSAGE};
+use warren_model::message::Message;
+use warren_model::queue_settings::Deduplication;
+use warren_protocol::{Properties, Table, Value};
+
+/// The header with which a message overrides the queue's `x-cache-ttl`.
+const TTL_HEADER: &str = "x-cache-ttl";
+/// How long expired keys may stay in memory, so that one log entry removes many.
+const SWEEP_DELAY_MS: u64 = 1000;
+
+/// The leader's state for a queue that has had keys.
+#[derive(Debug, Default)]
+pub(super) struct KeyedState {
+    pub(super) index: KeyIndex,
+    /// Duplicates dropped since the leader opened the queue.
+    pub(super) duplicates: u64,
+}
+
+impl Queue {
+    /// Admits a message to a queue with deduplication.
+    #[inline(never)]
+    pub(super) fn admit_unless_duplicate(
+        &mut self,
+        record: &[u8],
+        rule: Deduplication,
+        now_ms: u64,
+    ) -> Admission {
+        let headers = headers_of(record).unwrap_or_default();
+        let Some(key) = headers.get(Deduplication::HEADER).and_then(key_of) else {
+            return self.admit_within_limits(record, now_ms);
+        };
+        // A dead letter that returns for a retry is the original, not a duplicate of it.
+        if let Some(keyed) = &mut self.keyed
+            && keyed.index.find(key, now_ms).is_some()
+            && !has_died_in(record, &self.name)
+        {
+            keyed.duplicates += 1;
+            return Admission::Duplicate;
+        }
+        let position = self.next_admitted();
+        let admission = self.admit_within_limits(record, now_ms);
+        if admission == Admission::Accepted {
+            let own_ttl = headers.get(TTL_HEADER).and_then(|ttl| ttl.as_integer());
+            let own_ttl = own_ttl.and_then(|ms| u64::try_from(ms).ok());
+            let ttl_ms = own_ttl.filter(|ms| *ms > 0).or(rule.ttl_ms);
+            let expires_ms = ttl_ms.map_or(WITH_MESSAGE, |ms| {
+                now_ms.saturating_add(ms).min(WITH_MESSAGE - 1)
+            });
+            self.update_keys(KeyUpdate {
+                now_ms,
+                capacity: rule.keys_max,
+                added: vec![(
+                    key,
+                    KeyHolder {
+                        expires_ms,
+                        position,
+                    },
+                )],
+            });
+        }
+        admission
+    }
+
+    /// Returns the position that the next admitted message will get.
+    fn next_admitted(&self) -> u64 {
+        self.next + self.replicated.as_ref().map_or(0, |r| r.in_flight)
+    }
+
+    fn update_keys(&mut self, update: KeyUpdate) {
+        self.keyed.get_or_insert_default().index.apply(&update);
+        self.log(QueueChange::Keys(Box::new(update)));
+    }
+
+    /// Removes expired keys. Returns when that is due next.
+    #[inline]
+    pub(super) fn sweep_keys(&mut self, now_ms: u64) -> Option<u64> {
+        if self.next_sweep_ms()? <= now_ms {
+            self.update_keys(KeyUpdate {
+                now_ms,
+                capacity: 0,
+                added: Vec::new(),
+            });
+        }
+        self.next_sweep_ms()
+    }
+
+    #[inline]
+    fn next_sweep_ms(&self) -> Option<u64> {
+        let expiry_ms = self.keyed.as_ref()?.index.next_expiry_ms()?;
+        Some(expiry_ms.saturating_add(SWEEP_DELAY_MS))
+    }
+}
+
+fn headers_of(record: &[u8]) -> Option<Table<'_>> {
+    let message = Message::read(record, 0).ok()?;
+    Properties::parse(message.properties).ok()?.headers
+}
+
+/// Returns the key for a header value. Client libraries differ in the types that they choose, so
+/// strings equal byte arrays, and integers of different widths equal each other.
+fn key_of(value: Value<'_>) -> Option<MessageKey> {
+    if let Value::LongStr(bytes) | Value::Bytes(bytes) = value {
+        return Some(MessageKey::new(b's', bytes));
+    }
+    if let Some(number) = value.as_integer() {
+        return Some(MessageKey::new(b'i', &number.to_le_bytes()));
+    }
+    (value != Value::Void).then(|| {
+        let mut encoded = Vec::new();
+        value.encode(&mut encoded);
+        MessageKey::new(b'v', &encoded)
+    })
+}

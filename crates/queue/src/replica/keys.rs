@@ -1,0 +1,180 @@
+//! The keys by which a queue recognizes related messages, such as duplicates.
+//!
+//! The leader has one [`KeyIndex`], which includes the messages in flight. It logs each change as a
+//! [`KeyUpdate`], which replicas apply to the copy in their queue index. An update carries the time
+//! and the capacity, so all copies evict the same keys.
+//!
+//! ```text
+//! update   now (8) capacity (4) count (4) entry*
+//! index    count (4) entry*
+//! entry    key (16) expires (8) position (8)
+//! ```
+//!
+//! Cost: O(log keys) per operation, and about 110 bytes per key, however long the original is.
+
+use crate::format::codec::{ByteReader, put_u32, put_u64};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// The expiry time of a key that lasts until its message is removed.
+pub(crate) const WITH_MESSAGE: u64 = u64::MAX;
+/// The approximate memory of one key in both maps, including node slack.
+const KEY_BYTES: u64 = 112;
+
+/// A message's key, as a collision-resistant hash.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct MessageKey([u8; 16]);
+
+impl MessageKey {
+    /// Hashes a key. Keys of different `class` differ even if their bytes are equal.
+    pub(crate) fn new(class: u8, bytes: &[u8]) -> Self {
+        let mut key = [0; 16];
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&[class]).update(bytes);
+        key.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+        Self(key)
+    }
+}
+
+/// The message that has a key. Holders sort in the order of their eviction.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct KeyHolder {
+    /// The Unix time in milliseconds at which the key expires, or [`WITH_MESSAGE`].
+    pub(crate) expires_ms: u64,
+    pub(crate) position: u64,
+}
+
+/// A logged change of a queue's keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct KeyUpdate {
+    /// Keys that have expired by this time are removed first.
+    pub(crate) now_ms: u64,
+    /// Older keys are evicted to keep the added ones within this number.
+    pub(crate) capacity: u32,
+    pub(crate) added: Vec<(MessageKey, KeyHolder)>,
+}
+
+impl KeyUpdate {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_u64(out, self.now_ms);
+        put_u32(out, self.capacity);
+        encode_entries(self.added.iter().copied(), out);
+    }
+
+    pub(crate) fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
+        Some(Self {
+            now_ms: read.u64()?,
+            capacity: read.u32()?,
+            added: decode_entries(read)?,
+        })
+    }
+}
+
+/// The keys of one queue.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct KeyIndex {
+    holders: BTreeMap<MessageKey, KeyHolder>,
+    /// The inverse of `holders`.
+    keys: BTreeMap<KeyHolder, MessageKey>,
+}
+
+impl KeyIndex {
+    pub(crate) fn len(&self) -> u64 {
+        self.keys.len() as u64
+    }
+
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.len() * KEY_BYTES
+    }
+
+    /// Returns the position of the message that has `key`, unless the key has expired.
+    pub(crate) fn find(&self, key: MessageKey, now_ms: u64) -> Option<u64> {
+        let holder = self.holders.get(&key)?;
+        (holder.expires_ms > now_ms).then_some(holder.position)
+    }
+
+    /// Returns the earliest time at which a key expires.
+    pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
+        let (first, _) = self.keys.first_key_value()?;
+        Some(first.expires_ms).filter(|ms| *ms != WITH_MESSAGE)
+    }
+
+    pub(crate) fn apply(&mut self, update: &KeyUpdate) {
+        while self.next_expiry_ms().is_some_and(|ms| ms <= update.now_ms) {
+            self.evict_first();
+        }
+        for &(key, holder) in &update.added {
+            if let Some(replaced) = self.holders.remove(&key) {
+                self.keys.remove(&replaced);
+            }
+            while self.len() >= update.capacity.max(1).into() {
+                self.evict_first();
+            }
+            self.holders.insert(key, holder);
+            self.keys.insert(holder, key);
+        }
+    }
+
+    fn evict_first(&mut self) {
+        if let Some((_, key)) = self.keys.pop_first() {
+            self.holders.remove(&key);
+        }
+    }
+
+    /// Removes the keys that last only as long as the messages at `positions`.
+    pub(crate) fn messages_removed(&mut self, positions: Range<u64>) {
+        let holder = |position| KeyHolder {
+            expires_ms: WITH_MESSAGE,
+            position,
+        };
+        let holders = holder(positions.start)..holder(positions.end);
+        for (_, key) in self.keys.extract_if(holders, |_, _| true) {
+            self.holders.remove(&key);
+        }
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        encode_entries(
+            self.holders.iter().map(|(key, holder)| (*key, *holder)),
+            out,
+        );
+    }
+
+    pub(crate) fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
+        let entries = decode_entries(read)?;
+        let index = Self {
+            keys: entries
+                .iter()
+                .map(|(key, holder)| (*holder, *key))
+                .collect(),
+            holders: entries.iter().copied().collect(),
+        };
+        (index.keys.len() == entries.len() && index.holders.len() == entries.len()).then_some(index)
+    }
+}
+
+fn encode_entries(
+    entries: impl ExactSizeIterator<Item = (MessageKey, KeyHolder)>,
+    out: &mut Vec<u8>,
+) {
+    put_u32(out, entries.len() as u32);
+    for (key, holder) in entries {
+        out.extend_from_slice(&key.0);
+        put_u64(out, holder.expires_ms);
+        put_u64(out, holder.position);
+    }
+}
+
+fn decode_entries(read: &mut ByteReader<'_>) -> Option<Vec<(MessageKey, KeyHolder)>> {
+    let entries = (0..read.u32()?).map(|_| {
+        let (key, expires_ms, position) = (read.take()?, read.u64()?, read.u64()?);
+        Some((
+            MessageKey(key),
+            KeyHolder {
+                expires_ms,
+                position,
+            },
+        ))
+    });
+    entries.collect()
+}
