@@ -49,7 +49,7 @@ const BACKUP_SEEDS: u64 = 11_000_000;
 const CATCH_UP_SEEDS: u64 = 12_000_000;
 /// The family in which a cluster loses its majority and a new one is forced.
 const DISASTER_SEEDS: Range<u64> = 14_000_000..15_000_000;
-/// The family of short runs that target deduplication.
+/// The family of short runs that target deduplication and history replay.
 const MESSAGE_KEY_SEEDS: Range<u64> = 15_000_000..16_000_000;
 /// First seed of the family with round-trip times of 2, 50 and 200 ms.
 const SLOW_NETWORK_SEEDS: u64 = 18_000_000;
@@ -499,10 +499,10 @@ impl Options {
         options
     }
 
-    /// A run whose clients test deduplication while leaders change.
+    /// A run whose clients test deduplication and history replay while leaders change.
     fn message_key_run(seed: u64, work: Option<Duration>) -> Self {
         Self {
-            workloads: vec![Workload::Deduplicate; 2],
+            workloads: vec![Workload::Deduplicate, Workload::History, Workload::History],
             think: Duration::from_millis(100),
             ..Self::inspection_run(seed, Some(work.unwrap_or(Duration::from_secs(12))))
         }

@@ -311,6 +311,8 @@ export type Step = {
   alternate_outcome: string | null;
   /** Whether the message takes one of the matching bindings, chosen at random. */
   random?: boolean;
+  /** Whether the exchange keeps the message for later bindings. */
+  remembers?: boolean;
 };
 export type Explanation = {
   /** Set by the UI, not the API: why the trace request failed. */

@@ -204,6 +204,26 @@ pub enum Command {
     /// Changes nothing. Like any command, it completes once every routing node has applied it, and
     /// therefore also all entries that its proposer had seen.
     Barrier,
+    /// Begins or ends the replay of an exchange's history.
+    Replay(Box<ReplayStep>),
+}
+
+/// A step in replaying the history of an exchange to its new bindings. The exchange is identified by
+/// the id of its history queue.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub enum ReplayStep {
+    /// Starts a round for all bindings that lack the history. Publishes to the exchange wait until
+    /// it ends. The index of this command's log entry is the round's number.
+    Begin(QueueId),
+    /// Ends a round, unless a later one has begun. Its bindings then receive live messages.
+    Finish {
+        /// The history queue.
+        history: QueueId,
+        /// The round's number.
+        round: u64,
+        /// The record keys of the bindings that must wait for another round.
+        failed: Vec<Vec<u8>>,
+    },
 }
 
 /// The descriptive details of a virtual host.

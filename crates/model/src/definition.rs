@@ -119,6 +119,7 @@ impl TryFrom<Command> for Definition {
             | Command::DeleteParameter(_)
             | Command::Import { .. }
             | Command::Barrier
+            | Command::Replay(_)
             | Command::RaiseLevel { .. } => return Err(Box::new(command)),
         })
     }

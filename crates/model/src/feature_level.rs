@@ -96,6 +96,8 @@ impl FeatureLevel {
     /// Enables deduplication: message keys in shard log entries and queue indexes, and their
     /// statistics.
     pub const DEDUPLICATION: FeatureLevel = FeatureLevel(8);
+    /// Enables the exchange types `x-recent-history` and `x-lvc`, and [`Command::Replay`].
+    pub const EXCHANGE_HISTORY: FeatureLevel = FeatureLevel(8);
 }
 
 impl Default for FeatureLevel {
@@ -149,6 +151,7 @@ impl Command {
             Command::Import { .. } => FeatureLevel::IMPORTS,
             Command::RaiseLevel { .. } => FeatureLevel(2),
             Command::Barrier => FeatureLevel::BARRIERS,
+            Command::Replay(_) => FeatureLevel::EXCHANGE_HISTORY,
         }
     }
 

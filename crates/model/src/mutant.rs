@@ -94,6 +94,7 @@ mutants! {
     StaleSurvivorChosen "stale-survivor-chosen" "a forced recovery takes the first survivor's replica although another is newer",
     CopiesImpatient "copies-impatient" "a node with restored data does not wait for unreachable peers",
     KeysForgotten "keys-forgotten" "a new leader does not know a queue's deduplication keys",
+    PublishDuringReplay "publish-during-replay" "publishers do not wait while an exchange replays its history to a new binding",
 }
 
 #[cfg(feature = "mutants")]

@@ -46,6 +46,9 @@ pub struct QueueSettings {
     pub stream: Option<crate::stream::StreamSettings>,
     /// How the queue recognizes duplicates, if it drops them.
     pub deduplication: Option<Deduplication>,
+    /// Whether a message replaces the previous one with the same routing key. Only the history queue of
+    /// an `x-lvc` exchange has this setting.
+    pub keeps_last_values: bool,
 }
 
 /// How long a queue remembers the keys of its messages, and how many.

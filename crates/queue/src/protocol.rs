@@ -455,6 +455,9 @@ pub enum QueueOperation {
     },
     /// Makes parked messages ready again. Response: [`QueueResponse::MessageCount`].
     Unpark { positions: Vec<u64> },
+    /// Copies the message with this routing key from a queue of last values. Response:
+    /// [`QueueResponse::Browsed`]. Requires feature level 8.
+    LastValue { routing_key: Vec<u8> },
 }
 
 /// Selects the ready or the parked messages of a queue.

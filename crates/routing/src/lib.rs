@@ -28,6 +28,7 @@
 mod arguments;
 mod command;
 mod exchange;
+mod history;
 mod policy;
 mod record;
 mod route;
@@ -44,6 +45,8 @@ pub use command::import::ImportEffect;
 pub use command::members::{NodeRecord, PlacementRecord};
 pub use exchange::delayed::{DELAYED, DELAYED_TYPE};
 pub use exchange::is_predeclared;
+pub use history::Retention;
+pub use history::replay::{ReplayBinding, ReplayRound};
 pub use policy::EffectivePolicy;
 pub use policy::locator::Locator;
 pub use policy::pattern::{Pattern, PatternError};

@@ -39,6 +39,9 @@ pub enum PublishStatus {
     Routed(u32),
     /// The message matched no queue.
     Unroutable,
+    /// The message matched no queue, but an exchange remembers it for later bindings. It is returned if
+    /// mandatory. The number of outcomes is as for [`Self::Routed`].
+    Remembered(u32),
     /// The publish was refused.
     Refused(Refusal),
     /// The host cannot accept the publish now; retry it later.

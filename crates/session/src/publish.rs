@@ -363,6 +363,16 @@ impl Channel {
                     confirms.push(outcomes);
                 }
             }
+            PublishStatus::Remembered(outcomes) => {
+                self.count(core, |counts| counts.publish += 1);
+                if message.mandatory {
+                    self.count(core, |counts| counts.return_unroutable += 1);
+                    message.write_return(self.number, core.frame_max, &mut core.out);
+                }
+                if let Some(confirms) = &mut self.confirms {
+                    confirms.push(outcomes);
+                }
+            }
             PublishStatus::Unroutable => {
                 self.count(core, |counts| counts.publish += 1);
                 if message.mandatory {

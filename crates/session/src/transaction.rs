@@ -69,11 +69,12 @@ impl Transaction {
             PublishStatus::Routed(queues) => self
                 .unfinished
                 .add(bytes + queues as usize * BYTES_PER_QUEUE),
-            PublishStatus::Unroutable if message.mandatory => {
+            PublishStatus::Unroutable | PublishStatus::Remembered(_) if message.mandatory => {
                 message.write_return(publish.channel, core.frame_max, &mut self.returns);
                 self.unfinished.add(bytes);
                 self.returned += 1;
             }
+            PublishStatus::Remembered(_) => self.unfinished.add(bytes),
             PublishStatus::Unroutable => self.dropped += 1,
             PublishStatus::Refused(refusal) => return Err(refusal.into()),
             PublishStatus::Busy => return Ok(FrameOutcome::HostBusy),

@@ -43,6 +43,20 @@ impl Client {
         self.call(declare).await
     }
 
+    /// Declares a durable `x-recent-history` exchange.
+    pub(crate) async fn declare_history_exchange(
+        &mut self,
+        exchange: &str,
+        length: i32,
+    ) -> ClientResult<()> {
+        let arguments = OwnedTable::from_iter([("x-recent-history-length", length)]).to_bytes();
+        let declare = ExchangeDeclare {
+            arguments: Table::parse(&arguments).unwrap_or_default(),
+            ..request::declare_exchange(exchange, "x-recent-history", true)
+        };
+        self.call(declare).await
+    }
+
     /// Returns a queue's numbers of ready messages and consumers, using a passive declare.
     pub async fn count(&mut self, queue: &str) -> ClientResult<(u64, u32)> {
         let declare = QueueDeclare {

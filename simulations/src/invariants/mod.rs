@@ -13,6 +13,7 @@ mod digests;
 mod exclusives;
 mod forced_recovery;
 mod hash_ring;
+mod history_replay;
 mod homes;
 mod inspections;
 mod leaders;
@@ -34,6 +35,7 @@ pub use digests::Digests;
 pub use exclusives::Exclusives;
 pub use forced_recovery::ForcedRecovery;
 pub use hash_ring::HashRing;
+pub(crate) use history_replay::HistoryReplay;
 pub use homes::Homes;
 pub use inspections::{Inspection, InspectionResponse, Inspections, QueueBounds, QueueModel};
 pub use leaders::Leaders;
@@ -51,7 +53,7 @@ pub(crate) use steady_state::{Breach, SteadyState, Verdict};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 22] = [
+pub const ALL: [(&str, &str); 23] = [
     (
         Digests::NAME,
         "routing tables at the same applied index have the same digest",
@@ -91,6 +93,10 @@ pub const ALL: [(&str, &str); 22] = [
     (
         Deduplication::NAME,
         "a queue with deduplication holds one message for each confirmed key, and never two for any key",
+    ),
+    (
+        HistoryReplay::NAME,
+        "a new binding gets every confirmed message, from the history or live; in steady state once and in order",
     ),
     (
         Leaders::NAME,

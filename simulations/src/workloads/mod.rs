@@ -9,6 +9,7 @@ mod contend;
 mod deduplicate;
 mod exclusive;
 mod hash;
+mod history;
 mod inspect;
 mod publish;
 mod rules;
@@ -46,11 +47,13 @@ pub enum Workload {
     Rules,
     /// Publishes repeated keys to private queues with deduplication.
     Deduplicate,
+    /// Binds queues to an exchange with a history while messages are published to it.
+    History,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -60,6 +63,7 @@ impl Workload {
         Self::Inspect,
         Self::Rules,
         Self::Deduplicate,
+        Self::History,
     ];
 
     /// Returns the name used in output.
@@ -75,6 +79,7 @@ impl Workload {
             Self::Inspect => "inspect",
             Self::Rules => "rules",
             Self::Deduplicate => "deduplicate",
+            Self::History => "history",
         }
     }
 
@@ -88,7 +93,7 @@ impl Workload {
             | Self::Exclusive
             | Self::Hash
             | Self::Contend => false,
-            Self::Inspect | Self::Rules | Self::Deduplicate => true,
+            Self::Inspect | Self::Rules | Self::Deduplicate | Self::History => true,
         }
     }
 }
@@ -163,6 +168,7 @@ impl WorkloadContext {
             Workload::Inspect => inspect::run(&mut self).await,
             Workload::Rules => rules::run(&mut self).await,
             Workload::Deduplicate => deduplicate::run(&mut self).await,
+            Workload::History => history::run(&mut self).await,
         }
         self.oracle.client_done();
     }

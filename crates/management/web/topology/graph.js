@@ -178,7 +178,13 @@ export function matchesHeaders(type, binding) {
 }
 
 /** The exchange types that ignore binding keys. */
-const KEYLESS_TYPES = new Set(["fanout", "x-local-random", "x-modulus-hash", "x-random"]);
+const KEYLESS_TYPES = new Set([
+  "fanout",
+  "x-local-random",
+  "x-modulus-hash",
+  "x-random",
+  "x-recent-history",
+]);
 
 /**
  * Returns the edge label: the routing key or headers that a message needs to reach the destination.

@@ -35,10 +35,19 @@ const TYPES = [
   "x-consistent-hash",
   "x-delayed-message",
   "x-local-random",
+  "x-lvc",
   "x-modulus-hash",
   "x-random",
+  "x-recent-history",
 ];
-const ARGUMENTS = ["alternate-exchange", "hash-header", "hash-property", "x-delayed-type"];
+const ARGUMENTS = [
+  "alternate-exchange",
+  "hash-header",
+  "hash-property",
+  "x-delayed-type",
+  "x-recent-history-length",
+  "x-cache-size",
+];
 
 /** @extends {View<Page<QueueOrExchange>>} */
 export class ExchangesView extends View {

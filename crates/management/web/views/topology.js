@@ -194,17 +194,22 @@ function traceable([name, value]) {
 }
 
 /** @param {Explanation} trace */
-function outcome({ failure, error, unroutable, queues }) {
+function outcome({ failure, error, unroutable, queues, steps }) {
   if (failure) return notice("warn", "Failed to trace the message", failure);
   if (error) return notice("bad", "The message would be refused", error);
-  if (!queues.length) return notice("warn", "The message would be unroutable", unroutable);
+  const remembered = steps.some((step) => step.remembers) ? ", and kept for later bindings" : "";
+  if (!queues.length)
+    return notice("warn", `The message would be unroutable${remembered}`, unroutable);
+  const reached = pluralize(queues.length, "queue");
   const names = queues
     .slice(0, 8)
     .map(({ name }) => name)
     .join(", ");
   return notice(
     "good",
-    `The message would reach ${pluralize(queues.length, "queue")}`,
+    steps.some((step) => step.random)
+      ? `The message could reach ${reached}, depending on a random choice`
+      : `The message would reach ${reached}`,
     queues.length > 8 ? `${names}, …` : names,
   );
 }

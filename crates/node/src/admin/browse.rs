@@ -245,7 +245,7 @@ impl QueueBrowser {
 
 /// Executes an operation on the queue leader. All operations are idempotent, so they are retried
 /// whenever a response may have been lost.
-async fn execute(
+pub(super) async fn execute(
     handles: &Arc<PublishHandles>,
     queue: QueueRef,
     operation: QueueOperation,

@@ -11,6 +11,7 @@ mod import;
 pub(crate) mod log_level;
 pub(crate) mod observe;
 pub(crate) mod process;
+pub(crate) mod replay;
 pub(crate) mod stored;
 pub(crate) mod table_diff;
 pub(crate) mod vhosts;

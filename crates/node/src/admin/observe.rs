@@ -248,6 +248,10 @@ pub(crate) async fn execute_request(
         AdminRequest::StoredMessages { shards } => {
             serde_json::to_vec(&admin.local_stored_messages(&shards).await).ok()
         }
+        AdminRequest::DrainHistory { history, round } => {
+            let history = warren_model::QueueId(history);
+            serde_json::to_vec(&super::replay::drain(&admin.publish, history, round).await).ok()
+        }
         AdminRequest::Digest => {
             let digest = table_diff::digest(&admin.cluster.metadata().table().read());
             serde_json::to_vec(&digest).ok()

@@ -66,7 +66,7 @@ impl Admin {
             for chunk in counts.queues.chunks(CHUNK) {
                 let table = self.cluster.metadata().table().read();
                 for (id, messages) in chunk {
-                    if let Some(queue) = table.queue_by_id(*id) {
+                    if let Some(queue) = table.queue_by_id(*id).filter(|_| !table.is_history(*id)) {
                         *stored.vhosts.entry(queue.vhost.to_owned()).or_default() += messages;
                     }
                 }

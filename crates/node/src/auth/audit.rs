@@ -251,6 +251,7 @@ impl AuditAction {
             | Command::SessionClosed { .. }
             | Command::PlaceShards { .. }
             | Command::Barrier
+            | Command::Replay(_)
             | Command::RaiseLevel { .. } => None,
             // The encoding of a barrier at older feature levels.
             Command::DeleteQueue { only: Some(id), .. } if *id == QueueId::default() => None,

@@ -8,10 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{ProposeError, Proposed};
+use warren_model::command::Binding;
 use warren_model::{Command, CommandOutcome, Definition, Refusal};
 
 /// How long to wait for a routing table change to commit.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a bind checks whether its exchange has replayed its history.
+const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Proposes changes to the metadata group, and audits and counts them.
 #[derive(Clone)]
@@ -35,6 +38,7 @@ impl Proposer {
             .churn
             .count(ChurnEvent::QueueDeclared, declared_queue_count(&command));
         let since = Instant::now();
+        let (cluster, bindings) = (self.cluster.clone(), self.history_bindings(&command));
         let proposed = metadata.propose(command, timeout);
         let commits = counters.commits.clone();
         async move {
@@ -45,9 +49,49 @@ impl Proposer {
             if let Some(audit) = audit {
                 audit.record(&result);
             }
+            if result.is_ok() {
+                wait_until_live(&cluster, bindings, since, timeout).await?;
+            }
             result
         }
     }
+
+    /// Returns the command's bindings whose source has a history.
+    fn history_bindings(&self, command: &Command) -> Vec<Binding> {
+        let has_history = |binding: &&Binding| {
+            let table = self.cluster.metadata().table().read();
+            table.has_history(&binding.vhost, &binding.source)
+        };
+        let mut bindings = Vec::new();
+        if let Command::Bind(binding) = command {
+            bindings.extend(Some(binding).filter(has_history).cloned());
+        } else if let Command::Import { definitions } = command {
+            for definition in definitions {
+                if let Definition::Binding(binding) = definition {
+                    bindings.extend(Some(binding).filter(has_history).cloned());
+                }
+            }
+        }
+        bindings
+    }
+}
+
+/// Waits until the bindings have received their exchange's history and get live messages.
+async fn wait_until_live(
+    cluster: &Cluster,
+    bindings: Vec<Binding>,
+    since: Instant,
+    timeout: Duration,
+) -> Result<(), ProposeError> {
+    for binding in bindings {
+        while cluster.metadata().table().read().awaits_replay(&binding) {
+            if since.elapsed() >= timeout {
+                return Err(ProposeError::TimedOut { waited: timeout });
+            }
+            tokio::time::sleep(REPLAY_POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the number of queues that a command declares.

@@ -77,6 +77,12 @@ pub(crate) enum AdminRequest {
         level: String,
         user: String,
     },
+    /// Waits until the node has applied the beginning of a round of replay, and its writes to the history
+    /// queue have outcomes. Sent only from feature level 8.
+    DrainHistory {
+        history: u64,
+        round: u64,
+    },
     /// The routing table's digest.
     Digest,
     /// A checksum for each bucket of routing table records.

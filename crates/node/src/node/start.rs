@@ -195,6 +195,7 @@ impl Node {
         runtime.spawn(log_quorum_changes(node.placement.clone()));
         runtime.spawn(watch_round_trips(Arc::downgrade(&node.cluster)));
         runtime.spawn(watch_disk(node.alarms.clone()));
+        runtime.spawn(crate::admin::replay::run(node.publish.clone()));
         runtime.spawn(broadcast_usage(node.access.clone()));
         let rollback_status = node.metadata().watch_rollback_status();
         runtime.spawn(crate::recovery::watch_for_rollback(
@@ -241,6 +242,7 @@ impl Node {
             access: access.clone(),
             alarms: alarms.clone(),
             recipients: Recipients::default(),
+            histories: Default::default(),
         });
         let streams = Arc::new(Streams::new(publish.clone()));
         let connections = Arc::new(ConnectionHandles {

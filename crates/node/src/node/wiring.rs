@@ -53,6 +53,11 @@ impl MetadataHooks for NodeCallbacks {
                         .broadcast_to_sessions(|| InboxMessage::VhostDeleted(name.clone()));
                     node.registry.abort_after_grace(|info| info.vhost == *name);
                 }
+                TableEvent::HistoryDeleted { id } => {
+                    node.publish.histories.forget_idle();
+                    node.workers.broadcast(|| WorkerMessage::Deleted(vec![*id]));
+                }
+                TableEvent::ReplayNeeded => node.publish.histories.replay_needed.notify_one(),
                 TableEvent::MembersChanged { .. } => members_changed = true,
                 TableEvent::LimitsChanged => node.access.usage.notify_changed(),
                 TableEvent::ShardMoved { .. } | TableEvent::ShardsPlaced => {
@@ -114,6 +119,7 @@ impl MetadataHooks for NodeCallbacks {
             }
             node.access.usage.notify_changed();
             node.streams().table_replaced();
+            node.publish.histories.replay_needed.notify_one();
             node.messenger
                 .broadcast_to_sessions(|| InboxMessage::TableReplaced);
             node.workers.broadcast(|| WorkerMessage::Reconcile);

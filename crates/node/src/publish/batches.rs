@@ -4,6 +4,7 @@
 //! for a shard is kept until its outcome is known and is resent to each new leader, which uses the
 //! batch number to discard duplicates.
 
+use super::history::HistoryWrite;
 use super::routes::Hop;
 use super::{BATCH_BYTES, BatchTarget, PublishTag, Publisher};
 use crate::cluster::directory::assignment::WorkerAddress;
@@ -61,6 +62,7 @@ pub(super) struct OutgoingBatch {
     pub(super) tagged: TaggedItems,
     pub(super) settled: Vec<SettlementItem>,
     pub(super) receipts: Vec<u64>,
+    pub(super) history_writes: Vec<HistoryWrite>,
 }
 
 impl OutgoingBatch {
@@ -72,6 +74,7 @@ impl OutgoingBatch {
             tagged: TaggedItems::default(),
             settled: Vec::new(),
             receipts: Vec::new(),
+            history_writes: Vec::new(),
         }
     }
 
@@ -98,6 +101,7 @@ struct ShardInFlight {
     batch: ShardBatch,
     tagged: TaggedItems,
     receipts: Vec<u64>,
+    _history_writes: Vec<HistoryWrite>,
     since: Instant,
     /// Whether the batch was sent to a leader. If so, only the shard's log can determine its
     /// outcome.
@@ -198,8 +202,10 @@ impl Publisher {
     fn flush_to_shard(&mut self, index: usize, shard: ShardId) {
         let out = &mut self.outgoing[index];
         if out.items.is_empty() && out.settled.is_empty() {
-            return;
+            // A message that was staged or refused after routing is not being written.
+            return out.history_writes.clear();
         }
+        let _history_writes = std::mem::take(&mut out.history_writes);
         let (block, items, tagged) = out.take_publishes();
         let settled = std::mem::take(&mut out.settled);
         let receipts = std::mem::take(&mut out.receipts);
@@ -218,6 +224,7 @@ impl Publisher {
             batch,
             tagged,
             receipts,
+            _history_writes,
             since: Instant::now(),
             sent: false,
         };

@@ -14,6 +14,7 @@
 mod append;
 mod batches;
 mod cc_keys;
+pub(crate) mod history;
 pub(crate) mod internal;
 pub(crate) mod replies;
 mod routes;
@@ -95,6 +96,7 @@ pub(crate) struct PublishHandles {
     pub(crate) access: Arc<AccessControl>,
     pub(crate) alarms: Arc<Alarms>,
     pub(crate) recipients: Recipients,
+    pub(crate) histories: history::Histories,
 }
 
 /// Tracks one session's publishes from routing to outcome.
@@ -105,6 +107,8 @@ pub(crate) struct Publisher {
     traffic: SessionTraffic,
     unroutable: UnroutableBatch,
     route: Route,
+    /// See [`Self::take_history_count`].
+    history_count: u32,
     /// The next batch for each target that was ever used. Entries are never removed, because hops
     /// refer to them by index.
     outgoing: Vec<OutgoingBatch>,
@@ -133,6 +137,7 @@ impl Publisher {
             in_flight: BTreeMap::new(),
             to_shards: BTreeMap::new(),
             in_flight_bytes: 0,
+            history_count: 0,
             last_batch: 0,
             outcomes: Vec::new(),
             receipts: Vec::new(),

@@ -39,6 +39,8 @@ pub(super) struct Hop {
     pub(super) outgoing: Option<u16>,
     /// Whether the queue is reached through a delayed-message exchange.
     pub(super) is_delayed: bool,
+    /// Whether the queue is the history queue of an exchange. Such hops come first in a route.
+    pub(super) is_history: bool,
 }
 
 #[derive(Debug)]
@@ -193,6 +195,7 @@ mod tests {
             queue: QueueId(n),
             outgoing: Some(0),
             is_delayed: false,
+            is_history: false,
         };
         for n in 0..1000u64 {
             let key = n.to_le_bytes();
@@ -220,6 +223,7 @@ mod tests {
             queue: QueueId(1),
             outgoing: Some(0),
             is_delayed: false,
+            is_history: false,
         };
         for n in 0..1000u64 {
             let key = n.to_le_bytes();

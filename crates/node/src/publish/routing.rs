@@ -127,11 +127,19 @@ impl Publisher {
         HeaderRouting { cc_keys, flags }: HeaderRouting<'_>,
         tag: Option<PublishTag>,
     ) -> u32 {
-        let queues = if flags.has(RecordFlags::EXCHANGE_DELAY) {
-            self.enqueue_delayed(message, flags, hops, tag)
-        } else {
-            self.enqueue(message, flags, hops, tag)
+        let (histories, hops) = match hops.first() {
+            Some(hop) if hop.is_history => {
+                let count = self.enqueue_history(message, flags, hops, tag);
+                (count, &hops[count as usize..])
+            }
+            Some(_) | None => (0, hops),
         };
+        let queues = histories
+            + if flags.has(RecordFlags::EXCHANGE_DELAY) {
+                self.enqueue_delayed(message, flags, hops, tag)
+            } else {
+                self.enqueue(message, flags, hops, tag)
+            };
         // No queue is named like a reply address, so a single key that matched a queue cannot be
         // one.
         if queues > 0 && cc_keys.is_empty() {
@@ -277,6 +285,9 @@ impl Publisher {
         let mut denied = 0;
         for i in 0..self.route.queues.len() {
             let queue = self.route.queues[i];
+            if self.route.histories().contains(&queue.id) {
+                continue;
+            }
             if checks && self.is_denied(publishing_user, &table, queue.id, &exchange) {
                 denied += 1;
             } else {
@@ -303,6 +314,9 @@ impl Publisher {
         self.traffic.count(exchange_index, hops.len());
         self.traffic.count_onward(&onward);
         self.traffic.totals.count(message.body.len(), hops.len());
+        if !self.route.histories().is_empty() {
+            self.add_history_hops(&assignment, &mut hops);
+        }
         Ok(hops)
     }
 
@@ -327,6 +341,7 @@ impl Publisher {
             queue,
             outgoing,
             is_delayed: false,
+            is_history: false,
         }
     }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use warren_model::Refusal;
+use warren_routing::RouteError;
 use warren_session::{Limits, MessageCounts, check_properties, check_size, with_reply_address};
 
 /// Size of a content header frame without its properties: framing, class, weight and body size.
@@ -63,10 +64,19 @@ pub(crate) async fn publish(
     let checked = principal.decide(|| check(handles, principal, actor, vhost, message));
     checked.await.map_err(PublishError::Refused)?;
     let mut session = StandalonePublisher::open(handles);
-    let started =
-        principal.decide(|| start_publish(&mut session, principal, actor, vhost, message));
-    let queues = started.await.map_err(PublishError::Refused)?;
-    let outcome = timeout_at(until, wait_for_outcomes(&mut session, queues)).await;
+    let outcomes = loop {
+        let started =
+            principal.decide(|| start_publish(&mut session, principal, actor, vhost, message));
+        match started.await {
+            Err(refusal) if RouteError::is_replaying(&refusal) && Instant::now() < until => {
+                // The session must keep handling its inbox while it waits.
+                let _ = tokio::time::timeout(LEASE_POLL_INTERVAL, session.drive()).await;
+            }
+            result => break result.map_err(PublishError::Refused)?,
+        }
+    };
+    let queues = outcomes - session.publisher.take_history_count();
+    let outcome = timeout_at(until, wait_for_outcomes(&mut session, outcomes)).await;
     let counts = MessageCounts {
         publish: 1,
         confirm: matches!(outcome, Ok(Ok(true))).into(),

@@ -14,6 +14,7 @@
 //!   dead-lettering.
 
 use super::{QueueGroup, WorkerMessage};
+use crate::publish::history::HistoryWrite;
 use crate::publish::internal::{self, InternalMessage, InternalPublisher};
 use crate::stats::traffic::SessionTraffic;
 use crate::worker::WorkerHandles;
@@ -33,7 +34,7 @@ use warren_queue::death::Death;
 use warren_queue::delivery_state::DeathReason;
 use warren_queue::leader::{DeadLetterBatch, QueueDefinition};
 use warren_queue::{DeadLetter, DeadLetterOutcome};
-use warren_routing::{Publish, Route, Table};
+use warren_routing::{Publish, Route, RouteError, Table};
 
 /// Delay before retrying a target that refused a message, or routing while the node has no lease.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -57,6 +58,8 @@ struct InFlightLetter {
     /// Number of targets that have not accepted the message yet.
     pending_targets: usize,
     is_at_most_once: bool,
+    /// The writes to history queues that have no outcome yet.
+    history_writes: Vec<(QueueId, HistoryWrite)>,
     result: DeadLetterOutcome,
 }
 
@@ -68,7 +71,7 @@ impl InFlightLetter {
         let table = handles.cluster.metadata().table().read();
         let letter = (&self.record[..], &self.keys[..]);
         let found = (table.queue_by_id(target))
-            .and_then(|view| find_targets(&table, view.vhost, letter, route));
+            .and_then(|view| find_targets(&table, view.vhost, letter, route).ok());
         found.is_some() && route.queues.iter().any(|queue| queue.id == target)
     }
 
@@ -81,22 +84,40 @@ impl InFlightLetter {
     }
 }
 
-/// Routes a dead letter into `route`. Returns `None` if routing fails, as it does if the exchange
-/// is missing.
+/// Why a dead letter is not sent now.
+enum NotSent {
+    /// It has no target, and this is its result.
+    Finished(DeadLetterOutcome),
+    /// An exchange on its route is replaying its history.
+    Later,
+}
+
+impl From<DeadLetterOutcome> for NotSent {
+    fn from(result: DeadLetterOutcome) -> Self {
+        Self::Finished(result)
+    }
+}
+
+/// Routes a dead letter into `route`. This fails if, for example, the exchange is missing.
 fn find_targets(
     table: &Table,
     vhost: &str,
     (record, keys): (&[u8], &[Vec<u8>]),
     route: &mut Route,
-) -> Option<()> {
-    let message = Message::read(record, 0).ok()?;
+) -> Result<(), NotSent> {
+    let message = Message::read(record, 0).map_err(|_| DeadLetterOutcome::Unroutable)?;
     let publish = Publish {
         vhost,
         exchange: message.exchange,
         routing_keys: &keys.iter().map(Vec::as_slice).collect::<Vec<_>>(),
         properties: message.properties,
     };
-    table.route_internally(&publish, route).ok()
+    table
+        .route_internally(&publish, route)
+        .map_err(|error| match error == RouteError::Replaying {
+            true => NotSent::Later,
+            false => DeadLetterOutcome::Unroutable.into(),
+        })
 }
 
 /// Returns whether dead letters for a queue at `target` must wait until a memory alarm clears.
@@ -206,14 +227,14 @@ impl ForwarderTask {
                 letters.reverse();
             }
             let mut traffic = SessionTraffic::default();
-            for letter in letters {
-                let routed = self.route(
-                    &handles.cluster.metadata().table().read(),
-                    &definition,
-                    &letter,
-                    time_s,
-                    &mut traffic,
-                );
+            let mut letters = letters.into_iter();
+            while let Some(letter) = letters.next() {
+                let table = handles.cluster.metadata().table().read();
+                let routed = self.route(&table, &definition, &letter, time_s, &mut traffic);
+                let histories = self.route.histories().iter().filter(|_| routed.is_ok());
+                let begin_write = |id: &QueueId| (*id, handles.publish.histories.begin_write(*id));
+                let history_writes = histories.map(begin_write).collect();
+                drop(table);
                 match routed {
                     Ok((record, keys)) => self.enqueue(InFlightLetter {
                         queue,
@@ -222,11 +243,22 @@ impl ForwarderTask {
                         record,
                         keys,
                         pending_targets: self.route.queues.len(),
+                        history_writes,
                         is_at_most_once: definition.settings.strategy()
                             == Some(DeadLetterStrategy::AtMostOnce),
                         result: DeadLetterOutcome::Unroutable,
                     }),
-                    Err(result) => self
+                    Err(NotSent::Later) => {
+                        let letters = std::iter::once(letter).chain(letters).collect();
+                        self.unrouted.push_front(DeadLetterBatch {
+                            queue,
+                            definition,
+                            letters,
+                        });
+                        let _ = traffic.flush(Instant::now());
+                        return;
+                    }
+                    Err(NotSent::Finished(result)) => self
                         .results
                         .entry(queue)
                         .or_default()
@@ -247,7 +279,7 @@ impl ForwarderTask {
         dead: &DeadLetter,
         time_s: u64,
         traffic: &mut SessionTraffic,
-    ) -> Result<(Bytes, Vec<Vec<u8>>), DeadLetterOutcome> {
+    ) -> Result<(Bytes, Vec<Vec<u8>>), NotSent> {
         let to = from
             .settings
             .dead_letters
@@ -266,15 +298,14 @@ impl ForwarderTask {
             &from.vhost,
             (&letter.record, &letter.keys),
             &mut self.route,
-        )
-        .ok_or(DeadLetterOutcome::Unroutable)?;
+        )?;
         let meters = &self.handles.counters.traffic;
         let exchange = traffic.exchange_index(meters, &from.vhost, &to.exchange);
         traffic.count(exchange, self.route.queues.len());
         let onward = traffic.onward_counts(meters, &from.vhost, table, &self.route);
         traffic.count_onward(&onward);
         if self.route.queues.is_empty() {
-            return Err(DeadLetterOutcome::Unroutable);
+            return Err(DeadLetterOutcome::Unroutable.into());
         }
         for name in &letter.excluded_queues {
             let barred = table
@@ -288,11 +319,11 @@ impl ForwarderTask {
             let is_rejected_dead_letter = dead.reason == DeathReason::Maxlen
                 && from.settings.overflow == Overflow::RejectPublishDlx
                 && RecordFlags::of(&dead.record).has(RecordFlags::DEAD_LETTER);
-            return Err(if is_rejected_dead_letter {
+            return Err(NotSent::Finished(if is_rejected_dead_letter {
                 DeadLetterOutcome::Unroutable
             } else {
                 DeadLetterOutcome::Dropped
-            });
+            }));
         }
         Ok((letter.record.into(), letter.keys))
     }
@@ -371,6 +402,7 @@ impl ForwarderTask {
             if let Some((window, _)) = &mut backlog.backoff {
                 *window += 1;
             }
+            letter.history_writes.retain(|(id, _)| *id != target.id);
             letter.pending_targets -= 1;
             if letter.pending_targets == 0 {
                 self.results

@@ -396,6 +396,8 @@ impl Worker {
                 queues.extend(numbers.map(|(counts, stats)| (id, counts, stats.into())));
             }
         });
+        let table = self.handles.cluster.metadata().table().read();
+        queues.retain(|(id, ..)| !table.is_history(*id));
         QueueStatsReport {
             led_shards: led,
             queues,

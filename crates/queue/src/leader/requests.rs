@@ -399,6 +399,24 @@ impl ServedQueue {
                     |messages| Disposition::Now(QueueResponse::Browsed { messages, next });
                 return messages.map_or(Disposition::Later, respond);
             }
+            QueueOperation::LastValue { routing_key } => {
+                // Position 0 is never used, so browsing before position 1 finds nothing.
+                let position = queue.last_value(routing_key).unwrap_or(0);
+                if position >= queue.next() {
+                    return Disposition::Later;
+                }
+                let browse = QueueOperation::Browse {
+                    set: crate::protocol::MessageSet::Ready,
+                    after: Some(crate::protocol::BrowseCursor {
+                        rank: 0,
+                        due_ms: u64::MAX,
+                        position: position.saturating_sub(1),
+                    }),
+                    before: position + 1,
+                    count: 1,
+                };
+                return self.execute_operation(&browse, context);
+            }
             QueueOperation::Pause(paused) => {
                 queue.set_paused(*paused);
                 QueueResponse::Done

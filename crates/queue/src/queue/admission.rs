@@ -44,6 +44,7 @@ impl Queue {
     #[inline]
     pub(crate) fn admit(&mut self, record: &[u8], now_ms: u64) -> Admission {
         match self.settings.deduplication {
+            None if self.settings.keeps_last_values => self.admit_last_value(record, now_ms),
             None => self.admit_within_limits(record, now_ms),
             Some(rule) => self.admit_unless_duplicate(record, rule, now_ms),
         }

@@ -1,4 +1,5 @@
-//! Deduplication: a queue drops a message whose key it already knows.
+//! The two uses of message keys. With deduplication, a queue drops a message whose key it already
+//! knows. A queue of last values drops the previous message with that routing key instead.
 //!
 //! The decision is part of admission. A key is recorded only for an accepted message, and in the
 //! same log entry, so the retry of a refused or lost publish is never taken for a duplicate. A
@@ -7,8 +8,10 @@
 
 use super::admission::Admission;
 use super::{Queue, QueueChange};
+use crate::message::cause::ChangeCause;
 use crate::message::death::has_died_in;
 use crate::replica::keys::{KeyHolder, KeyIndex, KeyUpdate, MessageKey, WITH_MESSAGE};
+use std::ops::Range;
 use warren_model::message::Message;
 use warren_model::queue_settings::Deduplication;
 use warren_protocol::{Properties, Table, Value};
@@ -69,6 +72,51 @@ impl Queue {
             });
         }
         admission
+    }
+
+    /// Admits a message to a replicated queue of last values. The previous value is removed in the same
+    /// log entry.
+    #[inline(never)]
+    pub(super) fn admit_last_value(&mut self, record: &[u8], now_ms: u64) -> Admission {
+        let position = self.next_admitted();
+        let admission = self.admit_within_limits(record, now_ms);
+        if admission == Admission::Accepted
+            && let Ok(message) = Message::read(record, 0)
+        {
+            if let Some(previous) = self.last_value(message.routing_key) {
+                self.log(QueueChange::Removed(
+                    previous..previous + 1,
+                    ChangeCause::Maxlen,
+                ));
+            }
+            let holder = KeyHolder {
+                expires_ms: WITH_MESSAGE,
+                position,
+            };
+            // The queue's length limit bounds the keys.
+            self.update_keys(KeyUpdate {
+                now_ms,
+                capacity: u32::MAX,
+                added: vec![(MessageKey::new(b'r', message.routing_key), holder)],
+            });
+        }
+        admission
+    }
+
+    /// Returns the position of the last value for a routing key. The message may still be in flight.
+    pub(crate) fn last_value(&self, routing_key: &[u8]) -> Option<u64> {
+        self.keyed
+            .as_ref()?
+            .index
+            .find(MessageKey::new(b'r', routing_key), 0)
+    }
+
+    /// Takes replaced values out of the ready messages once their removal is applied, because they may
+    /// have been in flight when it was decided. Such a queue has no byte limit, so sizes do not matter.
+    pub(super) fn forget_replaced_values(&mut self, positions: Range<u64>) {
+        for position in positions {
+            self.ready.remove(position, None, 0);
+        }
     }
 
     /// Returns the position that the next admitted message will get.

@@ -337,6 +337,9 @@ impl Queue {
     /// Releases the records of messages whose removal has been applied, since a read may have
     /// reloaded them.
     pub(crate) fn removal_applied(&mut self, positions: Range<u64>) {
+        if self.settings.keeps_last_values {
+            self.forget_replaced_values(positions.clone());
+        }
         if self.read_state().is_some() {
             self.records.release_run(positions);
         }

@@ -96,6 +96,13 @@ pub enum TableEvent {
     },
     /// The replica placement of one or more shards changed.
     ShardsPlaced,
+    /// An exchange with a history was deleted, so the messages of its history queue must be dropped.
+    HistoryDeleted {
+        /// The history queue's id.
+        id: QueueId,
+    },
+    /// A new binding waits for the history of its exchange.
+    ReplayNeeded,
 }
 
 impl Table {
@@ -129,7 +136,7 @@ impl Table {
         let mut outcomes = Vec::with_capacity(commands.len());
         for command in commands {
             outcomes.push(if let Command::Import { definitions } = command {
-                let queues = import::queue_count(definitions);
+                let queues = import::queue_count(definitions, self.level());
                 if queues > spare {
                     CommandOutcome::Retry
                 } else {
@@ -174,7 +181,9 @@ impl Table {
             Command::DeleteUser { name } => self.delete_user(name, applied),
             Command::SetPermission(permission) => self.set_permission(permission, applied),
             Command::ClearPermission { user, vhost } => self.clear_permission(user, vhost, applied),
-            Command::DeclareExchange(declare) => self.declare_exchange(declare, applied),
+            Command::DeclareExchange(declare) => self
+                .declare_exchange(declare, applied)
+                .map(|()| self.create_history(id, declare, applied)),
             Command::DeleteExchange {
                 vhost,
                 name,
@@ -234,6 +243,10 @@ impl Table {
                 Ok(())
             }
             Command::Barrier => Ok(()),
+            Command::Replay(step) => {
+                self.apply_replay_step(step, applied);
+                Ok(())
+            }
             Command::Import { .. } => {
                 unreachable!("`apply` handles imports because it allocates their queue ids")
             }

@@ -258,6 +258,7 @@ impl Table {
         let number = self.index_binding(source, destination, &binding.key, &arguments);
         let key = self.binding_record_key(number);
         self.put(applied, key, record::binding_value());
+        self.require_replay(number, applied);
         Ok(())
     }
 
@@ -394,6 +395,7 @@ impl Exchange {
             outgoing: ListHead::default(),
             incoming: ListHead::default(),
             matcher,
+            history: None,
         })
     }
 

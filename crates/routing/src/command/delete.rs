@@ -8,7 +8,7 @@
 
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::command::check::check_exchange_deletion;
-use crate::exchange::MatcherStore;
+
 use crate::record;
 use crate::table::Table;
 use crate::table::bindings::{BindingList, DestinationSlot};
@@ -175,6 +175,7 @@ impl Table {
         while let Some(binding) = first(self.exchanges[slot].incoming.head) {
             self.drop_binding(binding, unused, applied);
         }
+        self.delete_history(slot, applied);
         let exchange = self.unindex_exchange(slot);
         let vhost = self.vhost_name(exchange.vhost).to_string();
         self.erase(
@@ -202,14 +203,10 @@ impl Table {
             let binding = self.bindings.get(number);
             (binding.source, binding.destination)
         };
+        if !self.erase_pending(number, applied) {
+            self.remove_from_matcher(number);
+        }
         let exchange = &mut self.exchanges[source];
-        exchange.matcher.remove(
-            &mut MatcherStore {
-                bindings: &mut self.bindings,
-                names: &mut self.names,
-            },
-            number,
-        );
         self.bindings
             .unlink(BindingList::Source, &mut exchange.outgoing.head, number);
         exchange.outgoing.len -= 1;

@@ -11,7 +11,7 @@ use crate::command::apply::ApplyOutput;
 use crate::command::check::CheckResult;
 use crate::table::Table;
 use warren_model::command::{Binding, TopicPermission};
-use warren_model::{Command, CommandOutcome, Definition, QueueId, Refusal};
+use warren_model::{Command, CommandOutcome, Definition, FeatureLevel, QueueId, Refusal};
 
 /// The effect that importing a definition would have on the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,11 +33,22 @@ enum Undo<'a> {
 }
 
 /// Returns the maximum number of queue ids that an import needs.
-pub(crate) fn queue_count(definitions: &[Definition]) -> usize {
+pub(crate) fn queue_count(definitions: &[Definition], level: FeatureLevel) -> usize {
     let queues = definitions
         .iter()
-        .filter(|definition| matches!(definition, Definition::Queue(_)));
+        .filter(|definition| needs_queue_id(definition, level));
     queues.count()
+}
+
+/// Returns whether a definition may create a queue or a history queue. Older releases count only
+/// queues, and all nodes must assign the same ids.
+fn needs_queue_id(definition: &Definition, level: FeatureLevel) -> bool {
+    if let Definition::Exchange(exchange) = definition {
+        let matcher = crate::exchange::Matcher::new(&exchange.kind, Default::default(), "");
+        return level >= FeatureLevel::EXCHANGE_HISTORY
+            && matches!(matcher, Some(Ok(matcher)) if matcher.retention().is_some());
+    }
+    matches!(definition, Definition::Queue(_))
 }
 
 impl Table {
@@ -71,7 +82,7 @@ impl Table {
                 return failure;
             }
             undo.extend(undo_step);
-            if matches!(definition, Definition::Queue(_)) {
+            if needs_queue_id(definition, self.level()) {
                 position = position.wrapping_add(1);
             }
         }
@@ -95,7 +106,9 @@ impl Table {
             Definition::TopicPermission(permission) => {
                 self.set_topic_permission(permission, applied)
             }
-            Definition::Exchange(declare) => self.declare_exchange(declare, applied),
+            Definition::Exchange(declare) => self
+                .declare_exchange(declare, applied)
+                .map(|()| self.create_history(id, declare, applied)),
             Definition::Queue(declare) => return self.declare_queue(id, declare, applied),
             Definition::Binding(binding) => self.bind(binding, applied),
             Definition::Policy(policy) => self.put_policy(policy, applied),

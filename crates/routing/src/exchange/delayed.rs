@@ -32,7 +32,13 @@ impl ExchangeType for Delayed {
         }
         let matcher = Matcher::new(&kind, arguments, exchange)
             .ok_or_else(|| invalid("'x-delayed-type' must be an existing exchange type"))?;
-        matcher.map(|matcher| Self(Box::new(matcher)))
+        let matcher = matcher?;
+        if matcher.retention().is_some() {
+            return Err(invalid(
+                "a type with a history can't be used for 'x-delayed-type'",
+            ));
+        }
+        Ok(Self(Box::new(matcher)))
     }
 
     fn check_binding(&self, key: &[u8], arguments: Table<'_>) -> Result<(), Refusal> {

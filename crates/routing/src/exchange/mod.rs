@@ -12,11 +12,14 @@ pub(crate) mod delayed;
 mod direct;
 mod fanout;
 mod headers;
+mod last_value;
 mod local_random;
 mod modulus_hash;
 mod random;
+mod recent_history;
 mod topic;
 
+use crate::history::{History, Retention};
 use crate::route::origin::{Chooser, Locality};
 use crate::table::bindings::{Bindings, DestinationSlot, ListHead};
 use crate::table::hash::NumberSet;
@@ -51,6 +54,8 @@ pub(crate) struct Exchange {
     /// Bindings whose destination is this exchange.
     pub incoming: ListHead,
     pub matcher: Matcher,
+    /// Set if the exchange remembers messages for later bindings.
+    pub history: Option<Box<History>>,
 }
 
 /// The parts of the table that a matcher may modify when a binding is added or removed.
@@ -127,6 +132,11 @@ pub(crate) trait ExchangeType: Sized {
     fn level(&self) -> FeatureLevel {
         FeatureLevel::FIRST
     }
+
+    /// The messages that the exchange remembers for later bindings, if any.
+    fn retention(&self) -> Option<Retention> {
+        None
+    }
 }
 
 /// State that is kept across routing calls.
@@ -197,6 +207,10 @@ macro_rules! exchange_types {
             pub fn level(&self) -> FeatureLevel {
                 match self { $(Self::$variant(matcher) => matcher.level(),)+ }
             }
+
+            pub fn retention(&self) -> Option<Retention> {
+                match self { $(Self::$variant(matcher) => matcher.retention(),)+ }
+            }
         }
     };
 }
@@ -211,6 +225,8 @@ exchange_types! {
     Random(random::Random) = "x-random";
     LocalRandom(local_random::LocalRandom) = "x-local-random";
     ModulusHash(modulus_hash::ModulusHash) = "x-modulus-hash";
+    RecentHistory(recent_history::RecentHistory) = "x-recent-history";
+    LastValue(last_value::LastValue) = "x-lvc";
 }
 
 /// The name and type of each exchange that is created with a virtual host.

@@ -105,6 +105,9 @@ impl Table {
     /// Returns a queue's effective settings. Returns the defaults until the cluster reaches the
     /// feature level at which all nodes enforce them.
     pub fn queue_settings(&self, queue: &QueueView<'_>) -> QueueSettings {
+        if let Some(settings) = self.history_settings(queue.id) {
+            return settings;
+        }
         let policies = self.policy_of_queue(queue.vhost, queue.name, queue.kind);
         let is_plain = queue.arguments.is_empty() && policies.definition.is_empty();
         if is_plain || self.level() < FeatureLevel::QUEUE_SETTINGS {
@@ -198,6 +201,7 @@ impl<'a> SettingInputs<'a> {
             consumer_timeout_ms: self.number("consumer-timeout"),
             disconnected_timeout_ms: self.number("consumer-disconnected-timeout"),
             default_prefetch: None,
+            keeps_last_values: false,
             single_active_consumer: self.value("single-active-consumer") == Some(Value::Bool(true)),
             stream: None,
             deduplication: self

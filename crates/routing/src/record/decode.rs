@@ -92,14 +92,14 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             name: k.text()?.into_owned(),
             queue: read_queue(v)?,
         },
-        kind::BINDING => Record::Binding(BindingKey {
+        kind::BINDING => Record::Binding(read_binding(k)?),
+        kind::HISTORY => Record::History {
             vhost: k.text()?,
-            source: k.text()?,
-            to_exchange: k.bool()?,
-            destination: k.text()?,
-            key: k.name()?,
-            arguments: k.name()?,
-        }),
+            exchange: k.text()?,
+            id: QueueId(v.u64()?),
+            shard: ShardId(v.u16()?),
+        },
+        kind::REPLAY => Record::Replay(read_binding(k)?, v.u64()?),
         kind::POLICY => Record::Policy(read_policy(k, v)?),
         kind::TOPIC_PERMISSION => Record::TopicPermission(TopicPermission {
             user: k.text()?.into_owned(),
@@ -140,6 +140,17 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
         _ => return None,
     };
     Some(record)
+}
+
+fn read_binding<'a>(k: &mut Reader<'a>) -> Option<BindingKey<'a>> {
+    Some(BindingKey {
+        vhost: k.text()?,
+        source: k.text()?,
+        to_exchange: k.bool()?,
+        destination: k.text()?,
+        key: k.name()?,
+        arguments: k.name()?,
+    })
 }
 
 fn read_node(id: NodeId, v: &mut Reader<'_>) -> Option<NodeRecord> {

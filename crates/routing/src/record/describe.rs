@@ -116,6 +116,26 @@ fn describe(record: Record<'_>) -> RecordDescription {
             ];
             ("binding", fields)
         }
+        Record::History {
+            vhost,
+            exchange,
+            id,
+            shard,
+        } => (
+            "history",
+            vec![
+                ("vhost", vhost.into_owned()),
+                ("exchange", exchange.into_owned()),
+                ("id", id.0.to_string()),
+                ("shard", shard.0.to_string()),
+            ],
+        ),
+        Record::Replay(binding, round) => {
+            let mut binding = describe(Record::Binding(binding));
+            binding.fields.push(("round", round.to_string()));
+            arguments = binding.arguments;
+            ("replay", binding.fields)
+        }
         Record::Policy(policy) => {
             arguments = Some(policy.definition);
             let kind = if policy.operator {

@@ -202,6 +202,24 @@ pub(crate) fn binding_value() -> Vec<u8> {
     vec![VERSION]
 }
 
+pub(crate) fn history_key(vhost: &str, exchange: &str) -> Vec<u8> {
+    key(kind::HISTORY, &[vhost, exchange])
+}
+
+pub(crate) fn history_value(id: warren_model::QueueId, shard: ShardId) -> Vec<u8> {
+    [&[VERSION][..], &id.0.to_be_bytes(), &shard.0.to_be_bytes()].concat()
+}
+
+/// Converts the key of a binding into the key of its pending replay.
+pub(crate) fn replay_key(mut binding_key: Vec<u8>) -> Vec<u8> {
+    binding_key[0] = kind::REPLAY;
+    binding_key
+}
+
+pub(crate) fn replay_value(round: u64) -> Vec<u8> {
+    [&[VERSION][..], &round.to_be_bytes()].concat()
+}
+
 pub(crate) fn policy_key(vhost: &str, operator: bool, name: &str) -> Vec<u8> {
     let mut out = key(kind::POLICY, &[vhost]);
     out.push(u8::from(operator));

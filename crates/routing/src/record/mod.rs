@@ -49,6 +49,8 @@ pub(crate) mod kind {
     pub const VHOST_DETAILS: u8 = 18;
     pub const PARAMETER: u8 = 19;
     pub const LEVEL: u8 = 20;
+    pub const HISTORY: u8 = 26;
+    pub const REPLAY: u8 = 27;
 }
 
 /// An error in decoding or restoring records: they are corrupt, inconsistent, or from a newer
@@ -124,6 +126,15 @@ pub(crate) enum Record<'a> {
     VhostDetails(String, VhostDetails),
     Parameter(ParameterKey, String),
     Level(FeatureLevel),
+    /// The history queue of an exchange.
+    History {
+        vhost: Cow<'a, str>,
+        exchange: Cow<'a, str>,
+        id: QueueId,
+        shard: ShardId,
+    },
+    /// A binding that is not live yet, and its round of replay.
+    Replay(BindingKey<'a>, u64),
 }
 
 #[derive(Clone, Copy)]

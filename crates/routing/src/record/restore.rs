@@ -74,6 +74,7 @@ impl Table {
             .chain(self.vhost_details_records())
             .chain(self.parameter_records())
             .chain(level)
+            .chain(self.history_records())
     }
 
     fn topology_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
@@ -220,6 +221,17 @@ impl Table {
                 Ok(())
             }
             Record::Binding(binding) => self.load_binding(&binding).map_err(inconsistent),
+            Record::History {
+                vhost,
+                exchange,
+                id,
+                shard,
+            } => self
+                .index_history(&vhost, &exchange, id, shard)
+                .ok_or_else(|| inconsistent("it is a duplicate, or its exchange has no history")),
+            Record::Replay(binding, round) => self
+                .load_replay(&binding, round)
+                .ok_or_else(|| inconsistent("it is a duplicate, or its binding is missing")),
             Record::Policy(policy) => self.load_policy(policy).map_err(inconsistent),
             Record::TopicPermission(permission) => {
                 reject_duplicate(self.load_topic_permission(permission))

@@ -31,6 +31,8 @@ pub struct RouteStep {
     pub kind: &'static str,
     /// Whether the message takes only one of the matching bindings, chosen at random.
     pub is_random: bool,
+    /// Whether the exchange remembers the message for later bindings.
+    pub remembers: bool,
     /// How the message reached the exchange.
     pub via: ReachedVia,
     /// The exchange's bindings, in canonical order. For the default exchange, only the implicit
@@ -217,6 +219,10 @@ impl Table {
             exchange: exchange.name.to_string(),
             kind: exchange.matcher.name(),
             is_random: exchange.matcher.is_random(),
+            remembers: exchange
+                .history
+                .as_ref()
+                .map_or(Ok(false), |history| history.remembers(message))?,
             via,
             bindings,
             alternate: exchange.alternate().map(str::to_owned),

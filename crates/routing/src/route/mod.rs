@@ -16,13 +16,14 @@ pub(crate) mod explain;
 pub(crate) mod origin;
 
 use crate::exchange::{BadProperties, MatchContext, Matcher, Message, Scratch};
+use crate::history::History;
 use crate::table::Table;
 use crate::table::bindings::DestinationSlot;
 use crate::table::hash::NumberSet;
 use crate::text;
 use origin::{Chooser, Locality};
 use warren_model::command::QueueLocation;
-use warren_model::{QueueId, Refusal};
+use warren_model::{QueueId, Refusal, mutant};
 
 /// The parts of a published message that affect routing.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +47,10 @@ pub struct Route {
     /// Whether the result depends only on the exchange and routing keys, and so may be cached until
     /// the table changes.
     pub cacheable: bool,
+    /// The history queues among the destinations.
+    histories: Vec<QueueId>,
+    /// The exchange whose history is being routed, if any.
+    replayed: Option<u32>,
     /// The destination queues that are reached only through an `x-delayed-message` exchange.
     delayed: Vec<QueueId>,
     delayed_exchanges: Vec<Visit>,
@@ -77,9 +82,37 @@ impl Route {
         route
     }
 
+    /// Returns the destinations that are history queues. They do not count for `mandatory`.
+    pub fn histories(&self) -> &[QueueId] {
+        &self.histories
+    }
+
+    /// Adds the history queue of an exchange that the message passes through.
+    #[cold]
+    fn visit_history(
+        &mut self,
+        history: &History,
+        message: &Message<'_>,
+    ) -> Result<(), RouteError> {
+        if self.replayed.is_some() {
+            return Ok(());
+        }
+        let is_publish = matches!(self.scratch.chooser, Chooser::Random(_));
+        if is_publish && history.is_replaying() && !mutant!(PublishDuringReplay) {
+            return Err(RouteError::Replaying);
+        }
+        // Publishers track their writes to a history, which a cached route would skip.
+        self.cacheable = false;
+        if history.remembers(message)? {
+            self.histories.push(history.id);
+            self.hits.push(DestinationSlot::queue(history.slot));
+        }
+        Ok(())
+    }
+
     /// Returns whether the `x-delay` header applies to the message in `queue`.
     pub fn is_delayed(&self, queue: QueueId) -> bool {
-        self.delayed.binary_search(&queue).is_ok()
+        self.delayed.binary_search(&queue).is_ok() && !self.histories.contains(&queue)
     }
 
     /// Schedules a visit to an exchange that `from` passes the message to, unless it is on the
@@ -164,15 +197,24 @@ pub enum RouteError {
     /// An exchange needed the message's properties, and they are malformed.
     #[error("malformed message properties")]
     BadProperties,
+    /// An exchange on the route is replaying its history. The publisher should retry shortly.
+    #[error("an exchange is replaying its history to a new binding")]
+    Replaying,
 }
 
 impl RouteError {
+    /// Returns whether `refusal` stands for [`Self::Replaying`].
+    pub fn is_replaying(refusal: &Refusal) -> bool {
+        *refusal == Self::Replaying.refusal()
+    }
+
     /// Returns the AMQP error to send to the client.
     pub fn refusal(&self) -> Refusal {
         let code = match self {
             Self::NoExchange { .. } => 404,
             Self::Internal { .. } => 403,
             Self::BadProperties => 502,
+            Self::Replaying => 506,
         };
         Refusal::new(code, self.to_string())
     }
@@ -208,6 +250,24 @@ impl Table {
         self.route_from(self.resolve_any_exchange(publish), publish, out)
     }
 
+    /// Routes a message from the history queue `history`, starting at the exchange that a new binding
+    /// leads to. The message does not return to its own exchange, and enters no history.
+    ///
+    /// # Errors
+    /// As for [`Self::route_internally`].
+    pub fn route_replayed(
+        &self,
+        history: QueueId,
+        publish: &Publish<'_>,
+        out: &mut Route,
+    ) -> Result<(), RouteError> {
+        let start = self.resolve_any_exchange(publish)?;
+        out.replayed = self.histories.get(&history).copied();
+        let result = self.route_from(Ok(start), publish, out);
+        out.replayed = None;
+        result
+    }
+
     /// Returns the exchanges that a message passed through after the one that it was published to,
     /// each with the number of queues that it reached from there. An exchange that several paths
     /// lead to counts towards the first of them. `route` must come from this version of the table.
@@ -229,6 +289,7 @@ impl Table {
     ) -> Result<(), RouteError> {
         out.queues.clear();
         out.delayed.clear();
+        out.histories.clear();
         out.delayed_exchanges.clear();
         out.onward.clear();
         out.cacheable = true;
@@ -323,6 +384,12 @@ impl Table {
         out: &mut Route,
     ) -> Result<(), RouteError> {
         let exchange = &self.exchanges[visit.slot];
+        if let Some(history) = &exchange.history {
+            if out.replayed == Some(visit.slot) {
+                return Ok(());
+            }
+            out.visit_history(history, message)?;
+        }
         let found_before = out.hits.len();
         if exchange.name.is_empty() {
             // Reached as an alternate exchange.

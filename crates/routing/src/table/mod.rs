@@ -74,6 +74,10 @@ pub struct Table {
     pub(crate) memory_queues: BTreeMap<(NodeId, Incarnation), BTreeSet<QueueId>>,
     /// The number of queues that request each `(shard, replica count)`.
     pub(crate) group_sizes: BTreeMap<(ShardId, u32), u32>,
+    /// The slot of each exchange that has a history, by the id of its history queue.
+    pub(crate) histories: BTreeMap<QueueId, u32>,
+    /// The histories that some binding has yet to receive.
+    pub(crate) pending_replays: BTreeSet<QueueId>,
     pub(crate) names: Interner,
     pub(crate) bindings: Bindings,
 }
@@ -174,7 +178,7 @@ impl Table {
 
     /// Returns the number of queues in all virtual hosts.
     pub fn queue_count(&self) -> usize {
-        self.queues.len()
+        self.queues.len() - self.histories.len()
     }
 
     #[inline]
@@ -288,6 +292,21 @@ impl Table {
             .insert_unique(id_hash(id), slot, |slot| id_hash(queues[*slot].id));
         self.vhosts[vhost].queues.insert(name, slot);
         slot
+    }
+
+    /// Adds a queue that only lookups by id find.
+    pub(crate) fn index_unnamed_queue(&mut self, queue: Queue) -> u32 {
+        let hash = id_hash(queue.id);
+        let slot = self.queues.insert(queue);
+        let queues = &self.queues;
+        self.queue_ids
+            .insert_unique(hash, slot, |slot| id_hash(queues[*slot].id));
+        slot
+    }
+
+    pub(crate) fn unindex_unnamed_queue(&mut self, slot: u32) {
+        let queue = self.queues.remove(slot);
+        remove_number(&mut self.queue_ids, id_hash(queue.id), slot);
     }
 
     /// Removes a queue from the indexes. It must have no bindings.

@@ -258,11 +258,18 @@ impl Table {
         self.find_queue_id(id).map(|slot| self.queue_view(slot))
     }
 
-    /// Returns the queues stored at a location. Scans all queues.
+    /// Returns the queues stored at a location, including history queues. Scans all queues.
     pub fn queues_at(&self, place: QueueLocation) -> impl Iterator<Item = QueueId> {
         let vhosts = self.vhost_numbers.values();
         let slots = vhosts.flat_map(|vhost| self.vhosts[*vhost].queues.values());
-        let queues = slots.map(|slot| &self.queues[*slot]);
+        let histories = self
+            .histories
+            .keys()
+            .filter_map(|id| self.find_queue_id(*id));
+        let queues = slots
+            .copied()
+            .chain(histories)
+            .map(|slot| &self.queues[slot]);
         queues
             .filter(move |queue| queue.place == place)
             .map(|queue| queue.id)

@@ -17,7 +17,7 @@ use warren_node::{Certificate, Node, NodeInfo, NodeResponses};
 use warren_routing::{NodeRecord, Table};
 
 /// The exchange types that can be declared.
-pub(crate) const EXCHANGE_TYPES: [&str; 9] = [
+pub(crate) const EXCHANGE_TYPES: [&str; 11] = [
     "direct",
     "fanout",
     "headers",
@@ -25,8 +25,10 @@ pub(crate) const EXCHANGE_TYPES: [&str; 9] = [
     "x-consistent-hash",
     "x-delayed-message",
     "x-local-random",
+    "x-lvc",
     "x-modulus-hash",
     "x-random",
+    "x-recent-history",
 ];
 /// The supported SASL mechanisms and their descriptions.
 const AUTH_MECHANISMS: [(&str, &str); 3] = [

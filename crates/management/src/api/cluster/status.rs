@@ -313,6 +313,7 @@ fn step_json(step: &RouteStep) -> Value {
         "exchange": step.exchange,
         "type": step.kind,
         "random": step.is_random,
+        "remembers": step.remembers,
         "via": via,
         "bindings": step.bindings.iter().map(binding_json).collect::<Vec<_>>(),
         "alternate": step.alternate,

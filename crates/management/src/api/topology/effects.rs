@@ -62,6 +62,8 @@ pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
             name == ALTERNATE
                 || may_hash && CONSISTENT_HASH_ARGUMENTS.contains(&name)
                 || exchange.kind == DELAYED && name == DELAYED_TYPE
+                || exchange.kind == "x-recent-history" && name == "x-recent-history-length"
+                || exchange.kind == "x-lvc" && name == "x-cache-size"
         }),
         Definition::Policy(policy) => unsupported_keys(&policy.definition, |name, value| {
             POLICY_KEYS.contains(&name)

@@ -255,7 +255,11 @@ impl Host for Client {
         }
         self.check(
             || binding_record_key(command),
-            |table| table.check_bind(command),
+            // A repeated bind also waits until the binding has its exchange's history.
+            |table| match table.awaits_replay(command) {
+                true => warren_routing::CheckResult::New,
+                false => table.check_bind(command),
+            },
         )
     }
 

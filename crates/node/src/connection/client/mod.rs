@@ -197,6 +197,9 @@ pub(crate) struct Client {
     /// Start of the current iteration, in milliseconds since the node started.
     now_ms: u64,
     unroutable_since: Option<Instant>,
+    /// Whether a publish waits for an exchange to replay its history, and since when.
+    pub(crate) awaits_replay: bool,
+    replay_wait_since: Option<Instant>,
     publisher: Publisher,
     transactions: Transactions,
     /// Direct reply-to addresses, keyed by consumer.
@@ -247,6 +250,8 @@ impl Client {
             routable: false,
             now_ms: 0,
             unroutable_since: None,
+            awaits_replay: false,
+            replay_wait_since: None,
             transactions: Transactions::default(),
             reply_addresses: BTreeMap::new(),
             reply_bytes: Arc::default(),
@@ -295,7 +300,7 @@ impl Client {
 
     /// Returns whether publishes are currently accepted.
     pub(crate) fn can_publish(&self) -> bool {
-        self.routable && !self.handles.alarms.is_active()
+        self.routable && !self.awaits_replay && !self.handles.alarms.is_active()
     }
 
     /// Updates the connection and channel counts. Called before output is written, so that a close

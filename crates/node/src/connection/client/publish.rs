@@ -5,7 +5,11 @@ use super::transactions::COMMITS;
 use crate::auth::audit::Actor;
 use crate::publish::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use tokio::time::Instant;
+use warren_routing::RouteError;
 use warren_session::{Publish, PublishStatus, Session};
+
+/// How long a publish waits for an exchange to finish replaying its history.
+const REPLAY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
 
 /// When a publish is sent to its queues.
 #[derive(Clone, Copy)]
@@ -60,14 +64,41 @@ impl Client {
                 })
             }),
         };
+        let histories = self.publisher.take_history_count();
         match receivers {
             Ok(0) => {
                 self.note_unroutable(publish);
                 PublishStatus::Unroutable
             }
+            Ok(outcomes) if outcomes == histories => PublishStatus::Remembered(outcomes),
             Ok(outcomes) => PublishStatus::Routed(outcomes),
+            Err(refusal) if RouteError::is_replaying(&refusal) => {
+                self.wait_for_replay(refusal.text)
+            }
             Err(refusal) => PublishStatus::Refused(refusal),
         }
+    }
+
+    #[cold]
+    fn wait_for_replay(&mut self, reason: String) -> PublishStatus {
+        if self
+            .replay_wait_since
+            .get_or_insert_with(Instant::now)
+            .elapsed()
+            >= REPLAY_TIMEOUT
+        {
+            return PublishStatus::Unavailable(reason);
+        }
+        self.awaits_replay = true;
+        PublishStatus::Busy
+    }
+
+    /// Returns whether a publish has had to wait for a replay since the last call, and must be retried.
+    pub(crate) fn take_replay_wait(&mut self) -> bool {
+        if !self.awaits_replay {
+            self.replay_wait_since = None;
+        }
+        std::mem::take(&mut self.awaits_replay)
     }
 
     /// Sends the publishes and settlements batched in this iteration.

@@ -562,9 +562,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Passes buffered input to the session.
     fn process_input(&mut self) {
-        if !self.read.is_empty() || self.blocked_since.is_some() {
+        let was_blocked = self.client.take_replay_wait() || self.blocked_since.is_some();
+        if !self.read.is_empty() || was_blocked {
             let before = self.read.len();
-            if self.blocked_since.is_some() {
+            if was_blocked {
                 self.session.resume(&mut self.client);
             }
             let done = self.session.input(&self.read, &mut self.client);
@@ -585,7 +586,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     fn next_deadline(&self) -> Instant {
-        if self.blocked_since.is_some() {
+        if self.blocked_since.is_some() || self.client.awaits_replay {
             return Instant::now() + BLOCKED_RETRY_DELAY;
         }
         match self.session.phase() {

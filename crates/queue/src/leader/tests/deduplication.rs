@@ -1,4 +1,4 @@
-//! Deduplication, in memory and across leader changes.
+//! Deduplication and last values, in memory and across leader changes.
 
 use super::harness::*;
 use crate::protocol::QueueRequestKind;
@@ -107,4 +107,31 @@ fn duplicate_is_not_confirmed_before_its_original_is_committed() {
     rig.finish_recovery();
     assert_eq!((rig.send(1), rig.send(2)), (Some(vec![]), Some(vec![])));
     assert_eq!(rig.ready(), [1]);
+}
+
+#[test]
+fn last_value_replaces_a_committed_or_in_flight_one() {
+    use crate::protocol::{QueueOperation, QueueResponse};
+    let mut rig = Rig::replicated(QueueSettings {
+        keeps_last_values: true,
+        ..QueueSettings::default()
+    });
+    rig.publish([plain(1)]);
+    rig.fail_over();
+    rig.publish([plain(2), plain(3)]);
+    assert_eq!(rig.ready(), [3]);
+    rig.fail_over();
+    for (key, expected) in [("k", vec![3]), ("other", vec![])] {
+        let response = rig.operate(QueueOperation::LastValue {
+            routing_key: key.into(),
+        });
+        let Some(QueueResponse::Browsed { messages, .. }) = response else {
+            panic!("{response:?}")
+        };
+        let numbers: Vec<u64> = messages
+            .iter()
+            .map(|m| crate::testing::number_of(&m.record))
+            .collect();
+        assert_eq!(numbers, expected);
+    }
 }

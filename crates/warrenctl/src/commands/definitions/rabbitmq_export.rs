@@ -16,11 +16,13 @@ const RABBITMQ_4_3_KEYS: [&str; 4] = [
 /// Policy keys that RabbitMQ accepts only with its deduplication plugin.
 const DEDUPLICATION_KEYS: [&str; 3] = ["x-message-deduplication", "x-cache-size", "x-cache-ttl"];
 /// Exchange types and the RabbitMQ plugins that provide them.
-const PLUGINS: [(&str, &str); 4] = [
+const PLUGINS: [(&str, &str); 6] = [
     ("x-delayed-message", "rabbitmq_delayed_message_exchange"),
     ("x-consistent-hash", "rabbitmq_consistent_hash_exchange"),
     ("x-modulus-hash", "rabbitmq_sharding"),
     ("x-random", "rabbitmq_random_exchange"),
+    ("x-recent-history", "rabbitmq_recent_history_exchange"),
+    ("x-lvc", "rabbitmq_lvc_exchange"),
 ];
 
 /// Removes everything that RabbitMQ would reject. Returns notes on the removals and on features

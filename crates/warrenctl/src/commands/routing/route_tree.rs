@@ -89,6 +89,9 @@ impl<'a> RouteTree<'a> {
             };
             branches.push((format!("✗ {reason}"), None));
         }
+        if step["remembers"] == true {
+            branches.push(("✓ remembered for later bindings".to_owned(), None));
+        }
         if let Some(alternate) = step["alternate"].as_str() {
             let outcome = cell(&step["alternate_outcome"]);
             let is_used = outcome.starts_with("used");

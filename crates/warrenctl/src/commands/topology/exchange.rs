@@ -45,7 +45,7 @@ pub struct Declare {
     #[command(flatten)]
     exchange: VhostResource,
     /// Exchange type: direct, fanout, topic, headers, x-consistent-hash, x-delayed-message,
-    /// x-local-random, x-modulus-hash or x-random.
+    /// x-local-random, x-lvc, x-modulus-hash, x-random or x-recent-history.
     #[arg(long = "type", default_value = "direct")]
     kind: String,
     /// Make the exchange non-durable: it is deleted once all nodes have stopped.
