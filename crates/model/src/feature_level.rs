@@ -22,7 +22,11 @@
 //! 7. Authenticated encryption in login tickets; chunk files for stored messages and in snapshots;
 //!    delivery horizons in shard log entries and queue indexes;
 //!    consumers that start with less than the full credit window.
-//! 8. The formats that the constants of [`FeatureLevel`] assign to it.
+//! 8. Streams; one heartbeat request for all shards that a node leads; the random, modulus-hash
+//!    and history exchange types, with [`Command::Replay`]; message keys for deduplication in shard
+//!    log entries and queue indexes; incremental shard snapshots; [`Command::Ring`];
+//!    [`Command::ChangeLink`] and `x-federation-upstream`; the event exchange and the firehose;
+//!    [`Command::ChangeConsumerGroup`].
 //!
 //! A new command or request gets the next level, in the release that introduces it. Released
 //! formats are immutable, which the golden tests enforce.
