@@ -63,6 +63,11 @@ pub trait MetadataHooks: Send + Sync + 'static {
     /// reported to the leader.
     fn applied(&self, index: u64, events: &[warren_routing::TableEvent]);
 
+    /// Called before [`Self::applied`] with the changes of a command, on one node of the cluster
+    /// and not again after a restart. That node is the proposer, or a survivor if the command marks
+    /// its proposer down. `sequence` identifies the proposal to [`crate::Metadata::author`].
+    fn report_changes(&self, _sequence: u64, _changes: &[warren_routing::RecordChange]) {}
+
     /// Called after a snapshot has replaced the whole table. This node has not seen the individual
     /// entries, so all state derived from the table must be rebuilt.
     fn replaced(&self, index: u64) {

@@ -102,6 +102,8 @@ impl FeatureLevel {
     pub const DEDUPLICATION: FeatureLevel = FeatureLevel(8);
     /// Enables the exchange types `x-recent-history` and `x-lvc`, and [`Command::Replay`].
     pub const EXCHANGE_HISTORY: FeatureLevel = FeatureLevel(8);
+    /// Adds the event exchange and the firehose, and lets nodes share their open connections.
+    pub const SYSTEM_EXCHANGES: FeatureLevel = FeatureLevel(8);
 }
 
 impl Default for FeatureLevel {

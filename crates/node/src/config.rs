@@ -121,6 +121,12 @@ pub struct Settings {
     /// Whether publishers also need write permission on each destination queue. Queues without that
     /// permission are skipped.
     pub queue_write_checks: bool,
+    /// Whether binding to the event exchange needs only read permission, and no user tag.
+    pub open_event_exchange: bool,
+    /// When publishes get their arrival time in `timestamp` and `timestamp_in_ms`.
+    pub stamp_timestamp: Stamping,
+    /// When publishes get this node's name in `x-routed-by`.
+    pub stamp_routing_node: Stamping,
     /// Maximum number of queues that `/metrics/per-object` reports; 0 reports none.
     pub metrics_objects_max: usize,
     /// A path such as `/warren` under which the HTTP listeners also serve every route, or empty.
@@ -139,6 +145,19 @@ pub struct Settings {
     /// Returns milliseconds since the Unix epoch, for message expiry. Simulations replace the
     /// system clock here.
     pub wall_clock_ms: fn() -> u64,
+}
+
+/// When an interceptor writes a field of an incoming message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Stamping {
+    /// Never.
+    #[default]
+    Off,
+    /// Unless the publisher has set the field.
+    IfMissing,
+    /// Replacing the publisher's value.
+    Always,
 }
 
 fn system_clock_ms() -> u64 {
@@ -198,6 +217,9 @@ impl Default for Settings {
             password_hashing: PasswordHashing::SaltedSha256,
             login_failures_per_minute: 0,
             queue_write_checks: false,
+            open_event_exchange: false,
+            stamp_timestamp: Stamping::Off,
+            stamp_routing_node: Stamping::Off,
             metrics_objects_max: 0,
             http_path_prefix: String::new(),
             stuck_consumer_after: Duration::from_secs(60),

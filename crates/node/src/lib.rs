@@ -13,6 +13,7 @@
 //! | `config`, `spans` | configuration and tracing spans | [`Config`] |
 //! | `local` | this node's identity, runtime and randomness | `LocalNode` |
 //! | `stats` | counters and rates | [`Counters`] |
+//! | `events` | reports for the event exchange | [`Events`], [`Event`] |
 //! | `cluster` | the leader directory, and messages to nodes and tasks | `Cluster`, `Messenger` |
 //! | `auth` | logins, permissions, limits and auditing | [`AccessControl`], `Proposer` |
 //! | `alarms` | memory and disk alarms | [`Alarms`] |
@@ -47,6 +48,7 @@ mod auth;
 mod cluster;
 mod config;
 mod connection;
+mod events;
 mod local;
 mod node;
 mod placement;
@@ -80,10 +82,11 @@ pub use cluster::directory::leader_directory::LeaderDirectory;
 pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkAmount, WatermarkUpdate};
 pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION};
 pub use config::{
-    Config, FreeDiskProbe, LogControl, ProcessFiles, Runtimes, Settings, ShardLogLimits,
+    Config, FreeDiskProbe, LogControl, ProcessFiles, Runtimes, Settings, ShardLogLimits, Stamping,
 };
 pub use connection::registry::{ConnectionInfo, ConnectionOrigin, TlsPeer};
 pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
+pub use events::{Event, Events};
 pub use node::{Node, NodeError, publish};
 pub use placement::PlacementView;
 pub use placement::lag::ReplicaLag;

@@ -29,6 +29,7 @@ use crate::connection::ConnectionHandles;
 use crate::connection::registry::ConnectionOrigin;
 use crate::connection::registry::Registry;
 use crate::connection::sockets::SocketBudget;
+use crate::events::Events;
 use crate::placement::PlacementView;
 use crate::publish::OutgoingMessage;
 use crate::publish::PublishHandles;
@@ -142,6 +143,11 @@ impl Node {
     /// Returns the limit on client sockets, which the listeners enforce.
     pub fn sockets(&self) -> &Arc<SocketBudget> {
         &self.registry.sockets
+    }
+
+    /// Returns the handle for publishing to the event exchange.
+    pub fn events(&self) -> &Events {
+        &self.cluster.events
     }
 
     /// Returns the resource alarms.

@@ -55,6 +55,7 @@ pub use policy::queue_settings::{SettingSource, is_setting_argument, is_setting_
 pub use policy::stream_arguments::stream_consumer;
 pub use record::RoutingRecordError;
 pub use record::describe::{RecordDescription, describe_record};
+pub use record::events::ChangeEvent;
 pub use route::explain::{BindingExplanation, ReachedVia, RouteExplanation, RouteStep};
 pub use route::origin::Locality;
 pub use route::{Publish, Route, RouteError, RouteTarget};
@@ -62,3 +63,7 @@ pub use table::Table;
 pub use table::binding_scan::{BindingCopy, BindingFilter, BindingScan};
 pub use table::view::{BindingView, ExchangeView, QueueView, properties_key};
 pub use vhost::limits::Limits;
+pub use vhost::system_exchanges::{
+    EVENT_EXCHANGE, EVENT_VHOST, TRACE_EXCHANGE, VHOST_FLAGS_COMPONENT, system_exchanges,
+    tracing_key,
+};

@@ -439,7 +439,7 @@ impl Session {
             }
             ChannelState::Open => channel.handle_frame(&mut self.core, frame, host),
         };
-        self.remove_closed(number);
+        self.remove_closed(number, host);
         result.unwrap_or_else(|error| {
             self.handle_error(number, error, method_of(frame), host);
             FrameOutcome::Done
@@ -476,12 +476,14 @@ impl Session {
             return;
         }
         self.channels.insert(Channel::new(number));
+        host.channel_opened(number);
         Method::ChannelOpenOk.write(number, &mut self.core.out);
     }
 
-    fn remove_closed(&mut self, number: u16) {
+    fn remove_closed(&mut self, number: u16, host: &mut impl Host) {
         if std::mem::take(&mut self.core.channel_closed) {
             self.channels.remove(number);
+            host.channel_closed(number);
         }
     }
 
@@ -504,7 +506,7 @@ impl Session {
         if let Err((error, method)) = channel.handle_reply(&mut self.core, id, reply, host) {
             self.handle_error(number, error, method, host);
         }
-        self.remove_closed(number);
+        self.remove_closed(number, host);
         self.drain_backlog(number, host);
     }
 

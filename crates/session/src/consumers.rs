@@ -197,6 +197,7 @@ impl SessionCore {
             return;
         };
         entry.active = false;
+        host.consumer_cancelled(number);
         prefetch.remove_consumer(number, entry);
         if !entry.has_unacked() {
             self.consumers.remove(&number);
@@ -273,6 +274,7 @@ impl Session {
             frees_permits = entry.no_ack && entry.granted == 0;
         }
         let m = &d.message;
+        host.delivered(d.consumer, entry.channel, d.redelivered, m);
         write_deliver(
             &mut core.out,
             entry.channel,
@@ -330,6 +332,7 @@ impl Session {
             }
         }
         let m = &delivery.message;
+        host.delivered(consumer, channel, delivery.redelivered, m);
         let ok = BasicGetOk {
             delivery_tag: tag,
             redelivered: delivery.redelivered,

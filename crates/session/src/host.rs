@@ -5,6 +5,7 @@
 //! queue leader, is started as a [`HostRequest`] and completed later with a [`HostReply`].
 
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue};
+use warren_model::message::Message;
 use warren_model::{
     Command, CommandOutcome, ConsumerOptions, QueueRef, Refusal, SessionId, Settlement,
     Subscription,
@@ -169,7 +170,7 @@ pub struct GetDelivery<'a> {
     /// Ready messages that remain.
     pub remaining: u64,
     /// The message.
-    pub message: warren_model::message::Message<'a>,
+    pub message: Message<'a>,
 }
 
 /// The services that a session needs from its node. No method may block.
@@ -212,6 +213,16 @@ pub trait Host {
     /// Checks that another channel may be opened in addition to the `open` existing ones. The
     /// refusal's text is sent with code 530.
     fn open_channel(&mut self, open: usize) -> Result<(), Refusal>;
+    /// Notifies the host that a channel has opened.
+    fn channel_opened(&mut self, _channel: u16) {}
+    /// Notifies the host that a channel has closed while the connection stays open.
+    fn channel_closed(&mut self, _channel: u16) {}
+    /// Notifies the host that a queue has accepted a consumer.
+    fn consumer_started(&mut self, _consumer: &crate::ConsumerStatus<'_>) {}
+    /// Notifies the host that the client or the server has cancelled a consumer.
+    fn consumer_cancelled(&mut self, _consumer: u32) {}
+    /// Notifies the host of a message that is written for a consumer or a get.
+    fn delivered(&mut self, _consumer: u32, _channel: u16, _redelivered: bool, _: &Message<'_>) {}
 
     /// Returns whether there is memory to buffer publishes that arrive frame by frame. If not,
     /// their frames stay in the read buffer.

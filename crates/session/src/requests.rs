@@ -333,6 +333,7 @@ impl Channel {
                     return Ok(None);
                 };
                 entry.consume_ok_sent = true;
+                host.consumer_started(&entry.status(number));
                 let (tag, lost) = (entry.tag.clone(), entry.queue_lost);
                 let flow = self.write_reply(
                     core,

@@ -238,14 +238,20 @@ impl Session {
         let entries = self.core.consumers.iter();
         entries
             .filter(|(_, entry)| entry.active && entry.consume_ok_sent)
-            .map(|(&number, entry)| ConsumerStatus {
-                number,
-                channel: entry.channel,
-                tag: &entry.tag,
-                arguments: &entry.arguments,
-                no_ack: entry.no_ack,
-                unacked: entry.unacked,
-                stalled_since_ms: (entry.unacked > 0).then_some(entry.progress_ms),
-            })
+            .map(|(&number, entry)| entry.status(number))
+    }
+}
+
+impl crate::consumers::ConsumerEntry {
+    pub(crate) fn status(&self, number: u32) -> ConsumerStatus<'_> {
+        ConsumerStatus {
+            number,
+            channel: self.channel,
+            tag: &self.tag,
+            arguments: &self.arguments,
+            no_ack: self.no_ack,
+            unacked: self.unacked,
+            stalled_since_ms: (self.unacked > 0).then_some(self.progress_ms),
+        }
     }
 }

@@ -15,7 +15,9 @@ use crate::commands::cluster::{check, log, node, ring};
 use crate::commands::local::{cert, completions, config, manual};
 use crate::commands::topology::{binding, exchange, limit, parameter, policy, queue, vhost};
 use crate::commands::users::{auth, password, permission, topic_permission, user};
-use crate::commands::{cluster, definitions, doctor, message, migrate, rabbitmqctl, routing};
+use crate::commands::{
+    cluster, definitions, doctor, message, migrate, rabbitmqctl, routing, trace,
+};
 use crate::{help, vhost_option};
 
 /// Inspect and manage a Warren cluster through the HTTP API of any node.
@@ -273,6 +275,11 @@ pub enum Noun {
     /// Publish, inspect and move messages, for testing and troubleshooting.
     #[command(subcommand)]
     Message(message::Verb),
+    /// Follow a virtual host's publishes and deliveries as they happen.
+    #[command(
+        after_help = "Example: warrenctl trace --exchange events --key 'orders.#' --count 10"
+    )]
+    Trace(trace::Options),
     /// Export and import definitions.
     #[command(subcommand)]
     Definitions(definitions::Verb),

@@ -10,7 +10,10 @@ use std::fmt::Write as _;
 
 /// The headings of the top-level help, each with its commands.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Diagnose problems", &["doctor", "check", "routing", "log"]),
+    (
+        "Diagnose problems",
+        &["doctor", "check", "routing", "trace", "log"],
+    ),
     ("Operate the cluster", &["cluster", "node", "ring"]),
     (
         "Manage queues and routing",

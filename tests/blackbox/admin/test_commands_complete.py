@@ -135,7 +135,8 @@ CASES = {
     "start_app": Case(**ELSEWHERE), "reset": Case(**ELSEWHERE), "status": Case(), "ping": Case(nobody=OK),
     "check_running": Case(**ALONE), "check_local_alarms": Case(), "await_online_nodes": Case("2"), "set_permissions_globally": Case("one .* .* .*"),
     "version": Case(**ALONE), "hash_password": Case("x", **ALONE), "report": Case(), "check_port_connectivity": Case(), "check_if_node_is_quorum_critical": Case(code=UNAVAILABLE),
-    "set_vm_memory_high_watermark": Case("0.6"), "set_disk_free_limit": Case("50MB"), "environment": Case(**ELSEWHERE), "trace_on": Case(**ELSEWHERE), "trace_off": Case(**ELSEWHERE),
+    "set_vm_memory_high_watermark": Case("0.6"), "set_disk_free_limit": Case("50MB"), "environment": Case(**ELSEWHERE), "trace_on": Case("-p complete"), "trace_off": Case("-p complete"),
+    "trace": Case(f"--duration 0.1 {IN}"),
 }
 
 

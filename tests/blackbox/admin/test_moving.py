@@ -90,11 +90,11 @@ def test_an_export_is_in_after_one_import_and_after_two(rabbit, warren, how, tmp
         rabbit.ctl("export_definitions", str(file))
     else:
         file.write_text(json.dumps(rabbit.api.get("definitions")))
-    # There is no tracing here, and rabbitmqctl exports no internal exchanges.
-    without = {"amq.rabbitmq.trace"} | ({"inner"} if how == "ctl" else set())
+    # rabbitmqctl exports no internal exchanges.
+    without = {"inner"} if how == "ctl" else set()
     for _ in range(2):
         told = warren.run("definitions", "import", str(file), "--yes").stderr
-        assert "amq.rabbitmq.trace" in told, "it is named"
+        assert "not imported" not in told
         for path in COMPARED:
             assert listed(api, path) == listed(rabbit.api, path, without), path
         shop = api.get("vhosts", "shop")

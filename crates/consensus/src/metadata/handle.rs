@@ -298,7 +298,26 @@ impl Metadata {
         command: Command,
         timeout: Duration,
     ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send + use<> {
-        let all = self.propose_all(vec![command], timeout);
+        self.propose_as(None, command, timeout)
+    }
+
+    /// Returns the user who requested one of this node's proposals, until its result arrives.
+    #[must_use]
+    pub fn author(&self, sequence: u64) -> Option<String> {
+        self.core.proposer.author(sequence)
+    }
+
+    /// Like [`Self::propose`], and remembers the requesting user for [`Self::author`].
+    ///
+    /// # Errors
+    /// As for [`Self::propose`].
+    pub fn propose_as(
+        &self,
+        author: Option<&str>,
+        command: Command,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send + use<> {
+        let all = self.propose_all_as(author, vec![command], timeout);
         async move {
             let proposed = all.await?.pop();
             proposed.ok_or(ProposeError::Stopped)
@@ -314,11 +333,20 @@ impl Metadata {
         commands: Vec<Command>,
         timeout: Duration,
     ) -> impl Future<Output = Result<Vec<Proposed>, ProposeError>> + Send + use<> {
+        self.propose_all_as(None, commands, timeout)
+    }
+
+    fn propose_all_as(
+        &self,
+        author: Option<&str>,
+        commands: Vec<Command>,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Vec<Proposed>, ProposeError>> + Send + use<> {
         let refused = commands
             .iter()
             .find_map(|command| self.core.check_feature_level(command));
         let receivers = match refused {
-            None => Ok(self.core.proposer.propose(commands, timeout)),
+            None => Ok(self.core.proposer.propose_as(author, commands, timeout)),
             Some(refused) => Err(refused),
         };
         let core = Arc::clone(&self.core);

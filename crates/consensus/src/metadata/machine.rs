@@ -317,6 +317,7 @@ impl MetadataMachine {
         let mut results = Vec::new();
         let mut fresh: Vec<(NodeId, u64, usize)> = Vec::new();
         let mut commands = Vec::new();
+        let mut proposers = Vec::new();
         for proposal in ProposalBatch::decode(payload, self.max_level)?.proposals {
             match position.dedup.check(
                 proposal.node,
@@ -327,6 +328,7 @@ impl MetadataMachine {
             ) {
                 DedupVerdict::Fresh => {
                     fresh.push((proposal.node, proposal.sequence, results.len()));
+                    proposers.push((proposal.node, proposal.incarnation, proposal.sequence));
                     commands.push(proposal.command);
                     // Placeholder, replaced by the outcome below.
                     results.push(Decision::Late);
@@ -353,6 +355,7 @@ impl MetadataMachine {
                 ),
             ));
         }
+        self.report_changes(&proposers, &commands, &applied);
         let mut outcomes_by_node: std::collections::BTreeMap<NodeId, Vec<(u64, CommandOutcome)>> =
             Default::default();
         for ((node, sequence, at), outcome) in fresh.into_iter().zip(outcomes) {
@@ -375,6 +378,32 @@ impl MetadataMachine {
                 .map(|change| ([&[TABLE][..], &change.key].concat(), change.value)),
         );
         Ok((EntryResults { results }, applied.events))
+    }
+
+    /// Passes the changes that this node must report to the hooks. `proposers` has the node,
+    /// incarnation and sequence number of each command.
+    fn report_changes(
+        &self,
+        proposers: &[(NodeId, Incarnation, u64)],
+        commands: &[Command],
+        applied: &warren_routing::ApplyOutput,
+    ) {
+        let all = proposers
+            .iter()
+            .zip(commands)
+            .zip(&applied.changes_by_command);
+        for ((&(proposer, incarnation, sequence), command), range) in all {
+            let sequence = if matches!(command, Command::NodeDown { node, .. } if *node == proposer)
+            {
+                let first_up = self.table.read().nodes().find(|n| n.up).map(|n| n.id);
+                (first_up == Some(self.me) && self.in_service()).then_some(0)
+            } else {
+                (proposer == self.me && incarnation == self.incarnation).then_some(sequence)
+            };
+            if let Some(sequence) = sequence.filter(|_| !range.is_empty()) {
+                (self.hooks).report_changes(sequence, &applied.changes[range.clone()]);
+            }
+        }
     }
 }
 

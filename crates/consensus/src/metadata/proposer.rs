@@ -99,6 +99,8 @@ struct ProposalQueue {
 struct PendingProposal {
     sequence: u64,
     command: Command,
+    /// The user who requested the command.
+    author: Option<String>,
     proposed: Instant,
     deadline: Instant,
     /// Number of batches containing this proposal that a leader may have received.
@@ -136,6 +138,21 @@ impl Proposer {
         commands: impl IntoIterator<Item = Command>,
         timeout: Duration,
     ) -> Vec<ProposalReceiver> {
+        self.propose_as(None, commands, timeout)
+    }
+
+    /// Returns the author of a proposal that still awaits its result.
+    pub(crate) fn author(&self, sequence: u64) -> Option<String> {
+        self.queue.lock().find(sequence)?.author.clone()
+    }
+
+    /// Like [`Self::propose`], and remembers the user who requested the commands.
+    pub(crate) fn propose_as(
+        self: &Arc<Self>,
+        author: Option<&str>,
+        commands: impl IntoIterator<Item = Command>,
+        timeout: Duration,
+    ) -> Vec<ProposalReceiver> {
         let now = Instant::now();
         let mut queue = self.queue.lock();
         let mut receivers = Vec::new();
@@ -152,6 +169,7 @@ impl Proposer {
             queue.pending.push_back(PendingProposal {
                 sequence,
                 command,
+                author: author.map(str::to_owned),
                 proposed: now,
                 deadline: now + timeout,
                 possible_deliveries: 0,

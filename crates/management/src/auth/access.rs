@@ -282,7 +282,7 @@ async fn identify(
     if node.settings().auth.disable_basic_auth && !is_token(node, &password) {
         let why = "Login failed: this node accepts only tokens of its identity provider";
         node.access().count_login(LoginProtocol::Http, false);
-        report_refused_login(&String::from_utf8_lossy(&user), peer, why);
+        report_refused_login(node, &String::from_utf8_lossy(&user), peer, why);
         return Err(Error::not_authorised(why));
     }
     let table = || node.metadata().table().read();
@@ -302,7 +302,12 @@ async fn identify(
                     "this node has no users yet: it has not bootstrapped or joined a cluster",
                 ));
             }
-            report_refused_login(&String::from_utf8_lossy(&user), peer, &error.to_string());
+            report_refused_login(
+                node,
+                &String::from_utf8_lossy(&user),
+                peer,
+                &error.to_string(),
+            );
             return Err(Error::not_authorised(match &error.0[..] {
                 // Unlike a password, a token cannot be guessed with the help of the reason.
                 [(_, BackendError::Refused(why))] if is_token(node, &password) => {
@@ -321,7 +326,7 @@ async fn identify(
     node.access().count_login(LoginProtocol::Http, has_api_tag);
     if !has_api_tag {
         let why = "Not management user";
-        report_refused_login(&access.name, peer, why);
+        report_refused_login(node, &access.name, peer, why);
         return Err(Error::not_authorised(why));
     }
     if principal.asks_backend() {
@@ -339,8 +344,9 @@ async fn identify(
     Ok((access, login))
 }
 
-fn report_refused_login(user: &str, peer: SocketAddr, reason: &str) {
+fn report_refused_login(node: &Node, user: &str, peer: SocketAddr, reason: &str) {
     audit::login_refused(&http_actor(user, peer), reason);
+    (node.events()).emit(|| warren_node::Event::login(user, peer, "HTTP", Some(reason)));
     tracing::warn!(%peer, user, reason, "HTTP API login refused");
 }
 

@@ -232,6 +232,12 @@ async fn write_clients(out: &mut Exposition, node: &Arc<Node>) {
     let name = "warren_queue_writes_denied_total";
     let help = "Destination queues skipped because the publisher lacks write permission on them";
     out.counter(name, help, node.queue_writes_denied());
+    let help = "Events and firehose copies dropped because of overload or an alarm";
+    out.counter(
+        "warren_system_messages_dropped_total",
+        help,
+        node.events().dropped(),
+    );
     write_resources(out, node, &process);
 }
 

@@ -82,7 +82,7 @@ async fn status_routes_report_node_state() {
     );
     assert_eq!(
         overview["object_totals"],
-        json!({"connections": 0, "channels": 0, "exchanges": 6, "queues": 0, "consumers": 0})
+        json!({"connections": 0, "channels": 0, "exchanges": 8, "queues": 0, "consumers": 0})
     );
     assert_eq!(
         overview["listeners"][0],

@@ -69,6 +69,8 @@ async fn exchanges_can_be_declared_listed_and_deleted() {
             "amq.fanout",
             "amq.headers",
             "amq.match",
+            "amq.rabbitmq.event",
+            "amq.rabbitmq.trace",
             "amq.topic",
             "x/%y"
         ]

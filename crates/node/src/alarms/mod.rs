@@ -15,6 +15,7 @@ use crate::cluster::broadcast::StateBroadcaster;
 use crate::cluster::inbox::{InboxMessage, MemoryAccount};
 use crate::cluster::messaging::Messenger;
 use crate::cluster::wire::NodeMessage;
+use crate::events::Event;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -141,10 +142,27 @@ impl Alarms {
 
     /// Updates this node's alarms and notifies peers and sessions of any change.
     pub(crate) fn set_low(&self, change: impl FnOnce(&mut LowResources)) {
-        let changed = self.raised.change(|state| change(&mut state.own));
+        let changed = self.raised.change(|state| {
+            let before = state.own;
+            change(&mut state.own);
+            self.emit_events(before, state.own);
+        });
         let to_all = |low: &LowResources| self.cluster.send_to_linked(&alarm_message(*low));
         self.raised.broadcaster.update(|| self.low(), to_all);
         self.block_or_unblock(changed);
+    }
+
+    fn emit_events(&self, before: LowResources, after: LowResources) {
+        let memory = ("memory", before.memory, after.memory);
+        for (source, was_low, is_low) in [memory, ("disk", before.disk, after.disk)] {
+            if was_low != is_low {
+                self.cluster.events.emit(|| {
+                    Event::new(if is_low { "alarm.set" } else { "alarm.cleared" })
+                        .with("source", source)
+                        .with("node", self.cluster.local.config.name.as_str())
+                });
+            }
+        }
     }
 
     /// Stores a peer's alarms. `None` means that its link was lost.

@@ -18,8 +18,8 @@ use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination}
 use warren_model::{Command, Refusal};
 use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{
-    Pattern, Table, check_exchange_declared, check_exchange_deletion, check_not_default,
-    check_queue_declared,
+    EVENT_EXCHANGE, Pattern, Table, check_exchange_declared, check_exchange_deletion,
+    check_not_default, check_queue_declared,
 };
 
 /// Maximum number of compiled topic permission patterns per session.
@@ -366,6 +366,26 @@ impl AccessControl {
         user.check_publish(table, vhost, exchange, &[key])
     }
 
+    /// Returns a 403 refusal if the binding's source is the event exchange, which reveals the
+    /// activity of all virtual hosts, and the user may not monitor the cluster.
+    pub(crate) fn check_event_binding(
+        &self,
+        table: &Table,
+        user: &Principal,
+        binding: &Binding,
+    ) -> Result<(), Refusal> {
+        let (mut tags, user) = (user.tags(table).iter(), user.name());
+        if binding.source != EVENT_EXCHANGE
+            || self.cluster.settings().open_event_exchange
+            || tags.any(|tag| tag == "monitoring" || tag == "administrator")
+        {
+            return Ok(());
+        }
+        Err(Refusal::access_refused(format!(
+            "access to exchange '{EVENT_EXCHANGE}' refused for user '{user}': it needs the tag monitoring or administrator"
+        )))
+    }
+
     /// Returns whether the user's messages skip `queue` for lack of write permission. Always false
     /// if queue write checks are disabled.
     pub fn skips_queue(&self, table: &Table, user: &Principal, vhost: &str, queue: &str) -> bool {
@@ -402,7 +422,8 @@ impl AccessControl {
             } else if let Command::DeleteQueue { vhost, name, .. } = command {
                 user.check(&table, vhost, Access::Configure, "queue", name)
             } else if let Command::Bind(binding) | Command::Unbind(binding) = command {
-                user.check_binding(&table, &binding.vhost, binding)
+                user.check_binding(&table, &binding.vhost, binding)?;
+                self.check_event_binding(&table, user, binding)
             } else {
                 Err(Refusal::access_refused(
                     "permissions do not cover this operation",

@@ -39,7 +39,7 @@ impl Proposer {
             .count(ChurnEvent::QueueDeclared, declared_queue_count(&command));
         let since = Instant::now();
         let (cluster, bindings) = (self.cluster.clone(), self.history_bindings(&command));
-        let proposed = metadata.propose(command, timeout);
+        let proposed = metadata.propose_as(Some(&actor().user), command, timeout);
         let commits = counters.commits.clone();
         async move {
             let result = proposed.await;

@@ -44,6 +44,8 @@ pub(crate) enum InboxMessage {
     /// The routing table was replaced by a snapshot. Close the connection if its user or virtual
     /// host no longer exists.
     TableReplaced,
+    /// The event exchange has gained its first binding or lost its last.
+    EventBindingsChanged,
 }
 
 /// An event for a connection's consumers of streams.

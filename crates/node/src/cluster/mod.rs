@@ -13,6 +13,7 @@ pub(crate) mod rpc;
 pub(crate) mod wire;
 
 use crate::config::Settings;
+use crate::events::Events;
 use crate::local::LocalNode;
 use directory::assignment::AssignmentCache;
 use directory::leaders::ShardLeaders;
@@ -42,6 +43,7 @@ pub(crate) trait Loopback: Send + Sync {
 /// This node's view of the cluster, and its links to the other nodes.
 pub(crate) struct Cluster {
     pub(crate) local: LocalNode,
+    pub(crate) events: Events,
     /// Set during startup, before any worker or session exists.
     pub(crate) metadata: OnceLock<Metadata>,
     /// Set during startup, after the workers have started.
@@ -59,6 +61,7 @@ impl Cluster {
     pub(crate) fn new(local: LocalNode, loopback: Box<dyn Loopback>) -> Self {
         Self {
             local,
+            events: Events::new(),
             metadata: OnceLock::new(),
             transport: OnceLock::new(),
             linked_peers: RwLock::default(),

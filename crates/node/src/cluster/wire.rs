@@ -50,6 +50,8 @@ pub(crate) enum NodeMessage {
     Usage(Usage),
     /// Whether the sender is short of disk space for streams. Requires feature level 8.
     StreamSpace { is_short: bool },
+    /// Changes to the open client objects, for the event exchange. Requires feature level 8.
+    Presence(Vec<crate::events::PresenceUpdate>),
 }
 
 /// One node's connection and channel counts, for vhosts and users that have limits.

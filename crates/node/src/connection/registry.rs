@@ -228,7 +228,7 @@ impl RegistryEntry {
 }
 
 /// Formats a connection name like RabbitMQ: `127.0.0.1:40000 -> 127.0.0.1:5672`.
-fn name(number: u64, origin: &ConnectionOrigin) -> String {
+pub(super) fn name(number: u64, origin: &ConnectionOrigin) -> String {
     match origin.local {
         Some(local) => format!("{} -> {}", canonical(origin.peer), canonical(local)),
         None => format!("{} (direct) {number}", canonical(origin.peer)),

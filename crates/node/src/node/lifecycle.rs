@@ -3,6 +3,7 @@
 use super::Node;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::CUT_OFF_REASON;
+use crate::events::Report;
 use crate::local::store_incarnation;
 use crate::placement::hand_over::transfer_all_shards;
 use crate::recovery::{RecoveryAction, fence};
@@ -13,11 +14,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::Incarnation;
+use warren_model::{Command, Incarnation};
 use warren_routing::Table;
 
 /// How long a shutdown or reset waits for sessions to end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a shutdown waits for its last events.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Shuts down gracefully: hands over shard leadership, closes client connections and syncs
@@ -35,6 +38,7 @@ impl Node {
             InboxMessage::Close("broker forced connection closure with reason 'shutdown'".into())
         });
         self.wait_for_sessions().await;
+        self.publish_last_events().await;
         // This also marks the node down in the routing table.
         self.metadata().shutdown().await;
         self.shards.shutdown().await;
@@ -67,6 +71,18 @@ impl Node {
         });
     }
 
+    /// Publishes the events about the closed connections and their exclusive queues.
+    async fn publish_last_events(&self) {
+        if self.events().is_wanted() && self.metadata().may_route() {
+            // The barrier follows the deletions. Without a quorum, they have no events to wait for.
+            let _ = self
+                .metadata()
+                .propose(Command::Barrier, FLUSH_TIMEOUT)
+                .await;
+            self.events().flush(FLUSH_TIMEOUT).await;
+        }
+    }
+
     pub(super) fn name_members_in_log(&self, table: &Table) {
         for member in table.nodes() {
             self.cluster.local.name_in_log(member.id, &member.name);
@@ -87,6 +103,7 @@ impl Node {
                     .broadcast(|| WorkerMessage::PeerGone(node, Some(ended)));
             }
         }
+        self.events().report(Report::MembersChanged);
         self.placement.inbox.wake();
         self.messenger
             .broadcast_to_sessions(|| InboxMessage::MembersChanged);

@@ -24,6 +24,7 @@ use crate::placement::PlacementView;
 use crate::placement::placer::Placer;
 use crate::placement::quorum_log::log_quorum_changes;
 use crate::publish::PublishHandles;
+use crate::publish::events::publish_events;
 use crate::publish::replies::Recipients;
 use crate::recovery::fence::Fence;
 use crate::stats::Counters;
@@ -158,6 +159,7 @@ impl Node {
         if node.cluster.metadata.set(metadata.clone()).is_err() {
             unreachable!("metadata group opened twice");
         }
+        node.follow_event_bindings();
         let handles = Arc::new(node.worker_handles());
         for ((index, inbox), thread) in (0..).zip(inboxes).zip(threads.runtimes()) {
             let (worker, node) = (Worker::run(handles.clone(), index, inbox), node.clone());
@@ -194,6 +196,7 @@ impl Node {
         runtime.spawn(Placer::run(node.placement.clone()));
         runtime.spawn(log_quorum_changes(node.placement.clone()));
         runtime.spawn(watch_round_trips(Arc::downgrade(&node.cluster)));
+        runtime.spawn(publish_events(node.publish.clone()));
         runtime.spawn(watch_disk(node.alarms.clone()));
         runtime.spawn(crate::admin::replay::run(node.publish.clone()));
         runtime.spawn(broadcast_usage(node.access.clone()));

@@ -10,6 +10,7 @@ use crate::cluster::directory::leaders::{self, AnnouncedLeader};
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::LocalWorkers;
 use crate::cluster::wire::{NodeMessage, PeerMessage, decode_from_peer, decode_to_session};
+use crate::events::Report;
 use crate::placement::placer;
 use crate::publish::replies;
 use crate::stats::churn::ChurnEvent;
@@ -19,7 +20,7 @@ use std::sync::Weak;
 use warren_consensus::MetadataHooks;
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueId};
-use warren_routing::TableEvent;
+use warren_routing::{RecordChange, TableEvent};
 use warren_transport::{Frame, Handler, Hello, LinkId, ReplyTo, TrafficClass};
 
 /// Implements the callbacks of the metadata group and the transport. The reference is weak because
@@ -33,6 +34,7 @@ impl MetadataHooks for NodeCallbacks {
         if node.cluster.metadata.get().is_none() {
             return;
         }
+        node.follow_event_bindings();
         let mut deleted: Vec<QueueId> = Vec::new();
         let (mut members_changed, mut settings_changed) = (false, false);
         let mut created = 0;
@@ -105,6 +107,16 @@ impl MetadataHooks for NodeCallbacks {
         }
     }
 
+    fn report_changes(&self, sequence: u64, changes: &[RecordChange]) {
+        let Some(node) = self.0.upgrade() else { return };
+        if let Some(metadata) = node.cluster.metadata.get()
+            && node.follow_event_bindings()
+        {
+            let report = Report::Changes(changes.to_vec(), metadata.author(sequence));
+            node.cluster.events.report(report);
+        }
+    }
+
     fn replaced(&self, _: u64) {
         let Some(node) = self.0.upgrade() else { return };
         if node.cluster.metadata.get().is_some() {
@@ -117,6 +129,7 @@ impl MetadataHooks for NodeCallbacks {
                     is_deleted || !table.vhost_exists(&info.vhost)
                 });
             }
+            node.follow_event_bindings();
             node.access.usage.notify_changed();
             node.streams().table_replaced();
             node.publish.histories.replay_needed.notify_one();
@@ -175,6 +188,9 @@ impl Handler for NodeCallbacks {
             }
             node.alarms.send_alarms_to(peer.node);
             node.access.send_usage_to(peer.node);
+            if node.events().is_wanted() {
+                node.events().report(Report::LinkUp(peer.node));
+            }
             node.placement.inbox.wake();
         }
     }
@@ -270,6 +286,16 @@ impl Loopback for NodeCallbacks {
 }
 
 impl Node {
+    /// Returns whether anything is bound to the event exchange, and tells the sessions if that has
+    /// changed.
+    pub(super) fn follow_event_bindings(&self) -> bool {
+        let is_wanted = self.metadata().table().read().has_event_bindings();
+        if self.events().set_wanted(is_wanted) {
+            (self.messenger).broadcast_to_sessions(|| InboxMessage::EventBindingsChanged);
+        }
+        is_wanted
+    }
+
     /// Passes a node-level message to the subsystem that it concerns.
     fn handle_node_message(&self, from: NodeId, message: NodeMessage) {
         match message {
@@ -301,6 +327,7 @@ impl Node {
             }
             NodeMessage::StreamSpace { is_short } => self.alarms.set_stream_space(from, is_short),
             NodeMessage::Usage(usage) => self.access.usage.set_peer_usage(from, Some(usage)),
+            NodeMessage::Presence(updates) => self.events().report(Report::FromPeer(from, updates)),
         }
     }
 }

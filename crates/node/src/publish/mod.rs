@@ -14,7 +14,10 @@
 mod append;
 mod batches;
 mod cc_keys;
+pub(crate) mod events;
+mod firehose;
 pub(crate) mod history;
+mod interceptors;
 pub(crate) mod internal;
 pub(crate) mod replies;
 mod routes;
@@ -25,6 +28,7 @@ mod standalone;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use firehose::TracedDelivery;
 pub(crate) use routing::PublishingUser;
 pub(crate) use staged::StagedMessage;
 
@@ -120,6 +124,7 @@ pub(crate) struct Publisher {
     receipts: Vec<(u64, bool)>,
     /// The workers that hold state for this session.
     contacted_workers: BTreeSet<WorkerAddress>,
+    pub(crate) firehose: firehose::Firehose,
 }
 
 impl Publisher {
@@ -142,6 +147,7 @@ impl Publisher {
             outcomes: Vec::new(),
             receipts: Vec::new(),
             contacted_workers: BTreeSet::new(),
+            firehose: firehose::Firehose::default(),
         }
     }
 

@@ -4,7 +4,7 @@
 //! Cost: a route and its permissions are looked up once per routing table version, and then cached.
 
 use super::routes::{CachedRoute, Hop, RouteCache, RouteKey};
-use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, cc_keys};
+use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, cc_keys, interceptors};
 use crate::auth::audit::{self, Actor};
 use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
@@ -72,9 +72,16 @@ impl Publisher {
         message: &OutgoingMessage<'_>,
         then: impl FnOnce(&mut Self, &OutgoingMessage<'_>, &[Hop], HeaderRouting<'_>) -> R,
     ) -> Result<R, Refusal> {
+        let config = &self.handles.cluster.local.config;
+        let stamped = interceptors::stamp(config, message.properties);
+        let message = &OutgoingMessage {
+            properties: stamped.as_deref().unwrap_or(message.properties),
+            ..*message
+        };
         let mut hops = Hops::new();
         if !property_flags(message.properties).is_ok_and(|f| f.has_headers()) {
             self.resolve_route(publishing_user, message, &[], &mut hops)?;
+            self.trace_publish(publishing_user, message, &hops);
             return Ok(then(self, message, &hops, HeaderRouting::default()));
         }
         let properties = Properties::parse(message.properties)
@@ -83,6 +90,7 @@ impl Publisher {
         self.resolve_route(publishing_user, message, &cc_keys, &mut hops)?;
         let flags = self.flags(&hops, &properties)?;
         self.settle_before_keyed_publish(&hops, properties.headers.unwrap_or_default());
+        self.trace_publish(publishing_user, message, &hops);
         let keeps_bcc = flags.has(RecordFlags::HAS_BCC);
         let rewritten = (!keeps_bcc)
             .then(|| properties.without_header("BCC"))

@@ -153,6 +153,8 @@ fn start_publish(
         .publisher
         .publish(&publishing_user, message, Some(tag))?;
     session.publisher.count_traffic(Instant::now());
+    // An unroutable message awaits no outcome, but may have a firehose copy to send.
+    session.publisher.flush();
     Ok(queues)
 }
 

@@ -21,6 +21,8 @@ pub struct ApplyOutput {
     pub changes: Vec<RecordChange>,
     /// Events for other subsystems to handle.
     pub events: Vec<TableEvent>,
+    /// For each command, the range of `changes` that it made.
+    pub changes_by_command: Vec<std::ops::Range<usize>>,
 }
 
 /// A write or deletion of one record.
@@ -30,6 +32,8 @@ pub struct RecordChange {
     pub key: Vec<u8>,
     /// The new value, or `None` if the record was deleted.
     pub value: Option<Vec<u8>>,
+    /// The value before the change, or `None` if the record is new.
+    pub previous: Option<Vec<u8>>,
 }
 
 /// A table change that other subsystems must handle.
@@ -135,6 +139,7 @@ impl Table {
         let (mut next, mut spare) = (0u16, QUEUE_IDS_PER_ENTRY - commands.len());
         let mut outcomes = Vec::with_capacity(commands.len());
         for command in commands {
+            let first_change = applied.changes.len();
             outcomes.push(if let Command::Import { definitions } = command {
                 let queues = import::queue_count(definitions, self.level());
                 if queues > spare {
@@ -148,6 +153,7 @@ impl Table {
             } else {
                 self.apply_one(QueueId::new(index, next), command, applied)
             });
+            (applied.changes_by_command).push(first_change..applied.changes.len());
             next = next.wrapping_add(1);
         }
         outcomes

@@ -15,6 +15,7 @@ use crate::table::bindings::DestinationSlot;
 use crate::table::queue::Queue;
 use crate::table::view::QueueView;
 use crate::text;
+use crate::vhost::system_exchanges::is_system_exchange;
 use std::borrow::Cow;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
 use warren_model::{CommandOutcome, Refusal, SessionId};
@@ -270,6 +271,14 @@ impl Table {
                 Destination::Queue(name) => text::no_queue(&binding.vhost, name),
                 Destination::Exchange(name) => text::no_exchange(&binding.vhost, name),
             });
+        }
+        if let Destination::Exchange(name) = &binding.destination
+            && is_system_exchange(name.as_bytes())
+        {
+            return Err(Refusal::access_refused(format!(
+                "{} cannot be the destination of a binding: only the broker publishes to it",
+                text::exchange(&binding.vhost, name)
+            )));
         }
         self.exchanges[source]
             .matcher

@@ -39,7 +39,7 @@ impl Table {
             let exchange = Exchange::new(vhost, exchange, kind, [true, false, false], b"", name)?;
             self.insert_exchange(exchange, applied);
         }
-        Ok(())
+        self.add_system_exchanges(vhost, applied)
     }
 
     pub(crate) fn index_vhost(&mut self, name: &str) -> u32 {
@@ -178,7 +178,7 @@ impl Table {
         }
     }
 
-    fn insert_exchange(&mut self, exchange: Exchange, applied: &mut ApplyOutput) {
+    pub(crate) fn insert_exchange(&mut self, exchange: Exchange, applied: &mut ApplyOutput) {
         let key = record::exchange_key(self.vhost_name(exchange.vhost), &exchange.name);
         self.put(applied, key, exchange.to_value());
         self.index_exchange(exchange);

@@ -462,6 +462,7 @@ impl Table {
                 value,
             ),
         }
+        self.add_all_system_exchanges(applied);
         self.recompile_policies();
     }
 

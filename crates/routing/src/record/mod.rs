@@ -10,6 +10,7 @@
 mod decode;
 pub(crate) mod describe;
 mod encode;
+pub(crate) mod events;
 pub(crate) mod restore;
 
 pub(crate) use encode::*;

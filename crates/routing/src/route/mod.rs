@@ -21,6 +21,7 @@ use crate::table::Table;
 use crate::table::bindings::DestinationSlot;
 use crate::table::hash::NumberSet;
 use crate::text;
+use crate::vhost::system_exchanges::is_system_exchange;
 use origin::{Chooser, Locality};
 use warren_model::command::QueueLocation;
 use warren_model::{QueueId, Refusal, mutant};
@@ -238,7 +239,7 @@ impl Table {
     }
 
     /// Like [`Self::route`], but for messages that the broker publishes itself, which may be sent
-    /// to an internal exchange.
+    /// to an internal exchange other than a system exchange.
     ///
     /// # Errors
     /// If the exchange does not exist, or an exchange needs properties that are malformed.
@@ -247,6 +248,9 @@ impl Table {
         publish: &Publish<'_>,
         out: &mut Route,
     ) -> Result<(), RouteError> {
+        if is_system_exchange(publish.exchange) {
+            return self.route(publish, out);
+        }
         self.route_from(self.resolve_any_exchange(publish), publish, out)
     }
 
@@ -281,7 +285,7 @@ impl Table {
         })
     }
 
-    fn route_from(
+    pub(crate) fn route_from(
         &self,
         start: Result<(u32, Option<u32>), RouteError>,
         publish: &Publish<'_>,
@@ -357,7 +361,7 @@ impl Table {
     }
 
     /// Like `resolve_exchange`, but accepts internal exchanges.
-    fn resolve_any_exchange(
+    pub(crate) fn resolve_any_exchange(
         &self,
         publish: &Publish<'_>,
     ) -> Result<(u32, Option<u32>), RouteError> {
@@ -434,7 +438,11 @@ impl Table {
     /// Returns the slot of the exchange's alternate exchange, if one is configured and exists.
     pub(crate) fn alternate(&self, slot: u32) -> Option<u32> {
         let exchange = &self.exchanges[slot];
-        self.find_exchange(exchange.vhost, exchange.alternate()?.as_bytes())
+        let alternate = exchange.alternate()?.as_bytes();
+        if is_system_exchange(alternate) || is_system_exchange(exchange.name.as_bytes()) {
+            return None;
+        }
+        self.find_exchange(exchange.vhost, alternate)
     }
 
     pub(crate) fn route_by_queue_name(

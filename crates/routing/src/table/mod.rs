@@ -336,6 +336,7 @@ impl Table {
         applied.changes.push(RecordChange {
             key,
             value: Some(value),
+            previous: None,
         });
     }
 
@@ -348,13 +349,22 @@ impl Table {
         value: Vec<u8>,
     ) {
         self.digest.remove(&key, old);
-        self.put(applied, key, value);
+        self.digest.add(&key, &value);
+        applied.changes.push(RecordChange {
+            key,
+            value: Some(value),
+            previous: Some(old.to_vec()),
+        });
     }
 
     /// Removes a record from the digest and reports the deletion.
     pub(crate) fn erase(&mut self, applied: &mut ApplyOutput, key: Vec<u8>, old: &[u8]) {
         self.digest.remove(&key, old);
-        applied.changes.push(RecordChange { key, value: None });
+        applied.changes.push(RecordChange {
+            key,
+            value: None,
+            previous: Some(old.to_vec()),
+        });
     }
 }
 

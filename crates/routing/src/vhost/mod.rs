@@ -3,4 +3,5 @@
 pub(crate) mod details;
 pub(crate) mod limits;
 pub(crate) mod parameters;
+pub(crate) mod system_exchanges;
 pub(crate) mod topic_permissions;

@@ -99,6 +99,8 @@ pub struct ConfigFile {
     pub auth: auth::AuthSection,
     /// Restrictions on clients in addition to RabbitMQ's permissions.
     pub authorization: AuthorizationSection,
+    /// Fields that are added to incoming messages.
+    pub interceptors: InterceptorsSection,
     /// The log.
     pub log: LogSection,
     /// The audit log.
@@ -423,6 +425,18 @@ pub struct AuthorizationSection {
     /// Whether publishers also need write permission on each destination queue. Queues without that
     /// permission are skipped. Must be the same on all nodes.
     pub queue_write_checks: bool,
+    /// Whether binding to `amq.rabbitmq.event` needs only read permission, and no user tag.
+    pub open_event_exchange: bool,
+}
+
+/// `[interceptors]`
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct InterceptorsSection {
+    /// When publishes get their arrival time in `timestamp` and the header `timestamp_in_ms`.
+    pub timestamp: warren_node::Stamping,
+    /// When publishes get the node's name in the header `x-routed-by`.
+    pub routing_node: warren_node::Stamping,
 }
 
 /// `[log]`

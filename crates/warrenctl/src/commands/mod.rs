@@ -16,6 +16,7 @@ pub mod migrate;
 pub mod rabbitmqctl;
 pub mod routing;
 pub mod topology;
+pub mod trace;
 pub mod users;
 
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
@@ -324,6 +325,7 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
     };
     let result = match &arguments.noun {
         Noun::Doctor(options) => doctor::run(&context, options),
+        Noun::Trace(options) => trace::run(&context, options),
         Noun::Cluster(verb) => cluster::run(&context, verb),
         Noun::Ring(verb) => ring::run(&context, verb),
         Noun::Routing(verb) => routing::run(&context, verb),

@@ -9,11 +9,12 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 
 /// The top-level modules, from first to last.
-const LAYERS: [&str; 15] = [
+const LAYERS: [&str; 16] = [
     "config",
     "spans",
     "local",
     "stats",
+    "events",
     "cluster",
     "auth",
     "alarms",

@@ -22,10 +22,11 @@ use crate::api::users;
 use serde_json::{Map, Value as Json};
 use std::collections::{HashMap, HashSet};
 use warren_model::Definition;
+use warren_model::FeatureLevel;
 use warren_model::command::{Binding, DeclareExchange, Destination};
 use warren_node::Node;
 use warren_protocol::{Table as FieldTable, Value};
-use warren_routing::{STREAM, Table, is_predeclared};
+use warren_routing::{STREAM, Table, is_predeclared, system_exchanges};
 
 /// The name prefix of built-in exchanges.
 const BUILT_IN_PREFIX: &str = "amq.";
@@ -177,6 +178,8 @@ impl ImportedObjects {
         };
         let has_exchange = |name: &String| {
             is_predeclared(name)
+                || (table.level() >= FeatureLevel::SYSTEM_EXCHANGES
+                    && system_exchanges(vhost).contains(&name.as_str()))
                 || is_imported(&self.exchanges, name)
                 || table.exchange(vhost, name).is_some()
         };

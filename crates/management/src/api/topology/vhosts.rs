@@ -16,10 +16,10 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::Instant;
-use warren_model::Command;
 use warren_model::command::{ParameterKey, Permission, VhostDetails};
+use warren_model::{Command, FeatureLevel};
 use warren_node::{Node, NodeResponses, VhostTotals};
-use warren_routing::{Table, queue_types};
+use warren_routing::{Table, queue_types, tracing_key};
 
 /// The queue type used if a virtual host sets no default.
 pub(crate) const DEFAULT_QUEUE_TYPE: &str = "classic";
@@ -28,9 +28,9 @@ pub(crate) const UNSET: &str = "undefined";
 /// RabbitMQ 3.11's name for `default_queue_type`, which some clients still send.
 const LEGACY_TYPE_FIELD: &str = "defaultqueuetype";
 
-/// The parameter component that stores a virtual host's deletion protection. A parameter is used
-/// because nodes running older releases can store it too.
-pub(crate) const COMPONENT: &str = "vhost-metadata";
+/// The parameter component that stores a virtual host's deletion protection and tracing flag. A
+/// parameter is used because nodes running older releases can store it too.
+pub(crate) const COMPONENT: &str = warren_routing::VHOST_FLAGS_COMPONENT;
 /// The name of the deletion protection parameter and of its JSON field.
 const PROTECTED: &str = "protected_from_deletion";
 
@@ -62,6 +62,29 @@ pub(crate) fn parse_protection(body: &JsonBody) -> Result<Option<bool>, Error> {
     }
 }
 
+/// Returns the command that turns a virtual host's firehose on or off, if `body` changes it.
+pub(crate) fn parse_tracing(
+    table: &Table,
+    vhost: &str,
+    body: &JsonBody,
+) -> Result<Option<Command>, Error> {
+    if body.0.get("tracing").is_none_or(Value::is_null) {
+        return Ok(None);
+    }
+    let is_on = body.flag("tracing")?;
+    if is_on && table.level() < FeatureLevel::SYSTEM_EXCHANGES {
+        return Err(Error::bad_request(
+            "tracing requires a newer release on all nodes",
+        ));
+    }
+    Ok(
+        (is_on != table.is_tracing(vhost)).then(|| Command::PutParameter {
+            parameter: tracing_key(vhost),
+            value: is_on.to_string(),
+        }),
+    )
+}
+
 fn vhost_json(table: &Table, name: &str) -> Value {
     let metadata_fields = table.vhost_details(name).cloned().unwrap_or_default();
     let default = metadata_fields
@@ -76,7 +99,7 @@ fn vhost_json(table: &Table, name: &str) -> Value {
         "default_queue_type": default,
         "metadata": {"description": metadata_fields.description, "tags": metadata_fields.tags, "default_queue_type": default},
         "protected_from_deletion": is_protected,
-        "tracing": false,
+        "tracing": table.is_tracing(name),
     });
     if is_protected {
         row["metadata"][PROTECTED] = true.into();
@@ -266,6 +289,7 @@ pub(crate) async fn put(
         )
     };
     let protection = parse_protection(&body)?;
+    let tracing = parse_tracing(&node.metadata().table().read(), &name, &body)?;
     propose_change(&node, Command::PutVhost { name: name.clone() }).await?;
     if let Some(details) = metadata_fields {
         let vhost = name.clone();
@@ -273,6 +297,9 @@ pub(crate) async fn put(
     }
     if let Some(is_protected) = protection {
         propose_change(&node, set_protection(&name, is_protected)).await?;
+    }
+    if let Some(command) = tracing {
+        propose_change(&node, command).await?;
     }
     if existed {
         return Ok(StatusCode::NO_CONTENT);

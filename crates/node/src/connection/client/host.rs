@@ -11,18 +11,22 @@ use crate::auth::proposals::refusal_for;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{ControlAction, QueueRequestKind, SettlementItem};
 use crate::connection::exclusives::InFlightCounter;
+use crate::events::ClientObject;
 use crate::publish::BatchTarget;
 use crate::publish::replies::{self, Recipient, ReplyAddress};
 use crate::stats::churn::ChurnEvent;
 use tokio::time::Instant;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, QueueLocation, UserLimit};
+use warren_model::message::Message;
 use warren_model::{
     Command, ConsumerOptions, QueueRef, Refusal, SessionId, Settlement, ShardId, Subscription,
 };
 use warren_routing::{
     binding_record_key, check_not_default, exchange_record_key, queue_record_key,
 };
-use warren_session::{DeclareCheck, Host, HostReply, HostRequest, Publish, PublishStatus};
+use warren_session::{
+    ConsumerStatus, DeclareCheck, Host, HostReply, HostRequest, Publish, PublishStatus,
+};
 
 impl Host for Client {
     fn now_ms(&self) -> u64 {
@@ -110,6 +114,27 @@ impl Host for Client {
             handles.access.usage_changed();
         }
         Ok(())
+    }
+
+    fn channel_opened(&mut self, channel: u16) {
+        self.report_channel(channel, true);
+    }
+
+    fn channel_closed(&mut self, channel: u16) {
+        self.report_closed(ClientObject::Channel(channel));
+    }
+
+    fn consumer_started(&mut self, consumer: &ConsumerStatus<'_>) {
+        self.report_consumer(consumer, true);
+    }
+
+    fn consumer_cancelled(&mut self, consumer: u32) {
+        self.report_closed(ClientObject::Consumer(consumer));
+    }
+
+    #[inline]
+    fn delivered(&mut self, consumer: u32, channel: u16, redelivered: bool, message: &Message<'_>) {
+        self.trace_delivery(consumer, channel, redelivered, message);
     }
 
     fn can_buffer_content(&self) -> bool {
@@ -602,6 +627,7 @@ impl Host for Client {
     }
 
     fn release(&mut self, consumer: u32) {
+        self.report_closed(ClientObject::Consumer(consumer));
         self.flush();
         self.consumer_call(consumer, ControlAction::Release);
         self.streams.remove(consumer, None);
@@ -675,7 +701,8 @@ impl Client {
 
     fn may_bind(&self, command: &Binding) -> Result<(), Refusal> {
         let table = self.handles.cluster.metadata().table().read();
-        self.principal.check_binding(&table, &self.vhost, command)
+        self.principal.check_binding(&table, &self.vhost, command)?;
+        (self.handles.access).check_event_binding(&table, &self.principal, command)
     }
 
     /// Predicts the effect of a command on one record from the local routing table.

@@ -7,6 +7,7 @@
 //! reattached with their unacked messages.
 
 mod credit;
+mod events;
 mod failover;
 mod host;
 mod locks;
@@ -226,6 +227,7 @@ pub(crate) struct Client {
     withheld: Option<BTreeMap<u32, u32>>,
     credit_pool: CreditPool,
     log: ClientLog,
+    events: events::ClientEvents,
 }
 
 impl Client {
@@ -268,6 +270,7 @@ impl Client {
             withheld: None,
             credit_pool: CreditPool::default(),
             log: ClientLog::default(),
+            events: events::ClientEvents::default(),
         }
     }
 
@@ -524,6 +527,7 @@ impl Client {
         if self.release_usage() {
             self.handles.access.usage_changed();
         }
+        self.end_events();
         self.publisher.notify_session_end();
         if self.exclusive {
             self.handles

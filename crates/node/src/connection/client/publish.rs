@@ -52,6 +52,7 @@ impl Client {
             body: publish.body,
         };
         let series = publish.channel;
+        self.publisher.firehose.channel = series;
         let tag = publish
             .sequence
             .map(|sequence| PublishTag { series, sequence });

@@ -246,6 +246,11 @@ impl Client {
                 {
                     self.attachments.remove(consumer);
                 }
+                if let (QueueRequestKind::Purge, QueueResponse::MessageCount(purged)) =
+                    (&request.kind, &response)
+                {
+                    self.report_purge(request.queue.id, *purged);
+                }
                 session.reply(request.channel, id, to_reply(response), self);
             }
         }

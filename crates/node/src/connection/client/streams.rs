@@ -36,6 +36,8 @@ pub(super) struct StreamConsumers {
     ready: BTreeSet<u32>,
     /// The consumer that delivered last. The others take their turns before it delivers again.
     last_served: u32,
+    /// The stream whose messages are being written, for the firehose.
+    pub(super) delivering: Option<QueueId>,
     /// Whether a [`StreamEvent::Resume`] is in the inbox.
     is_resuming: bool,
     /// The size of the consumers' batches.
@@ -217,7 +219,9 @@ impl Client {
             streams.last_served = number;
             // The session calls back into this client, so the consumer cannot stay borrowed.
             if let Some(mut consumer) = streams.consumers.remove(&number) {
+                self.streams.delivering = Some(consumer.stream);
                 self.deliver_to(session, number, &mut consumer, output_max);
+                self.streams.delivering = None;
                 self.streams.consumers.insert(number, consumer);
             }
         }

@@ -46,6 +46,7 @@ impl InboxMessage {
             | Self::Describe(..)
             | Self::UserDeleted(_)
             | Self::VhostDeleted(_)
+            | Self::EventBindingsChanged
             | Self::TableReplaced => InboxPolicy::Overtake,
             Self::Queue(ToSession::Response { .. })
             | Self::Reply { .. }

@@ -3,6 +3,8 @@
 use super::Connection;
 use crate::auth::audit::{self, Actor};
 use crate::auth::login::counts::LoginProtocol;
+use crate::connection::registry;
+use crate::events::Event;
 use crate::spans;
 use warren_protocol::CONNECTION_FORCED;
 use warren_session::{CloseCause, CloseInitiator, Host as _, Phase};
@@ -27,10 +29,23 @@ impl<S> Connection<S> {
     /// log.
     pub(super) fn report_login(&self, succeeded: bool) {
         // Sessions opened by the HTTP API reuse a login that it has already counted.
-        if self.origin.local.is_some() {
+        if let Some(local) = self.origin.local {
             self.handles
                 .access
                 .count_login(LoginProtocol::Amqp, succeeded);
+            self.handles.cluster.events.emit(|| {
+                let (session, origin) = (&self.session, &self.origin);
+                let error = (!succeeded).then(|| session.refused_login().unwrap_or_default());
+                Event::login(session.user(), origin.peer, "AMQP 0-9-1", error)
+                    .with(
+                        "connection_name",
+                        registry::name(self.client.number(), origin),
+                    )
+                    .with("connection_type", "network")
+                    .with("auth_mechanism", session.mechanism())
+                    .with("ssl", origin.tls.is_some())
+                    .with_local(local)
+            });
         }
         if let Some(reason) = self.session.refused_login() {
             let actor = self.actor();
@@ -44,6 +59,7 @@ impl<S> Connection<S> {
         audit::connected(&actor, self.session.vhost(), self.session.client());
         self.span = spans::connection(&actor.user, self.session.vhost(), &actor.peer);
         self.client.start_logging(&self.session);
+        self.client.start_events(&self.session);
         tracing::info!(
             peer = %self.origin.peer,
             user = self.session.user(),

@@ -230,6 +230,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.tick(now);
             self.client.refresh();
             self.client.check_credentials(&mut self.session, now);
+            self.client.follow_event_bindings(&self.session, false);
             let is_reading = self.client_is_reading();
             self.client.set_reading(is_reading);
             for message in messages.drain(..) {
@@ -555,6 +556,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             // Handled above.
             InboxMessage::Describe(..) => {}
             InboxMessage::UserDeleted(user) => client.user_deleted(session, &user),
+            // Every iteration checks the bindings.
+            InboxMessage::EventBindingsChanged => {}
             InboxMessage::VhostDeleted(vhost) => session.vhost_deleted(&vhost, client),
             InboxMessage::TableReplaced => client.table_replaced(session),
         }

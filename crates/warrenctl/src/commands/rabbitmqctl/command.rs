@@ -252,12 +252,12 @@ pub enum Command {
     /// Not supported; explains where to find the configuration.
     #[command(after_help = "Example: warrenctl environment")]
     Environment,
-    /// Not supported; names the alternatives to message tracing.
+    /// Turn on a virtual host's firehose on all nodes.
     #[command(after_help = "Example: warrenctl trace_on -p /")]
-    TraceOn(IgnoredArgs),
-    /// Not supported; message tracing is never enabled.
+    TraceOn(TracedVhost),
+    /// Turn off a virtual host's firehose on all nodes.
     #[command(after_help = "Example: warrenctl trace_off -p /")]
-    TraceOff(IgnoredArgs),
+    TraceOff(TracedVhost),
 }
 
 /// Arguments of `list_queues`.
@@ -305,6 +305,22 @@ pub struct Vhost {
     /// Virtual host.
     #[arg(short = 'p', long = "vhost", default_value = "/")]
     pub(super) vhost: String,
+}
+
+/// Arguments of `trace_on` and `trace_off`.
+#[derive(Debug, Args)]
+pub struct TracedVhost {
+    #[command(flatten)]
+    option: Vhost,
+    /// Virtual host, as an alternative to -p.
+    #[arg(value_name = "VHOST", conflicts_with = "vhost")]
+    name: Option<String>,
+}
+
+impl TracedVhost {
+    pub(super) fn name(&self) -> &str {
+        self.name.as_deref().unwrap_or(&self.option.vhost)
+    }
 }
 
 /// Arguments of the list commands that apply to one virtual host.

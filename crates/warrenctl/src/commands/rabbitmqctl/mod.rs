@@ -304,9 +304,8 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         Command::Environment => unsupported(
             "a node's configuration is in the file passed to `warren --config FILE`; `warrenctl node show` prints the resulting limits",
         ),
-        Command::TraceOn(_) | Command::TraceOff(_) => unsupported(
-            "message tracing is not supported; use `warrenctl routing explain` to see how a message is routed, or `warrenctl message get` to inspect a queue",
-        ),
+        Command::TraceOn(target) => vhost::set_tracing(context, target.name(), true),
+        Command::TraceOff(target) => vhost::set_tracing(context, target.name(), false),
     }
 }
 

@@ -46,6 +46,9 @@ pub struct Declare {
     /// Protect the virtual host from deletion: true or false.
     #[arg(long, value_name = "BOOL")]
     protected_from_deletion: Option<bool>,
+    /// Copy publishes and deliveries to amq.rabbitmq.trace: true or false.
+    #[arg(long, value_name = "BOOL")]
+    tracing: Option<bool>,
 }
 
 /// Argument that names a virtual host.
@@ -95,6 +98,9 @@ pub fn declare(context: &Context, options: &Declare) -> Result<(), Failure> {
     if let Some(is_protected) = options.protected_from_deletion {
         body["protected_from_deletion"] = json!(is_protected);
     }
+    if let Some(is_on) = options.tracing {
+        body["tracing"] = json!(is_on);
+    }
     let done = format!("vhost '{}' declared", options.name);
     context.send_change(Method::Put, &path(&options.name), Some(&body), &done)
 }
@@ -103,6 +109,22 @@ pub fn declare(context: &Context, options: &Declare) -> Result<(), Failure> {
 pub fn update(context: &Context, options: &Declare) -> Result<(), Failure> {
     context.client.get(&path(&options.name), &[])?;
     declare(context, options)
+}
+
+/// Returns whether a virtual host's firehose is on. Fails if the virtual host does not exist.
+pub fn is_tracing(context: &Context, name: &str) -> Result<bool, Failure> {
+    Ok(context.client.get(&path(name), &[])?["tracing"] == true)
+}
+
+/// Turns a virtual host's firehose on or off. Fails if the virtual host does not exist.
+pub fn set_tracing(context: &Context, name: &str, is_on: bool) -> Result<(), Failure> {
+    is_tracing(context, name)?;
+    let state = if is_on { "on" } else { "off" };
+    let (body, done) = (
+        json!({"tracing": is_on}),
+        format!("tracing is {state} in vhost '{name}'"),
+    );
+    context.send_change(Method::Put, &path(name), Some(&body), &done)
 }
 
 /// Deletes a virtual host without prompting.

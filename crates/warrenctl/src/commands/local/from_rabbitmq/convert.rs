@@ -81,6 +81,7 @@ impl Conversion {
         conversion.convert_logins()?;
         conversion.convert_auth()?;
         conversion.convert_log()?;
+        conversion.convert_interceptors();
         for setting in std::mem::take(&mut conversion.settings.0) {
             if reasons::is_unnecessary(&setting) {
                 conversion.unnecessary.push(setting);
@@ -118,6 +119,18 @@ impl Conversion {
 
     pub(super) fn skip(&mut self, setting: Setting, reason: impl Into<String>) {
         self.skipped.push((setting, reason.into()));
+    }
+
+    /// Converts the interceptors, which RabbitMQ enables by the presence of `overwrite`.
+    fn convert_interceptors(&mut self) {
+        for name in ["timestamp", "routing_node"] {
+            let key = format!("message_interceptors.incoming.set_header_{name}.overwrite");
+            if let Some(setting) = self.settings.take(&key) {
+                let overwrites = setting.value.eq_ignore_ascii_case("true");
+                let mode = if overwrites { "always" } else { "if-missing" };
+                self.set(&format!("interceptors.{name}"), mode);
+            }
+        }
     }
 
     /// Skips the settings whose value is not in the file.

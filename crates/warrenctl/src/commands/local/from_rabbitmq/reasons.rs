@@ -239,10 +239,13 @@ const REASONS: &[(&[&str], &str)] = &[
         "Warren speaks only AMQP 0-9-1",
     ),
     (
+        &["event_exchange."],
+        "amq.rabbitmq.event is always in the virtual host /",
+    ),
+    (
         &[
             "shovel.",
             "federation.",
-            "event_exchange.",
             "tracing.",
             "trust_store.",
             "message_interceptors.",

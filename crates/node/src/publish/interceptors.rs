@@ -1,0 +1,65 @@
+//! Stamps incoming messages with their arrival time and the name of the node that routes them.
+//!
+//! A message is stamped once, before it is routed, so headers exchanges see the stamps and a resent
+//! batch is identical.
+
+use crate::config::{Config, Stamping};
+use warren_protocol::{Properties, TableBuilder, Value, header_frame_len};
+
+/// Returns the message's properties with the stamps that `config` enables. Returns `None` if there
+/// are none, or if the properties are malformed or would then exceed a frame.
+#[inline]
+pub(super) fn stamp(config: &Config, encoded: &[u8]) -> Option<Vec<u8>> {
+    match (
+        config.settings.stamp_timestamp,
+        config.settings.stamp_routing_node,
+    ) {
+        (Stamping::Off, Stamping::Off) => None,
+        _ => add_stamps(config, encoded),
+    }
+}
+
+fn add_stamps(config: &Config, encoded: &[u8]) -> Option<Vec<u8>> {
+    let settings = &config.settings;
+    let (time, node) = (settings.stamp_timestamp, settings.stamp_routing_node);
+    let mut properties = Properties::parse(encoded).ok()?;
+    let (original, now_ms) = (
+        properties.headers.unwrap_or_default(),
+        (settings.wall_clock_ms)(),
+    );
+    if time.writes(properties.timestamp.is_some()) {
+        properties.timestamp = Some(now_ms / 1000);
+    }
+    let stamps = [
+        (time, "timestamp_in_ms", Value::I64(now_ms.cast_signed())),
+        (node, "x-routed-by", Value::LongStr(config.name.as_bytes())),
+    ]
+    .map(|(mode, name, value)| {
+        mode.writes(original.get(name).is_some())
+            .then_some((name, value))
+    });
+    let mut headers = TableBuilder::new();
+    for (name, value) in original.iter() {
+        if !stamps.iter().flatten().any(|(stamp, _)| name == *stamp) {
+            headers.put_value(name.as_bytes(), &value);
+        }
+    }
+    for (name, value) in stamps.iter().flatten() {
+        headers.put_value(name.as_bytes(), value);
+    }
+    properties.headers = Some(headers.as_table());
+    let mut stamped = Vec::new();
+    properties.encode(&mut stamped);
+    let frame_max = settings.limits.frame_max as usize;
+    (frame_max == 0 || header_frame_len(stamped.len()) <= frame_max).then_some(stamped)
+}
+
+impl Stamping {
+    fn writes(self, is_present: bool) -> bool {
+        match self {
+            Self::Off => false,
+            Self::IfMissing => !is_present,
+            Self::Always => true,
+        }
+    }
+}

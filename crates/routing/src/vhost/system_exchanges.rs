@@ -1,0 +1,109 @@
+//! The exchanges to which only the broker publishes: the event exchange and the firehose.
+//!
+//! They are ordinary records, created with their virtual host or when the cluster reaches
+//! [`FeatureLevel::SYSTEM_EXCHANGES`].
+//!
+//! Invariant: a message enters them only through [`Table::route_system_message`], so clients cannot
+//! forge one, and leaves them only through a binding. They are never a binding's destination or a
+//! dead-letter exchange, and take no part in alternate exchanges.
+
+use crate::command::apply::ApplyOutput;
+use crate::exchange::Exchange;
+use crate::route::{Publish, Route, RouteError};
+use crate::table::Table;
+use warren_model::command::ParameterKey;
+use warren_model::{FeatureLevel, Refusal};
+
+/// The topic exchange of [`EVENT_VHOST`] that carries the events of the whole cluster.
+pub const EVENT_EXCHANGE: &str = "amq.rabbitmq.event";
+/// The virtual host of [`EVENT_EXCHANGE`].
+pub const EVENT_VHOST: &str = "/";
+/// The topic exchange of every virtual host that carries copies of its publishes and deliveries.
+pub const TRACE_EXCHANGE: &str = "amq.rabbitmq.trace";
+/// The parameter component that stores the flags of a virtual host.
+pub const VHOST_FLAGS_COMPONENT: &str = "vhost-metadata";
+
+/// Returns whether only the broker may publish to the exchange with this name.
+pub(crate) fn is_system_exchange(name: &[u8]) -> bool {
+    name == TRACE_EXCHANGE.as_bytes() || name == EVENT_EXCHANGE.as_bytes()
+}
+
+/// Returns the system exchanges of a virtual host.
+pub fn system_exchanges(vhost: &str) -> &'static [&'static str] {
+    match vhost {
+        EVENT_VHOST => &[EVENT_EXCHANGE, TRACE_EXCHANGE],
+        _ => &[TRACE_EXCHANGE],
+    }
+}
+
+/// Returns the key of the parameter that is `true` while a virtual host's firehose is on.
+pub fn tracing_key(vhost: &str) -> ParameterKey {
+    ParameterKey {
+        vhost: vhost.to_owned(),
+        component: VHOST_FLAGS_COMPONENT.to_owned(),
+        name: "tracing".to_owned(),
+    }
+}
+
+impl Table {
+    /// Creates the system exchanges that a virtual host lacks, if the feature level allows them.
+    pub(crate) fn add_system_exchanges(
+        &mut self,
+        vhost: u32,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
+        if self.level() < FeatureLevel::SYSTEM_EXCHANGES {
+            return Ok(());
+        }
+        let vhost_name = self.vhost_name(vhost).clone();
+        for name in system_exchanges(&vhost_name) {
+            if self.find_exchange(vhost, name.as_bytes()).is_none() {
+                let flags = [true, false, true];
+                let exchange = Exchange::new(vhost, name, "topic", flags, b"", &vhost_name)?;
+                self.insert_exchange(exchange, applied);
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the system exchanges of all virtual hosts after the feature level has risen.
+    pub(crate) fn add_all_system_exchanges(&mut self, applied: &mut ApplyOutput) {
+        for vhost in self.vhost_numbers.values().copied().collect::<Vec<_>>() {
+            let added = self.add_system_exchanges(vhost, applied);
+            debug_assert!(added.is_ok(), "a topic exchange needs no arguments");
+        }
+    }
+
+    /// Returns whether anything is bound to the event exchange.
+    pub fn has_event_bindings(&self) -> bool {
+        self.has_bindings(EVENT_VHOST, EVENT_EXCHANGE)
+    }
+
+    /// Returns whether a virtual host's firehose is on.
+    pub fn is_tracing(&self, vhost: &str) -> bool {
+        !self.parameters.is_empty() && self.parameter(&tracing_key(vhost)) == Some("true")
+    }
+
+    /// Returns whether a virtual host's firehose is on and anything is bound to it.
+    pub fn needs_trace_copies(&self, vhost: &str) -> bool {
+        self.has_bindings(vhost, TRACE_EXCHANGE) && self.is_tracing(vhost)
+    }
+
+    fn has_bindings(&self, vhost: &str, exchange: &str) -> bool {
+        let slot = (self.find_vhost(vhost))
+            .and_then(|vhost| self.find_exchange(vhost, exchange.as_bytes()));
+        slot.is_some_and(|slot| self.exchanges[slot].outgoing.len > 0)
+    }
+
+    /// Like [`Self::route`], for an event or a firehose copy.
+    ///
+    /// # Errors
+    /// If the exchange does not exist, or an exchange needs properties that are malformed.
+    pub fn route_system_message(
+        &self,
+        publish: &Publish<'_>,
+        out: &mut Route,
+    ) -> Result<(), RouteError> {
+        self.route_from(self.resolve_any_exchange(publish), publish, out)
+    }
+}

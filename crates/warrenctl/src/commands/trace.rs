@@ -1,0 +1,343 @@
+//! `warrenctl trace`: follows a virtual host's firehose.
+//!
+//! The command binds a bounded, expiring queue to `amq.rabbitmq.trace` and polls it over the HTTP
+//! API. If tracing is off, the command turns it on, and the last such command to end turns it off
+//! again. The names of their queues tell them about each other.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+use serde_json::{Value, json};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use crate::cli::{self, Format};
+use crate::client::{Method, segment};
+use crate::commands::Context;
+use crate::commands::topology::vhost;
+use crate::failure::Failure;
+use crate::{escape, output};
+
+const TRACE_EXCHANGE: &str = "amq.rabbitmq.trace";
+/// The queue name prefix of a command that leaves the tracing flag alone.
+const QUEUE_PREFIX: &str = "warrenctl.trace.";
+/// The queue name prefix of a command that must turn tracing off if it is the last to end.
+const TEMPORARY_PREFIX: &str = "warrenctl.trace.temporary.";
+/// The queue of a command that was killed is deleted after this time without a get.
+const QUEUE_EXPIRES_MS: u64 = 60_000;
+/// The longest time between two gets.
+const RENEW_INTERVAL: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The queue drops its oldest copies beyond these limits.
+const QUEUE_LENGTH_MAX: u64 = 10_000;
+const QUEUE_BYTES_MAX: u64 = 64 << 20;
+const COPIES_PER_REQUEST: u64 = 500;
+const COLUMNS: [&str; 7] = [
+    "event",
+    "exchange",
+    "routing_keys",
+    "queues",
+    "user",
+    "payload_bytes",
+    "payload",
+];
+
+/// Arguments of `trace`.
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Virtual host.
+    #[arg(long, default_value = "/")]
+    vhost: String,
+    /// Show only messages published to this exchange; amq.default is the default exchange.
+    #[arg(long)]
+    exchange: Option<String>,
+    /// Show only messages routed to or delivered from this queue.
+    #[arg(long)]
+    queue: Option<String>,
+    /// Show only messages with a routing key that matches this topic pattern.
+    #[arg(long, value_name = "PATTERN")]
+    key: Option<String>,
+    /// Show only the publishes and deliveries of this user.
+    #[arg(long, value_name = "USER")]
+    client_user: Option<String>,
+    /// Show only one kind of event: publish, deliver or unroutable.
+    #[arg(long, value_enum, value_name = "KIND", hide_possible_values = true)]
+    only: Option<Kind>,
+    /// Stop after this many messages.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Stop after SECONDS.
+    #[arg(long, value_name = "SECONDS", value_parser = cli::seconds)]
+    duration: Option<Duration>,
+    /// Show at most BYTES of each body.
+    #[arg(long, value_name = "BYTES", default_value_t = 200)]
+    truncate: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Kind {
+    Publish,
+    Deliver,
+    Unroutable,
+}
+
+/// Prints matching publishes and deliveries until a limit is reached or a signal arrives.
+pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
+    let stop = stop_on_signal()?;
+    let was_on = vhost::is_tracing(context, &options.vhost)?;
+    let is_temporary = !was_on || has_temporary_tracer(context, &options.vhost)?;
+    let prefix = if is_temporary {
+        TEMPORARY_PREFIX
+    } else {
+        QUEUE_PREFIX
+    };
+    let queue = format!(
+        "{prefix}{:016x}",
+        RandomState::new().hash_one(std::process::id())
+    );
+    let path = format!("/api/queues/{}/{queue}", segment(&options.vhost));
+    let arguments = json!({
+        "x-queue-type": "classic",
+        "x-expires": QUEUE_EXPIRES_MS,
+        "x-max-length": QUEUE_LENGTH_MAX,
+        "x-max-length-bytes": QUEUE_BYTES_MAX,
+    });
+    let declaration = json!({"durable": false, "arguments": arguments});
+    context
+        .client
+        .send(Method::Put, &path, Some(&declaration))?;
+    let followed = start(context, options, &queue, was_on)
+        .and_then(|()| follow(context, options, &path, &stop));
+    let deleted = context.client.send(Method::Delete, &path, None);
+    if is_temporary && !has_temporary_tracer(context, &options.vhost).unwrap_or(false) {
+        let restored = vhost::set_tracing(context, &options.vhost, false);
+        if restored.is_err() {
+            output::write_status("tracing may still be on; turn it off with `warrenctl trace_off`");
+        }
+        return followed.and(restored);
+    }
+    followed.and(deleted.map(drop))
+}
+
+/// Returns a flag that the first termination signal sets. A second one ends the process.
+fn stop_on_signal() -> Result<Arc<AtomicBool>, Failure> {
+    let stop = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM, SIGHUP] {
+        signal_hook::flag::register_conditional_default(signal, stop.clone())
+            .and_then(|_| signal_hook::flag::register(signal, stop.clone()))
+            .map_err(|error| Failure::Input(format!("failed to handle signals: {error}")))?;
+    }
+    Ok(stop)
+}
+
+fn has_temporary_tracer(context: &Context, vhost: &str) -> Result<bool, Failure> {
+    let path = format!(
+        "/api/exchanges/{}/{TRACE_EXCHANGE}/bindings/source",
+        segment(vhost)
+    );
+    let bindings = context.client.get(&path, &[])?;
+    Ok(items(&bindings).any(|binding| text(&binding["destination"]).starts_with(TEMPORARY_PREFIX)))
+}
+
+fn start(context: &Context, options: &Options, queue: &str, is_on: bool) -> Result<(), Failure> {
+    let path = format!(
+        "/api/bindings/{}/e/{TRACE_EXCHANGE}/q/{queue}",
+        segment(&options.vhost)
+    );
+    for key in options.binding_keys() {
+        let binding = json!({"routing_key": key});
+        context.client.send(Method::Post, &path, Some(&binding))?;
+    }
+    if !is_on {
+        vhost::set_tracing(context, &options.vhost, true)?;
+    }
+    context.print_status("waiting for messages; press Ctrl-C to stop");
+    Ok(())
+}
+
+fn follow(
+    context: &Context,
+    options: &Options,
+    path: &str,
+    stop: &AtomicBool,
+) -> Result<(), Failure> {
+    let (started, mut last_get) = (Instant::now(), Instant::now());
+    let (mut shown, mut has_warned) = (0, false);
+    let request = json!({
+        "count": COPIES_PER_REQUEST,
+        "ackmode": "ack_requeue_false",
+        "encoding": "auto",
+        "truncate": options.truncate,
+    });
+    while !stop.load(Ordering::Relaxed)
+        && !output::stdout_closed()
+        && options
+            .duration
+            .is_none_or(|limit| started.elapsed() < limit)
+    {
+        // A get opens a connection, which the node logs, so an idle queue is only looked at.
+        let waiting = context.client.get(path, &[])?["messages"].as_u64();
+        if waiting == Some(0) && last_get.elapsed() < RENEW_INTERVAL {
+            std::thread::sleep(POLL_INTERVAL);
+            continue;
+        }
+        if waiting >= Some(QUEUE_LENGTH_MAX) && !std::mem::replace(&mut has_warned, true) {
+            output::write_status(
+                "skipping messages: they arrive too fast; use --exchange, --queue and --only",
+            );
+        }
+        last_get = Instant::now();
+        let copies = (context.client).send(Method::Post, &format!("{path}/get"), Some(&request))?;
+        for row in items(&copies)
+            .map(to_row)
+            .filter(|row| options.matches(row))
+        {
+            print(context, &row, shown == 0)?;
+            shown += 1;
+            if options.count == Some(shown) {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Options {
+    /// Returns the bindings that select a superset of the matching copies.
+    fn binding_keys(&self) -> Vec<String> {
+        let key = |event: &str, name: Option<&str>| {
+            let exact = name.map(|name| format!("{event}.{name}"));
+            (exact.filter(|key| key.len() <= usize::from(u8::MAX))).unwrap_or(format!("{event}.#"))
+        };
+        let publish = key("publish", self.exchange_name());
+        let deliver = key("deliver", self.queue.as_deref());
+        match self.only {
+            None => vec![publish, deliver],
+            Some(Kind::Publish | Kind::Unroutable) => vec![publish],
+            Some(Kind::Deliver) => vec![deliver],
+        }
+    }
+
+    fn exchange_name(&self) -> Option<&str> {
+        let name = self.exchange.as_deref()?;
+        Some(if name == "amq.default" { "" } else { name })
+    }
+
+    fn matches(&self, row: &Value) -> bool {
+        let has_key =
+            |pattern| items(&row["routing_keys"]).any(|key| topic_matches(pattern, text(key)));
+        self.exchange_name()
+            .is_none_or(|name| row["exchange"] == name)
+            && (self.queue.as_deref()).is_none_or(|name| items(&row["queues"]).any(|q| q == name))
+            && (self.client_user.as_deref()).is_none_or(|user| row["user"] == user)
+            && self.key.as_deref().is_none_or(has_key)
+            && (self.only != Some(Kind::Unroutable) || row["queues"] == json!([]))
+    }
+}
+
+/// Returns whether `key` matches a topic pattern, in which `*` is one word and `#` any number.
+fn topic_matches(pattern: &str, key: &str) -> bool {
+    let words: Vec<&str> = key.split('.').filter(|_| !key.is_empty()).collect();
+    // Whether the pattern so far matches the first `n` words, for each `n`.
+    let mut matched: Vec<bool> = (0..=words.len()).map(|n| n == 0).collect();
+    for part in pattern.split('.').filter(|_| !pattern.is_empty()) {
+        let extends = |n: usize| match part {
+            "#" => matched[..=n].contains(&true),
+            _ => n > 0 && matched[n - 1] && (part == "*" || part == words[n - 1]),
+        };
+        matched = (0..=words.len()).map(extends).collect();
+    }
+    matched[words.len()]
+}
+
+/// Describes the original of a copy.
+fn to_row(copy: &Value) -> Value {
+    let headers = &copy["properties"]["headers"];
+    let (event, name) = text(&copy["routing_key"])
+        .split_once('.')
+        .unwrap_or_default();
+    json!({
+        "event": event,
+        "exchange": headers["exchange_name"],
+        "routing_keys": headers["routing_keys"],
+        "queues": if event == "deliver" { json!([name]) } else { headers["routed_queues"].clone() },
+        "redelivered": headers["redelivered"] == 1,
+        "user": headers["user"],
+        "connection": headers["connection"],
+        "channel": headers["channel"],
+        "node": headers["node"],
+        "properties": headers["properties"],
+        "payload_bytes": copy["payload_bytes"],
+        "payload_encoding": copy["payload_encoding"],
+        "payload": copy["payload"],
+    })
+}
+
+/// Prints one line.
+fn print(context: &Context, row: &Value, is_first: bool) -> Result<(), Failure> {
+    let mut columns: Vec<&str> = context.columns.iter().map(String::as_str).collect();
+    if columns.is_empty() {
+        columns = match (context.format, row.as_object()) {
+            (Format::Wide | Format::Json, Some(all)) => all.keys().map(String::as_str).collect(),
+            _ => COLUMNS.to_vec(),
+        };
+    }
+    let value = |column: &str| output::field(row, column).cloned().unwrap_or_default();
+    let line = match context.format {
+        Format::Csv | Format::Tabs => {
+            let (rows, headings) = (std::slice::from_ref(row), is_first && context.headings);
+            return output::print_list(context.format, rows, &columns, true, headings);
+        }
+        Format::Json => {
+            let fields = columns
+                .iter()
+                .map(|&column| (column.to_owned(), value(column)));
+            return output::write(&format!("{}\n", Value::Object(fields.collect())));
+        }
+        Format::Table | Format::Wide => {
+            let fields = columns.iter().map(|&column| match column {
+                "event" => text(&row["event"]).to_owned(),
+                _ => format!("{column}={}", value(column)),
+            });
+            fields.collect::<Vec<_>>().join(" ")
+        }
+    };
+    output::write(&format!("{}\n", escape::for_terminal(&line)))
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_filter_follows_topic_rules() {
+        for (pattern, key) in [
+            ("a.#", "a"),
+            ("#.c", "a.b.c"),
+            ("*.b", "a.b"),
+            ("#", ""),
+            ("", ""),
+        ] {
+            assert!(topic_matches(pattern, key), "{pattern} {key}");
+        }
+        for (pattern, key) in [
+            ("a.*", "a"),
+            ("#.c", "c.b"),
+            ("*", ""),
+            ("a", "a.b"),
+            ("", "a"),
+        ] {
+            assert!(!topic_matches(pattern, key), "{pattern} {key}");
+        }
+    }
+}
