@@ -166,6 +166,24 @@ export type Queue = QueueOrExchange &
     rules?: QueueSetting[];
     consumer_details?: Consumer[];
   };
+export type StoredOffset = { name: string; offset: number; offset_lag: number };
+/** Only `vhost`, `name` and `state` are set while the stream is down. */
+export type Stream = Named & {
+  state: string;
+  first_offset: number;
+  next_offset: number;
+  messages: number;
+  bytes: number;
+  segments: number;
+  last_timestamp_ms: number;
+  consumer_details: {
+    consumer_tag: string;
+    connection: string;
+    next_offset: number;
+    offset_lag: number;
+  }[];
+  offsets: StoredOffset[];
+};
 export type Message = {
   exchange: string;
   routing_key: string;

@@ -107,6 +107,7 @@ pub use stats::meter::{CountAndRate, MessageStats, RateWindow, add_stats};
 pub use stats::publish_totals::PublishTotals;
 pub use stats::queue_rows::QueueStats;
 pub use stats::unroutable::UnroutableMessages;
+pub use streams::super_streams;
 pub use warren_consensus::{RollbackStatus, ShardStatus};
 pub use warren_model::command::PasswordHashing;
 pub use warren_passwords::{check_argon2id, verify_password};

@@ -38,6 +38,7 @@ use crate::recovery::RecoveryAction;
 use crate::recovery::fence::Fence;
 use crate::recovery::supervisor::{self, Faults, RecoveryEvent, RecoveryHost};
 use crate::stats::Counters;
+use crate::streams::super_streams::{self, SuperStream, SuperStreamError};
 use crate::worker::WorkerInboxes;
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
@@ -118,6 +119,26 @@ impl Node {
         origin: ConnectionOrigin,
     ) {
         crate::connection::task::serve(self.connections.clone(), stream, origin).await;
+    }
+
+    /// Creates a super stream's exchange, partitions and bindings, or none of them. The caller
+    /// checks permissions.
+    pub async fn create_super_stream(
+        &self,
+        actor: &Actor,
+        super_stream: SuperStream,
+    ) -> Result<(), SuperStreamError> {
+        super_streams::create(&self.proposer, actor, &super_stream).await
+    }
+
+    /// Deletes a super stream's exchange and partitions. The caller checks permissions.
+    pub async fn delete_super_stream(
+        &self,
+        actor: &Actor,
+        vhost: &str,
+        name: &str,
+    ) -> Result<(), SuperStreamError> {
+        super_streams::delete(&self.proposer, actor, vhost, name).await
     }
 
     /// Returns the interface to the cluster's streams.

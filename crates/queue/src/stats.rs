@@ -50,6 +50,9 @@ pub struct QueueGauges {
     /// Set if the queue drops duplicates. The released encoding of this type does not include it.
     #[rkyv(with = rkyv::with::Skip)]
     pub deduplication: Option<DeduplicationStats>,
+    /// Set for a stream, on its leader's node only.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub stream: Option<StreamGauges>,
 }
 
 /// The statistics of a queue that drops duplicates.
@@ -59,6 +62,17 @@ pub struct DeduplicationStats {
     pub keys: u64,
     /// Duplicates dropped since the leader opened the queue.
     pub duplicates: u64,
+}
+
+/// The current values of a stream, for metrics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StreamGauges {
+    /// The number of segments.
+    pub segments: u64,
+    /// The messages that the slowest reader has yet to receive.
+    pub consumer_lag: u64,
+    /// The messages after the lowest stored offset.
+    pub stored_offset_lag: u64,
 }
 
 macro_rules! flow {

@@ -13,7 +13,9 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEn
 use crate::commands::clients::{channel, connection, consumer};
 use crate::commands::cluster::{check, log, node, ring};
 use crate::commands::local::{cert, completions, config, manual};
-use crate::commands::topology::{binding, exchange, limit, parameter, policy, queue, vhost};
+use crate::commands::topology::{
+    binding, exchange, limit, parameter, policy, queue, stream, vhost,
+};
 use crate::commands::users::{auth, password, permission, topic_permission, user};
 use crate::commands::{
     cluster, definitions, doctor, message, migrate, rabbitmqctl, routing, trace,
@@ -230,6 +232,12 @@ pub enum Noun {
     /// Manage queues.
     #[command(subcommand)]
     Queue(queue::Verb),
+    /// Inspect and truncate streams, and manage their stored offsets.
+    #[command(subcommand)]
+    Stream(stream::Verb),
+    /// Manage super streams, which are partitioned streams.
+    #[command(subcommand)]
+    SuperStream(stream::SuperVerb),
     /// Manage bindings.
     #[command(subcommand)]
     Binding(binding::Verb),

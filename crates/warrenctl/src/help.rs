@@ -19,6 +19,8 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Manage queues and routing",
         &[
             "queue",
+            "stream",
+            "super-stream",
             "exchange",
             "binding",
             "message",

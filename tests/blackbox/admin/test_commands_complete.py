@@ -89,6 +89,9 @@ CASES = {
     "queue quorum-status": Case(f"q {IN}"), "queue transfer-leader": Case(f"q node2 {IN}"), "queue grow": Case("node2"), "queue shrink": Case("node2 --yes", DATA),
     "queue purge": Case(f"q --yes {IN}"), "queue pause": Case(f"q2 {IN}", first=(f"queue declare q2 {IN}",)), "queue resume": Case(f"q {IN}"), "queue parked": Case(f"q {IN}"),
     "message peek": Case(f"q {IN}"), "message move": Case(f"q q {IN}"), "message return": Case(f"q {IN}"),
+    "stream list": Case(), "stream show": Case(f"s {IN}"), "stream lag": Case(f"s {IN}"), "stream offsets": Case(f"s {IN}"), "stream truncate": Case(f"s --all --yes {IN}"),
+    "stream set-offset": Case(f"s a 1 {IN}"), "stream delete-offset": Case(f"s gone --yes {IN}", first=(f"stream set-offset s gone 1 {IN}",)),
+    "super-stream list": Case(), "super-stream declare": Case(f"kept.s {IN}", DATA), "super-stream delete": Case(f"gone.s --yes {IN}", first=(f"super-stream declare gone.s {IN}",)),
     "binding list": Case(), "binding declare": Case(f"amq.topic q --key k {IN}"),
     "binding delete": Case(f"amq.topic q --key gone --yes {IN}", first=(BINDING,)),
     "vhost list": Case(), "vhost show": Case("complete"), "vhost declare": Case("complete --description d"), "vhost delete": Case("gone --yes", first=(VHOST,)),
@@ -148,7 +151,8 @@ def told(admin_cluster, tmp_path_factory):
     folder = tmp_path_factory.mktemp("complete")
     (folder / "messages.jsonl").write_text('{"vhost": "complete", "queue": "q", "exchange": "", "routing_key": "q", "properties": {}, "payload": "x", "payload_encoding": "string"}')
     (folder / "new.json").write_text('{"vhosts": [{"name": "complete"}]}')
-    for command in ("vhost declare complete", f"queue declare q --type quorum {IN}", f"binding declare amq.topic q {IN}", "user declare tagless --new-password secret",
+    for command in ("vhost declare complete", f"queue declare q --type quorum {IN}", f"queue declare s --type stream {IN}",
+                    f"super-stream declare kept.s --partitions 1 {IN}", f"binding declare amq.topic q {IN}", "user declare tagless --new-password secret",
                     f"permission set tagless --configure .* --write .* --read .* {IN}", "user declare one --new-password p", "parameter set one 1",
                     f"policy declare p --pattern ^none --set max-length=5 {IN}", f"operator-policy declare o --pattern ^none --set max-length=5 --apply-to queues {IN}"):
         run(*command.split())

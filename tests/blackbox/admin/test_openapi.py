@@ -196,7 +196,7 @@ def test_strange_bodies_and_values(cluster, document):
             if fails(status, path, text):
                 failures.append((status, method, target, body[:100], text[:200]))
     assert sent > 1000 and not failures, failures[:10]
-    for gone in ("vhost-limits/%2F/max-connections", "user-limits/fuzzed/max-connections", "policies/%2F/fuzz", "operator-policies/%2F/fuzz", "parameters/c/%2F/fuzz", "global-parameters/fuzz", "bindings/%2F/e/amq.topic/q/fuzz/~"):
+    for gone in ("stream/super-streams/%2F/fuzz", "vhost-limits/%2F/max-connections", "user-limits/fuzzed/max-connections", "policies/%2F/fuzz", "operator-policies/%2F/fuzz", "parameters/c/%2F/fuzz", "global-parameters/fuzz", "bindings/%2F/e/amq.topic/q/fuzz/~"):
         cluster[1].delete(gone)
 
 

@@ -18,6 +18,7 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
         "health/checks/below-node-connection-limit", "health/checks/ready-to-serve-clients", "health/checks/is-in-service",
         "health/checks/metadata-store/initialized", "health/checks/metadata-store/initialized/with-data", "health/checks/reached-target-cluster-size",
         *(f"health/checks/quorum-queues-without-elected-leaders/{which}" for which in ("all-vhosts", "all-vhosts/pattern/^w", "vhost/%2F", "vhost/%2F/pattern/^w")),
+        "streams", "streams/%2F", "streams/%2F/ws", "stream/%2F/ws/tracking", "stream/super-streams", "stream/super-streams/%2F",
         "session", "session/permissions/%2F", "history", "topology/%2F", "totals/%2F", "policy-preview/%2F", "ring/what-if/node1",
         "ring/preview/drain/node1", "ring/preview/revive/node1", "ring/preview/rebalance",
         "log", "queues/%2F/w", "queues/%2F/w/bindings", "queues/%2F/w/messages", "queues/%2F/w/parked", "health/checks/parked-messages", "queues/quorum/%2F/w/status", "bindings/%2F/e/amq.topic/q/w", "bindings/%2F/e/amq.topic/q/w/k",
@@ -35,6 +36,7 @@ def users(admin_cluster):
     for name, tags in (("plain", ""), ("watcher", "monitoring"), ("manager", "management")):
         assert node.put(f"users/{name}", {"password": "p", "tags": tags}) in (201, 204)
     assert node.put("queues/%2F/w", {"durable": True}) in (201, 204)
+    assert node.put("queues/%2F/ws", {"durable": True, "arguments": {"x-queue-type": "stream"}}) in (201, 204)
     assert node.put("exchanges/%2F/w", {"type": "direct"}) in (201, 204)
     assert node.ask("POST", "bindings/%2F/e/amq.topic/q/w", {"routing_key": "k"}).status == 201
     for path in ("policies/%2F/w", "operator-policies/%2F/w"):
@@ -43,7 +45,7 @@ def users(admin_cluster):
         assert node.put(path, {"value": 1}) in (201, 204)
     assert node.put("topic-permissions/%2F/guest", {"exchange": "w", "write": ".*", "read": ".*"}) in (201, 204)
     yield
-    for path in ("topic-permissions/%2F/guest", "policies/%2F/w", "operator-policies/%2F/w", "parameters/c/%2F/w", "global-parameters/w", "queues/%2F/w", "exchanges/%2F/w"):
+    for path in ("topic-permissions/%2F/guest", "policies/%2F/w", "operator-policies/%2F/w", "parameters/c/%2F/w", "global-parameters/w", "queues/%2F/w", "queues/%2F/ws", "exchanges/%2F/w"):
         assert node.delete(path) == 204
 
 
@@ -76,6 +78,8 @@ CHANGES = [
     ("POST", "bindings/%2F/e/amq.topic/q/w", {}), ("POST", "definitions", {}), ("POST", "definitions/%2F", {}),
     ("POST", "exchanges/%2F/amq.topic/publish", {"properties": {}, "routing_key": "", "payload": "", "payload_encoding": "string"}),
     ("POST", "queues/%2F/w/get", {"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"}), ("DELETE", "queues/%2F/w/contents", None),
+    ("POST", "streams/%2F/ws/truncate", {"all": True}), ("PUT", "streams/%2F/ws/offsets/a", {"offset": 1}), ("DELETE", "streams/%2F/ws/offsets/a", None),
+    ("PUT", "stream/super-streams/%2F/ws", {"partitions": 1}), ("DELETE", "stream/super-streams/%2F/ws", None),
     ("PUT", "queues/%2F/w/pause", None), ("DELETE", "queues/%2F/w/pause", None), ("POST", "queues/%2F/w/move", {"queue": "w"}), ("POST", "queues/%2F/w/return", {}),
     ("DELETE", "queues/%2F/w/parked", None), ("POST", "queues/%2F/w/parked/return", None), ("POST", "queues/%2F/w/parked/move", {"queue": "w"}),
     ("POST", "queues/%2F/w/import", {"messages": []}),

@@ -5,6 +5,7 @@ pub(crate) mod definitions;
 pub(crate) mod doctor;
 pub(crate) mod health;
 pub(crate) mod messages;
+pub(crate) mod streams;
 pub(crate) mod topology;
 pub(crate) mod users;
 

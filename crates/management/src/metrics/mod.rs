@@ -12,6 +12,7 @@
 mod certificates;
 mod links;
 mod storage;
+mod streams;
 
 use crate::error::Error;
 use crate::exposition::Exposition;
@@ -382,6 +383,7 @@ fn write_queue_totals(
     out: &mut Exposition,
     queue_counts: &BTreeMap<QueueId, (MessageCounts, QueueStats)>,
 ) {
+    streams::write_aggregated(out, queue_counts.values().map(|(_, stats)| stats));
     crate::api::topology::queue_details::write_aggregated_metrics(
         out,
         queue_counts.values().map(|(_, stats)| stats),
@@ -630,6 +632,10 @@ pub(crate) async fn per_object(State(node): NodeState) -> Result<Response, Error
     let mut out = Exposition::default();
     write_identity(&mut out, &node, "per-object");
     crate::api::topology::queue_details::write_per_queue_metrics(
+        &mut out,
+        named.iter().map(|(v, q, _, stats)| (&**v, &**q, stats)),
+    );
+    streams::write_per_stream(
         &mut out,
         named.iter().map(|(v, q, _, stats)| (&**v, &**q, stats)),
     );

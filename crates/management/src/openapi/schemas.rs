@@ -99,6 +99,9 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
             "vhost",
             "Examine only the queues and exchanges of this virtual host",
         )],
+        ("get", "/api/stream/{vhost}/{queue}/tracking") => {
+            vec![text("type", "offset or writer; default both")]
+        }
         ("get", "/api/ring") => vec![flag("queues", "Count the queues of each shard")],
         ("get", "/api/health") => vec![flag(
             "allow_drained",
@@ -314,6 +317,7 @@ fn response_schemas() -> Map<String, Value> {
         ("Error", "error:s reason:s"),
         ("Passed", "status:s"),
         ("Failed", "status:s reason:s"),
+        ("Truncated", "first_offset:n messages:n"),
         ("Nothing", ""),
         ("Document", "openapi:s info:o paths:o"),
         ("Auth", "oauth_enabled:b"),
@@ -430,6 +434,12 @@ fn response_schemas() -> Map<String, Value> {
             "Policy",
             "vhost:s name:s pattern:s apply-to:s definition:o priority:n",
         ),
+        (
+            "Stream",
+            "vhost:s name:s arguments:o state:s leader:s first_offset:n next_offset:n messages:n bytes:n segments:n last_timestamp_ms:n epoch:n consumers:n max_offset_lag:n consumer_details:a offsets:a publishers:a",
+        ),
+        ("Tracking", "offsets:o writers:o"),
+        ("SuperStream", "vhost:s name:s partitions:a binding_keys:a"),
         ("VhostLimits", "vhost:s value:o"),
         ("UserLimits", "user:s value:o"),
     ];
@@ -635,6 +645,21 @@ fn request_schemas() -> Map<String, Value> {
                 json!({"level": {"type": "string", "enum": levels}}),
             )
         }),
+        (
+            "NewTruncation",
+            schema(&[], json!({"before": integer(), "all": flag()})),
+        ),
+        (
+            "NewOffset",
+            schema(&["offset"], json!({"offset": integer()})),
+        ),
+        (
+            "NewSuperStream",
+            schema(
+                &[],
+                json!({"partitions": integer(), "binding-keys": text(), "arguments": any()}),
+            ),
+        ),
         ("NewLeader", schema(&["node"], json!({"node": text()}))),
         ("NewName", schema(&["name"], json!({"name": text()}))),
         ("NewAction", schema(&["action"], json!({"action": text()}))),

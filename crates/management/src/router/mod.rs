@@ -17,6 +17,7 @@ use crate::api::cluster::{
 use crate::api::definitions::{export, import};
 use crate::api::health::{checks, quorum};
 use crate::api::messages::browse;
+use crate::api::streams::{self, offsets, super_streams};
 use crate::api::topology::{
     bindings, exchanges, globals, limits, parameters, policies, queue_details, queues, vhosts,
 };
@@ -52,6 +53,7 @@ pub fn router(node: Arc<Node>) -> Router {
     let bounds = ResourceLimits::new();
     let shared = metadata_routes()
         .merge(topology_routes())
+        .merge(stream_routes())
         .merge(policy_routes())
         .merge(message_routes(&node, &bounds));
     let import_max = bounds::import_body_max();
@@ -367,6 +369,35 @@ fn message_routes(node: &Node, bounds: &ResourceLimits) -> Router<Arc<Node>> {
         .route("/api/aliveness-test/{vhost}", get(checks::aliveness))
         .route_layer(session_limit(BODY_BYTES_MAX));
     publish.merge(others)
+}
+
+/// Routes for streams. Those under `/api/stream` follow RabbitMQ's stream plugin.
+fn stream_routes() -> Router<Arc<Node>> {
+    Router::new()
+        .route("/api/streams", get(streams::list_all))
+        .route("/api/streams/{vhost}", get(streams::list))
+        .route("/api/streams/{vhost}/{queue}", get(streams::get))
+        .route(
+            "/api/streams/{vhost}/{queue}/truncate",
+            post(streams::truncate),
+        )
+        .route(
+            "/api/streams/{vhost}/{queue}/offsets/{name}",
+            put(offsets::put).merge(delete(offsets::delete)),
+        )
+        .route(
+            "/api/stream/{vhost}/{queue}/tracking",
+            get(offsets::tracking),
+        )
+        .route("/api/stream/super-streams", get(super_streams::list_all))
+        .route(
+            "/api/stream/super-streams/{vhost}",
+            get(super_streams::list),
+        )
+        .route(
+            "/api/stream/super-streams/{vhost}/{name}",
+            put(super_streams::put).merge(delete(super_streams::delete)),
+        )
 }
 
 /// Routes for policies and parameters.

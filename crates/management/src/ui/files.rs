@@ -52,6 +52,7 @@ const FILES: &[(&str, &str)] = embedded![
     "parts/queue-actions.js",
     "parts/queue-settings.js",
     "parts/shell.js",
+    "parts/stream.js",
     "parts/table.js",
     "parts/traffic.js",
     "parts/widgets.js",

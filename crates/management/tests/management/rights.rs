@@ -28,7 +28,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get health/checks/quorum-queues-without-elected-leaders/all-vhosts,
         get health/checks/quorum-queues-without-elected-leaders/all-vhosts/pattern/{pattern},
         get healthchecks/node, get healthchecks/node/{node}, get connections, get channels, get consumers, get vhosts,
-        get exchanges, get queues, get queues/detailed, get bindings, get policies, get operator-policies, get vhost-limits,
+        get streams, get stream/super-streams, get exchanges, get queues, get queues/detailed, get bindings, get policies, get operator-policies, get vhost-limits,
         get routing/digest, get routing/explain, get doctor, get history, get session, post session, delete session",
     ),
     // Users who may see cluster-wide status and other users' activity.
@@ -57,6 +57,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         ["?+", "?+", "?+", "++"],
         "get vhosts/{vhost}/connections, get vhosts/{vhost}/channels, get exchanges/{vhost}, get exchanges/{vhost}/{exchange},
         get exchanges/{vhost}/{exchange}/bindings/source, get exchanges/{vhost}/{exchange}/bindings/destination,
+        get streams/{vhost}, get streams/{vhost}/{queue}, get stream/{vhost}/{queue}/tracking, get stream/super-streams/{vhost},
         get queues/{vhost}, get queues/{vhost}/{queue}, get queues/{vhost}/{queue}/bindings, get queues/quorum/{vhost}/{queue}/status,
         get bindings/{vhost}, get bindings/{vhost}/e/{source}/{kind}/{destination}, get policies/{vhost}, get operator-policies/{vhost},
         get policies/{vhost}/{name}, get operator-policies/{vhost}/{name}, get topology/{vhost}, get totals/{vhost}, get session/permissions/{vhost},
@@ -68,6 +69,8 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         "get aliveness-test/{vhost}, put exchanges/{vhost}/{exchange}, delete exchanges/{vhost}/{exchange},
         post exchanges/{vhost}/{exchange}/publish, put queues/{vhost}/{queue}, delete queues/{vhost}/{queue},
         delete queues/{vhost}/{queue}/contents, post queues/{vhost}/{queue}/get,
+        post streams/{vhost}/{queue}/truncate, put streams/{vhost}/{queue}/offsets/{name}, delete streams/{vhost}/{queue}/offsets/{name},
+        put stream/super-streams/{vhost}/{name}, delete stream/super-streams/{vhost}/{name},
         put queues/{vhost}/{queue}/pause, delete queues/{vhost}/{queue}/pause, get queues/{vhost}/{queue}/messages,
         post queues/{vhost}/{queue}/move, post queues/{vhost}/{queue}/return, get queues/{vhost}/{queue}/parked,
         delete queues/{vhost}/{queue}/parked, post queues/{vhost}/{queue}/parked/return, post queues/{vhost}/{queue}/parked/move,
@@ -175,7 +178,7 @@ async fn access_outcome(client: &Api, method: &Method, path: &str, vhost: &str) 
     // This body is valid for every route that checks permissions after parsing the body.
     let body = json!({
         "routing_key": "k", "properties": {}, "payload": "", "payload_encoding": "string",
-        "count": 1, "ackmode": "ack_requeue_true", "encoding": "auto",
+        "count": 1, "ackmode": "ack_requeue_true", "encoding": "auto", "partitions": 1,
     });
     let body = match *method {
         Method::GET | Method::DELETE => String::new(),

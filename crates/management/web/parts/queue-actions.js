@@ -27,7 +27,7 @@ export function queueActions(queue, allowed) {
   const consequence = `Its messages (${number(queue.messages)}) and bindings will be permanently deleted, and its consumers (${number(queue.consumers)}) will be cancelled.`;
   return [
     allowed.write.includes("amq.default") && publishButton(queue.vhost, "amq.default", queue.name),
-    configures && pauseButton(queue),
+    configures && queue.type !== "stream" && pauseButton(queue),
     configures &&
       destroyButton(
         "Delete",

@@ -1,6 +1,6 @@
 // The queue detail view: message rates, settings, replicas, messages, consumers and bindings.
 
-/** @import { Binding, History, Page, AllowedNames, Queue, Replicas } from "../api.js" */
+/** @import { Binding, History, Page, AllowedNames, Queue, Replicas, Stream } from "../api.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, duration, number, rate } from "../lib/format.js";
@@ -18,6 +18,7 @@ import {
   missingExchanges,
   settingsCard,
 } from "../parts/queue-settings.js";
+import { streamCards } from "../parts/stream.js";
 import { table } from "../parts/table.js";
 import { traffic } from "../parts/traffic.js";
 import {
@@ -40,6 +41,7 @@ import {
  * @property {Page<Binding>} bindings
  * @property {AllowedNames} allowed
  * @property {Replicas | undefined} replicas
+ * @property {Stream | undefined} stream
  * @property {string[]} missing Its dead-letter exchange, if that does not exist.
  */
 
@@ -73,19 +75,20 @@ export class QueueView extends View {
       loadHistory({ vhost, queue: name }),
       this.#bindings.load(),
     ]);
-    const [allowed, replicas, missing] = await Promise.all([
+    const [allowed, replicas, missing, stream] = await Promise.all([
       permitted(vhost, [name, "amq.default", ...namesIn(bindings)]),
       queue.members && get(path`queues/quorum/${vhost}/${name}/status`),
       missingExchanges(vhost, [deadLetterSetting(queue, "exchange")]),
+      queue.type === "stream" ? get(path`streams/${vhost}/${name}`) : undefined,
     ]);
     // The parked messages card is now hidden. Clear it, so that it cannot reappear with stale
     // messages.
     if (!queue.messages_parked) this.#parked.clear();
-    return { queue, history, bindings, allowed, replicas, missing };
+    return { queue, history, bindings, allowed, replicas, missing, stream };
   }
 
   /** @param {Data} data */
-  render({ queue, history, bindings, allowed, replicas, missing }) {
+  render({ queue, history, bindings, allowed, replicas, missing, stream }) {
     const reads = allowed.read.includes(queue.name) && !queue.exclusive;
     const about = [
       `Queue in ${queue.vhost}`,
@@ -111,7 +114,9 @@ export class QueueView extends View {
         settingsCard(queue),
         replicasCard(queue, replicas),
       ),
-      reads ? this.#ready.card("Messages", messageActions(queue, allowed)) : unreadableCard(queue),
+      stream && streamCards(stream, allowed),
+      !stream && reads && this.#ready.card("Messages", messageActions(queue, allowed)),
+      !stream && !reads && unreadableCard(queue),
       reads &&
         !!queue.messages_parked &&
         this.#parked.card("Parked messages", parkedActions(queue, allowed)),
@@ -137,8 +142,10 @@ function details(queue, missing) {
     return perSecond > 0 && `${number(perSecond)} per second`;
   };
   return facts({
-    "Oldest message": queue.oldest_message_age_ms ? duration(queue.oldest_message_age_ms) : "–",
-    "Message body bytes": bytes(queue.message_bytes),
+    "Oldest message":
+      queue.type !== "stream" &&
+      (queue.oldest_message_age_ms ? duration(queue.oldest_message_age_ms) : "–"),
+    "Message body bytes": queue.type !== "stream" && bytes(queue.message_bytes),
     Consumers: number(queue.consumers),
     Acknowledged: rated("ack"),
     Redelivered: rated("redeliver"),

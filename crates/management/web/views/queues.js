@@ -27,6 +27,7 @@ const ARGUMENTS = [
   "x-message-deduplication",
   "x-cache-ttl",
   "x-cache-size",
+  "x-max-age",
 ];
 
 /** @extends {View<Page<Queue>>} */
@@ -91,7 +92,7 @@ export class QueuesView extends View {
 }
 
 function declare() {
-  const types = [["", "Default for virtual host"], "classic", "quorum"];
+  const types = [["", "Default for virtual host"], "classic", "quorum", "stream"];
   openDialog({
     title: "Add a new queue",
     verb: "Add",

@@ -386,6 +386,35 @@ impl AccessControl {
         )))
     }
 
+    /// Authorizes (403) creating or deleting a super stream: declaring and binding its exchange and
+    /// its partitions.
+    pub async fn check_super_stream(
+        &self,
+        user: &Principal,
+        (vhost, name): (&str, &str),
+        partitions: &[String],
+    ) -> Result<(), Refusal> {
+        let mut needed = vec![
+            (Access::Configure, "exchange", name),
+            (Access::Read, "exchange", name),
+        ];
+        for stream in partitions {
+            needed.extend(
+                [Access::Configure, Access::Write].map(|access| (access, "queue", stream.as_str())),
+            );
+        }
+        let check = || {
+            let table = self.cluster.metadata().table().read();
+            // Make every check, so that an authorization backend gets all questions at once.
+            let mut result = Ok(());
+            for &(access, kind, name) in &needed {
+                result = result.and(user.check(&table, vhost, access, kind, name));
+            }
+            result
+        };
+        user.decide(check).await
+    }
+
     /// Returns whether the user's messages skip `queue` for lack of write permission. Always false
     /// if queue write checks are disabled.
     pub fn skips_queue(&self, table: &Table, user: &Principal, vhost: &str, queue: &str) -> bool {

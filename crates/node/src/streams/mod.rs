@@ -9,13 +9,16 @@
 pub(crate) mod convert;
 mod session;
 mod subscription;
+pub mod super_streams;
 mod task;
 #[cfg(test)]
 mod tests;
 
 pub use session::{StreamAppend, StreamSession};
 pub use subscription::{StreamProgress, StreamSubscription};
-pub use warren_queue::stream::{NAMES_MAX, ReaderStats, StreamBatch, StreamStats, StreamTracking};
+pub use warren_queue::stream::{
+    NAMES_MAX, ReaderLabel, ReaderStats, StreamBatch, StreamStats, StreamTracking,
+};
 
 use crate::publish::PublishHandles;
 use parking_lot::Mutex;

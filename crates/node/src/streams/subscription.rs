@@ -5,13 +5,13 @@ use super::{StreamBatch, StreamError, StreamSession};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{mpsc, watch};
 use warren_model::stream::StreamFilter;
 use warren_model::{ConsumerId, QueueRef};
 use warren_queue::stream::{
-    ReadRequest, ReaderProgress, StreamCursor, StreamRequest, StreamResponse,
+    ReadRequest, ReaderLabel, ReaderProgress, StreamCursor, StreamRequest, StreamResponse,
 };
 
 /// A place in a stream, which counts as one of its consumers until it is dropped.
@@ -33,6 +33,7 @@ pub struct StreamProgress {
     reader: u32,
     /// The progress, and whether the session's task has yet to report it.
     state: Arc<Mutex<(ReaderProgress, bool)>>,
+    label: Arc<OnceLock<ReaderLabel>>,
     /// Weak, because the task holds this value and must end when its callers are gone.
     commands: mpsc::WeakUnboundedSender<Command>,
 }
@@ -58,6 +59,7 @@ impl StreamProgress {
         StreamRequest::Attach {
             reader: self.reader,
             progress: *progress,
+            label: self.label.get().cloned().unwrap_or_default(),
         }
     }
 }
@@ -77,6 +79,7 @@ impl StreamSubscription {
         let progress = StreamProgress {
             reader: session.last_reader.fetch_add(1, Ordering::Relaxed),
             state: Arc::new(Mutex::new((start, false))),
+            label: Arc::default(),
             commands: session.commands.downgrade(),
         };
         session.send(Command::AddReader(
@@ -104,6 +107,13 @@ impl StreamSubscription {
         ConsumerId {
             session: self.session.id,
             number: self.progress.reader,
+        }
+    }
+
+    /// Names the reader for operators. Only the first call has an effect.
+    pub fn set_label(&self, label: ReaderLabel) {
+        if self.progress.label.set(label).is_ok() {
+            self.progress.delivered(0, 0);
         }
     }
 

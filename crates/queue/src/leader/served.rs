@@ -165,6 +165,8 @@ impl ServedQueue {
         };
         let details = QueueGauges {
             active_ms: self.last_activity.0,
+            stream: (self.stream.as_ref().zip(index.and_then(QueueIndex::stream)))
+                .map(|(served, stream)| served.gauges(stream)),
             ..self.queue.gauges(arrived_ms, context)
         };
         let mut counts = self.counts();

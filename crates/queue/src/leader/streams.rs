@@ -10,10 +10,11 @@
 use super::proposals::DeferredAction;
 use super::{QueueLeader, StepContext};
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
+use crate::stats::StreamGauges;
 use crate::stream::read::ReadSource;
 use crate::stream::{
-    ReadRequest, ReaderProgress, ReaderStats, StreamChange, StreamIndex, StreamLayout, StreamQuery,
-    StreamRequest, StreamResponse, StreamStats,
+    ReadRequest, ReaderLabel, ReaderProgress, ReaderStats, StreamChange, StreamIndex, StreamLayout,
+    StreamQuery, StreamRequest, StreamResponse, StreamStats,
 };
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -28,7 +29,7 @@ const STALE_TABLE_RETRY_MS: u64 = 1000;
 pub(super) struct ServedStream {
     /// The number of messages, as of the last applied entry.
     pub(super) messages: u64,
-    pub(super) readers: BTreeMap<ConsumerId, ReaderProgress>,
+    pub(super) readers: BTreeMap<ConsumerId, (ReaderProgress, ReaderLabel)>,
     /// The reads of offsets that the stream has not reached, with their request ids.
     reads: BTreeMap<ConsumerId, (u64, ReadRequest)>,
     /// The stream's next offset when `reads` was last checked.
@@ -55,6 +56,17 @@ impl ServedStream {
             messages: stream.map_or(0, StreamIndex::messages),
             layout: stream.map(StreamIndex::layout),
             ..Self::default()
+        }
+    }
+
+    pub(super) fn gauges(&self, stream: &StreamIndex) -> StreamGauges {
+        let (stats, readers) = (stream.stats(), self.readers.values());
+        let slowest = readers.map(|(progress, _)| progress.next_offset).min();
+        let stored = stream.lowest_stored_offset();
+        StreamGauges {
+            segments: stats.segments,
+            consumer_lag: slowest.map_or(0, |next| stats.lag(next)),
+            stored_offset_lag: stored.map_or(0, |last| stats.lag(last.saturating_add(1))),
         }
     }
 
@@ -116,10 +128,14 @@ impl QueueLeader {
         let (session, id) = to;
         let consumer = |number| ConsumerId { session, number };
         let (change, query) = match request {
-            StreamRequest::Attach { reader, progress } => {
+            StreamRequest::Attach {
+                reader,
+                progress,
+                label,
+            } => {
                 self.with_queue(queue, step, |served, _| {
                     let stream = served.stream.as_mut()?;
-                    let before = stream.readers.insert(consumer(reader), progress)?;
+                    let (before, _) = stream.readers.insert(consumer(reader), (progress, label))?;
                     served.queue.flow.deliver +=
                         progress.delivered.saturating_sub(before.delivered);
                     Some(())
@@ -185,10 +201,14 @@ impl QueueLeader {
             StreamQuery::Offset(name) => StreamResponse::Number(stream.stored_offset(&name)),
             StreamQuery::Tracking => StreamResponse::Tracking(stream.tracking()),
             StreamQuery::Stats => {
-                let readers = served.readers.iter().map(|(id, progress)| ReaderStats {
-                    id: *id,
-                    next_offset: progress.next_offset.max(stream.first_offset()),
-                });
+                let readers = served
+                    .readers
+                    .iter()
+                    .map(|(id, (progress, label))| ReaderStats {
+                        label: label.clone(),
+                        id: *id,
+                        next_offset: progress.next_offset.max(stream.first_offset()),
+                    });
                 StreamResponse::Stats(StreamStats {
                     term: source.term,
                     readers: readers.collect(),

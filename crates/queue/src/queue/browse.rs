@@ -53,6 +53,7 @@ impl Queue {
                 keys: self.keyed.as_ref().map_or(0, |keyed| keyed.index.len()),
                 duplicates: self.keyed.as_ref().map_or(0, |keyed| keyed.duplicates),
             }),
+            stream: None,
         }
     }
 

@@ -137,6 +137,10 @@ impl StreamIndex {
         self.tracking.offsets.get(name).copied()
     }
 
+    pub(crate) fn lowest_stored_offset(&self) -> Option<u64> {
+        self.tracking.offsets.values().copied().min()
+    }
+
     pub(crate) fn tracking(&self) -> StreamTracking {
         self.tracking.list()
     }

@@ -21,8 +21,8 @@ mod tracking;
 pub use batch::StreamBatch;
 pub use index::{StreamChange, StreamCursor, StreamIndex, StreamLayout};
 pub use protocol::{
-    ReadRequest, ReaderProgress, ReaderStats, StreamQuery, StreamRequest, StreamResponse,
-    StreamStats, StreamTracking,
+    ReadRequest, ReaderLabel, ReaderProgress, ReaderStats, StreamQuery, StreamRequest,
+    StreamResponse, StreamStats, StreamTracking,
 };
 pub use read::StreamRead;
 pub use tracking::NAMES_MAX;

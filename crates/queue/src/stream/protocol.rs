@@ -16,6 +16,7 @@ pub enum StreamRequest {
     Attach {
         reader: u32,
         progress: ReaderProgress,
+        label: ReaderLabel,
     },
     /// Removes a reader and its waiting read. Response: [`StreamResponse::Done`].
     Detach {
@@ -70,6 +71,15 @@ pub struct ReaderProgress {
     pub delivered: u64,
 }
 
+/// The names under which operators know a reader.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+pub struct ReaderLabel {
+    /// The name of the client's connection.
+    pub connection: String,
+    /// The consumer tag.
+    pub consumer: String,
+}
+
 /// The response to a [`StreamRequest`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub enum StreamResponse {
@@ -106,10 +116,18 @@ pub struct StreamStats {
 }
 
 /// A reader, and the offset that its client receives next.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct ReaderStats {
     pub id: ConsumerId,
     pub next_offset: u64,
+    pub label: ReaderLabel,
+}
+
+impl StreamStats {
+    /// Returns how many messages a reader has yet to receive if it continues at `next_offset`.
+    pub fn lag(&self, next_offset: u64) -> u64 {
+        (self.next_offset).saturating_sub(next_offset.max(self.first_offset))
+    }
 }
 
 impl StreamRequest {

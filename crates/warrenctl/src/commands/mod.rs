@@ -34,7 +34,7 @@ use crate::{escape, output, profile};
 use clients::{channel, connection, consumer};
 use cluster::{check, log, new_cluster, node, ring};
 use local::{cert, completions, config, manual};
-use topology::{binding, exchange, limit, parameter, policy, queue, vhost};
+use topology::{binding, exchange, limit, parameter, policy, queue, stream, vhost};
 use users::{auth, password, permission, topic_permission, user};
 
 /// The API client and output settings that are passed to every command.
@@ -247,6 +247,8 @@ const READ_ONLY_VERBS: &[&str] = &[
     "diff",
     "explain",
     "quorum-status",
+    "lag",
+    "offsets",
     "check",
 ];
 
@@ -327,6 +329,8 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
         Noun::Doctor(options) => doctor::run(&context, options),
         Noun::Trace(options) => trace::run(&context, options),
         Noun::Cluster(verb) => cluster::run(&context, verb),
+        Noun::Stream(verb) => stream::run(&context, verb),
+        Noun::SuperStream(verb) => stream::run_super(&context, verb),
         Noun::Ring(verb) => ring::run(&context, verb),
         Noun::Routing(verb) => routing::run(&context, verb),
         Noun::Exchange(verb) => exchange::run(&context, verb),

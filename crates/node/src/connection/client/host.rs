@@ -426,11 +426,15 @@ impl Host for Client {
                 queue,
                 subscription,
                 arguments,
+                tag,
                 ..
             } if self.is_stream(queue) => {
-                if let Err(refusal) =
-                    self.consume_stream((channel, id), (consumer, queue), subscription, &arguments)
-                {
+                if let Err(refusal) = self.consume_stream(
+                    (channel, id),
+                    (consumer, queue),
+                    subscription,
+                    (&tag, &arguments),
+                ) {
                     let reply = HostReply::Refused(refusal);
                     let _ = self.inbox.send(InboxMessage::Reply { channel, id, reply });
                 }

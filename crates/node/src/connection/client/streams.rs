@@ -132,7 +132,7 @@ impl Client {
         (channel, id): (u16, u64),
         (number, stream): (u32, QueueRef),
         subscription: Subscription,
-        arguments: &[u8],
+        (tag, arguments): (&[u8], &[u8]),
     ) -> Result<(), Refusal> {
         let name = {
             let table = self.handles.cluster.metadata().table().read();
@@ -146,6 +146,11 @@ impl Client {
         self.flush();
         let session = (self.streams.session).get_or_insert_with(|| self.handles.streams.session());
         let subscribed = session.subscribe(stream, start, filter);
+        let connection = self.handles.registry.get(self.id.number);
+        let label = crate::streams::ReaderLabel {
+            connection: connection.map_or_else(String::new, |entry| entry.info.name.clone()),
+            consumer: String::from_utf8_lossy(tag).into_owned(),
+        };
         let deleted = self.handles.streams.deleted(stream);
         let ((task, commands), inbox) = (mpsc::unbounded_channel(), self.inbox.clone());
         // The receiver is still here, so this cannot fail.
@@ -167,6 +172,7 @@ impl Client {
                 |channel, id, reply| drop(inbox.send(InboxMessage::Reply { channel, id, reply }));
             match subscribed.await {
                 Ok(subscription) => {
+                    subscription.set_label(label);
                     reply(channel, id, HostReply::Done);
                     let closed = serve(number, subscription, deleted, commands, &inbox).await;
                     closed.inspect(|(channel, id)| reply(*channel, *id, HostReply::Done));

@@ -6,4 +6,5 @@ pub mod limit;
 pub mod parameter;
 pub mod policy;
 pub mod queue;
+pub mod stream;
 pub mod vhost;

@@ -105,6 +105,8 @@ enum QueueTypeArg {
     Quorum,
     /// Classic queue, without the features specific to quorum queues.
     Classic,
+    /// Stream, whose messages can be read any number of times.
+    Stream,
 }
 
 const QUEUE_TYPE_ARGUMENT: &str = "x-queue-type";
@@ -122,6 +124,7 @@ impl Declare {
             all[QUEUE_TYPE_ARGUMENT] = match kind {
                 QueueTypeArg::Quorum => "quorum".into(),
                 QueueTypeArg::Classic => "classic".into(),
+                QueueTypeArg::Stream => "stream".into(),
             };
         }
         Ok(all)

@@ -1,0 +1,233 @@
+//! Handlers for streams: their offsets and consumer lag, truncation, and stored offsets.
+//!
+//! A stream is declared and deleted as a queue. The numbers here come from its leader, so they are
+//! exact. A stream whose leader does not respond is listed with state `down` and without them.
+
+pub(crate) mod offsets;
+pub(crate) mod super_streams;
+
+use crate::api::topology::queues;
+use crate::auth::access::{Access, current_actor};
+use crate::error::Error;
+use crate::json::arguments;
+use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::server::listing::Listing;
+use crate::{CHUNK_SIZE, NodeState, PEER_TIMEOUT};
+use axum::extract::State;
+use axum::{Extension, Json};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tokio::time::{Instant, timeout, timeout_at};
+use warren_model::QueueRef;
+use warren_node::streams::{ReaderStats, StreamError, StreamStats};
+use warren_node::{Node, audit, browse};
+use warren_routing::{QueueView, STREAM, Table};
+
+pub(crate) async fn list_all(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    list_streams(&node, &access, None, &parameters).await
+}
+
+pub(crate) async fn list(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    list_streams(&node, &access, Some(&vhost), &parameters).await
+}
+
+async fn list_streams(
+    node: &Arc<Node>,
+    access: &Access,
+    vhost: Option<&str>,
+    parameters: &QueryParams,
+) -> Result<Json<Value>, Error> {
+    let listing = Listing::new(parameters)?;
+    let vhosts = access.listed_vhosts(&node.metadata().table().read(), vhost);
+    let mut streams = Vec::new();
+    for vhost in &vhosts {
+        let select = |queue: &QueueView<'_>| {
+            let (id, location) = (queue.id, queue.place);
+            streams.extend((queue.kind == STREAM).then_some(QueueRef { id, location }));
+        };
+        queues::for_each(node, vhost, select).await;
+    }
+    let (session, mut rows) = (node.streams().session(), Vec::new());
+    for chunk in streams.chunks(CHUNK_SIZE) {
+        let deadline = Instant::now() + PEER_TIMEOUT;
+        let mut requests = Vec::new();
+        for stream in chunk {
+            requests.push(timeout_at(deadline, session.stats(*stream)));
+        }
+        let all = futures::future::join_all(requests).await;
+        let table = node.metadata().table().read();
+        rows.extend(chunk.iter().zip(all).filter_map(|(stream, stats)| {
+            let stats = stats.ok().and_then(Result::ok);
+            summary_json(node, &table, *stream, stats.as_ref())
+        }));
+    }
+    listing.apply(rows).map(Json)
+}
+
+/// Returns a stream with its consumers, stored offsets and publisher sequences.
+pub(crate) async fn get(
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+) -> Result<Json<Value>, Error> {
+    let stream = NamedStream::find(&node, &vhost, &name)?;
+    let session = node.streams().session();
+    // Request the offsets first, so that none is newer than the end that it is compared with.
+    let (tracking, stats) = (session.tracking(stream.id), session.stats(stream.id));
+    let both = timeout(PEER_TIMEOUT, futures::future::try_join(tracking, stats)).await;
+    let both = both.ok().and_then(Result::ok);
+    let table = node.metadata().table().read();
+    let row = summary_json(&node, &table, stream.id, both.as_ref().map(|both| &both.1));
+    let mut row = row.ok_or_else(|| stream.error(StreamError::NotFound))?;
+    if let Some((tracking, stats)) = &both {
+        let readers = stats.readers.iter();
+        row["consumer_details"] = readers.map(|r| reader_json(&table, stats, r)).collect();
+        row["offsets"] = offsets::offsets_json(tracking, stats);
+        row["publishers"] = offsets::publishers_json(tracking);
+    }
+    Ok(Json(row))
+}
+
+/// Removes the messages before an offset, or all. Unlike a purge, this affects every consumer, so
+/// it requires the configure permission.
+pub(crate) async fn truncate(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    body: JsonBody,
+) -> Result<Json<Value>, Error> {
+    let stream =
+        NamedStream::find_permitted(&node, &access, &vhost, &name, Permission::Configure).await?;
+    let before = match (optional_offset(&body, "before")?, body.flag("all")?) {
+        (Some(before), false) => before,
+        (None, true) => u64::MAX,
+        (Some(_), true) | (None, false) => {
+            return Err(Error::bad_request(
+                "set either before to an offset, or all to true",
+            ));
+        }
+    };
+    let session = node.streams().session();
+    let truncated = async {
+        session.truncate(stream.id, before).await?;
+        session.stats(stream.id).await
+    };
+    let stats = truncated.await.map_err(|error| stream.error(error))?;
+    let first = stats.first_offset;
+    stream.audit("stream.truncate", &format!("first_offset={first}"));
+    Ok(Json(
+        json!({"first_offset": first, "messages": stats.next_offset - first}),
+    ))
+}
+
+/// The permission on a stream that a change requires.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Permission {
+    Configure,
+    Read,
+}
+
+/// A stream that a request's path names.
+struct NamedStream<'a> {
+    vhost: &'a str,
+    name: &'a str,
+    id: QueueRef,
+}
+
+impl<'a> NamedStream<'a> {
+    fn find(node: &Node, vhost: &'a str, name: &'a str) -> Result<Self, Error> {
+        let id = (node.streams().find(vhost, name)).map_err(|_| not_found(vhost, name))?;
+        Ok(Self { vhost, name, id })
+    }
+
+    async fn find_permitted(
+        node: &Node,
+        access: &Access,
+        vhost: &'a str,
+        name: &'a str,
+        permission: Permission,
+    ) -> Result<Self, Error> {
+        let configures = permission == Permission::Configure;
+        browse::find(node.admin(), &access.principal, vhost, name, configures).await?;
+        Self::find(node, vhost, name)
+    }
+
+    fn error(&self, error: StreamError) -> Error {
+        match error {
+            StreamError::NotFound => not_found(self.vhost, self.name),
+            StreamError::Refused(reason) => Error::bad_request(reason),
+            StreamError::Unavailable | StreamError::Closed => Error::unavailable(error.to_string()),
+        }
+    }
+
+    fn audit(&self, action: &str, detail: &str) {
+        audit::queue_changed(&current_actor(), action, self.vhost, self.name, detail);
+    }
+}
+
+fn not_found(vhost: &str, name: &str) -> Error {
+    Error::not_found(format!("no stream '{name}' in vhost '{vhost}'"))
+}
+
+fn optional_offset(body: &JsonBody, key: &str) -> Result<Option<u64>, Error> {
+    let invalid = || Error::bad_request(format!("{key} must be a non-negative integer"));
+    let value = body.0.get(key).filter(|value| !value.is_null());
+    value
+        .map(|value| value.as_u64().ok_or_else(invalid))
+        .transpose()
+}
+
+/// Returns `None` if the stream has been deleted.
+fn summary_json(
+    node: &Node,
+    table: &Table,
+    stream: QueueRef,
+    stats: Option<&StreamStats>,
+) -> Option<Value> {
+    let view = table.queue_by_id(stream.id)?;
+    let mut row = json!({
+        "name": view.name,
+        "vhost": view.vhost,
+        "arguments": arguments::to_json(view.arguments),
+        "state": if stats.is_some() { "running" } else { "down" },
+    });
+    let Some(stats) = stats else { return Some(row) };
+    let leader = node.queue_leaders(table).leader_of(stream.location);
+    if let Some(leader) = leader.and_then(|id| table.node(id)) {
+        row["leader"] = leader.name.as_str().into();
+    }
+    let lags = stats.readers.iter().map(|r| stats.lag(r.next_offset));
+    for (field, number) in [
+        ("first_offset", stats.first_offset),
+        ("next_offset", stats.next_offset),
+        ("messages", stats.next_offset - stats.first_offset),
+        ("bytes", stats.bytes),
+        ("segments", stats.segments),
+        ("last_timestamp_ms", stats.last_timestamp_ms),
+        ("epoch", stats.term),
+        ("consumers", stats.readers.len() as u64),
+        ("max_offset_lag", lags.max().unwrap_or(0)),
+    ] {
+        row[field] = number.into();
+    }
+    Some(row)
+}
+
+fn reader_json(table: &Table, stats: &StreamStats, reader: &ReaderStats) -> Value {
+    let node = table.node(reader.id.session.node);
+    json!({
+        "consumer_tag": reader.label.consumer,
+        "connection": reader.label.connection,
+        "node": node.map_or("", |node| &node.name),
+        "next_offset": reader.next_offset,
+        "offset_lag": stats.lag(reader.next_offset),
+    })
+}

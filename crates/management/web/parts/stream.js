@@ -1,0 +1,102 @@
+// The cards that the queue view shows for a stream: its offsets, consumer lag and stored offsets.
+
+/** @import { AllowedNames, StoredOffset, Stream } from "../api.js" */
+import { parseExactly, path, post, put } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { bytes, number, pluralize } from "../lib/format.js";
+import { destroyButton, openDialog } from "./dialog.js";
+import { checkbox, input } from "./fields.js";
+import { table } from "./table.js";
+import { button, card, empty, facts } from "./widgets.js";
+
+const OFFSET_FIELD = { inputmode: "numeric", pattern: "0|[1-9][0-9]*" };
+
+/** @param {Stream} stream @param {AllowedNames} allowed */
+export function streamCards(stream, allowed) {
+  if (stream.state !== "running") return card("Stream", empty("The leader is not responding."));
+  const truncates = allowed.configure.includes(stream.name);
+  const summary = facts({
+    "First offset": stream.messages ? number(stream.first_offset) : "–",
+    "Next offset": number(stream.next_offset),
+    "Last message": stream.messages ? new Date(stream.last_timestamp_ms).toLocaleString() : "–",
+    Size: bytes(stream.bytes),
+    Segments: number(stream.segments),
+  });
+  return [
+    card("Stream", summary, truncates && button("Truncate", () => truncate(stream), "danger")),
+    lagCard(stream),
+    offsetsCard(stream, allowed.read.includes(stream.name)),
+  ];
+}
+
+/** @param {Stream} stream */
+function lagCard({ consumer_details }) {
+  const slowestFirst = [...consumer_details].sort((a, b) => b.offset_lag - a.offset_lag);
+  const body = table(slowestFirst, "No consumers.", [
+    { title: "Consumer tag", cell: (consumer) => h("span", "name", consumer.consumer_tag) },
+    { title: "Connection", cell: (consumer) => consumer.connection, wide: true },
+    { title: "Next offset", count: (consumer) => consumer.next_offset },
+    { title: "Lag", count: (consumer) => consumer.offset_lag },
+  ]);
+  return card("Consumer lag", body);
+}
+
+/** @param {Stream} stream @param {boolean} mayChange */
+function offsetsCard(stream, mayChange) {
+  const actions = (/** @type {StoredOffset} */ { name }) =>
+    h(
+      "div",
+      "row",
+      button("Change", () => setOffset(stream, name)),
+      destroyButton(
+        "Delete",
+        `stored offset “${name}”`,
+        "Its consumer will start as if it had never read the stream.",
+        () => offsetPath(stream, name),
+      ),
+    );
+  const body = table(stream.offsets, "No stored offsets.", [
+    { title: "Name", cell: (stored) => h("span", "name", stored.name) },
+    { title: "Offset", count: (stored) => stored.offset },
+    { title: "Lag", count: (stored) => stored.offset_lag },
+    mayChange && { title: "", cell: actions, end: true },
+  ]);
+  return card("Stored offsets", body, mayChange && button("Set offset", () => setOffset(stream)));
+}
+
+/** @param {Stream} stream @param {string} name */
+const offsetPath = (stream, name) => path`streams/${stream.vhost}/${stream.name}/offsets/${name}`;
+
+/** @param {Stream} stream @param {string} [name] */
+function setOffset(stream, name) {
+  openDialog({
+    title: `Store an offset in stream “${stream.name}”`,
+    verb: "Store",
+    body: [
+      h("p", "", "The consumer with this name continues after the offset when it next starts."),
+      input("Name", "name", { required: true, value: name, readonly: !!name }),
+      input("Offset", "offset", { required: true, ...OFFSET_FIELD }),
+    ],
+    act: (form) => put(offsetPath(stream, form.name), { offset: parseExactly(form.offset) }),
+  });
+}
+
+/** @param {Stream} stream */
+function truncate(stream) {
+  openDialog({
+    title: `Truncate stream “${stream.name}” in ${stream.vhost}?`,
+    verb: "Truncate",
+    destroys: true,
+    body: [
+      h("p", "", "The messages will be permanently deleted, even if consumers have not read them."),
+      input("Before offset", "before", OFFSET_FIELD),
+      checkbox("All messages", "all"),
+    ],
+    async act(form) {
+      const body = { before: form.before ? parseExactly(form.before) : undefined, all: !!form.all };
+      /** @type {{messages: number}} */
+      const left = await post(path`streams/${stream.vhost}/${stream.name}/truncate`, body);
+      return `Truncated; ${pluralize(left.messages, "message")} left.`;
+    },
+  });
+}

@@ -1,0 +1,224 @@
+//! `warrenctl stream`: shows consumer lag, truncates streams, and manages stored offsets and super
+//! streams. A single stream is declared and deleted with `warrenctl queue`.
+
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use crate::client::{Method, segment};
+use crate::commands::listing::{self, ListOptions, VhostResource};
+use crate::commands::{Context, arguments};
+use crate::failure::Failure;
+
+const COLUMNS: [&str; 10] = [
+    "vhost",
+    "name",
+    "messages",
+    "bytes",
+    "first_offset",
+    "next_offset",
+    "consumers",
+    "max_offset_lag",
+    "leader",
+    "arguments",
+];
+const CONSUMER_COLUMNS: [&str; 5] = [
+    "consumer_tag",
+    "connection",
+    "node",
+    "next_offset",
+    "offset_lag",
+];
+const OFFSET_COLUMNS: [&str; 3] = ["name", "offset", "offset_lag"];
+const SUPER_STREAMS: &str = "stream/super-streams";
+
+/// Subcommands of `warrenctl stream`.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// List streams with their offsets and the lag of their slowest consumer.
+    #[command(after_help = "Example: warrenctl stream list --sort -max_offset_lag")]
+    List(ListOptions),
+    /// Show a stream with its consumers, stored offsets and publishers.
+    #[command(after_help = "Example: warrenctl stream show events")]
+    Show(VhostResource),
+    /// List a stream's connected consumers and their lag.
+    #[command(after_help = "Example: warrenctl stream lag events --watch 2")]
+    Lag(VhostResource),
+    /// List a stream's stored offsets and their lag.
+    #[command(after_help = "Example: warrenctl stream offsets events")]
+    Offsets(VhostResource),
+    /// Store an offset; its consumer continues after it when it next starts.
+    #[command(after_help = "Example: warrenctl stream set-offset events billing 4199")]
+    SetOffset(SetOffset),
+    /// Delete a stored offset.
+    #[command(after_help = "Example: warrenctl stream delete-offset events billing --yes")]
+    DeleteOffset(StoredOffset),
+    /// Delete a stream's oldest messages, or all of them.
+    #[command(after_help = "Example: warrenctl stream truncate events --before 5000 --yes")]
+    Truncate(Truncate),
+}
+
+/// Subcommands of `warrenctl super-stream`.
+#[derive(Debug, Subcommand)]
+pub enum SuperVerb {
+    /// List super streams and their partitions.
+    #[command(after_help = "Example: warrenctl super-stream list")]
+    List(ListOptions),
+    /// Create an exchange, and a stream for each partition.
+    #[command(
+        after_help = "Example: warrenctl super-stream declare invoices --partitions 3 --set max-age=7D"
+    )]
+    Declare(DeclareSuper),
+    /// Delete a super stream, its partitions and their messages.
+    #[command(after_help = "Example: warrenctl super-stream delete invoices --yes")]
+    Delete(VhostResource),
+}
+
+/// Arguments that identify a stored offset.
+#[derive(Debug, clap::Args)]
+pub struct StoredOffset {
+    #[command(flatten)]
+    stream: VhostResource,
+    /// Name under which the consumer stores its offset.
+    reference: String,
+}
+
+/// Arguments of `stream set-offset`.
+#[derive(Debug, clap::Args)]
+pub struct SetOffset {
+    #[command(flatten)]
+    stored: StoredOffset,
+    /// Offset of the last message that counts as processed.
+    offset: u64,
+}
+
+/// Arguments of `stream truncate`.
+#[derive(Debug, clap::Args)]
+pub struct Truncate {
+    #[command(flatten)]
+    stream: VhostResource,
+    /// Delete the messages before this offset.
+    #[arg(long, value_name = "OFFSET", required_unless_present = "all")]
+    before: Option<u64>,
+    /// Delete all messages; new ones continue with the next offset.
+    #[arg(long, conflicts_with = "before")]
+    all: bool,
+}
+
+/// Arguments of `super-stream declare`.
+#[derive(Debug, clap::Args)]
+pub struct DeclareSuper {
+    #[command(flatten)]
+    super_stream: VhostResource,
+    /// Number of partitions, whose binding keys are 0, 1 and so on.
+    #[arg(long, default_value_t = 3, value_name = "COUNT")]
+    partitions: u32,
+    /// Comma-separated binding keys, one for each partition.
+    #[arg(long, value_name = "KEYS", conflicts_with = "partitions")]
+    binding_keys: Option<String>,
+    /// Setting of the partitions, such as max-age; may be repeated.
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = arguments::pair)]
+    settings: Vec<(String, Value)>,
+}
+
+impl StoredOffset {
+    fn path(&self) -> String {
+        let stream = self.stream.path("streams");
+        format!("{stream}/offsets/{}", segment(&self.reference))
+    }
+
+    fn description(&self) -> String {
+        let (reference, stream) = (&self.reference, &self.stream.name);
+        format!("offset '{reference}' of stream '{stream}'")
+    }
+}
+
+/// Runs a `stream` subcommand.
+pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
+    match verb {
+        Verb::List(options) => listing::list(context, "streams", options, &COLUMNS, &["arguments"]),
+        Verb::Show(stream) => {
+            context.print_object(&context.client.get(&stream.path("streams"), &[])?)
+        }
+        Verb::Lag(stream) => print_part(context, stream, "consumer_details", &CONSUMER_COLUMNS),
+        Verb::Offsets(stream) => print_part(context, stream, "offsets", &OFFSET_COLUMNS),
+        Verb::SetOffset(SetOffset { stored, offset }) => {
+            let done = format!("{} set to {offset}", stored.description());
+            let body = json!({"offset": offset});
+            context.send_change(Method::Put, &stored.path(), Some(&body), &done)
+        }
+        Verb::DeleteOffset(stored) => {
+            context.confirm(&format!("Delete {}", stored.description()))?;
+            context.delete_resource(&stored.path(), &stored.description())
+        }
+        Verb::Truncate(options) => truncate(context, options),
+    }
+}
+
+/// Prints one of the lists in a stream's details.
+fn print_part(
+    context: &Context,
+    stream: &VhostResource,
+    field: &str,
+    columns: &[&str],
+) -> Result<(), Failure> {
+    let path = stream.path("streams");
+    let response = context.client.get(&path, &[])?;
+    let rows = response.get(field).ok_or_else(|| {
+        let name = &stream.name;
+        Failure::Unavailable(format!("the leader of stream '{name}' did not respond"))
+    })?;
+    context.print_list(rows, &path, columns)
+}
+
+fn truncate(
+    context: &Context,
+    Truncate {
+        stream,
+        before,
+        all,
+    }: &Truncate,
+) -> Result<(), Failure> {
+    let VhostResource { name, vhost } = stream;
+    let which = before.map_or("all messages".into(), |n| {
+        format!("the messages before offset {n}")
+    });
+    context.confirm(&format!(
+        "Delete {which} of stream '{name}' in vhost '{vhost}'"
+    ))?;
+    let path = format!("{}/truncate", stream.path("streams"));
+    let body = json!({"before": before, "all": all});
+    let left = context.client.send(Method::Post, &path, Some(&body))?;
+    let (first, messages) = (&left["first_offset"], &left["messages"]);
+    context.print_status(&format!(
+        "stream '{name}' truncated; first offset: {first}, messages left: {messages}"
+    ));
+    Ok(())
+}
+
+/// Runs a `super-stream` subcommand.
+pub fn run_super(context: &Context, verb: &SuperVerb) -> Result<(), Failure> {
+    match verb {
+        SuperVerb::List(options) => {
+            let columns = ["vhost", "name", "partitions", "binding_keys"];
+            listing::list(context, SUPER_STREAMS, options, &columns, &[])
+        }
+        SuperVerb::Declare(options) => {
+            let mut body = json!({"arguments": arguments::object(&options.settings)});
+            match &options.binding_keys {
+                Some(keys) => body["binding-keys"] = json!(keys),
+                None => body["partitions"] = json!(options.partitions),
+            }
+            let path = options.super_stream.path(SUPER_STREAMS);
+            let done = format!("super stream '{}' declared", options.super_stream.name);
+            context.send_change(Method::Put, &path, Some(&body), &done)
+        }
+        SuperVerb::Delete(super_stream) => {
+            let VhostResource { name, vhost } = super_stream;
+            context.confirm(&format!(
+                "Delete super stream '{name}' in vhost '{vhost}', its partitions and their messages"
+            ))?;
+            let description = format!("super stream '{name}'");
+            context.delete_resource(&super_stream.path(SUPER_STREAMS), &description)
+        }
+    }
+}
