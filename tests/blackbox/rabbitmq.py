@@ -14,7 +14,7 @@ import pytest
 from ports import free_ports
 from targets import HOST, Api, eventually
 
-PLUGINS = "[rabbitmq_management,rabbitmq_consistent_hash_exchange,rabbitmq_shovel]."
+PLUGINS = "[rabbitmq_management,rabbitmq_consistent_hash_exchange,rabbitmq_shovel,rabbitmq_federation,rabbitmq_federation_management]."
 
 
 class RabbitMQ:

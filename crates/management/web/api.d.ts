@@ -270,6 +270,26 @@ export type Preview = {
   complete: boolean;
   items: { name: string; kind: string; outranked_by: string | null }[];
 };
+type LinkStatus = { vhost: string; node: string; forwarded: number; failed_end?: string };
+export type Shovel = LinkStatus & { name: string; state: string; reason?: string } & {
+  [key in `${"src" | "dest"}_${"uri" | "queue" | "exchange"}`]?: string;
+};
+export type FederationLink = LinkStatus & {
+  id: string;
+  type: string;
+  upstream: string;
+  status: string;
+  exchange?: string;
+  queue?: string;
+  error?: string;
+};
+export type Upstream = {
+  vhost: string;
+  name: string;
+  state: string;
+  uris: string[];
+  error?: string;
+};
 export type Limits = { vhost?: string; user?: string; value: Record<string, number> };
 export type ImportReport = Fields & {
   creates: Record<string, number>;

@@ -96,6 +96,13 @@ export const GROUPS = [
       icon: "M2 5h12M2 11h12M6 3v4M10 9v4",
     },
     {
+      name: "links",
+      title: "Shovels and federation",
+      all: async () => (await import("./views/links.js")).LinksView,
+      tag: "monitoring",
+      icon: "M1 5h4v6H1zM11 5h4v6h-4zM5 8h6M8 6l2 2-2 2",
+    },
+    {
       name: "limits",
       title: "Limits",
       all: async () => (await import("./views/limits.js")).LimitsView,

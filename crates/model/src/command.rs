@@ -7,6 +7,7 @@
 
 use crate::definition::Definition;
 use crate::ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
+use crate::link::LinkChange;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// Maximum queues that one import may declare. Objects created by a log entry are numbered with 16
@@ -206,6 +207,8 @@ pub enum Command {
     Barrier,
     /// Begins or ends the replay of an exchange's history.
     Replay(Box<ReplayStep>),
+    /// Changes the state of a shovel or federation upstream.
+    ChangeLink(Box<LinkChange>),
 }
 
 /// A step in replaying the history of an exchange to its new bindings. The exchange is identified by

@@ -117,6 +117,7 @@ impl TryFrom<Command> for Definition {
             | Command::ClearTopicPermissions { .. }
             | Command::DrainNode { .. }
             | Command::DeleteParameter(_)
+            | Command::ChangeLink(_)
             | Command::Import { .. }
             | Command::Barrier
             | Command::Replay(_)

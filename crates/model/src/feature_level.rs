@@ -48,6 +48,9 @@ impl FeatureLevel {
     /// Enables the check, before a node comes up, of whether the cluster has run without
     /// interruption.
     pub const CONTINUITY: FeatureLevel = FeatureLevel(2);
+    /// Enables [`Command::ChangeLink`], requests for the status of shovels and federation links,
+    /// and the exchange type `x-federation-upstream`.
+    pub const LINKS: FeatureLevel = FeatureLevel(8);
     /// Enables direct reply-to between nodes.
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
     /// Enables [`Command::Barrier`].
@@ -158,6 +161,7 @@ impl Command {
             Command::RaiseLevel { .. } => FeatureLevel(2),
             Command::Barrier => FeatureLevel::BARRIERS,
             Command::Replay(_) => FeatureLevel::EXCHANGE_HISTORY,
+            Command::ChangeLink(_) => FeatureLevel::LINKS,
         }
     }
 

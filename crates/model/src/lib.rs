@@ -20,6 +20,7 @@ pub mod consumer;
 pub mod definition;
 pub mod feature_level;
 pub mod ids;
+pub mod link;
 pub mod message;
 pub mod metadata;
 pub mod mutant;

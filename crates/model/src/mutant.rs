@@ -87,6 +87,8 @@ mutants! {
     LostNodesNotAwaited "lost-nodes-not-awaited" "the messages of a consumer whose node is lost become ready immediately",
     BudgetCounted "budget-counted" "a task that has exhausted its tokio budget treats openraft's queue as full",
     MissingPassedOver "missing-passed-over" "committed entries that are missing from a read count as applied",
+    LinkAcksEarly "link-acks-early" "a shovel acknowledges a message before the destination has confirmed it",
+    LinksNotReassigned "links-not-reassigned" "no node takes over the shovels of a node that is down",
     RollbackIgnored "rollback-ignored" "rolled-back publishes are included in the next commit",
     RepliesDoubled "replies-doubled" "a direct reply from another node is delivered twice",
     FloorsIgnored "floors-ignored" "a node with restored data ignores the vote lower bound reported by its peers",

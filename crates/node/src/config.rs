@@ -127,6 +127,8 @@ pub struct Settings {
     pub stamp_timestamp: Stamping,
     /// When publishes get this node's name in `x-routed-by`.
     pub stamp_routing_node: Stamping,
+    /// What shovels and federation links may connect to.
+    pub links: warren_links::Settings,
     /// Maximum number of queues that `/metrics/per-object` reports; 0 reports none.
     pub metrics_objects_max: usize,
     /// A path such as `/warren` under which the HTTP listeners also serve every route, or empty.
@@ -220,6 +222,7 @@ impl Default for Settings {
             open_event_exchange: false,
             stamp_timestamp: Stamping::Off,
             stamp_routing_node: Stamping::Off,
+            links: warren_links::Settings::default(),
             metrics_objects_max: 0,
             http_path_prefix: String::new(),
             stuck_consumer_after: Duration::from_secs(60),

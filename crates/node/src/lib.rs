@@ -22,6 +22,7 @@
 //! | `connection` | AMQP connections | `Client` |
 //! | `worker` | the tasks that own queues | `Worker` |
 //! | `placement` | moves of replicas and leadership | `Placer`, [`PlacementView`] |
+//! | `links` | the node's side of shovels and federation | `LinkHost` |
 //! | `admin` | queries and operations for the HTTP API | [`Admin`] |
 //! | `recovery` | recovery from a data rollback or a lost majority | [`RecoveryAction`] |
 //! | `node` | assembly, callbacks and the public API | [`Node`] |
@@ -49,6 +50,7 @@ mod cluster;
 mod config;
 mod connection;
 mod events;
+mod links;
 mod local;
 mod node;
 mod placement;

@@ -43,6 +43,10 @@ pub struct QueueGauges {
     pub paused: bool,
     /// Whether a consumer could take a message immediately.
     pub has_capacity: bool,
+    /// Whether a consumer whose priority is not negative is waiting for a message. It is not sent
+    /// to other nodes.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub has_demand: bool,
     /// The `timestamp` property of the first ready message. The released encoding of this type
     /// does not include it.
     #[rkyv(with = rkyv::with::Skip)]

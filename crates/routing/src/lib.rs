@@ -44,6 +44,9 @@ pub use command::check::{
 pub use command::import::ImportEffect;
 pub use command::members::{NodeRecord, PlacementRecord};
 pub use exchange::delayed::{DELAYED, DELAYED_TYPE};
+pub use exchange::federation_upstream::{
+    FEDERATION_UPSTREAM, HopFilter, RECEIVED_FROM, names_site,
+};
 pub use exchange::is_predeclared;
 pub use history::Retention;
 pub use history::replay::{ReplayBinding, ReplayRound};
@@ -67,3 +70,4 @@ pub use vhost::system_exchanges::{
     EVENT_EXCHANGE, EVENT_VHOST, TRACE_EXCHANGE, VHOST_FLAGS_COMPONENT, system_exchanges,
     tracing_key,
 };
+pub use vhost::links::LinkState;

@@ -118,6 +118,14 @@ fn check_paths(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
     {
         return Some(("tracing.otlp_ca".into(), problem));
     }
+    if let Some(dir) = &file.links.certificate_dir
+        && !config_dir.join(dir).is_dir()
+    {
+        return Some((
+            "links.certificate_dir".into(),
+            format!("{} is not a directory", dir.display()),
+        ));
+    }
     // A relative path cannot be checked, because it depends on the node's working directory.
     let dir = file.audit.file.as_ref()?.parent()?;
     let problem = format!("directory {} does not exist", dir.display());

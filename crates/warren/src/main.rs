@@ -15,6 +15,7 @@ mod cli;
 mod config;
 mod data_dir;
 mod definitions;
+mod dialer;
 mod discovery;
 mod listen;
 mod memory;

@@ -153,6 +153,7 @@ pub(crate) fn node_config(
             open_event_exchange: file.authorization.open_event_exchange,
             stamp_timestamp: file.interceptors.timestamp,
             stamp_routing_node: file.interceptors.routing_node,
+            links: file.links.settings(file.sources.dir()),
             metrics_objects_max: file.http.metrics_objects_max,
             http_path_prefix: file.http.path_prefix.as_str().to_owned(),
             stuck_consumer_after: Duration::from_secs(file.log.stuck_consumer_s.into()),

@@ -12,6 +12,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEn
 
 use crate::commands::clients::{channel, connection, consumer};
 use crate::commands::cluster::{check, log, node, ring};
+use crate::commands::links::{federation, shovel};
 use crate::commands::local::{cert, completions, config, manual};
 use crate::commands::topology::{
     binding, exchange, limit, parameter, policy, queue, stream, vhost,
@@ -268,6 +269,12 @@ pub enum Noun {
     /// Manage global parameters and the component parameters of virtual hosts.
     #[command(subcommand)]
     Parameter(parameter::Verb),
+    /// Manage shovels, which move messages between queues or brokers.
+    #[command(subcommand)]
+    Shovel(shovel::Verb),
+    /// Show federation links, and pause or resume their upstreams.
+    #[command(subcommand)]
+    Federation(federation::Verb),
     /// List and close client connections.
     #[command(subcommand)]
     Connection(connection::Verb),

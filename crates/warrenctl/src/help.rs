@@ -47,6 +47,8 @@ const GROUPS: &[(&str, &[&str])] = &[
             "migrate",
             "definitions",
             "parameter",
+            "shovel",
+            "federation",
             "config",
             "cert",
             "completions",

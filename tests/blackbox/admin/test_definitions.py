@@ -52,7 +52,7 @@ def test_an_export_of_rabbitmq_comes_back_equal(fresh):
     assert planned.status == 200, planned.body
     assert planned.json["queues"] == len(given["queues"]) and planned.json["creates"]["bindings"] == len(given["bindings"])
     idle = {(row["object"], row["what"]) for row in planned.json["without_effect"]}
-    for expected in (("policy 'mirrors' in vhost 'shop'", "ha-mode"), ("parameter 'old-orders' of component 'shovel' in vhost 'shop'", "component shovel")):
+    for expected in (("policy 'mirrors' in vhost 'shop'", "ha-mode"), ("parameter 'old-orders' of component 'shovel' in vhost 'shop'", "paused until it is resumed")):
         assert expected in idle, idle
     assert ("queue 'lost' in vhost 'shop'", "x-queue-mode") not in idle
     assert node.get("vhosts").json[0]["name"] == "/" and len(node.get("vhosts").json) == 1, "a dry run changes nothing"

@@ -62,7 +62,7 @@ def test_pyrabbit2(cluster, eventually):
 
     assert client.create_policy(VHOST, "py.p", pattern="^py", definition={"max-length": 5}, priority=1, **{"apply-to": "queues"}) == 201
     assert client.get_policy(VHOST, "py.p")["priority"] == 1 and "py.p" in {p["name"] for p in client.get_all_policies()}
-    assert client.create_shovel(VHOST, "py.s", **{"src-queue": "a", "dest-queue": "b"}) == 201
+    assert client.create_shovel(VHOST, "py.s", **{"src-uri": "amqp://", "src-queue": "a", "src-predeclared": True, "dest-uri": "amqp://", "dest-exchange": "amq.direct"}) == 201
     assert client.get_shovel(VHOST, "py.s")["value"]["src-queue"] == "a" and "py.s" in {s["name"] for s in client.get_all_shovels()}
     assert VHOST in {v["name"] for v in client.get_definitions()["vhosts"]}
     for done in (client.delete_shovel(VHOST, "py.s"), client.delete_policy(VHOST, "py.p"), client.delete_queue(VHOST, "py q"), client.delete_exchange(VHOST, "py.e"),

@@ -47,7 +47,7 @@ def test_every_kind_of_object_is_declared_listed_and_deleted(rabbitmqadmin):
         ["binding", "source=ra.e", "destination=ra.q", "routing_key=a.#"],
         ["binding", "source=ra.e", "destination=ra.q", 'arguments={"n": 1}'],
         ["binding", "source=ra.e", "destination=ra.f", "destination_type=exchange", "routing_key=b c/d"],
-        ["parameter", "component=shovel", "name=ra.s", 'value={"src-uri": "amqp://"}'],
+        ["parameter", "component=tool", "name=ra.s", 'value={"src-uri": "amqp://"}'],
         ["policy", "name=ra.p", "pattern=^ra", 'definition={"max-length": 5}', "priority=3", "apply-to=queues"],
         ["operator_policy", "name=ra.op", "pattern=^ra", 'definition={"max-length": 4}'],
     ]:
@@ -67,7 +67,7 @@ def test_every_kind_of_object_is_declared_listed_and_deleted(rabbitmqadmin):
     assert row("queues", vhost="ra", name="ra.quorum", type="quorum")["arguments"] == {"x-queue-type": "quorum"}
     assert row("bindings", vhost="ra", source="ra.e", destination="ra.q", routing_key="a.#")["arguments"] == {}
     assert row("bindings", vhost="ra", source="ra.e", destination="ra.f", destination_type="exchange", routing_key="b c/d")
-    assert row("parameters", vhost="ra", component="shovel", name="ra.s")["value"] == {"src-uri": "amqp://"}
+    assert row("parameters", vhost="ra", component="tool", name="ra.s")["value"] == {"src-uri": "amqp://"}
     assert row("policies", vhost="ra", name="ra.p", priority=3)["apply-to"] == "queues"
     assert row("operator_policies", vhost="ra", name="ra.op")["definition"] == {"max-length": 4}
     assert row("vhost_limits", vhost="ra")["value"] == {"max-queues": 50}
@@ -77,7 +77,7 @@ def test_every_kind_of_object_is_declared_listed_and_deleted(rabbitmqadmin):
         ["binding", "source=ra.e", "destination_type=queue", "destination=ra.q", "properties_key=a.%23"],
         ["binding", "source=ra.e", "destination_type=queue", "destination=ra.q", f"properties_key={with_arguments}"],
         ["binding", "source=ra.e", "destination_type=exchange", "destination=ra.f", "properties_key=b c/d"],
-        ["parameter", "component=shovel", "name=ra.s"], ["policy", "name=ra.p"], ["operator_policy", "name=ra.op"],
+        ["parameter", "component=tool", "name=ra.s"], ["policy", "name=ra.p"], ["operator_policy", "name=ra.op"],
         ["queue", "name=ra.q"], ["exchange", "name=ra.e"],
     ]:
         assert run("-V", "ra", "delete", *deleted) == f"{deleted[0]} deleted\n"

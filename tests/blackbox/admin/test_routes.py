@@ -19,6 +19,8 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
         "health/checks/metadata-store/initialized", "health/checks/metadata-store/initialized/with-data", "health/checks/reached-target-cluster-size",
         *(f"health/checks/quorum-queues-without-elected-leaders/{which}" for which in ("all-vhosts", "all-vhosts/pattern/^w", "vhost/%2F", "vhost/%2F/pattern/^w")),
         "streams", "streams/%2F", "streams/%2F/ws", "stream/%2F/ws/tracking", "stream/super-streams", "stream/super-streams/%2F",
+        "shovels", "shovels/%2F", "shovels/vhost/%2F/w", "federation-links", "federation-links/%2F", "federation-links/state/down", "federation-links/%2F/state/down",
+        "federation-upstreams", "health/checks/links",
         "session", "session/permissions/%2F", "history", "topology/%2F", "totals/%2F", "policy-preview/%2F", "ring/what-if/node1",
         "ring/preview/drain/node1", "ring/preview/revive/node1", "ring/preview/rebalance",
         "log", "queues/%2F/w", "queues/%2F/w/bindings", "queues/%2F/w/messages", "queues/%2F/w/parked", "health/checks/parked-messages", "queues/quorum/%2F/w/status", "bindings/%2F/e/amq.topic/q/w", "bindings/%2F/e/amq.topic/q/w/k",
@@ -43,9 +45,10 @@ def users(admin_cluster):
         assert node.put(path, {"pattern": "^none$", "definition": {"max-length": 9}}) in (201, 204)
     for path in ("parameters/c/%2F/w", "global-parameters/w"):
         assert node.put(path, {"value": 1}) in (201, 204)
+    assert node.ask("POST", "definitions/%2F", {"parameters": [{"component": "shovel", "name": "w", "value": {}}]}).status == 204
     assert node.put("topic-permissions/%2F/guest", {"exchange": "w", "write": ".*", "read": ".*"}) in (201, 204)
     yield
-    for path in ("topic-permissions/%2F/guest", "policies/%2F/w", "operator-policies/%2F/w", "parameters/c/%2F/w", "global-parameters/w", "queues/%2F/w", "queues/%2F/ws", "exchanges/%2F/w"):
+    for path in ("shovels/vhost/%2F/w", "topic-permissions/%2F/guest", "policies/%2F/w", "operator-policies/%2F/w", "parameters/c/%2F/w", "global-parameters/w", "queues/%2F/w", "queues/%2F/ws", "exchanges/%2F/w"):
         assert node.delete(path) == 204
 
 
@@ -89,6 +92,8 @@ CHANGES = [
     ("PUT", "user-limits/guest/max-channels", {"value": 1}), ("DELETE", "user-limits/guest/max-channels", None),
     ("PUT", "topic-permissions/%2F/guest", {"exchange": "amq.topic", "write": "", "read": ""}), ("DELETE", "topic-permissions/%2F/guest/amq.topic", None), ("DELETE", "topic-permissions/%2F/guest", None), ("POST", "all-configuration", {}),
     ("PUT", "parameters/c/%2F/w", {"value": 1}), ("DELETE", "parameters/c/%2F/w", None), ("PUT", "global-parameters/w", {"value": 1}), ("DELETE", "global-parameters/w", None), ("PUT", "cluster-name", {"name": "w"}), ("DELETE", "auth/attempts/node1", None), ("DELETE", "auth/attempts/node1/source", None),
+    ("DELETE", "shovels/vhost/%2F/w", None), ("DELETE", "shovels/vhost/%2F/w/restart", None), ("DELETE", "federation-links/vhost/%2F/0/node1/restart", None),
+    *(("PUT", f"{kind}/%2F/w/{action}", None) for kind in ("shovels", "shovels/vhost", "federation-upstreams") for action in ("pause", "resume")),
     ("DELETE", "users/guest/connections", None), ("DELETE", "bindings/%2F/e/amq.topic/q/w/k", None), ("PUT", "queues/quorum/%2F/w/leader", {"node": "node1"}),
     ("POST", "queues/%2F/w/actions", {"action": "sync"}), ("POST", "rebalance/queues", None),
     ("POST", "cluster/drain/node1", None), ("POST", "cluster/revive/node1", None), ("POST", "cluster/forget/node1", None),

@@ -25,7 +25,7 @@ def arguments(source: str, start: int) -> str:
 
 def routes() -> set[tuple[str, str]]:
     """Methods and paths in the router's source."""
-    source = (REPOSITORY / "crates/management/src/router/mod.rs").read_text()
+    source = "".join((REPOSITORY / "crates/management/src/router" / file).read_text() for file in ("mod.rs", "links.rs"))
     found = set()
     for match in re.finditer(r"\.route\(", source):
         text = arguments(source, match.end())

@@ -27,7 +27,7 @@ VIEWS = {
     "doctor": (["doctor"], "default-credentials"), "nodes": (["nodes"], "3 of 3 nodes running"), "node": (["nodes", "node2"], "File descriptors"),
     "consumers": (["consumers"], "billing-worker"),
     "ring": (["ring"], "node3"), "connections": (["connections"], MARKUP), "channels": (["channels"], "(1)"), "policies": (["policies"], "catch-all"),
-    "limits": (["limits"], "No limits"), "vhosts": (["vhosts"], "1 virtual host"), "users": (["users"], "administrator"),
+    "links": (["links"], "Federation upstreams"), "limits": (["limits"], "No limits"), "vhosts": (["vhosts"], "1 virtual host"), "users": (["users"], "administrator"),
     "permissions": (["permissions"], ".*"), "definitions": (["definitions"], "dry run"), "log": (["log"], "INFO"),
 }
 #: The shop's messages a second. Of the five of a round, three reach three queues with consumers, and two reach two.

@@ -4,6 +4,7 @@ pub(crate) mod cluster;
 pub(crate) mod definitions;
 pub(crate) mod doctor;
 pub(crate) mod health;
+pub(crate) mod links;
 pub(crate) mod messages;
 pub(crate) mod streams;
 pub(crate) mod topology;

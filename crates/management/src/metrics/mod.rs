@@ -11,6 +11,7 @@
 
 mod certificates;
 mod links;
+mod shovels;
 mod storage;
 mod streams;
 
@@ -147,6 +148,7 @@ pub(crate) async fn aggregated(State(node): NodeState) -> Response {
     storage::write(&mut out, &node).await;
     links::write(&mut out, &node);
     certificates::write(&mut out, &node);
+    shovels::write(&mut out, &node);
     out.into_response()
 }
 

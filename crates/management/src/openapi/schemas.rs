@@ -20,6 +20,7 @@ pub(super) fn path_parameter_description(name: &str) -> &'static str {
         "properties_key" => "Key that distinguishes bindings with the same source and destination",
         "component" => "Component that the parameter belongs to",
         "node" => "Node name",
+        "id" => "Id of a federation link",
         "name" => "Name of the object",
         "port" => "Port number",
         "protocol" => "Protocol name, such as amqp, amqp/ssl or http",
@@ -80,6 +81,10 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
             vec![
                 flag("dry_run", "Validate and report without applying any change"),
                 flag("report", "Return a report of the import"),
+                flag(
+                    "start_links",
+                    "Start new and changed shovels and federation upstreams",
+                ),
                 text("ignore", "Comma-separated kinds of definitions to skip"),
                 flag("force", FORCE_USERS_DESCRIPTION),
             ]
@@ -440,6 +445,18 @@ fn response_schemas() -> Map<String, Value> {
         ),
         ("Tracking", "offsets:o writers:o"),
         ("SuperStream", "vhost:s name:s partitions:a binding_keys:a"),
+        (
+            "Shovel",
+            "vhost:s name:s type:s state:s node:s timestamp:s forwarded:n pending:n reason:s failed_end:s",
+        ),
+        (
+            "FederationLink",
+            "vhost:s id:s type:s upstream:s uri:s status:s node:s timestamp:s forwarded:n error:s failed_end:s",
+        ),
+        (
+            "FederationUpstream",
+            "vhost:s name:s uris:a state:s error:s",
+        ),
         ("VhostLimits", "vhost:s value:o"),
         ("UserLimits", "user:s value:o"),
     ];

@@ -8,6 +8,7 @@
 mod authorize;
 mod columns;
 mod cross_site;
+mod links;
 mod samples;
 
 use crate::api::cluster::{
@@ -55,6 +56,7 @@ pub fn router(node: Arc<Node>) -> Router {
         .merge(topology_routes())
         .merge(stream_routes())
         .merge(policy_routes())
+        .merge(links::routes())
         .merge(message_routes(&node, &bounds));
     let import_max = bounds::import_body_max();
     let exports = export_import_routes()

@@ -71,6 +71,7 @@ const FILES: &[(&str, &str)] = embedded![
     "views/doctor.js",
     "views/exchanges.js",
     "views/limits.js",
+    "views/links.js",
     "views/log.js",
     "views/nodes.js",
     "views/overview.js",

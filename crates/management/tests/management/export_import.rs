@@ -473,7 +473,7 @@ async fn dry_run_validates_without_applying() {
     assert_eq!((status, response), (200, expected));
 }
 
-/// Mirroring and federation are not supported, but an export that uses them is still accepted.
+/// Mirroring is not supported, but an export that uses it is still accepted.
 #[tokio::test(flavor = "multi_thread")]
 async fn mirroring_policy_keys_are_stored_and_reported() {
     let api = ready().await;

@@ -8,28 +8,27 @@ async fn parameters_can_be_set_listed_and_deleted() {
     let api = ready().await;
     assert_eq!(api.get("parameters").await, json!([]));
     assert_eq!(api.put("vhosts/v", json!({})).await, 201);
-    let path = "parameters/shovel/v/move";
+    let path = "parameters/tool/v/move";
     let value = json!({"src-queue": "a", "dest-queue": "b", "ack": true});
-    let body = json!({"value": value, "vhost": "v", "component": "shovel", "name": "move"});
+    let body = json!({"value": value, "vhost": "v", "component": "tool", "name": "move"});
     assert_eq!(api.put(path, body).await, 201);
     let other = json!({"value": 5});
     assert_eq!(api.put("parameters/other/%2F/n", other).await, 201);
-    let shovel = json!({"vhost": "v", "component": "shovel", "name": "move", "value": value});
-    assert_eq!(api.get(path).await, shovel);
-    assert_eq!(api.get("parameters/shovel").await, json!([shovel]));
-    assert_eq!(api.get("parameters/shovel/v").await, json!([shovel]));
-    assert_eq!(api.get("parameters/shovel/%2F").await, json!([]));
+    let tool = json!({"vhost": "v", "component": "tool", "name": "move", "value": value});
+    assert_eq!(api.get(path).await, tool);
+    assert_eq!(api.get("parameters/tool").await, json!([tool]));
+    assert_eq!(api.get("parameters/tool/v").await, json!([tool]));
+    assert_eq!(api.get("parameters/tool/%2F").await, json!([]));
     assert_eq!(api.get("parameters").await.as_array().unwrap().len(), 2);
     assert_eq!(api.put(path, json!({"value": {}})).await, 204);
     assert_eq!(api.get(path).await["value"], json!({}));
     let reason = api.put_expecting_400(path, json!({})).await;
     assert!(reason.contains("key_missing: value"), "{reason}");
     assert_eq!(
-        api.put("parameters/shovel/none/n", json!({"value": 1}))
-            .await,
+        api.put("parameters/tool/none/n", json!({"value": 1})).await,
         404
     );
-    for path in ["parameters/shovel/v/none", "parameters/shovel/none"] {
+    for path in ["parameters/tool/v/none", "parameters/tool/none"] {
         assert_eq!(api.try_get(path).await.0, 404, "{path}");
     }
     assert_eq!(api.delete(path).await, 204);
@@ -100,7 +99,7 @@ async fn parameters_are_exported_and_imported() {
         "parameters": [
             {"vhost": "v", "component": "operator_policy", "name": "o", "value": {"pattern": "", "apply-to": "all", "definition": {"expires": 1}, "priority": 0}},
             {"vhost": "v", "component": "vhost-limits", "name": "limits", "value": {"max-connections": 9}},
-            {"vhost": "v", "component": "shovel", "name": "s", "value": {"a": [1, null]}},
+            {"vhost": "v", "component": "tool", "name": "s", "value": {"a": [1, null]}},
         ],
     });
     let (status, _, response) = api.post("definitions", definitions.clone()).await;
@@ -108,9 +107,9 @@ async fn parameters_are_exported_and_imported() {
     let exported = api.get("definitions").await;
     assert_eq!(exported["parameters"], definitions["parameters"]);
     assert_eq!(api.post("definitions", exported).await.0, 204);
-    let one = json!({"parameters": [{"component": "shovel", "name": "t", "value": 1}]});
+    let one = json!({"parameters": [{"component": "tool", "name": "t", "value": 1}]});
     assert_eq!(api.post("definitions/v", one).await.0, 204);
-    assert_eq!(api.get("parameters/shovel/v/t").await["value"], 1);
+    assert_eq!(api.get("parameters/tool/v/t").await["value"], 1);
     assert_eq!(
         api.get("definitions/v").await["parameters"]
             .as_array()

@@ -34,7 +34,7 @@ async fn large_compact_definitions_are_parsed() {
 async fn every_accepted_parameter_can_be_imported() {
     let api = ready().await;
     let nested = |depth| json!({"value": (0..depth).fold(json!(1), |inner, _| json!([inner]))});
-    for path in ["global-parameters/deep", "parameters/shovel/%2F/deep"] {
+    for path in ["global-parameters/deep", "parameters/tool/%2F/deep"] {
         for depth in [65, 125] {
             assert!(
                 api.put_expecting_400(path, nested(depth))

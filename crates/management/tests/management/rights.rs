@@ -38,6 +38,8 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get auth/attempts/{node}, get auth/attempts/{node}/source, get user-limits/{user},
         get connections/{name}, get connections/{name}/channels, get channels/{name}, get connections/username/{user}, get users/{user}/connections,
         get cluster, get ring, get ring/plan, get routing/diff, get ring/what-if/{node},
+        get shovels, get shovels/{vhost}, get federation-links, get federation-links/{vhost}, get federation-links/state/down,
+        get federation-links/{vhost}/state/down, get federation-upstreams, get health/checks/links,
         get ring/preview/drain/{node}, get ring/preview/revive/{node}, get ring/preview/rebalance",
     ),
     // Policymakers.
@@ -50,6 +52,9 @@ const RIGHTS: [([&str; 4], &str); 10] = [
     (
         ["--", "?+", "--", "++"],
         "put policies/{vhost}/{name}, delete policies/{vhost}/{name}, get parameters/{component}/{vhost}, get policy-preview/{vhost},
+        get shovels/vhost/{vhost}/{name}, delete shovels/vhost/{vhost}/{name}, delete shovels/vhost/{vhost}/{name}/restart,
+        put shovels/vhost/{vhost}/{name}/pause, put shovels/vhost/{vhost}/{name}/resume, put shovels/{vhost}/{name}/pause, put shovels/{vhost}/{name}/resume,
+        put federation-upstreams/{vhost}/{name}/pause, put federation-upstreams/{vhost}/{name}/resume, delete federation-links/vhost/{vhost}/{id}/{node}/restart,
         get parameters/{component}/{vhost}/{name}, put parameters/{component}/{vhost}/{name}, delete parameters/{component}/{vhost}/{name}",
     ),
     // Users who may access the virtual host.
@@ -166,6 +171,7 @@ fn fill_path(path: &str, vhost: &str) -> String {
         ("protocol", "amqp"),
         ("pattern", "q"),
         ("node", "none"),
+        ("id", "none"),
         ("name", "none"),
     ] {
         path = path.replace(&format!("{{{name}}}"), value);

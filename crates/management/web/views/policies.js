@@ -27,7 +27,13 @@ const KINDS = [
     title: "User policies",
     noun: "policy",
     tag: "policymaker",
-    keys: [...LIMIT_KEYS, "dead-letter-exchange", "dead-letter-routing-key", "alternate-exchange"],
+    keys: [
+      ...LIMIT_KEYS,
+      "dead-letter-exchange",
+      "dead-letter-routing-key",
+      "alternate-exchange",
+      "federation-upstream-set",
+    ],
   },
   {
     route: "operator-policies",

@@ -8,6 +8,7 @@ pub(crate) mod certificates;
 pub(crate) mod counts;
 pub(crate) mod history;
 mod import;
+mod links;
 pub(crate) mod log_level;
 pub(crate) mod observe;
 pub(crate) mod process;
@@ -44,5 +45,6 @@ pub struct Admin {
     pub(crate) workers: WorkerInboxes,
     pub(crate) placement: Arc<PlacementView>,
     pub(crate) history: History,
+    pub(crate) links: Arc<warren_links::Supervisor>,
     pub(crate) certificates: RwLock<Vec<Certificate>>,
 }

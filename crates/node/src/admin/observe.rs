@@ -252,6 +252,13 @@ pub(crate) async fn execute_request(
             let history = warren_model::QueueId(history);
             serde_json::to_vec(&super::replay::drain(&admin.publish, history, round).await).ok()
         }
+        AdminRequest::Links { after } => {
+            let page = admin
+                .links
+                .reports(after.as_ref(), super::links::REPORTS_PER_PAGE);
+            serde_json::to_vec(&page).ok()
+        }
+        AdminRequest::RestartLink { id } => serde_json::to_vec(&admin.links.restart(&id)).ok(),
         AdminRequest::Digest => {
             let digest = table_diff::digest(&admin.cluster.metadata().table().read());
             serde_json::to_vec(&digest).ok()

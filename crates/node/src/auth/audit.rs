@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use tracing::Span;
 use warren_consensus::{ProposeError, Proposed, SharedTable};
 use warren_model::command::{Destination, Policy};
+use warren_model::link::LinkAction;
 use warren_model::{Command, CommandOutcome, Definition, NodeId, QueueId};
 use warren_routing::Table;
 
@@ -369,6 +370,21 @@ impl AuditAction {
                     &parameter.vhost,
                     &parameter.name,
                     component,
+                )
+            }
+            Command::ChangeLink(change) => {
+                let action = match change.action {
+                    LinkAction::Start { .. } | LinkAction::Resume { .. } => "link.start",
+                    LinkAction::Pause => "link.pause",
+                    LinkAction::Finish { .. } => "link.finish",
+                    LinkAction::Progress { .. } => return None,
+                };
+                let parameter = &change.parameter;
+                Self::new(
+                    action,
+                    &parameter.vhost,
+                    &parameter.name,
+                    parameter.component.clone(),
                 )
             }
             Command::DeleteParameter(parameter) => {

@@ -43,7 +43,7 @@ struct CompiledPattern {
 
 impl Principal {
     /// Returns whether the user may publish messages with another user's name in `user_id`.
-    pub(crate) fn may_impersonate(&self, table: &Table) -> bool {
+    pub fn may_impersonate(&self, table: &Table) -> bool {
         self.tags(table).iter().any(|tag| tag == "impersonator")
     }
 
@@ -205,7 +205,7 @@ impl Principal {
 
     /// Authorizes (403) the use of a routing key with a topic exchange. Other exchange types accept
     /// any key.
-    pub(crate) fn check_topic(
+    pub fn check_topic(
         &self,
         table: &Table,
         vhost: &str,
@@ -234,7 +234,7 @@ impl Principal {
                     key: key().into_owned(),
                     access,
                 }),
-            Rights::Scopes(_) | Rights::Remote(_) => Verdict::Allowed,
+            Rights::Scopes(_) | Rights::Remote(_) | Rights::Unrestricted => Verdict::Allowed,
         };
         self.require(verdict, || {
             format!(
@@ -247,6 +247,7 @@ impl Principal {
     fn vhost_verdict(&self, table: &Table, vhost: &str) -> Verdict {
         match &self.rights {
             Rights::Internal(_) => table.permission(self.name(), vhost).is_some().into(),
+            Rights::Unrestricted => Verdict::Allowed,
             Rights::Scopes(scopes) => scopes.allows_vhost(vhost).into(),
             Rights::Remote(decisions) => decisions.verdict(Question::Vhost(vhost.to_owned())),
         }
@@ -270,6 +271,7 @@ impl Principal {
                 });
                 Verdict::from(text.is_some_and(|text| patterns.matches(access, text, name)))
             }
+            Rights::Unrestricted => Verdict::Allowed,
             Rights::Scopes(scopes) => scopes.allows(vhost, access, name).into(),
             Rights::Remote(decisions) => decisions.verdict(Question::Resource {
                 vhost: vhost.to_owned(),

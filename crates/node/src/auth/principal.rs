@@ -36,6 +36,8 @@ pub(super) enum Rights {
     Internal(Arc<PatternCache>),
     Scopes(Arc<Scopes>),
     Remote(Arc<Decisions>),
+    /// Every permission in every virtual host.
+    Unrestricted,
 }
 
 impl Principal {
@@ -48,6 +50,22 @@ impl Principal {
             tags: Arc::default(),
             rights: Rights::Internal(Arc::default()),
         }
+    }
+
+    /// Returns a principal with every permission, for a client inside the broker.
+    pub(crate) fn unrestricted(name: &str) -> Self {
+        Self {
+            name: name.into(),
+            backend: "broker",
+            expires_at: None,
+            tags: ["impersonator".to_owned()].into(),
+            rights: Rights::Unrestricted,
+        }
+    }
+
+    /// Returns whether this is the principal of a client inside the broker.
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        matches!(self.rights, Rights::Unrestricted)
     }
 
     /// Returns the principal for an identity that `backend` has accepted.
@@ -101,7 +119,7 @@ impl Principal {
     pub fn tags<'a>(&'a self, table: &'a Table) -> &'a [String] {
         match self.rights {
             Rights::Internal(_) => table.user(&self.name).map_or(&[], |user| &user.tags),
-            Rights::Scopes(_) | Rights::Remote(_) => &self.tags,
+            Rights::Scopes(_) | Rights::Remote(_) | Rights::Unrestricted => &self.tags,
         }
     }
 
@@ -109,7 +127,7 @@ impl Principal {
     pub fn scopes(&self) -> Option<&Scopes> {
         match &self.rights {
             Rights::Scopes(scopes) => Some(scopes),
-            Rights::Internal(_) | Rights::Remote(_) => None,
+            Rights::Internal(_) | Rights::Remote(_) | Rights::Unrestricted => None,
         }
     }
 
@@ -155,7 +173,7 @@ impl Principal {
     fn decisions(&self) -> Option<&Arc<Decisions>> {
         match &self.rights {
             Rights::Remote(decisions) => Some(decisions),
-            Rights::Internal(_) | Rights::Scopes(_) => None,
+            Rights::Internal(_) | Rights::Scopes(_) | Rights::Unrestricted => None,
         }
     }
 }

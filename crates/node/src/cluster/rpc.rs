@@ -83,6 +83,15 @@ pub(crate) enum AdminRequest {
         history: u64,
         round: u64,
     },
+    /// The status of the node's shovels and federation links that sort after `after`.
+    Links {
+        #[serde(default)]
+        after: Option<warren_links::LinkId>,
+    },
+    /// Restarts a shovel or federation link.
+    RestartLink {
+        id: warren_links::LinkId,
+    },
     /// The routing table's digest.
     Digest,
     /// A checksum for each bucket of routing table records.

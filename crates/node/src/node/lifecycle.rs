@@ -30,6 +30,8 @@ impl Node {
     }
 
     async fn unboxed_shutdown(self: &Arc<Self>) {
+        // Links need the queues and the lease to finish their confirms.
+        self.admin.links.shutdown().await;
         self.cluster.local.begin_shutdown();
         self.placement.inbox.wake();
         self.access.usage.notify_changed();

@@ -19,6 +19,7 @@ use crate::cluster::round_trips::watch_round_trips;
 use crate::config::{Config, Runtimes};
 use crate::connection::ConnectionHandles;
 use crate::connection::registry::Registry;
+use crate::links::LinkHost;
 use crate::local::{LocalNode, random_bytes};
 use crate::placement::PlacementView;
 use crate::placement::placer::Placer;
@@ -206,6 +207,7 @@ impl Node {
             node.recovery_action.clone(),
             rollback_status,
         ));
+        runtime.spawn(node.admin.links.clone().run());
         tracing::info!(name = config.name, id = id.to_string(), incarnation = incarnation.0, links = %config.bind, "node started");
         Ok(node)
     }
@@ -278,6 +280,10 @@ impl Node {
             workers: workers.clone(),
             placement: placement.clone(),
             history: History::default(),
+            links: Arc::new(warren_links::Supervisor::new(Arc::new(LinkHost {
+                connections: connections.clone(),
+                workers: workers.clone(),
+            }))),
             certificates: RwLock::default(),
         });
         Self {

@@ -81,6 +81,7 @@ impl MetadataHooks for NodeCallbacks {
                         );
                     }
                 }
+                TableEvent::LinksChanged => node.admin.links.wake(),
                 TableEvent::QueueSettingsChanged => settings_changed = true,
                 // Sessions revalidate cached permissions on each use. As in RabbitMQ, existing
                 // consumers continue after their permission is revoked.
@@ -133,6 +134,7 @@ impl MetadataHooks for NodeCallbacks {
             node.access.usage.notify_changed();
             node.streams().table_replaced();
             node.publish.histories.replay_needed.notify_one();
+            node.admin.links.wake();
             node.messenger
                 .broadcast_to_sessions(|| InboxMessage::TableReplaced);
             node.workers.broadcast(|| WorkerMessage::Reconcile);

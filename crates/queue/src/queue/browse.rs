@@ -48,6 +48,7 @@ impl Queue {
             active_ms: 0,
             paused: self.paused,
             has_capacity: self.consumers.next_receiver().is_some(),
+            has_demand: self.consumers.has_demand(),
             head_timestamp: self.head_timestamp(context),
             deduplication: self.settings.deduplication.map(|_| DeduplicationStats {
                 keys: self.keyed.as_ref().map_or(0, |keyed| keyed.index.len()),

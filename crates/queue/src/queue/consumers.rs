@@ -416,6 +416,24 @@ impl Consumers {
         }
     }
 
+    /// Returns whether a consumer whose priority is not negative could take a message, or would
+    /// request a permit for one.
+    pub(super) fn has_demand(&mut self) -> bool {
+        if self.next_receiver().is_some()
+            && self
+                .rotation
+                .front()
+                .is_some_and(|(priority, _)| *priority >= 0)
+        {
+            return true;
+        }
+        let mut seekers = self
+            .permit_seekers
+            .iter()
+            .filter_map(|index| self.list.get(*index as usize)?.as_ref());
+        seekers.any(|consumer| consumer.options.priority >= 0 && consumer.should_request_permits())
+    }
+
     /// Charges the consumer at the front of the rotation for a record of `len` bytes, and advances
     /// the rotation.
     #[inline]

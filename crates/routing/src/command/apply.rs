@@ -89,6 +89,8 @@ pub enum TableEvent {
     LimitsChanged,
     /// Policies or the cluster's feature level changed, so queue settings must be recomputed.
     QueueSettingsChanged,
+    /// The state of a shovel or federation upstream changed.
+    LinksChanged,
     /// A shard's preferred leader was changed.
     ShardMoved {
         /// The shard.
@@ -236,6 +238,7 @@ impl Table {
                 self.put_parameter(parameter, value, applied)
             }
             Command::DeleteParameter(parameter) => self.delete_parameter(parameter, applied),
+            Command::ChangeLink(change) => self.change_link(change, applied),
             Command::SetVhostLimit {
                 vhost,
                 limit,
@@ -257,6 +260,11 @@ impl Table {
                 unreachable!("`apply` handles imports because it allocates their queue ids")
             }
         };
+        if let Command::NodeUp(_) | Command::NodeDown { .. } | Command::NodeForgotten { .. } =
+            command
+        {
+            self.reassign_links(applied);
+        }
         result.map_or_else(CommandOutcome::Refused, |()| CommandOutcome::Done)
     }
 }

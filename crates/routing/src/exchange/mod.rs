@@ -11,6 +11,7 @@ mod consistent_hash;
 pub(crate) mod delayed;
 mod direct;
 mod fanout;
+pub(crate) mod federation_upstream;
 mod headers;
 mod last_value;
 mod local_random;
@@ -219,6 +220,7 @@ exchange_types! {
     Direct(direct::Direct) = "direct";
     Fanout(fanout::Fanout) = "fanout";
     Topic(topic::Topic) = "topic";
+    FederationUpstream(federation_upstream::FederationUpstream) = "x-federation-upstream";
     Headers(headers::Headers) = "headers";
     ConsistentHash(consistent_hash::ConsistentHash) = "x-consistent-hash";
     Delayed(delayed::Delayed) = "x-delayed-message";

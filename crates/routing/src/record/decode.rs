@@ -125,14 +125,8 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             })?,
         ),
         kind::VHOST_DETAILS => Record::VhostDetails(k.text()?.into_owned(), read_vhost_details(v)?),
-        kind::PARAMETER => {
-            let parameter = ParameterKey {
-                vhost: k.text()?.into_owned(),
-                component: k.text()?.into_owned(),
-                name: k.text()?.into_owned(),
-            };
-            Record::Parameter(parameter, v.sized_text()?)
-        }
+        kind::PARAMETER => Record::Parameter(read_parameter_key(k)?, v.sized_text()?),
+        kind::LINK => Record::Link(read_parameter_key(k)?, read_link(v)?),
         kind::GLOBAL => Record::Global {
             name: k.text()?.into_owned(),
             value: v.sized_text()?,
@@ -204,6 +198,25 @@ fn read_limits<L: Ord + Copy>(
         limits.insert(limit(code)?, i64::from_be_bytes(v.array()?));
     }
     (!limits.is_empty()).then_some(limits)
+}
+
+fn read_parameter_key(k: &mut Reader<'_>) -> Option<ParameterKey> {
+    Some(ParameterKey {
+        vhost: k.text()?.into_owned(),
+        component: k.text()?.into_owned(),
+        name: k.text()?.into_owned(),
+    })
+}
+
+fn read_link(v: &mut Reader<'_>) -> Option<crate::LinkState> {
+    let optional = |v: &mut Reader<'_>| Some(if v.bool()? { Some(v.u64()?) } else { None });
+    Some(crate::LinkState {
+        value_hash: v.array()?,
+        revision: v.u64()?,
+        paused: v.bool()?,
+        owner: optional(v)?.map(NodeId),
+        remaining: optional(v)?,
+    })
 }
 
 fn read_vhost_details(v: &mut Reader<'_>) -> Option<VhostDetails> {

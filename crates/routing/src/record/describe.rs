@@ -185,6 +185,34 @@ fn describe(record: Record<'_>) -> RecordDescription {
                 ),
             ],
         ),
+        Record::Link(parameter, state) => (
+            "link",
+            vec![
+                ("vhost", parameter.vhost),
+                ("component", parameter.component),
+                ("name", parameter.name),
+                ("revision", state.revision.to_string()),
+                ("paused", state.paused.to_string()),
+                ("owner", format_nodes(state.owner.as_slice())),
+                (
+                    "remaining",
+                    state.remaining.map(|n| n.to_string()).unwrap_or_default(),
+                ),
+            ],
+        ),
+        // The value may contain passwords.
+        Record::Parameter(parameter, _)
+            if warren_model::link::is_startable(&parameter.component) =>
+        {
+            (
+                "parameter",
+                vec![
+                    ("vhost", parameter.vhost),
+                    ("component", parameter.component),
+                    ("name", parameter.name),
+                ],
+            )
+        }
         Record::Parameter(parameter, value) => (
             "parameter",
             vec![

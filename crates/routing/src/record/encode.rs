@@ -296,6 +296,24 @@ pub(crate) fn parameter_key(parameter: &ParameterKey) -> Vec<u8> {
     key(kind::PARAMETER, &[vhost, component, name])
 }
 
+pub(crate) fn link_key(parameter: &ParameterKey) -> Vec<u8> {
+    let mut key = parameter_key(parameter);
+    key[0] = kind::LINK;
+    key
+}
+
+pub(crate) fn link_value(state: &crate::LinkState) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    out.extend(state.value_hash);
+    out.extend(state.revision.to_be_bytes());
+    out.push(state.paused.into());
+    for number in [state.owner.map(|node| node.0), state.remaining] {
+        out.push(number.is_some().into());
+        out.extend(number.into_iter().flat_map(u64::to_be_bytes));
+    }
+    out
+}
+
 pub(crate) fn vhost_details_key(vhost: &str) -> Vec<u8> {
     key(kind::VHOST_DETAILS, &[vhost])
 }

@@ -24,6 +24,7 @@ use warren_model::{FeatureLevel, NodeId, QueueId, SessionId, ShardId};
 
 use crate::command::members::{NodeRecord, PlacementRecord};
 use crate::vhost::limits::Limits;
+use crate::vhost::links::LinkState;
 
 /// The format version of record values. Only version 1 exists.
 const VERSION: u8 = 1;
@@ -52,6 +53,7 @@ pub(crate) mod kind {
     pub const LEVEL: u8 = 20;
     pub const HISTORY: u8 = 26;
     pub const REPLAY: u8 = 27;
+    pub const LINK: u8 = 30;
 }
 
 /// An error in decoding or restoring records: they are corrupt, inconsistent, or from a newer
@@ -126,6 +128,7 @@ pub(crate) enum Record<'a> {
     UserLimits(String, Limits<UserLimit>),
     VhostDetails(String, VhostDetails),
     Parameter(ParameterKey, String),
+    Link(ParameterKey, LinkState),
     Level(FeatureLevel),
     /// The history queue of an exchange.
     History {

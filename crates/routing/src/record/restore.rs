@@ -75,6 +75,7 @@ impl Table {
             .chain(self.parameter_records())
             .chain(level)
             .chain(self.history_records())
+            .chain(self.link_records())
     }
 
     fn topology_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
@@ -250,6 +251,12 @@ impl Table {
                     return Err(inconsistent("its virtual host is missing"));
                 }
                 reject_duplicate(self.parameters.insert(parameter, value).is_some())
+            }
+            Record::Link(parameter, state) => {
+                if self.parameter(&parameter).is_none() {
+                    return Err(inconsistent("its parameter is missing"));
+                }
+                reject_duplicate(self.links.insert(parameter, state).is_some())
             }
             Record::Global { name, value } => {
                 reject_duplicate(self.globals.insert(name, value).is_some())

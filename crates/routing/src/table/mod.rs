@@ -24,6 +24,7 @@ use crate::table::queue::Queue;
 use crate::table::slab::Slab;
 use crate::text;
 use crate::vhost::limits::Limits;
+use crate::vhost::links::LinkState;
 use crate::vhost::topic_permissions::UserTopicPermissions;
 use hashbrown::HashTable;
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,6 +59,8 @@ pub struct Table {
     pub(crate) topic_permissions: BTreeMap<String, UserTopicPermissions>,
     /// Virtual host parameters and their JSON values.
     pub(crate) parameters: BTreeMap<ParameterKey, String>,
+    /// The state of each shovel and upstream that has been started.
+    pub(crate) links: BTreeMap<ParameterKey, LinkState>,
     pub(crate) user_limits: BTreeMap<String, Limits<UserLimit>>,
     pub(crate) globals: BTreeMap<String, String>,
     pub(crate) vhost_numbers: BTreeMap<Arc<str>, u32>,

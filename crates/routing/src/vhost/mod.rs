@@ -2,6 +2,7 @@
 
 pub(crate) mod details;
 pub(crate) mod limits;
+pub(crate) mod links;
 pub(crate) mod parameters;
 pub(crate) mod system_exchanges;
 pub(crate) mod topic_permissions;

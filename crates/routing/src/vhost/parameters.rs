@@ -35,6 +35,7 @@ impl Table {
         let before = self.parameters.remove(parameter);
         let before = before.map(|before| record::global_value(&before));
         self.update_record(applied, record::parameter_key(parameter), before, None);
+        self.set_link_state(parameter, None, applied);
         Ok(())
     }
 
@@ -42,6 +43,7 @@ impl Table {
     pub(crate) fn erase_parameters(&mut self, vhost: &str, applied: &mut ApplyOutput) {
         let all: Vec<ParameterKey> = self.parameter_keys(vhost).cloned().collect();
         for parameter in all {
+            self.set_link_state(&parameter, None, applied);
             if let Some(value) = self.parameters.remove(&parameter) {
                 let key = record::parameter_key(&parameter);
                 self.erase(applied, key, &record::global_value(&value));

@@ -6,6 +6,7 @@
 mod addresses;
 mod auth;
 mod environment;
+mod links;
 mod node_name;
 mod schema;
 mod sources;
@@ -101,6 +102,8 @@ pub struct ConfigFile {
     pub authorization: AuthorizationSection,
     /// Fields that are added to incoming messages.
     pub interceptors: InterceptorsSection,
+    /// Shovels and federation.
+    pub links: links::LinksSection,
     /// The log.
     pub log: LogSection,
     /// The audit log.

@@ -9,6 +9,7 @@ pub mod clients;
 pub mod cluster;
 pub mod definitions;
 pub mod doctor;
+pub mod links;
 mod listing;
 pub mod local;
 pub mod message;
@@ -345,6 +346,8 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
         Noun::OperatorPolicy(verb) => policy::run(&context, policy::PolicyKind::Operator, verb),
         Noun::Limit(verb) => limit::run(&context, verb),
         Noun::Parameter(verb) => parameter::run(&context, verb),
+        Noun::Shovel(verb) => links::shovel::run(&context, verb),
+        Noun::Federation(verb) => links::federation::run(&context, verb),
         Noun::Connection(verb) => connection::run(&context, verb),
         Noun::Channel(verb) => channel::run(&context, verb),
         Noun::Consumer(verb) => consumer::run(&context, verb),

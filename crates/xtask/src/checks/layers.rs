@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 
 /// The top-level modules, from first to last.
-const LAYERS: [&str; 16] = [
+const LAYERS: [&str; 17] = [
     "config",
     "spans",
     "local",
@@ -23,6 +23,7 @@ const LAYERS: [&str; 16] = [
     "connection",
     "worker",
     "placement",
+    "links",
     "admin",
     "recovery",
     "node",

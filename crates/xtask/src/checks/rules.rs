@@ -24,6 +24,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-session", &["warren-model"]),
     ("warren-routing", &["warren-model"]),
     ("warren-queue", &["warren-model"]),
+    ("warren-links", &["warren-routing"]),
     ("warren-placement", &["warren-model"]),
     ("warren-passwords", &["warren-model"]),
     ("warren-storage", &["warren-model", "warren-test-support"]),
@@ -45,6 +46,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "warren-session",
             "warren-consensus",
+            "warren-links",
             "warren-passwords",
             "warren-auth",
         ],

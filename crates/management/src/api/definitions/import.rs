@@ -20,6 +20,7 @@ use super::skip::skip_definitions;
 use super::validate::validate_import;
 use super::{import_refused, report};
 use crate::NodeState;
+use crate::api::links::imports::ImportedLinks;
 use crate::api::topology::{effects, vhosts};
 use crate::api::users::permissions;
 use crate::auth::{access, administrators};
@@ -91,6 +92,8 @@ async fn run_import(
         validate_import(node, &definitions.all, &mut refusals).await;
     }
     refusals.into_result()?;
+    let mut links = ImportedLinks::new(node, &definitions.all, parameters.is_true("start_links"));
+    definitions.dropped.append(&mut links.notes);
     let report = if dry_run || parameters.is_true("report") {
         Some(report::build_report(node, &definitions).await)
     } else {
@@ -108,9 +111,10 @@ async fn run_import(
             add_importer_permissions(&node, &actor.user, &mut definitions.all);
         }
         let task = tokio::spawn(async move {
-            let result = commit_import(&node, actor, definitions).await;
+            let result = commit_import(&node, actor.clone(), definitions).await;
             drop(permit);
-            result
+            result?;
+            links.start(&node, &actor).await
         });
         task.await
             .map_err(|_| Error::unavailable("the import was interrupted; retry it"))??;

@@ -11,6 +11,7 @@ use super::import::{check_queue_count, commit_import};
 use super::parse::{self, is_known_list};
 use super::skip::skip_definitions;
 use super::validate::validate_import;
+use crate::api::links::imports::ImportedLinks;
 use crate::error::Error;
 use crate::server::bounds::import_body_max;
 use crate::server::extract::JsonBody;
@@ -105,7 +106,18 @@ impl DefinitionsFile {
             peer: node.name().into(),
             via: "startup",
         };
-        commit_import(node, actor, definitions).await?;
+        let mut links =
+            ImportedLinks::new(node, &definitions.all, node.settings().links.start_imported);
+        commit_import(node, actor.clone(), definitions).await?;
+        for (object, reason) in links.notes.drain(..) {
+            tracing::warn!(
+                file,
+                object,
+                reason,
+                "imported a shovel or upstream without starting it"
+            );
+        }
+        links.start(node, &actor).await?;
         for list in unknown {
             tracing::warn!(file, list, "skipped an unsupported list of definitions");
         }

@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use serde_json::Value;
 use warren_model::Definition;
+use warren_model::link::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use warren_routing::{
     DELAYED, DELAYED_TYPE, QUEUE_VERSION, is_setting_argument, is_setting_policy_key,
 };
@@ -64,13 +65,21 @@ pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
                 || exchange.kind == DELAYED && name == DELAYED_TYPE
                 || exchange.kind == "x-recent-history" && name == "x-recent-history-length"
                 || exchange.kind == "x-lvc" && name == "x-cache-size"
+                || exchange.kind == warren_routing::FEDERATION_UPSTREAM
         }),
         Definition::Policy(policy) => unsupported_keys(&policy.definition, |name, value| {
             POLICY_KEYS.contains(&name)
+                || warren_links::POLICY_KEYS.contains(&name)
                 || is_setting_policy_key(name)
                 || is_current_queue_version(name, value)
         }),
         Definition::Parameter { parameter, .. } if parameter.component == vhosts::COMPONENT => {
+            Vec::new()
+        }
+        // An import reports those of them that will not run.
+        Definition::Parameter { parameter, .. }
+            if [SHOVEL, UPSTREAM, UPSTREAM_SET].contains(&&*parameter.component) =>
+        {
             Vec::new()
         }
         Definition::Parameter { parameter, .. } => {

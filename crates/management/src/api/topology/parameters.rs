@@ -1,12 +1,14 @@
 //! Handlers for runtime parameters of virtual hosts: JSON values keyed by component and name.
 //!
 //! The components `operator_policy` and `vhost-limits` are stored as separate objects, but appear
-//! in these listings as in RabbitMQ. Parameters of all other components are stored and have no
-//! effect. The internal `vhost-metadata` parameters are hidden.
+//! in these listings as in RabbitMQ. Shovels and federation upstreams are validated and started.
+//! Parameters of all other components are stored and have no effect. The internal `vhost-metadata`
+//! parameters are hidden.
 //!
 //! Administrators and policymakers may read and set parameters. Only administrators may change
 //! operator policies and limits.
 
+use crate::api::links::control::prepare_start;
 use crate::api::topology::policies::{self, PolicyKind, PolicySource};
 use crate::api::topology::{limits, vhosts};
 use crate::api::{propose_change, put_status};
@@ -215,7 +217,10 @@ pub(crate) async fn put(
     let parameter = parameter_key(names);
     let existed = authorize_and_check_exists(&node, &access, &parameter)?;
     check_value_depth(&body)?;
-    for command in parse_parameter(parameter, PolicySource::Request, &body)? {
+    let commands = parse_parameter(parameter.clone(), PolicySource::Request, &body)?;
+    let value = body.0.get("value").unwrap_or(&Value::Null);
+    let start = prepare_start(&node, &access, &parameter, value).await?;
+    for command in commands.into_iter().chain(start) {
         propose_change(&node, command).await?;
     }
     Ok(put_status(existed))

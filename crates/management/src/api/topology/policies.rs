@@ -79,8 +79,11 @@ const fn at_least(min: i64) -> ValueType {
 
 /// All policy keys up to RabbitMQ 4.3, with their value types and whether operator policies may set
 /// them.
-const KEYS: [(&str, ValueType, bool); 31] = [
+const KEYS: [(&str, ValueType, bool); 34] = [
     ("alternate-exchange", ValueType::Text, false),
+    ("federation-upstream", ValueType::Text, false),
+    ("federation-upstream-set", ValueType::Text, false),
+    ("federation-upstream-pattern", ValueType::Text, false),
     ("message-ttl", at_least(0), true),
     ("expires", at_least(1), true),
     ("max-length", at_least(0), true),
@@ -151,13 +154,8 @@ const KEYS: [(&str, ValueType, bool); 31] = [
     ),
 ];
 
-/// Prefixes of the keys for mirrored queues (RabbitMQ 3.13 and earlier), federation and sharding.
-const UNSUPPORTED_KEY_PREFIXES: [&str; 4] = [
-    "ha-",
-    "federation-upstream",
-    "shards-per-node",
-    "routing-key",
-];
+/// Prefixes of the keys for mirrored queues (RabbitMQ 3.13 and earlier) and sharding.
+const UNSUPPORTED_KEY_PREFIXES: [&str; 3] = ["ha-", "shards-per-node", "routing-key"];
 /// RabbitMQ's names for the values of `apply-to`.
 const APPLY_TO: [(&str, ApplyTo); 6] = [
     ("all", ApplyTo::All),
@@ -265,6 +263,9 @@ pub(crate) fn parse_policy(
         }
     };
     check_definition(kind, origin, definition)?;
+    if origin == PolicySource::Request {
+        check_federation(definition)?;
+    }
     Ok(Policy {
         vhost,
         operator: kind.is_operator(),
@@ -348,6 +349,28 @@ fn check_definition(
         }
     }
     Ok(())
+}
+
+fn check_federation(definition: &Map<String, Value>) -> Result<(), Error> {
+    let mut keys = warren_links::POLICY_KEYS
+        .iter()
+        .filter(|key| definition.contains_key(**key));
+    if let (Some(first), Some(second)) = (keys.next(), keys.next()) {
+        return Err(Error::bad_request(format!(
+            "{first} cannot be combined with {second}"
+        )));
+    }
+    let key = "federation-upstream-pattern";
+    match definition
+        .get(key)
+        .and_then(Value::as_str)
+        .map(Pattern::new)
+    {
+        Some(Err(error)) => Err(Error::bad_request(format!(
+            "{key} is not a valid regular expression: {error}"
+        ))),
+        Some(Ok(_)) | None => Ok(()),
+    }
 }
 
 pub(crate) async fn list_all(

@@ -48,6 +48,9 @@ impl Host for Client {
     }
 
     fn authenticate_certificate(&mut self, user: &str) -> Option<Result<(), String>> {
+        if self.principal.is_unrestricted() {
+            return Some(Ok(()));
+        }
         let (access, peer, user) = (self.handles.access.clone(), self.peer.ip(), user.to_owned());
         self.start_login(async move { access.authenticate_certificate(&user, peer).await })
     }
@@ -66,6 +69,9 @@ impl Host for Client {
     }
 
     fn authenticate_external(&mut self, user: &str) -> Result<(), String> {
+        if self.principal.is_unrestricted() {
+            return Ok(());
+        }
         self.handles.access.admit(user, self.peer.ip())
     }
 

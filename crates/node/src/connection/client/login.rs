@@ -18,6 +18,11 @@ impl Client {
         &self.principal
     }
 
+    /// Sets the principal of a client inside the broker, which needs no credentials.
+    pub(crate) fn set_principal(&mut self, principal: Principal) {
+        self.principal = principal;
+    }
+
     /// Runs a login. Returns its result if that is known immediately, and otherwise sends it to the
     /// inbox later.
     pub(super) fn start_login(

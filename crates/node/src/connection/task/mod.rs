@@ -19,6 +19,7 @@ mod output;
 #[cfg(test)]
 mod tests;
 
+use crate::auth::principal::Principal;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::cluster::wire::ToSession;
@@ -75,9 +76,19 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     origin: ConnectionOrigin,
 ) {
+    serve_as(handles, stream, origin, None).await;
+}
+
+/// Like [`serve`]. With an unrestricted principal, the EXTERNAL mechanism logs in as that.
+pub(crate) async fn serve_as<S: AsyncRead + AsyncWrite + Unpin>(
+    handles: Arc<ConnectionHandles>,
+    stream: S,
+    origin: ConnectionOrigin,
+    principal: Option<Principal>,
+) {
     // The session is fully released before the lingering close, so a slow client delays nothing
     // else.
-    if let Some(stream) = run_session(handles, stream, origin).await {
+    if let Some(stream) = run_session(handles, stream, origin, principal).await {
         lingering_close(stream, CLOSE_TIMEOUT).await;
     }
 }
@@ -88,6 +99,7 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
     handles: Arc<ConnectionHandles>,
     stream: S,
     origin: ConnectionOrigin,
+    principal: Option<Principal>,
 ) -> Option<S> {
     let (sender, inbox) = mpsc::unbounded_channel();
     let id = handles.messenger.register_session(sender.clone());
@@ -100,7 +112,11 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
         session.set_certificate_user(user);
     }
     let peer = origin.peer;
-    let client = Client::new(handles.clone(), id, peer, sender.clone());
+    let mut client = Client::new(handles.clone(), id, peer, sender.clone());
+    if let Some(principal) = principal {
+        session.set_certificate_user(principal.name().to_owned());
+        client.set_principal(principal);
+    }
     let now = Instant::now();
     let kill = Arc::new(Notify::new());
     let mut connection = Connection {

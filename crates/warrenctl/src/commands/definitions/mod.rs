@@ -76,6 +76,9 @@ pub struct Import {
     /// Skip these kinds of definitions, for example policies,parameters.
     #[arg(long, value_name = "KIND,…")]
     ignore: Option<String>,
+    /// Start new and changed shovels and federation upstreams instead of leaving them paused.
+    #[arg(long)]
+    start_links: bool,
     #[command(flatten)]
     force: Force,
 }
@@ -111,15 +114,17 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
                 options,
                 dry_run,
                 ignore,
+                start_links,
                 force,
             } = import;
-            let (path, ignore) = (options.path(), ignore.as_deref());
+            let mut query = Vec::from_iter(ignore.as_deref().map(|kinds| ("ignore", kinds)));
+            query.extend(start_links.then_some(("start_links", "true")));
             self::import(
                 context,
                 options.file.as_ref(),
-                &path,
+                &options.path(),
                 *dry_run,
-                ignore,
+                &query,
                 *force,
             )
         }
@@ -180,7 +185,7 @@ pub fn import(
     file: Option<&PathBuf>,
     path: &str,
     dry_run: bool,
-    ignore: Option<&str>,
+    options: &[(&str, &str)],
     force: Force,
 ) -> Result<(), Failure> {
     let (name, read) = match file_path(file) {
@@ -197,7 +202,7 @@ pub fn import(
     }
     let post = |action: &str, mode: &str| {
         let mut query = vec![(mode, "true")];
-        query.extend(ignore.map(|kinds| ("ignore", kinds)));
+        query.extend(options);
         query.extend(force.query());
         context
             .with_progress(&format!("{action} the definitions in {name}"), || {

@@ -3,6 +3,8 @@
 
 use clap::{Args, Subcommand};
 
+use crate::commands::links::{Named, federation};
+use crate::commands::listing::ListOptions;
 use crate::commands::topology::{parameter, vhost};
 use crate::commands::users::user::Force;
 
@@ -142,12 +144,27 @@ pub enum Command {
     ListParameters(Vhost),
     /// Set a parameter of a virtual host.
     #[command(
-        after_help = "Example: warrenctl set_parameter -p / shovel move '{\"src-queue\": \"a\"}'"
+        after_help = "Example: warrenctl set_parameter -p / federation-upstream origin '{\"uri\": \"amqp://old\"}'"
     )]
     SetParameter(SetParameter),
     /// Remove a parameter of a virtual host.
     #[command(after_help = "Example: warrenctl clear_parameter -p / shovel move")]
     ClearParameter(ClearParameter),
+    /// List shovels with their state.
+    #[command(after_help = "Example: warrenctl shovel_status")]
+    ShovelStatus(ListOptions),
+    /// Make a shovel reconnect now.
+    #[command(after_help = "Example: warrenctl restart_shovel -p / move")]
+    RestartShovel(Named),
+    /// Stop and delete a shovel.
+    #[command(after_help = "Example: warrenctl delete_shovel -p / move")]
+    DeleteShovel(Named),
+    /// List federation links with their status.
+    #[command(after_help = "Example: warrenctl federation_status --only-down")]
+    FederationStatus(federation::List),
+    /// Make a federation link reconnect now.
+    #[command(after_help = "Example: warrenctl restart_federation_link 1a2b3c4d")]
+    RestartFederationLink(federation::LinkId),
     /// List global parameters.
     #[command(after_help = "Example: warrenctl list_global_parameters")]
     ListGlobalParameters,

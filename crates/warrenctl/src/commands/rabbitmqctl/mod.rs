@@ -26,6 +26,7 @@ pub use watermarks::parse_bytes;
 
 use super::clients::connection;
 use super::cluster::check;
+use super::links::{federation, shovel};
 use super::listing::VhostResource;
 use super::topology::parameter::ParameterScope;
 use super::topology::{limit, parameter, policy, queue, vhost};
@@ -138,6 +139,11 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
             retain(&mut response, |row| row["vhost"] == *vhost);
             print_listing(context, options, &response, path, &columns::PARAMETERS, &[])
         }
+        Command::ShovelStatus(options) => shovel::list(context, options),
+        Command::RestartShovel(named) => shovel::restart(context, named),
+        Command::DeleteShovel(named) => shovel::delete(context, named),
+        Command::FederationStatus(options) => federation::list(context, options),
+        Command::RestartFederationLink(link) => federation::restart(context, link),
         Command::ListGlobalParameters => {
             list("/api/global-parameters", &columns::GLOBAL_PARAMETERS, &[])
         }
@@ -256,7 +262,7 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
             definitions::export(context, Some(file), "/api/definitions", false)
         }
         Command::ImportDefinitions(Import { file, force }) => {
-            definitions::import(context, Some(file), "/api/definitions", false, None, *force)
+            definitions::import(context, Some(file), "/api/definitions", false, &[], *force)
         }
         Command::QuorumStatus(options) => queue::quorum_status(context, &options.into()),
         Command::ClusterStatus => cluster::run(context, &cluster::Verb::Status),

@@ -243,9 +243,11 @@ const REASONS: &[(&[&str], &str)] = &[
         "amq.rabbitmq.event is always in the virtual host /",
     ),
     (
+        &["shovel.", "federation."],
+        "Warren's shovels and upstreams take all their options from their parameters",
+    ),
+    (
         &[
-            "shovel.",
-            "federation.",
             "tracing.",
             "trust_store.",
             "message_interceptors.",

@@ -1,0 +1,270 @@
+//! An AMQP client connection for one end of a link.
+//!
+//! The owner drives it: it queues methods with [`Connection::send`], waits in
+//! [`Connection::poll_io`], and then takes all events with [`Connection::next_event`]. One task can
+//! thus serve both ends. [`Connection::call`] does all three for a request with a reply.
+
+mod decoder;
+mod handshake;
+mod topology;
+
+pub(crate) use decoder::{Delivery, Event, Message};
+pub(crate) use topology::{QueueCounts, short, table};
+
+use crate::host::Stream;
+use crate::status::{End, Failure};
+use bytes::Bytes;
+use decoder::Decoder;
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::time::{Interval, timeout};
+use warren_protocol::{
+    BasicPublish, CLASS_BASIC, ConnectionClose, Method, ShortStr, write_content, write_heartbeat,
+};
+
+/// The channel that carries messages.
+pub(crate) const CHANNEL: u16 = 1;
+/// How long a broker may take to reply to a request.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a broker may take to reply to `connection.close`. Acknowledgements can wait behind a
+/// slow cancellation, and are lost if the socket closes first.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The read buffer grows to the larger size while the connection is busy.
+const READ_MIN: usize = 4 * 1024;
+const READ_MAX: usize = 128 * 1024;
+/// An empty output buffer with a larger capacity is released.
+const OUTPUT_KEPT_MAX: usize = 1 << 20;
+/// The heartbeat timer ticks twice per interval, and a broker may be silent for two intervals.
+const SILENT_TICKS_MAX: u32 = 4;
+
+/// What a broker has said about itself.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Peer {
+    pub(crate) cluster_name: Vec<u8>,
+    pub(crate) has_consumer_priorities: bool,
+}
+
+pub(crate) struct Connection {
+    end: End,
+    stream: Box<dyn Stream>,
+    decoder: Decoder,
+    read_size: usize,
+    output: Vec<u8>,
+    /// How much of `output` has been written.
+    written: usize,
+    frame_max: u32,
+    heartbeat: Option<Interval>,
+    silent_ticks: u32,
+    /// False once the socket has failed or the broker has closed the connection.
+    is_open: bool,
+    /// Whether the broker has sent `connection.blocked`.
+    pub(crate) is_blocked: bool,
+    pub(crate) peer: Peer,
+}
+
+impl Connection {
+    pub(crate) fn failure(&self, reason: impl ToString) -> Failure {
+        self.end.failure(reason)
+    }
+
+    pub(crate) fn send<'a>(&mut self, channel: u16, method: impl Into<Method<'a>>) {
+        method.into().write(channel, &mut self.output);
+    }
+
+    pub(crate) fn publish(&mut self, message: &Message, mandatory: bool) {
+        let name = |bytes| ShortStr::new(bytes).unwrap_or_default();
+        let publish = BasicPublish {
+            exchange: name(&message.exchange[..]),
+            routing_key: name(&message.key[..]),
+            mandatory,
+            immediate: false,
+        };
+        self.send(CHANNEL, publish);
+        let Message {
+            properties, body, ..
+        } = message;
+        write_content(
+            &mut self.output,
+            CHANNEL,
+            self.frame_max,
+            CLASS_BASIC,
+            properties,
+            body,
+        );
+    }
+
+    /// Returns the size of the output buffer, which is 0 once everything is written and flushed.
+    pub(crate) fn output_len(&self) -> usize {
+        self.output.len()
+    }
+
+    /// Sends a request and returns the payload of its reply. The channel must have no consumer.
+    pub(crate) async fn call<'a>(
+        &mut self,
+        channel: u16,
+        method: impl Into<Method<'a>>,
+    ) -> Result<Bytes, Failure> {
+        self.send(channel, method);
+        self.reply().await
+    }
+
+    /// Waits for the next reply and returns its payload.
+    pub(crate) async fn reply(&mut self) -> Result<Bytes, Failure> {
+        let end = self.end;
+        let reply = async {
+            loop {
+                match self.next_event()? {
+                    Some(Event::Reply(payload)) => return Ok(payload),
+                    Some(_) => {}
+                    None => poll_fn(|cx| self.poll_io(cx, true)).await?,
+                }
+            }
+        };
+        timeout(REPLY_TIMEOUT, reply).await.unwrap_or_else(|_| {
+            Err(end.failure(format_args!(
+                "no reply within {} s",
+                REPLY_TIMEOUT.as_secs()
+            )))
+        })
+    }
+
+    /// Returns the next event that has been read. The broker's closing of a channel or of the
+    /// connection is a failure with a reply code.
+    pub(crate) fn next_event(&mut self) -> Result<Option<Event>, Failure> {
+        loop {
+            let event = self.decoder.next_event().map_err(|reason| {
+                self.is_open = false;
+                self.failure(reason)
+            })?;
+            match event {
+                Some(Event::Blocked(is_blocked)) => self.is_blocked = is_blocked,
+                Some(Event::Closed {
+                    channel,
+                    code,
+                    text,
+                }) => {
+                    let closed = if channel == 0 {
+                        self.is_open = false;
+                        self.send(0, Method::ConnectionCloseOk);
+                        "connection"
+                    } else {
+                        self.send(channel, Method::ChannelCloseOk);
+                        "channel"
+                    };
+                    return Err(Failure {
+                        reply_code: Some(code),
+                        ..self.failure(format_args!(
+                            "the broker closed the {closed}: {code} {text}"
+                        ))
+                    });
+                }
+                event => return Ok(event),
+            }
+        }
+    }
+
+    /// Writes output, and reads if `may_read` is set. Is ready when there is new input or the
+    /// output has become empty.
+    pub(crate) fn poll_io(
+        &mut self,
+        cx: &mut Context<'_>,
+        may_read: bool,
+    ) -> Poll<Result<(), Failure>> {
+        self.poll_socket(cx, may_read).map_err(|error| {
+            self.is_open = false;
+            self.output.clear();
+            self.failure(format_args!("lost the connection: {error}"))
+        })
+    }
+
+    fn poll_socket(&mut self, cx: &mut Context<'_>, may_read: bool) -> Poll<io::Result<()>> {
+        while let Some(timer) = &mut self.heartbeat
+            && timer.poll_tick(cx).is_ready()
+        {
+            self.silent_ticks += u32::from(may_read);
+            if self.output.is_empty() {
+                write_heartbeat(&mut self.output);
+            }
+        }
+        let written = self.poll_write(cx);
+        // Input takes precedence over a write error, because it may hold the broker's reason.
+        if may_read && self.poll_read(cx)?.is_ready() {
+            return Poll::Ready(Ok(()));
+        }
+        if self.silent_ticks > SILENT_TICKS_MAX {
+            return Poll::Ready(Err(io::Error::other("missed heartbeats")));
+        }
+        written
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.output.is_empty() {
+            return Poll::Pending;
+        }
+        while let Some(rest) = self
+            .output
+            .get(self.written..)
+            .filter(|rest| !rest.is_empty())
+        {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, rest))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                count => self.written += count,
+            }
+        }
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        self.output.clear();
+        self.output.shrink_to(OUTPUT_KEPT_MAX);
+        self.written = 0;
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let input = &mut self.decoder.input;
+        if input.capacity() - input.len() < READ_MIN / 2 {
+            input.reserve(self.read_size);
+        }
+        let count = ready!(pin!(self.stream.read_buf(input)).poll(cx))?;
+        if count == 0 {
+            return Poll::Ready(Err(io::Error::other("the broker closed the socket")));
+        }
+        self.read_size = if count >= READ_MIN / 2 {
+            READ_MAX
+        } else {
+            READ_MIN
+        };
+        self.silent_ticks = 0;
+        Poll::Ready(Ok(()))
+    }
+
+    /// Writes the remaining output and closes the connection. Errors are ignored, because the
+    /// broker requeues unacknowledged messages however the connection ends.
+    pub(crate) async fn close(mut self) {
+        let close = async {
+            // A broker that has blocked the connection would not read the request.
+            if !self.is_open || self.is_blocked {
+                let _ = futures::poll!(poll_fn(|cx| self.poll_write(cx)));
+                return;
+            }
+            let close = ConnectionClose {
+                reply_code: 200,
+                reply_text: "OK".into(),
+                class_id: 0,
+                method_id: 0,
+            };
+            self.send(0, close);
+            while self.is_open {
+                let reply = self.reply().await;
+                if reply
+                    .is_ok_and(|payload| Method::decode(&payload) == Ok(Method::ConnectionCloseOk))
+                {
+                    return;
+                }
+            }
+        };
+        let _ = timeout(CLOSE_TIMEOUT, close).await;
+    }
+}

@@ -1,0 +1,97 @@
+//! Requests about exchanges and queues, which a link makes before it consumes.
+
+use super::{CHANNEL, Connection};
+use crate::status::Failure;
+use bytes::Bytes;
+use warren_protocol::{ExchangeDeclare, Method, NOT_FOUND, QueueDeclare, ShortStr, Table};
+
+/// The counts in `queue.declare-ok`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct QueueCounts {
+    pub(crate) ready: u32,
+    pub(crate) consumers: u32,
+}
+
+impl QueueCounts {
+    /// Returns `None` if `payload` is not that of `queue.declare-ok`.
+    pub(crate) fn from_reply(payload: &[u8]) -> Option<Self> {
+        let Ok(Method::QueueDeclareOk(ok)) = Method::decode(payload) else {
+            return None;
+        };
+        Some(Self {
+            ready: ok.message_count,
+            consumers: ok.consumer_count,
+        })
+    }
+}
+
+/// Converts a name whose length has been checked.
+pub(crate) fn short(name: &str) -> ShortStr<'_> {
+    ShortStr::truncated(name)
+}
+
+/// Borrows entries that are known to be well formed.
+pub(crate) fn table(entries: &[u8]) -> Table<'_> {
+    Table::parse(entries).unwrap_or_default()
+}
+
+impl Connection {
+    /// Like `call` on [`CHANNEL`], but if the broker closes the channel with `code`, reopens it and
+    /// returns `None`.
+    pub(crate) async fn try_call<'a>(
+        &mut self,
+        method: impl Into<Method<'a>>,
+        code: u16,
+    ) -> Result<Option<Bytes>, Failure> {
+        match self.call(CHANNEL, method).await {
+            Err(failure) if failure.reply_code == Some(code) && self.is_open => {
+                self.call(CHANNEL, Method::ChannelOpen).await.map(|_| None)
+            }
+            reply => reply.map(Some),
+        }
+    }
+
+    /// Declares a queue, and returns its name and counts.
+    pub(crate) async fn declare_queue(
+        &mut self,
+        declare: QueueDeclare<'_>,
+    ) -> Result<(String, QueueCounts), Failure> {
+        let reply = self.call(CHANNEL, declare).await?;
+        match (Method::decode(&reply), QueueCounts::from_reply(&reply)) {
+            (Ok(Method::QueueDeclareOk(ok)), Some(counts)) => Ok((ok.queue.to_string(), counts)),
+            _ => Err(self.failure("expected queue.declare-ok")),
+        }
+    }
+
+    /// Returns a queue's counts. A missing queue is declared, unless `declare` is passive. An
+    /// existing one may have other properties.
+    pub(crate) async fn ensure_queue(
+        &mut self,
+        declare: QueueDeclare<'_>,
+    ) -> Result<QueueCounts, Failure> {
+        if !declare.passive
+            && let Some(reply) = self
+                .try_call(
+                    QueueDeclare {
+                        passive: true,
+                        ..declare
+                    },
+                    NOT_FOUND,
+                )
+                .await?
+            && let Some(counts) = QueueCounts::from_reply(&reply)
+        {
+            return Ok(counts);
+        }
+        Ok(self.declare_queue(declare).await?.1)
+    }
+
+    pub(crate) async fn has_exchange(&mut self, name: &str) -> Result<bool, Failure> {
+        let passive = ExchangeDeclare {
+            exchange: short(name),
+            passive: true,
+            ..ExchangeDeclare::default()
+        };
+        Ok(self.try_call(passive, NOT_FOUND).await?.is_some())
+    }
+}

@@ -1,0 +1,112 @@
+//! Parses the parameters that define links. The HTTP API validates new values with this code, and
+//! each node parses the stored values with it.
+
+mod fields;
+pub(crate) mod overrides;
+pub(crate) mod shovel;
+#[cfg(test)]
+mod tests;
+pub(crate) mod upstream;
+pub(crate) mod uri;
+
+use crate::settings::Settings;
+use fields::Fields;
+use serde_json::Value;
+use shovel::Shovel;
+use std::time::Duration;
+use upstream::Upstream;
+use uri::Uris;
+use warren_model::link::{SHOVEL, UPSTREAM, UPSTREAM_SET};
+
+/// Why a parameter is invalid. The text names the key, and never quotes a URI.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct DefinitionError(String);
+
+impl DefinitionError {
+    fn of_key(key: &str, cause: impl std::fmt::Display) -> Self {
+        Self(format!("{key}: {cause}"))
+    }
+}
+
+/// A valid parameter of one of the components that define links.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Parameter {
+    /// A shovel.
+    Shovel(Box<Shovel>),
+    /// A federation upstream.
+    Upstream(Box<Upstream>),
+    /// A set of federation upstreams.
+    UpstreamSet,
+}
+
+impl Parameter {
+    /// Parses a value, or returns `None` if `component` has nothing to do with links.
+    pub fn parse(component: &str, value: &Value) -> Option<Result<Self, DefinitionError>> {
+        Some(match component {
+            SHOVEL => Shovel::parse(value).map(|shovel| Self::Shovel(shovel.into())),
+            UPSTREAM => Upstream::parse(value).map(|upstream| Self::Upstream(upstream.into())),
+            UPSTREAM_SET => upstream::check_set(value).map(|()| Self::UpstreamSet),
+            _ => return None,
+        })
+    }
+
+    /// Checks that `settings` allow every host and file in the URIs.
+    ///
+    /// # Errors
+    /// Names the first key that is not allowed.
+    pub fn check_allowed(&self, settings: &Settings) -> Result<(), DefinitionError> {
+        let check = |key, uris: &Uris| {
+            let mut addresses = uris.iter().filter_map(|uri| uri.address.as_ref());
+            let checked = addresses.try_for_each(|address| settings.check(address).map(drop));
+            checked.map_err(|cause| DefinitionError::of_key(key, cause))
+        };
+        match self {
+            Self::Shovel(shovel) => {
+                check("src-uri", &shovel.source_uris)?;
+                check("dest-uri", &shovel.destination_uris)
+            }
+            Self::Upstream(upstream) => check("uri", &upstream.uris),
+            Self::UpstreamSet => Ok(()),
+        }
+    }
+}
+
+/// When a link acknowledges a delivery.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum AckMode {
+    /// After the destination has confirmed the message.
+    OnConfirm,
+    /// After the message has been written to the destination.
+    OnPublish,
+    /// Never: the source acknowledges automatically.
+    NoAck,
+}
+
+/// The options that all kinds of links have.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct TransferOptions {
+    pub(crate) ack_mode: AckMode,
+    /// 0 means unlimited.
+    pub(crate) prefetch: u16,
+    /// `None` means that the link is not retried after a failure.
+    pub(crate) reconnect_delay: Option<Duration>,
+}
+
+impl TransferOptions {
+    fn parse(fields: &mut Fields<'_>, prefetch_key: &'static str) -> Result<Self, DefinitionError> {
+        let ack_mode = match fields.one_of("ack-mode", &["on-confirm", "on-publish", "no-ack"])? {
+            Some("on-publish") => AckMode::OnPublish,
+            Some("no-ack") => AckMode::NoAck,
+            Some(_) | None => AckMode::OnConfirm,
+        };
+        let delay_s = fields
+            .integer("reconnect-delay", 0..=u32::MAX)?
+            .unwrap_or(5);
+        Ok(Self {
+            ack_mode,
+            prefetch: fields.integer(prefetch_key, 0..=u16::MAX)?.unwrap_or(1000),
+            reconnect_delay: (delay_s > 0).then(|| Duration::from_secs(delay_s.into())),
+        })
+    }
+}

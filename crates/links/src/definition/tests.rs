@@ -1,0 +1,97 @@
+use super::shovel::Limit;
+use super::uri::Uri;
+use super::*;
+use serde_json::json;
+
+fn shovel(changes: Value) -> Result<Shovel, DefinitionError> {
+    let mut value =
+        json!({"src-uri": "amqp://", "src-queue": "a", "dest-uri": ["amqp://"], "dest-queue": "b"});
+    value
+        .as_object_mut()
+        .unwrap()
+        .extend(changes.as_object().unwrap().clone());
+    Shovel::parse(&value)
+}
+
+#[test]
+fn uri_is_decoded_and_shown_without_credentials() {
+    let uri =
+        Uri::parse("amqps://al%40ice:s%2Fecret@Broker.test/a%2Fb?heartbeat=3&certfile=c").unwrap();
+    assert_eq!(
+        (&*uri.user, &*uri.password, uri.heartbeat_s),
+        ("al@ice", "s/ecret", 3)
+    );
+    assert_eq!(uri.vhost_or("x"), "a/b");
+    assert_eq!(
+        format!("{uri} {uri:?}"),
+        ["amqps://broker.test:5671/a%2Fb"; 2].join(" ")
+    );
+    assert_eq!(Uri::parse("amqp://").unwrap().vhost_or("x"), "x");
+    assert_eq!(Uri::parse("amqp://[::1]/").unwrap().vhost_or("x"), "/");
+}
+
+#[test]
+fn invalid_uri_is_refused_without_being_quoted() {
+    for text in [
+        "http://u:secret@h",
+        "amqp://u:1/secret@h",
+        "amqp://u:secret",
+        "amqp://h?secret=1",
+        "amqp://h?cacertfile=secret",
+        "amqp://u:secret@h/a/b",
+        "amqp://u:secret@:5672",
+        "amqps://h?verify=secret",
+    ] {
+        let error = shovel(json!({"src-uri": text})).unwrap_err().to_string();
+        assert!(
+            error.starts_with("src-uri: ") && !error.contains("secret"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn invalid_shovel_names_the_key() {
+    for (key, value) in [
+        ("dest-uri", json!(null)),
+        ("dest-uri", json!([])),
+        ("dest-qeueu", json!("b")),
+        ("dest-exchange", json!("x")),
+        ("src-exchange", json!("x")),
+        ("src-queue", json!("")),
+        ("src-queue", json!("q".repeat(256))),
+        ("src-protocol", json!("amqp10")),
+        ("src-prefetch-count", json!(65_536)),
+        ("src-delete-after", json!(-1)),
+        ("src-consumer-args", json!("x")),
+        ("ack-mode", json!("sometimes")),
+        ("dest-publish-properties", json!({"headers": {}})),
+    ] {
+        let error = shovel(json!({key: value})).unwrap_err().to_string();
+        assert!(error.contains(key), "{key}: {error}");
+    }
+    assert!(shovel(json!({"ack-mode": "no-ack", "src-delete-after": 1})).is_err());
+}
+
+#[test]
+fn older_spellings_and_exported_empty_objects_are_accepted() {
+    let old = json!({"prefetch-count": 7, "delete-after": 3, "publish-properties": [], "src-consumer-args": []});
+    let parsed = shovel(old).unwrap();
+    assert_eq!(
+        (parsed.transfer.prefetch, parsed.limit),
+        (7, Limit::Count(3))
+    );
+}
+
+#[test]
+fn set_members_are_validated_like_upstreams() {
+    let check = |member| upstream::check_set(&json!([member]));
+    assert_eq!(check(json!({"upstream": "a", "max-hops": 2})), Ok(()));
+    for member in [
+        json!({"max-hops": 2}),
+        json!({"upstream": "a", "max-hops": 0}),
+        json!({"upstream": "a", "uri": "amqp://"}),
+    ] {
+        assert!(check(member.clone()).is_err(), "{member}");
+    }
+}

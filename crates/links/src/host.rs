@@ -1,0 +1,65 @@
+//! What links need from the node that runs them.
+
+use crate::definition::uri::Address;
+use crate::settings::Settings;
+use futures::future::BoxFuture;
+use parking_lot::RwLockReadGuard;
+use std::{fmt, io};
+use tokio::io::{AsyncRead, AsyncWrite};
+use warren_model::NodeId;
+use warren_model::command::QueueLocation;
+use warren_model::link::LinkChange;
+use warren_routing::Table;
+
+/// A byte stream to a broker.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// Opens network connections.
+pub trait Dialer: fmt::Debug + Send + Sync {
+    /// Connects to `address`, which [`Settings::check`] has allowed, and completes the TLS
+    /// handshake if it has TLS options.
+    fn dial<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
+}
+
+/// The node that runs links.
+pub trait Host: Send + Sync {
+    /// Returns the node's id.
+    fn node(&self) -> NodeId;
+
+    /// Returns the node's configuration of links.
+    fn settings(&self) -> &Settings;
+
+    /// Returns the size of the largest message body that the node accepts.
+    fn message_max(&self) -> u64;
+
+    /// Returns whether the node holds its lease.
+    fn has_lease(&self) -> bool;
+
+    /// Locks the routing table.
+    fn table(&self) -> RwLockReadGuard<'_, Table>;
+
+    /// Returns a number that changes whenever the routing table does.
+    fn table_version(&self) -> u64;
+
+    /// Returns the cluster's name. The routing table must not be locked.
+    fn cluster_name(&self) -> String;
+
+    /// Returns the seconds since the Unix epoch.
+    fn unix_time(&self) -> u64;
+
+    /// Returns the node that serves the queues at `location`.
+    fn queue_leader(&self, location: QueueLocation) -> Option<NodeId>;
+
+    /// Returns whether this node serves the queue, the queue is empty, and a consumer whose
+    /// priority is not negative could take a message.
+    fn has_idle_consumer<'a>(&'a self, vhost: &'a str, queue: &'a str) -> BoxFuture<'a, bool>;
+
+    /// Opens an AMQP connection to this node that accepts the EXTERNAL mechanism and has every
+    /// permission.
+    fn connect_locally(&self) -> Box<dyn Stream>;
+
+    /// Commits a change to the routing table. The error describes why that failed.
+    fn propose(&self, change: LinkChange) -> BoxFuture<'static, Result<(), String>>;
+}

@@ -1,0 +1,43 @@
+//! Shovels and federation. A *link* is an AMQP 0-9-1 client inside the broker that consumes from a
+//! source and publishes to a destination: a shovel, or one federated exchange or queue with one of
+//! its upstreams. Links are unrelated to the peer links between nodes.
+//!
+//! | module | job |
+//! |---|---|
+//! | `definition` | parses and validates parameters and URIs |
+//! | `settings`, `host` | what a link may dial, and what it needs from its node |
+//! | `plan` | derives all links, and the node that runs each, from the routing table |
+//! | `client` | an AMQP connection |
+//! | `status` | what a running link reports |
+//! | `run` | the task of one link |
+//! | `supervisor` | starts and stops this node's tasks to match the plan |
+//!
+//! # Invariants
+//!
+//! - A node runs a link only while it holds its lease and the plan names it.
+//! - In `on-confirm` mode, a delivery is acknowledged only after the destination has confirmed it.
+//! - No error, log line or status contains a password.
+//! - A link's memory is bounded, whatever its peers send.
+//!
+//! Time comes from tokio and sockets from a [`Dialer`], so that links can be simulated.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+mod client;
+mod definition;
+mod host;
+mod plan;
+mod run;
+mod settings;
+mod status;
+mod supervisor;
+
+pub use definition::shovel::{Destination, Shovel, Source};
+pub use definition::upstream::{POLICY_KEYS, Upstream};
+pub use definition::uri::{Address, TlsOptions, Uri, Uris};
+pub use definition::{DefinitionError, Parameter};
+pub use host::{Dialer, Host, Stream};
+pub use plan::{Definition, Federated, Link, LinkId, LinkKind, Runner, plan};
+pub use settings::{HostPattern, Settings};
+pub use status::{End, Failure, Phase, Report, Status, Totals, pick_uris};
+pub use supervisor::Supervisor;

@@ -1,0 +1,526 @@
+//! The link of a federated exchange, which uses the same upstream objects as RabbitMQ's.
+//!
+//! On the upstream, the local exchange's bindings are copied from the upstream exchange to an
+//! internal *gate* exchange. The gate drops messages that may not cross, and routes the others to a
+//! durable queue, which the link consumes.
+//!
+//! A link cannot list the bindings that it left behind. Each attempt therefore builds a new gate,
+//! named with the suffix `A` or `B`, and deletes the old one afterwards.
+//!
+//! Invariant: a gate is deleted only while the other one has all current bindings, so a restart
+//! loses no message.
+
+use super::pump::{OUTPUT_MAX, Pump, Unroutable};
+use super::{Endpoint, Stop, Task, Transfer, headers};
+use crate::client::{CHANNEL, Connection, Delivery, Message, short, table};
+use crate::definition::TransferOptions;
+use crate::definition::uri::Uris;
+use crate::plan::{Federated, LinkId};
+use crate::status::{End, Failure, pick_uris};
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_protocol::{
+    COMMAND_INVALID, ExchangeBind, ExchangeDeclare, ExchangeDelete, ExchangeUnbind, Method,
+    OwnedTable, PRECONDITION_FAILED, Properties, QueueBind, QueueDeclare, QueueDelete, ShortStr,
+};
+use warren_routing::{
+    BindingFilter, BindingScan, FEDERATION_UPSTREAM, HopFilter, RECEIVED_FROM, names_site,
+};
+
+/// The channel for binding changes, so that they do not delay acknowledgements.
+const COMMAND_CHANNEL: u16 = 2;
+/// The binding argument with one table for each link that a binding has crossed.
+const BOUND_FROM: &str = "x-bound-from";
+const SUFFIXES: [char; 2] = ['A', 'B'];
+/// How often the routing table is checked for changed bindings.
+const SYNC_INTERVAL: Duration = Duration::from_millis(100);
+/// Added to that interval for each binding, so that a large exchange is scanned less often.
+const SYNC_INTERVAL_PER_BINDING: Duration = Duration::from_micros(20);
+/// How often the link checks that its gate still exists.
+const GATE_CHECK_INTERVAL: Duration = Duration::from_secs(90);
+/// Maximum number of bindings examined under one lock of the table.
+const CHUNK_SIZE: usize = 4096;
+
+/// A binding key with its arguments.
+type Binding = (Box<[u8]>, Box<[u8]>);
+
+pub(super) async fn run(task: &Task, link: &Federated) {
+    let mut transfer = ExchangeTransfer {
+        task,
+        link,
+        local: Uris::local(),
+        exchange: task.id.name.clone().into(),
+        filter: HopFilter {
+            max_hops: link.upstream.max_hops.into(),
+            cluster: Box::default(),
+            vhost: task.id.vhost.as_bytes().into(),
+        },
+        site: Site::default(),
+        suffix: 'B',
+        bound: BTreeSet::new(),
+        table_version: 0,
+        gate_checked: Instant::now(),
+        lacks_gate_type: false,
+    };
+    task.retry(&mut transfer).await;
+    let is_removed = *task.stop.borrow() == Some(Stop::Removed);
+    if is_removed
+        && !link.upstream.keeps_queue
+        && let Err(error) = transfer.delete_upstream_objects().await
+    {
+        let LinkId {
+            vhost,
+            name,
+            upstream,
+            ..
+        } = &task.id;
+        tracing::warn!(vhost, exchange = name, upstream, %error, "failed to delete the upstream queue of a removed federation link; delete it there");
+    }
+}
+
+/// The upstream of the current attempt.
+#[derive(Default)]
+struct Site {
+    /// Without credentials.
+    uri: String,
+    cluster: Vec<u8>,
+    vhost: String,
+    /// The name of the link's queue.
+    queue: String,
+}
+
+struct ExchangeTransfer<'a> {
+    task: &'a Task,
+    link: &'a Federated,
+    local: Uris,
+    /// The local exchange's name.
+    exchange: Bytes,
+    filter: HopFilter,
+    site: Site,
+    /// The suffix of the current gate.
+    suffix: char,
+    /// The local bindings that have been copied to the current gate.
+    bound: BTreeSet<Binding>,
+    /// The version of the routing table that `bound` reflects.
+    table_version: u64,
+    gate_checked: Instant,
+    /// Set once the upstream has closed the connection because it does not know the gate's type.
+    lacks_gate_type: bool,
+}
+
+/// Returns the name of a link's queue, which leaves room for a gate's suffix.
+fn queue_name(id: &LinkId, cluster: &str, upstream_vhost: &str) -> String {
+    let mut name = format!("federation: {} -> {cluster}", id.upstream_name);
+    if id.vhost != upstream_vhost {
+        name += &format!(":{}:{}", id.vhost, id.name);
+    } else if id.name != id.upstream_name {
+        name += &format!(":{}", id.name);
+    }
+    if name.len() > ShortStr::MAX - 2 {
+        let hash = blake3::hash(name.as_bytes()).to_hex();
+        name.truncate(name.floor_char_boundary(200));
+        name += &hash[..32];
+    }
+    name
+}
+
+impl ExchangeTransfer<'_> {
+    fn gate(&self, suffix: char) -> String {
+        format!("{} {suffix}", self.site.queue)
+    }
+
+    fn set_site(&mut self, upstream: &Connection, (uri, vhost): Endpoint<'_>) {
+        let cluster = self.task.host.cluster_name();
+        self.filter.cluster = cluster.as_bytes().into();
+        self.site = Site {
+            uri: uri.to_string(),
+            cluster: upstream.peer.cluster_name.clone(),
+            vhost: vhost.to_owned(),
+            queue: queue_name(&self.task.id, &cluster, vhost),
+        };
+    }
+
+    async fn declare_queue(&self, upstream: &mut Connection) -> Result<(), Failure> {
+        let queue = short(&self.site.queue);
+        let declare = QueueDeclare {
+            queue,
+            durable: true,
+            arguments: table(&self.link.upstream.queue_arguments),
+            ..QueueDeclare::default()
+        };
+        if upstream
+            .try_call(declare, PRECONDITION_FAILED)
+            .await?
+            .is_some()
+        {
+            return Ok(());
+        }
+        // The queue has other arguments. Replacing it would lose its backlog.
+        if upstream.ensure_queue(declare).await?.ready > 0 {
+            let queue = &self.site.queue;
+            tracing::warn!(
+                queue,
+                "keeping a federation link's upstream queue with its old arguments; restart the link once the queue is empty"
+            );
+            return Ok(());
+        }
+        upstream
+            .call(
+                CHANNEL,
+                QueueDelete {
+                    queue,
+                    ..QueueDelete::default()
+                },
+            )
+            .await?;
+        upstream.call(CHANNEL, declare).await.map(drop)
+    }
+
+    /// Declares the upstream exchange like the local one, unless it exists.
+    async fn ensure_exchange(&self, upstream: &mut Connection) -> Result<(), Failure> {
+        let id = &self.task.id;
+        if upstream.has_exchange(&id.upstream_name).await? {
+            return Ok(());
+        }
+        let local = (self.task.host.table().exchange(&id.vhost, &id.name)).map(|local| {
+            (
+                local.kind,
+                local.durable,
+                local.auto_delete,
+                local.arguments.to_vec(),
+            )
+        });
+        let (kind, durable, auto_delete, arguments) =
+            local.ok_or_else(|| End::Destination.failure("the exchange was deleted"))?;
+        let declare = ExchangeDeclare {
+            exchange: short(&id.upstream_name),
+            kind: short(kind),
+            durable,
+            auto_delete,
+            arguments: table(&arguments),
+            ..ExchangeDeclare::default()
+        };
+        upstream.call(CHANNEL, declare).await.map(drop)
+    }
+
+    async fn replace_gate(&mut self, upstream: &mut Connection) -> Result<(), Failure> {
+        let has_a = upstream.has_exchange(&self.gate('A')).await?;
+        let has_b = upstream.has_exchange(&self.gate('B')).await?;
+        if has_a && has_b {
+            // An earlier attempt was interrupted, and either gate may be incomplete.
+            self.switch_gate(upstream, 'A', 'B').await?;
+        }
+        let (new, old) = if has_b && !has_a {
+            ('A', 'B')
+        } else {
+            ('B', 'A')
+        };
+        self.declare_gate(upstream, &self.gate(new)).await?;
+        self.switch_gate(upstream, new, old).await
+    }
+
+    async fn declare_gate(&mut self, upstream: &mut Connection, gate: &str) -> Result<(), Failure> {
+        let mut arguments = OwnedTable::new();
+        arguments
+            .put("x-downstream-name", &self.filter.cluster[..])
+            .put("x-downstream-vhost", &self.filter.vhost[..])
+            .put("x-internal-purpose", "federation")
+            .put("x-max-hops", self.filter.max_hops);
+        let arguments = arguments.to_bytes();
+        let declare = ExchangeDeclare {
+            exchange: short(gate),
+            kind: FEDERATION_UPSTREAM.into(),
+            durable: true,
+            auto_delete: true,
+            internal: true,
+            arguments: table(&arguments),
+            ..ExchangeDeclare::default()
+        };
+        if !self.lacks_gate_type {
+            let declared = upstream.try_call(declare, PRECONDITION_FAILED).await;
+            self.lacks_gate_type =
+                matches!(&declared, Err(failure) if failure.reply_code == Some(COMMAND_INVALID));
+            if declared?.is_some() {
+                return Ok(());
+            }
+        }
+        // An upstream without the federation plugin sends everything, and `convert` filters it.
+        upstream
+            .call(
+                CHANNEL,
+                ExchangeDeclare {
+                    kind: "fanout".into(),
+                    ..declare
+                },
+            )
+            .await
+            .map(drop)
+    }
+
+    /// Gives the gate `new` all bindings, and then deletes the gate `old`.
+    async fn switch_gate(
+        &mut self,
+        upstream: &mut Connection,
+        new: char,
+        old: char,
+    ) -> Result<(), Failure> {
+        let (gate, old_gate) = (self.gate(new), self.gate(old));
+        let bind = QueueBind {
+            queue: short(&self.site.queue),
+            exchange: short(&gate),
+            ..QueueBind::default()
+        };
+        upstream.call(CHANNEL, bind).await?;
+        (self.suffix, self.bound) = (new, BTreeSet::new());
+        for _ in 0..self.sync_bindings(upstream).await {
+            upstream.reply().await?;
+        }
+        let delete = ExchangeDelete {
+            exchange: short(&old_gate),
+            ..ExchangeDelete::default()
+        };
+        upstream.call(CHANNEL, delete).await.map(drop)
+    }
+
+    /// Sends the binds and unbinds that make the gate match the local exchange. Returns their
+    /// number.
+    async fn sync_bindings(&mut self, upstream: &mut Connection) -> usize {
+        let (id, host) = (&self.task.id, &self.task.host);
+        self.table_version = host.table_version();
+        let mut scan = BindingScan::new(&id.vhost, BindingFilter::From(&id.name));
+        while host.table().copy_bindings(&mut scan, CHUNK_SIZE) {
+            tokio::task::yield_now().await;
+        }
+        let bindings = scan.into_bindings().into_iter();
+        let wanted: BTreeSet<Binding> = bindings.map(|copy| (copy.key, copy.arguments)).collect();
+        let gate = self.gate(self.suffix);
+        let (destination, source, no_wait) = (short(&gate), short(&id.upstream_name), false);
+        let added = wanted
+            .difference(&self.bound)
+            .map(|binding| (true, binding));
+        let removed = self
+            .bound
+            .difference(&wanted)
+            .map(|binding| (false, binding));
+        let mut requests = 0;
+        for (is_added, (key, arguments)) in added.chain(removed) {
+            let Some(arguments) = self.upstream_arguments(arguments) else {
+                continue;
+            };
+            let (routing_key, arguments) =
+                (ShortStr::new(key).unwrap_or_default(), table(&arguments));
+            let method: Method<'_> = match is_added {
+                true => ExchangeBind {
+                    destination,
+                    source,
+                    routing_key,
+                    no_wait,
+                    arguments,
+                }
+                .into(),
+                false => ExchangeUnbind {
+                    destination,
+                    source,
+                    routing_key,
+                    no_wait,
+                    arguments,
+                }
+                .into(),
+            };
+            upstream.send(COMMAND_CHANNEL, method);
+            requests += 1;
+        }
+        self.bound = wanted;
+        requests
+    }
+
+    /// Returns the arguments of a local binding's copy, or `None` if it must not be copied because
+    /// it has no hops left or has come from the upstream.
+    fn upstream_arguments(&self, local: &[u8]) -> Option<Vec<u8>> {
+        let (id, local) = (&self.task.id, table(local));
+        let earlier = || headers::items(local, BOUND_FROM);
+        let max_hops = self.link.upstream.max_hops;
+        let hops = match earlier().next() {
+            Some(latest) => (headers::integer(&latest, "hops")? - 1).min(max_hops.into()),
+            None => max_hops.into(),
+        };
+        let hops = i16::try_from(hops).ok().filter(|hops| *hops > 0)?;
+        if earlier().any(|entry| names_site(&entry, &self.site.cluster, self.site.vhost.as_bytes()))
+        {
+            return None;
+        }
+        let mut entry = OwnedTable::new();
+        entry
+            .put("cluster-name", &self.filter.cluster[..])
+            .put("vhost", id.vhost.as_str())
+            .put(
+                "exchange",
+                format!("{}:{} {}", id.vhost, id.name, self.suffix),
+            )
+            .put("hops", hops);
+        let mut arguments = headers::copy_without(local, &[BOUND_FROM]);
+        arguments.put(BOUND_FROM, &headers::prepend(entry, earlier()));
+        Some(arguments.into_bytes())
+    }
+
+    async fn delete_upstream_objects(&mut self) -> Result<(), Failure> {
+        let (task, link) = (self.task, self.link);
+        let attempt = task.status.lock().attempt;
+        let uri = pick_uris(&link.upstream.uris, &self.local, attempt)[0].clone();
+        let (endpoint, name) = (task.endpoint(&uri), task.federation_name(link));
+        let mut upstream = Connection::open(&*task.host, End::Source, endpoint, &name).await?;
+        if self.site.queue.is_empty() {
+            self.set_site(&upstream, endpoint);
+        }
+        let queue = short(&self.site.queue);
+        upstream
+            .call(
+                CHANNEL,
+                QueueDelete {
+                    queue,
+                    ..QueueDelete::default()
+                },
+            )
+            .await?;
+        for gate in SUFFIXES.map(|suffix| self.gate(suffix)) {
+            let delete = ExchangeDelete {
+                exchange: short(&gate),
+                ..ExchangeDelete::default()
+            };
+            upstream.call(CHANNEL, delete).await?;
+        }
+        upstream.close().await;
+        Ok(())
+    }
+}
+
+impl Transfer for ExchangeTransfer<'_> {
+    fn options(&self) -> TransferOptions {
+        self.link.upstream.transfer
+    }
+
+    fn ends(&self) -> (String, [&Uris; 2]) {
+        (
+            self.task.federation_name(self.link),
+            [&self.link.upstream.uris, &self.local],
+        )
+    }
+
+    async fn prepare(
+        &mut self,
+        pump: &mut Pump,
+        [source, _]: [Endpoint<'_>; 2],
+    ) -> Result<(), Failure> {
+        let (id, upstream) = (&self.task.id, &mut pump.source);
+        self.set_site(upstream, source);
+        if self.site.cluster[..] == self.filter.cluster[..] && self.site.vhost == id.vhost {
+            tracing::warn!(
+                vhost = id.vhost,
+                upstream = id.upstream,
+                "a federation upstream has this cluster's name and virtual host, so forwarded messages may be dropped as loops; give each cluster its own name"
+            );
+        }
+        upstream.call(COMMAND_CHANNEL, Method::ChannelOpen).await?;
+        self.declare_queue(upstream).await?;
+        self.ensure_exchange(upstream).await?;
+        self.replace_gate(upstream).await?;
+        self.gate_checked = Instant::now();
+        pump.configure(self.options().prefetch, Unroutable::Drop)
+            .await?;
+        let tag = self.link.upstream.consumer_tag(&id.upstream);
+        pump.consume(&self.site.queue, &tag, &[]).await
+    }
+
+    fn convert(
+        &self,
+        Delivery {
+            redelivered,
+            message,
+            ..
+        }: Delivery,
+    ) -> Result<Option<Message>, Failure> {
+        let properties = headers::parse(&message.properties)?;
+        let old = properties.headers.unwrap_or_default();
+        if self
+            .filter
+            .refusal(old.get(RECEIVED_FROM).as_ref())
+            .is_some()
+        {
+            return Ok(None);
+        }
+        let mut entry = OwnedTable::new();
+        entry
+            .put("uri", self.site.uri.as_str())
+            .put("exchange", self.task.id.upstream_name.as_str())
+            .put("redelivered", redelivered)
+            .put("cluster-name", &self.site.cluster[..])
+            .put("vhost", self.site.vhost.as_str());
+        let mut new = headers::copy_without(old, &[RECEIVED_FROM]);
+        new.put(
+            RECEIVED_FROM,
+            &headers::prepend(entry, headers::items(old, RECEIVED_FROM)),
+        );
+        let user_id = properties
+            .user_id
+            .filter(|_| self.link.upstream.trusts_user_id);
+        let properties = headers::encode(
+            Properties {
+                user_id,
+                ..properties
+            },
+            Some(new.as_table()),
+        );
+        Ok(Some(Message {
+            exchange: self.exchange.clone(),
+            properties,
+            ..message
+        }))
+    }
+
+    async fn tick(&mut self, pump: &mut Pump) -> Duration {
+        // Nothing more is queued for an upstream that is not reading.
+        if pump.source.output_len() > OUTPUT_MAX {
+            return SYNC_INTERVAL;
+        }
+        if self.table_version != self.task.host.table_version() {
+            self.sync_bindings(&mut pump.source).await;
+        }
+        if self.gate_checked.elapsed() >= GATE_CHECK_INTERVAL {
+            self.gate_checked = Instant::now();
+            let gate = self.gate(self.suffix);
+            let passive = ExchangeDeclare {
+                exchange: short(&gate),
+                passive: true,
+                ..ExchangeDeclare::default()
+            };
+            pump.source.send(COMMAND_CHANNEL, passive);
+        }
+        SYNC_INTERVAL
+            + SYNC_INTERVAL_PER_BINDING * u32::try_from(self.bound.len()).unwrap_or(u32::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::LinkKind;
+
+    #[test]
+    fn queue_name_follows_rabbitmq_and_fits_a_suffix() {
+        let name = |local: &str, upstream_vhost| {
+            let id = LinkId {
+                kind: LinkKind::Exchange,
+                upstream_name: "x".into(),
+                ..LinkId::shovel("/", local)
+            };
+            queue_name(&id, "blue", upstream_vhost)
+        };
+        assert_eq!(name("x", "/"), "federation: x -> blue");
+        assert_eq!(name("y", "/"), "federation: x -> blue:y");
+        assert_eq!(name("x", "shop"), "federation: x -> blue:/:x");
+        let long = ["a", "b"].map(|last| name(&("é".repeat(127) + last), "/"));
+        assert!(long[0] != long[1] && long[0].len() <= 253, "{long:?}");
+    }
+}

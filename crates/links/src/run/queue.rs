@@ -1,0 +1,169 @@
+//! The link of a federated queue. It consumes upstream, at a low priority, only while the local
+//! queue is empty and has an idle consumer.
+//!
+//! Demand is checked periodically, and before each batch of acknowledgements, which would draw more
+//! messages. The local queue thus receives about one prefetch more than its consumers take.
+
+use super::pump::{Pump, Unroutable};
+use super::{Endpoint, Task, Transfer, headers};
+use crate::client::{Delivery, Message, short, table};
+use crate::definition::TransferOptions;
+use crate::definition::uri::Uris;
+use crate::plan::Federated;
+use crate::status::{End, Failure};
+use bytes::Bytes;
+use std::time::Duration;
+use warren_protocol::{OwnedTable, Properties, QueueDeclare, Table, Value};
+use warren_routing::RECEIVED_FROM;
+
+/// The interval between checks for demand doubles between these bounds while no messages move.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(5);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
+const VISIT_COUNT: &str = "visit-count";
+
+pub(super) async fn run(task: &Task, link: &Federated) {
+    let mut transfer = QueueTransfer {
+        task,
+        link,
+        local: Uris::local(),
+        key: task.id.name.clone().into(),
+        uri: String::new(),
+        interval: CHECK_INTERVAL_MIN,
+    };
+    task.retry(&mut transfer).await;
+}
+
+struct QueueTransfer<'a> {
+    task: &'a Task,
+    link: &'a Federated,
+    local: Uris,
+    /// The local queue's name.
+    key: Bytes,
+    /// The URI in use, without credentials.
+    uri: String,
+    interval: Duration,
+}
+
+impl QueueTransfer<'_> {
+    async fn follow_demand(&mut self, pump: &mut Pump) {
+        let id = &self.task.id;
+        if !self.task.host.has_idle_consumer(&id.vhost, &id.name).await {
+            pump.cancel();
+        } else if !pump.is_consuming() && pump.pending() == 0 {
+            let arguments = OwnedTable::from_iter([("x-priority", -1_i64)]).to_bytes();
+            let tag = self.link.upstream.consumer_tag(&id.upstream);
+            pump.request_consume(&id.upstream_name, &tag, &arguments);
+        }
+    }
+
+    /// Returns whether an entry of `x-received-from` was added by a link to the same queue.
+    fn is_own_entry(&self, entry: &Value<'_>) -> bool {
+        let has = |entry: &Table<'_>, key, text: &str| matches!(entry.get(key), Some(Value::LongStr(found)) if found == text.as_bytes());
+        matches!(entry, Value::Table(entry)
+            if has(entry, "uri", &self.uri) && has(entry, "queue", &self.task.id.upstream_name))
+    }
+}
+
+impl Transfer for QueueTransfer<'_> {
+    fn options(&self) -> TransferOptions {
+        self.link.upstream.transfer
+    }
+
+    fn ends(&self) -> (String, [&Uris; 2]) {
+        (
+            self.task.federation_name(self.link),
+            [&self.link.upstream.uris, &self.local],
+        )
+    }
+
+    async fn prepare(
+        &mut self,
+        pump: &mut Pump,
+        [(uri, _), _]: [Endpoint<'_>; 2],
+    ) -> Result<(), Failure> {
+        let id = &self.task.id;
+        self.uri = uri.to_string();
+        if !pump.source.peer.has_consumer_priorities {
+            return Err(End::Source.failure("the broker does not support consumer priorities"));
+        }
+        let local = (self.task.host.table().queue(&id.vhost, &id.name))
+            .map(|queue| (queue.durable, queue.auto_delete, queue.arguments.to_vec()));
+        let (durable, auto_delete, arguments) =
+            local.ok_or_else(|| End::Destination.failure("the queue was deleted"))?;
+        let declare = QueueDeclare {
+            queue: short(&id.upstream_name),
+            durable,
+            auto_delete,
+            arguments: table(&arguments),
+            ..QueueDeclare::default()
+        };
+        pump.source.ensure_queue(declare).await?;
+        pump.configure(self.options().prefetch, Unroutable::Fail)
+            .await
+    }
+
+    fn convert(
+        &self,
+        Delivery {
+            redelivered,
+            message,
+            ..
+        }: Delivery,
+    ) -> Result<Option<Message>, Failure> {
+        let properties = headers::parse(&message.properties)?;
+        let old = properties.headers.unwrap_or_default();
+        // The default exchange would route to the queues that `CC` names.
+        let mut new = headers::copy_without(old, &[RECEIVED_FROM, "CC"]);
+        let originals = [
+            (
+                "x-original-exchange",
+                Some(Value::LongStr(&message.exchange)),
+            ),
+            ("x-original-routing-key", Some(Value::LongStr(&message.key))),
+            ("x-original-cc", old.get("CC")),
+        ];
+        for (key, value) in originals {
+            if let Some(value) = value.filter(|_| old.get(key).is_none()) {
+                new.put_value(key.as_bytes(), &value);
+            }
+        }
+        let own = headers::items(old, RECEIVED_FROM).find(|entry| self.is_own_entry(entry));
+        let visits =
+            own.and_then(|entry| i64::try_from(headers::integer(&entry, VISIT_COUNT)?).ok());
+        let mut entry = OwnedTable::new();
+        entry
+            .put("uri", self.uri.as_str())
+            .put("queue", self.task.id.upstream_name.as_str())
+            .put("redelivered", redelivered)
+            .put(VISIT_COUNT, visits.unwrap_or(0).saturating_add(1));
+        let others = headers::items(old, RECEIVED_FROM).filter(|entry| !self.is_own_entry(entry));
+        new.put(RECEIVED_FROM, &headers::prepend(entry, others));
+        let user_id = properties
+            .user_id
+            .filter(|_| self.link.upstream.trusts_user_id);
+        Ok(Some(Message {
+            exchange: Bytes::new(),
+            key: self.key.clone(),
+            properties: headers::encode(
+                Properties {
+                    user_id,
+                    ..properties
+                },
+                Some(new.as_table()),
+            ),
+            body: message.body.clone(),
+        }))
+    }
+
+    async fn before_acknowledging(&mut self, pump: &mut Pump) -> Option<Duration> {
+        self.follow_demand(pump).await;
+        self.interval = CHECK_INTERVAL_MIN;
+        Some(self.interval)
+    }
+
+    async fn tick(&mut self, pump: &mut Pump) -> Duration {
+        self.follow_demand(pump).await;
+        self.interval = (self.interval * 2).min(CHECK_INTERVAL_MAX);
+        self.interval
+    }
+}

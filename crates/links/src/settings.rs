@@ -1,0 +1,170 @@
+//! A node's configuration of links, which limits the hosts that they dial and the files that they
+//! read.
+
+use crate::definition::uri::{Address, split_host};
+use crate::host::Dialer;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+/// A node's configuration of links.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// The hosts that links may dial. `None` allows all.
+    pub allowed_hosts: Option<Vec<HostPattern>>,
+    /// The absolute path of the directory with the files that URIs may name. `None` allows none.
+    pub certificate_dir: Option<PathBuf>,
+    /// Whether the shovels and upstreams that are imported at startup start immediately.
+    pub start_imported: bool,
+    /// Without a dialer, links can connect only to this cluster.
+    pub dialer: Option<Arc<dyn Dialer>>,
+}
+
+impl Settings {
+    /// Checks that links may dial `address`. Returns it with the absolute paths of its files.
+    ///
+    /// # Errors
+    /// Describes what is not allowed, and names the setting that would allow it.
+    pub fn check(&self, address: &Address) -> Result<Address, String> {
+        if let Some(allowed) = &self.allowed_hosts
+            && !allowed.iter().any(|pattern| pattern.matches(address))
+        {
+            return Err(format!("{address} is not in links.allowed_hosts"));
+        }
+        let mut address = address.clone();
+        if let Some(tls) = &mut address.tls {
+            for path in [&mut tls.ca, &mut tls.certificate, &mut tls.key]
+                .into_iter()
+                .flatten()
+            {
+                *path = self.resolve(path)?;
+            }
+        }
+        Ok(address)
+    }
+
+    fn resolve(&self, path: &Path) -> Result<PathBuf, String> {
+        let shown = path.display();
+        let Some(directory) = &self.certificate_dir else {
+            return Err(format!(
+                "{shown} cannot be read, because links.certificate_dir is not set"
+            ));
+        };
+        // Symbolic links are followed: only the operator can create them, and mounted secrets
+        // consist of them.
+        let resolved = directory.join(path);
+        let is_plain = |inner: &Path| {
+            inner
+                .components()
+                .all(|c| matches!(c, Component::Normal(_)))
+        };
+        if resolved.strip_prefix(directory).is_ok_and(is_plain) {
+            return Ok(resolved);
+        }
+        Err(format!("{shown} is outside links.certificate_dir"))
+    }
+}
+
+/// An entry of the allowed hosts: `HOST` or `*.DOMAIN`, optionally followed by `:PORT`.
+#[derive(Clone, PartialEq, Eq, Debug, serde::Deserialize)]
+#[serde(try_from = "String")]
+pub struct HostPattern {
+    host: String,
+    matches_subdomains: bool,
+    port: Option<u16>,
+}
+
+impl HostPattern {
+    fn matches(&self, address: &Address) -> bool {
+        let is_host = match address.host.strip_suffix(&self.host) {
+            Some(prefix) if self.matches_subdomains => prefix.ends_with('.'),
+            prefix => prefix == Some(""),
+        };
+        is_host && self.port.is_none_or(|port| port == address.port)
+    }
+}
+
+impl TryFrom<String> for HostPattern {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let domain = text.strip_prefix("*.");
+        match split_host(domain.unwrap_or(&text)) {
+            Some((host, port)) if !host.is_empty() => Ok(Self {
+                host,
+                matches_subdomains: domain.is_some(),
+                port,
+            }),
+            Some(_) | None => Err(format!("'{text}' is not HOST, HOST:PORT or *.DOMAIN")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Uri;
+
+    fn check(settings: &Settings, uri: &str) -> Result<Address, String> {
+        settings.check(&Uri::parse(uri).unwrap().address.unwrap())
+    }
+
+    #[test]
+    fn only_listed_hosts_are_allowed() {
+        let patterns = ["a.test", "b.test:5671", "*.c.test", "[::1]:5672"];
+        let settings = Settings {
+            allowed_hosts: Some(
+                patterns
+                    .map(|text| text.to_owned().try_into().unwrap())
+                    .into(),
+            ),
+            ..Settings::default()
+        };
+        for uri in [
+            "amqp://A.test:1",
+            "amqps://b.test",
+            "amqp://x.y.c.test",
+            "amqp://[::1]",
+        ] {
+            assert!(check(&settings, uri).is_ok(), "{uri}");
+        }
+        for host in [
+            "xa.test",
+            "x.a.test",
+            "b.test",
+            "c.test",
+            "xc.test",
+            "a.test@d.test",
+            "[::1]:1",
+        ] {
+            assert!(
+                check(&settings, &format!("amqp://{host}")).is_err(),
+                "{host}"
+            );
+        }
+        assert!(HostPattern::try_from("*".to_owned()).is_err());
+    }
+
+    #[test]
+    fn files_must_be_inside_the_directory() {
+        let ca = |settings: &Settings, path: &str| {
+            let address = check(settings, &format!("amqps://a.test?cacertfile={path}"));
+            address.ok().and_then(|address| address.tls?.ca)
+        };
+        assert_eq!(ca(&Settings::default(), "ca.pem"), None);
+        let settings = Settings {
+            certificate_dir: Some("/keys".into()),
+            ..Settings::default()
+        };
+        for path in ["ca.pem", "/keys/ca.pem"] {
+            assert_eq!(ca(&settings, path), Some("/keys/ca.pem".into()));
+        }
+        for path in [
+            "../ca.pem",
+            "/keys/../ca.pem",
+            "/keys2/ca.pem",
+            "a/%2E%2E/../ca.pem",
+        ] {
+            assert_eq!(ca(&settings, path), None, "{path}");
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! What a running link reports. Field and variant names are part of the wire format between nodes.
+
+use crate::definition::uri::{Uri, Uris};
+use crate::plan::LinkId;
+use serde::{Deserialize, Serialize};
+
+/// One end of a link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum End {
+    /// The broker that the link consumes from. For federation, that is the upstream.
+    Source,
+    /// The broker that the link publishes to.
+    Destination,
+}
+
+impl End {
+    /// Returns the name used in logs and the HTTP API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Source => "source",
+            Self::Destination => "destination",
+        }
+    }
+
+    pub(crate) fn failure(self, reason: impl ToString) -> Failure {
+        Failure {
+            end: self,
+            reason: reason.to_string(),
+            reply_code: None,
+        }
+    }
+}
+
+/// Why a link stopped working.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+#[error("{}: {reason}", end.name())]
+pub struct Failure {
+    /// The end that failed.
+    pub end: End,
+    /// What happened, including the broker's reply text.
+    pub reason: String,
+    /// The code with which the broker closed the channel or connection.
+    #[serde(skip)]
+    pub(crate) reply_code: Option<u16>,
+}
+
+/// What a link is doing.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    /// Connecting for the first time.
+    #[default]
+    Starting,
+    /// Both ends are connected.
+    Running,
+    /// The last attempt failed. The link stays in this phase while it retries.
+    Failed(Failure),
+}
+
+/// The state and counters of a link's task.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    /// What the link is doing.
+    pub phase: Phase,
+    /// When it started, began to run or began to fail, in seconds since the Unix epoch.
+    pub since: u64,
+    /// The number with which the current URIs were picked.
+    pub attempt: u64,
+    /// Messages that the destination has accepted.
+    pub forwarded: u64,
+    /// Forwarded messages that the destination exchange could not route.
+    pub unroutable: u64,
+    /// Messages that were delivered but are not yet forwarded.
+    pub pending: u64,
+    /// The messages that a shovel with a limit has left to move.
+    pub remaining: Option<u64>,
+    /// Whether the destination has blocked publishers.
+    pub is_blocked: bool,
+    /// Whether the destination has nacked messages that await another try.
+    pub is_refused: bool,
+}
+
+/// The status of one of a node's links.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Report {
+    /// The link.
+    pub id: LinkId,
+    /// The revision of the parameter that it runs.
+    pub revision: u64,
+    /// Its status.
+    pub status: Status,
+}
+
+/// A node's counters for one kind of link, since startup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Totals {
+    /// Messages that destinations have accepted.
+    pub forwarded: u64,
+    /// Forwarded messages that destination exchanges could not route.
+    pub unroutable: u64,
+    /// Failed attempts and connections.
+    pub failures: u64,
+}
+
+/// Returns the source and destination URIs for a link's attempt with this number. Successive
+/// attempts try every pair.
+pub fn pick_uris<'a>(sources: &'a Uris, destinations: &'a Uris, attempt: u64) -> [&'a Uri; 2] {
+    let rounds = attempt / sources.iter().count() as u64;
+    // Both ends advance on every attempt, and each round shifts them against each other.
+    let position = attempt % sources.iter().count() as u64;
+    [sources.pick(position), destinations.pick(position + rounds)]
+}

@@ -1,0 +1,225 @@
+//! Starts and stops this node's links to match the plan.
+//!
+//! # Invariants
+//!
+//! - A link's next task starts only after the previous one has ended.
+//! - All tasks are aborted within [`LEASE_GRACE`] of losing the lease. The cluster waits longer
+//!   than that before it marks the node down and gives its links to another.
+//!
+//! Cost: none while no shovel or upstream has been started. Otherwise the supervisor wakes every
+//! [`TICK`], and plans again if the routing table has changed.
+
+use crate::host::Host;
+use crate::plan::{Definition, Link, LinkId, LinkKind, plan_with_cost};
+use crate::run::{Stop, Task};
+use crate::status::{Report, Status, Totals};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+const TICK: Duration = Duration::from_millis(100);
+/// How long links keep running without a lease, so that a change of the metadata leader does not
+/// interrupt them.
+const LEASE_GRACE: Duration = Duration::from_millis(750);
+/// The pause after planning, for each object examined. It bounds the share of time spent planning.
+const PAUSE_PER_OBJECT: Duration = Duration::from_micros(50);
+/// How long a shutdown waits for links to finish their confirms and close.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
+
+struct Running {
+    task: Arc<Task>,
+    definition: Definition,
+    handle: JoinHandle<()>,
+}
+
+/// The links of one node.
+pub struct Supervisor {
+    host: Arc<dyn Host>,
+    running: Mutex<BTreeMap<LinkId, Running>>,
+    totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
+    wake: Notify,
+    is_stopping: AtomicBool,
+}
+
+impl Supervisor {
+    /// Creates a supervisor, which does nothing until [`Self::run`] is called.
+    pub fn new(host: Arc<dyn Host>) -> Self {
+        Self {
+            host,
+            running: Mutex::default(),
+            totals: Arc::default(),
+            wake: Notify::new(),
+            is_stopping: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns the node.
+    pub fn host(&self) -> &dyn Host {
+        &*self.host
+    }
+
+    /// Must be called when the state of a link changes in the routing table, or the table is
+    /// replaced.
+    pub fn wake(&self) {
+        self.wake.notify_one();
+    }
+
+    /// Supervises links until [`Self::shutdown`].
+    pub async fn run(self: Arc<Self>) {
+        let (mut plan, mut planned_version) = (BTreeMap::new(), None);
+        let (mut next_plan, mut last_leased) = (Instant::now(), Instant::now());
+        while !self.is_stopping.load(Ordering::Acquire) {
+            let has_states = self.host.table().has_link_states();
+            if !has_states && self.running.lock().is_empty() {
+                (plan, planned_version) = (BTreeMap::new(), None);
+                self.wake.notified().await;
+                continue;
+            }
+            if self.host.has_lease() {
+                last_leased = Instant::now();
+                let version = Some(self.host.table_version());
+                if version != planned_version && last_leased >= next_plan {
+                    let examined;
+                    (plan, examined) = plan_with_cost(&*self.host, None).await;
+                    planned_version = version;
+                    next_plan = Instant::now()
+                        + PAUSE_PER_OBJECT * u32::try_from(examined).unwrap_or(u32::MAX);
+                }
+                self.reconcile(&plan);
+            } else if last_leased.elapsed() > LEASE_GRACE {
+                self.abort_all();
+                // The links may have another owner by the time that the lease returns.
+                (planned_version, next_plan) = (None, Instant::now());
+            }
+            let _ = timeout(TICK, self.wake.notified()).await;
+        }
+    }
+
+    fn reconcile(&self, plan: &BTreeMap<LinkId, Link>) {
+        let runs_here = |link: &Link| link.runner.node(&*self.host) == Some(self.host.node());
+        let mut running = self.running.lock();
+        running.retain(|_, link| !link.handle.is_finished());
+        for (
+            id,
+            Running {
+                task, definition, ..
+            },
+        ) in running.iter()
+        {
+            let Some(link) = plan.get(id) else {
+                task.request_stop(Stop::Removed);
+                continue;
+            };
+            if !runs_here(link)
+                || link.revision != task.revision
+                || link.definition.as_ref() != Ok(definition)
+            {
+                task.request_stop(Stop::Suspended);
+            }
+        }
+        // Checked under the lock, so that a shutdown sees every task.
+        if self.is_stopping.load(Ordering::Acquire) {
+            return;
+        }
+        for (id, link) in plan {
+            if let Ok(definition) = &link.definition
+                && !running.contains_key(id)
+                && runs_here(link)
+            {
+                running.insert(id.clone(), self.start(id, link.revision, definition));
+            }
+        }
+    }
+
+    fn start(&self, id: &LinkId, revision: u64, definition: &Definition) -> Running {
+        let status = Status {
+            since: self.host.unix_time(),
+            // Spreads links over the URIs of a list.
+            attempt: id.short().into(),
+            ..Status::default()
+        };
+        let task = Arc::new(Task {
+            id: id.clone(),
+            revision,
+            host: self.host.clone(),
+            status: Mutex::new(status),
+            stop: watch::Sender::new(None),
+            totals: self.totals.clone(),
+        });
+        Running {
+            handle: tokio::spawn(task.clone().run(definition.clone())),
+            definition: definition.clone(),
+            task,
+        }
+    }
+
+    fn abort_all(&self) {
+        let running = std::mem::take(&mut *self.running.lock());
+        if !running.is_empty() {
+            tracing::warn!(
+                links = running.len(),
+                "aborting shovels and federation links"
+            );
+        }
+        for link in running.into_values() {
+            link.handle.abort();
+        }
+    }
+
+    /// Stops all links in an orderly way. Other nodes take them over once this one is marked down.
+    pub async fn shutdown(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+        self.wake();
+        for link in self.running.lock().values() {
+            link.task.request_stop(Stop::Suspended);
+        }
+        let until = Instant::now() + SHUTDOWN_TIMEOUT;
+        let has_tasks = || {
+            let mut running = self.running.lock();
+            running.retain(|_, link| !link.handle.is_finished());
+            !running.is_empty()
+        };
+        while has_tasks() && Instant::now() < until {
+            sleep(TICK / 10).await;
+        }
+        self.abort_all();
+    }
+
+    /// Restarts a link if it runs on this node, and returns whether it does.
+    pub fn restart(&self, id: &LinkId) -> bool {
+        let running = self.running.lock();
+        running
+            .get(id)
+            .inspect(|link| link.task.request_stop(Stop::Suspended))
+            .is_some()
+    }
+
+    /// Returns the status of up to `limit` of this node's links, in order, starting behind `after`.
+    pub fn reports(&self, after: Option<&LinkId>, limit: usize) -> Vec<Report> {
+        let range = (
+            after.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        );
+        let running = self.running.lock();
+        let reports = running
+            .range::<LinkId, _>(range)
+            .take(limit)
+            .map(|(id, link)| Report {
+                id: id.clone(),
+                revision: link.task.revision,
+                status: link.task.status.lock().clone(),
+            });
+        reports.collect()
+    }
+
+    /// Returns this node's counters for one kind of link.
+    pub fn totals(&self, kind: LinkKind) -> Totals {
+        self.totals.lock().get(&kind).copied().unwrap_or_default()
+    }
+}

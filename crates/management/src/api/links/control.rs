@@ -1,0 +1,179 @@
+//! Handlers that start, pause, restart and delete shovels and federation links.
+
+use super::authorize::check_local_ends;
+use crate::api::propose_change;
+use crate::api::topology::parameters::parameter_json;
+use crate::auth::access::Access;
+use crate::error::Error;
+use crate::server::extract::PathParams;
+use crate::{NodeState, PEER_TIMEOUT};
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use serde_json::Value;
+use warren_links::{Link, LinkId, LinkKind, Parameter, Runner, plan};
+use warren_model::command::ParameterKey;
+use warren_model::link::{LinkAction, LinkChange, is_startable};
+use warren_model::{Command, FeatureLevel};
+use warren_node::Node;
+
+/// The parameter component that a route manages.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Component(pub(crate) &'static str);
+
+impl Component {
+    fn key(self, (vhost, name): (String, String)) -> ParameterKey {
+        ParameterKey {
+            vhost,
+            component: self.0.to_owned(),
+            name,
+        }
+    }
+}
+
+pub(super) fn change(parameter: ParameterKey, action: LinkAction) -> Command {
+    Command::ChangeLink(Box::new(LinkChange { parameter, action }))
+}
+
+/// Validates and authorizes a parameter that is about to be set. If it is a shovel or an upstream,
+/// returns the command that starts it afterwards.
+pub(crate) async fn prepare_start(
+    node: &Node,
+    access: &Access,
+    key: &ParameterKey,
+    value: &Value,
+) -> Result<Option<Command>, Error> {
+    check_start(node, access, key, value).await?;
+    let start = || {
+        change(
+            key.clone(),
+            LinkAction::Start {
+                value: value.to_string(),
+            },
+        )
+    };
+    Ok(is_startable(&key.component).then(start))
+}
+
+async fn check_start(
+    node: &Node,
+    access: &Access,
+    key: &ParameterKey,
+    value: &Value,
+) -> Result<(), Error> {
+    let Some(parameter) = Parameter::parse(&key.component, value) else {
+        return Ok(());
+    };
+    let invalid = |error| Error::bad_request(format!("Validation failed: {error}"));
+    let parameter = parameter.map_err(invalid)?;
+    parameter
+        .check_allowed(&node.settings().links)
+        .map_err(invalid)?;
+    check_local_ends(node, access, &key.vhost, &parameter).await?;
+    if node.metadata().table().level() < FeatureLevel::LINKS {
+        return Err(Error::unavailable(
+            "shovels and federation require a newer release on all nodes",
+        ));
+    }
+    Ok(())
+}
+
+fn stored_value(node: &Node, key: &ParameterKey) -> Result<String, Error> {
+    let table = node.metadata().table().read();
+    table.parameter(key).map(str::to_owned).ok_or_else(|| {
+        Error::not_found(format!(
+            "no {} '{}' in vhost '{}'",
+            key.component, key.name, key.vhost
+        ))
+    })
+}
+
+pub(crate) async fn resume(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    Extension(component): Extension<Component>,
+    PathParams(names): PathParams<(String, String)>,
+) -> Result<StatusCode, Error> {
+    let key = component.key(names);
+    let value = stored_value(&node, &key)?;
+    check_start(
+        &node,
+        &access,
+        &key,
+        &serde_json::from_str(&value).unwrap_or_default(),
+    )
+    .await?;
+    propose_change(&node, change(key, LinkAction::Resume { value })).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(crate) async fn pause(
+    State(node): NodeState,
+    Extension(component): Extension<Component>,
+    PathParams(names): PathParams<(String, String)>,
+) -> Result<StatusCode, Error> {
+    let key = component.key(names);
+    stored_value(&node, &key)?;
+    // Below this level, everything is paused.
+    if node.metadata().table().level() >= FeatureLevel::LINKS {
+        propose_change(&node, change(key, LinkAction::Pause)).await?;
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(crate) async fn get_shovel(
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+) -> Result<Json<Value>, Error> {
+    let key = LinkId::shovel(&vhost, &name).parameter();
+    Ok(Json(parameter_json((&key, &stored_value(&node, &key)?))))
+}
+
+/// Deletes a shovel. As in RabbitMQ, it need not exist.
+pub(crate) async fn delete_shovel(
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+) -> Result<StatusCode, Error> {
+    let key = LinkId::shovel(&vhost, &name).parameter();
+    propose_change(&node, Command::DeleteParameter(key)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(crate) async fn restart_shovel(
+    State(node): NodeState,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+) -> Result<StatusCode, Error> {
+    let mut links = plan(node.admin().forwarding().host(), Some(&vhost)).await;
+    let link = links.remove_entry(&LinkId::shovel(&vhost, &name));
+    let link =
+        link.ok_or_else(|| Error::not_found(format!("no shovel '{name}' in vhost '{vhost}'")))?;
+    restart(&node, link).await
+}
+
+/// Restarts a federation link. The node in the path is ignored, because the link may have moved.
+pub(crate) async fn restart_federation_link(
+    State(node): NodeState,
+    PathParams((vhost, id, _)): PathParams<(String, String, String)>,
+) -> Result<StatusCode, Error> {
+    let mut links = plan(node.admin().forwarding().host(), Some(&vhost))
+        .await
+        .into_iter();
+    let wanted = u32::from_str_radix(&id, 16).ok();
+    let link =
+        links.find(|(link, _)| link.kind != LinkKind::Shovel && Some(link.short()) == wanted);
+    let link = link
+        .ok_or_else(|| Error::not_found(format!("no federation link '{id}' in vhost '{vhost}'")))?;
+    restart(&node, link).await
+}
+
+async fn restart(node: &Node, (id, link): (LinkId, Link)) -> Result<StatusCode, Error> {
+    if link.runner == Runner::Paused {
+        return Err(Error::bad_request("the link is paused; resume it instead"));
+    }
+    // A link that has not started yet needs no restart.
+    if let Some(runner) = link.runner.node(node.admin().forwarding().host()) {
+        let restarted = node.admin().restart_link(runner, id, PEER_TIMEOUT).await;
+        restarted.ok_or_else(|| Error::unavailable("the link's node is not responding"))?;
+    }
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,72 @@
+//! The shovels and upstreams in an import. They stay paused unless the importer asks otherwise,
+//! because they would compete with those of the cluster that they were exported from.
+
+use super::control::change;
+use crate::CHANGE_TIMEOUT;
+use crate::error::Error;
+use warren_links::Parameter;
+use warren_model::link::{LinkAction, is_startable};
+use warren_model::{Command, Definition};
+use warren_node::Node;
+use warren_node::audit::Actor;
+
+/// What an import does about its shovels and upstreams.
+#[derive(Default)]
+pub(crate) struct ImportedLinks {
+    /// The commands to commit after the import.
+    starts: Vec<Command>,
+    /// The objects that will not run, each with a note for the report.
+    pub(crate) notes: Vec<(String, String)>,
+}
+
+impl ImportedLinks {
+    /// Examines definitions that have not been applied yet. Those that already exist with the same
+    /// value keep their state.
+    pub(crate) fn new(node: &Node, definitions: &[Definition], should_start: bool) -> Self {
+        let mut links = Self::default();
+        for definition in definitions {
+            let Definition::Parameter {
+                parameter: key,
+                value,
+            } = definition
+            else {
+                continue;
+            };
+            let json = serde_json::from_str(value).unwrap_or_default();
+            let Some(parsed) = Parameter::parse(&key.component, &json) else {
+                continue;
+            };
+            let is_unchanged =
+                node.metadata().table().read().parameter(key) == Some(value.as_str());
+            let note = match parsed.and_then(|parsed| parsed.check_allowed(&node.settings().links))
+            {
+                Err(error) => format!("cannot run: {error}"),
+                Ok(()) if is_unchanged || !is_startable(&key.component) => continue,
+                Ok(()) if should_start => {
+                    links.starts.push(change(
+                        key.clone(),
+                        LinkAction::Start {
+                            value: value.clone(),
+                        },
+                    ));
+                    continue;
+                }
+                Ok(()) => "paused until it is resumed".to_owned(),
+            };
+            links.notes.push((definition.to_string(), note));
+        }
+        links
+    }
+
+    /// Starts the links, once the import has been committed.
+    pub(crate) async fn start(self, node: &Node, actor: &Actor) -> Result<(), Error> {
+        let propose = |command| node.propose_for(&|| actor.clone(), command, CHANGE_TIMEOUT);
+        // A refusal means that another request has already changed the parameter.
+        let started = futures::future::try_join_all(self.starts.into_iter().map(propose)).await;
+        started.map(drop).map_err(|error| {
+            Error::unavailable(format!(
+                "the definitions were imported, but some shovels or upstreams are still paused: {error}; resume them"
+            ))
+        })
+    }
+}

@@ -1,0 +1,163 @@
+// Shovels, federation upstreams and federation links, with their status.
+
+/** @import { FederationLink, Page, Shovel, Upstream } from "../api.js" */
+import { path, put, send } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { has, scope, vhosts } from "../lib/session.js";
+import { View } from "../lib/view.js";
+import { actionButton, destroyButton, openDialog } from "../parts/dialog.js";
+import { input, nameField, pairsField, readPairs, vhostField } from "../parts/fields.js";
+import { Listing } from "../parts/listing.js";
+import { ensureNameUnused } from "../parts/name-check.js";
+import { vhostColumn } from "../parts/table.js";
+import { badge, button, card, code, heading } from "../parts/widgets.js";
+
+const TONES = new Map([
+  ["running", "good"],
+  ["active", "good"],
+  ["terminated", "bad"],
+  ["error", "bad"],
+]);
+const SHOVEL_KEYS = ["src-queue", "dest-queue", "dest-exchange", "src-delete-after", "ack-mode"];
+const UPSTREAM_KEYS = ["max-hops", "expires", "message-ttl", "prefetch-count", "ack-mode"];
+
+/** @extends {View<[Page<Shovel>, Page<Upstream>, Page<FederationLink>]>} */
+export class LinksView extends View {
+  /** @type {Listing<Shovel>} */
+  #shovels = new Listing(this, "shovels-");
+  /** @type {Listing<Upstream>} */
+  #upstreams = new Listing(this, "upstreams-");
+  /** @type {Listing<FederationLink>} */
+  #links = new Listing(this, "links-");
+
+  async load() {
+    return Promise.all([
+      this.#shovels.load(scope.narrow("shovels")),
+      this.#upstreams.load("federation-upstreams"),
+      this.#links.load(scope.narrow("federation-links")),
+    ]);
+  }
+
+  /** @param {[Page<Shovel>, Page<Upstream>, Page<FederationLink>]} pages */
+  render([shovels, upstreams, links]) {
+    const allowed = has("policymaker") && vhosts().length > 0;
+    return [
+      heading("Shovels and federation", "Links that move messages between brokers or queues."),
+      card(
+        "Shovels",
+        this.#shovels.table(shovels, "shovels", [
+          { title: "Name", cell: (s) => s.name, sort: "name" },
+          vhostColumn(),
+          { title: "State", cell: (s) => status(s.state, s.failed_end, s.reason), sort: "state" },
+          { title: "From", cell: (s) => end(s.src_queue ?? s.src_exchange, s.src_uri) },
+          { title: "To", cell: (s) => end(s.dest_queue ?? s.dest_exchange, s.dest_uri) },
+          { title: "Node", cell: (s) => s.node, wide: true },
+          { title: "Forwarded", count: (s) => s.forwarded, wide: true },
+          allowed && { title: "", cell: (s) => actions("shovel", "shovels/vhost", s), end: true },
+        ]),
+        this.#shovels.pager(shovels),
+        allowed && button("Add shovel", addShovel),
+      ),
+      card(
+        "Federation upstreams",
+        this.#upstreams.table(upstreams, "upstreams", [
+          { title: "Name", cell: (u) => u.name, sort: "name" },
+          { title: "Virtual host", cell: (u) => u.vhost, sort: "vhost" },
+          { title: "State", cell: (u) => status(u.state, "definition", u.error), sort: "state" },
+          { title: "URI", cell: (u) => u.uris.map((uri) => h("div", "", code(uri))) },
+          allowed && {
+            title: "",
+            cell: (u) => actions("federation-upstream", "federation-upstreams", u),
+            end: true,
+          },
+        ]),
+        this.#upstreams.pager(upstreams),
+        allowed && button("Add upstream", addUpstream),
+      ),
+      card(
+        "Federation links",
+        this.#links.table(links, "federation links", [
+          { title: "Object", cell: (l) => `${l.type} ${l.exchange ?? l.queue}` },
+          vhostColumn(),
+          { title: "Upstream", cell: (l) => l.upstream, sort: "upstream" },
+          { title: "State", cell: (l) => status(l.status, l.failed_end, l.error), sort: "status" },
+          { title: "Node", cell: (l) => l.node, wide: true },
+          { title: "Forwarded", count: (l) => l.forwarded, wide: true },
+          allowed && { title: "", cell: (l) => l.node !== "" && restartButton(l), end: true },
+        ]),
+        this.#links.pager(links),
+      ),
+    ];
+  }
+}
+
+/** @param {string} state @param {string} [failedEnd] @param {string} [reason] */
+function status(state, failedEnd, reason) {
+  return [
+    badge(state, TONES.get(state) ?? "warn"),
+    reason !== undefined && h("p", "muted", `${failedEnd}: ${reason}`),
+  ];
+}
+
+/** @param {string} [name] @param {string} [uri] */
+function end(name, uri) {
+  return [h("div", "", name ?? ""), uri !== undefined && code(uri)];
+}
+
+/**
+ * @param {string} component @param {string} route
+ * @param {{vhost: string, name: string, state: string}} row
+ */
+function actions(component, route, { vhost, name, state }) {
+  const [label, action] = state === "paused" ? ["Resume", "resume"] : ["Pause", "pause"];
+  return [
+    actionButton(label, async () => {
+      await send("PUT", `${route}/${path`${vhost}/${name}/${action}`}`);
+      return `Done: ${action} “${name}”.`;
+    }),
+    destroyButton(
+      "Delete",
+      `${component} “${name}” in ${vhost}`,
+      component === "shovel"
+        ? "Messages that it has not moved stay in the source queue."
+        : "Its exchange links delete their upstream queues, with any messages that wait there.",
+      () => path`parameters/${component}/${vhost}/${name}`,
+    ),
+  ];
+}
+
+/** @param {FederationLink} link */
+function restartButton({ vhost, id, node }) {
+  return actionButton("Restart", async () => {
+    await send("DELETE", path`federation-links/vhost/${vhost}/${id}/${node}/restart`);
+    return "Done: restart the link.";
+  });
+}
+
+function addShovel() {
+  const uris = [uriField("Source URI", "src-uri"), uriField("Destination URI", "dest-uri")];
+  add("Add shovel", "shovel", uris, SHOVEL_KEYS);
+}
+
+function addUpstream() {
+  add("Add upstream", "federation-upstream", [uriField("URI", "uri")], UPSTREAM_KEYS);
+}
+
+/** @param {string} label @param {string} name */
+function uriField(label, name) {
+  return input(label, name, { required: true, placeholder: "amqp://user:password@host/vhost" });
+}
+
+/** @param {string} title @param {string} component @param {Element[]} uris @param {string[]} keys */
+function add(title, component, uris, keys) {
+  openDialog({
+    title,
+    verb: "Start",
+    body: [h("div", "beside", nameField(), vhostField()), uris, pairsField("Keys", "keys", keys)],
+    async act({ vhost, name, keys: pairs, ...rest }) {
+      const target = path`parameters/${component}/${vhost}/${name}`;
+      await ensureNameUnused(target);
+      return put(target, { value: { ...rest, ...readPairs(pairs) } });
+    },
+  });
+}

@@ -1,0 +1,120 @@
+//! The node's side of shovels and federation, which `warren_links` runs.
+//!
+//! A link reaches this cluster through an ordinary AMQP session on an in-memory pipe, so that its
+//! publishes and deliveries behave like those of any client.
+
+use crate::auth::audit::Actor;
+use crate::auth::principal::Principal;
+use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
+use crate::connection::ConnectionHandles;
+use crate::connection::registry::ConnectionOrigin;
+use crate::connection::task::serve_as;
+use crate::worker::{WorkerInboxes, WorkerMessage};
+use futures::future::BoxFuture;
+use parking_lot::RwLockReadGuard;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+use warren_links::{Host, Settings, Stream};
+use warren_model::command::QueueLocation;
+use warren_model::link::LinkChange;
+use warren_model::{Command, NodeId};
+use warren_routing::Table;
+
+/// Buffer size of the pipe in each direction.
+const PIPE_BYTES: usize = 256 * 1024;
+/// The user name of links in connection listings and logs.
+const USER: &str = "(link)";
+
+/// What links use of the rest of the node.
+pub(crate) struct LinkHost {
+    pub(crate) connections: Arc<ConnectionHandles>,
+    pub(crate) workers: WorkerInboxes,
+}
+
+impl Host for LinkHost {
+    fn node(&self) -> NodeId {
+        self.connections.cluster.id()
+    }
+
+    fn settings(&self) -> &Settings {
+        &self.connections.cluster.settings().links
+    }
+
+    fn message_max(&self) -> u64 {
+        self.connections.cluster.settings().limits.message_max
+    }
+
+    fn has_lease(&self) -> bool {
+        self.connections.cluster.metadata().may_route()
+    }
+
+    fn table(&self) -> RwLockReadGuard<'_, Table> {
+        self.connections.cluster.metadata().table().read()
+    }
+
+    fn table_version(&self) -> u64 {
+        self.connections.cluster.metadata().table().version()
+    }
+
+    fn cluster_name(&self) -> String {
+        self.connections.cluster.cluster_name()
+    }
+
+    fn unix_time(&self) -> u64 {
+        (self.connections.cluster.settings().wall_clock_ms)() / 1000
+    }
+
+    fn queue_leader(&self, location: QueueLocation) -> Option<NodeId> {
+        match location {
+            QueueLocation::Shard(shard) => {
+                Some(self.connections.cluster.leaders().get(shard)?.node)
+            }
+            QueueLocation::Node(node, _) => Some(node),
+        }
+    }
+
+    fn has_idle_consumer<'a>(&'a self, vhost: &'a str, queue: &'a str) -> BoxFuture<'a, bool> {
+        let (sender, report) = oneshot::channel();
+        if let Some(queue) = self.table().queue(vhost, queue) {
+            let request = WorkerMessage::Counts(Some(vec![queue.id]), sender);
+            // Workers live as long as the node.
+            let _ = self
+                .workers
+                .send(self.workers.index_at(queue.id, queue.place), request);
+        }
+        Box::pin(async move {
+            let mut queues = report.await.into_iter().flat_map(|report| report.queues);
+            queues.any(|(_, counts, stats)| {
+                let gauges = stats.details();
+                counts.ready == 0 && !gauges.paused && gauges.has_demand
+            })
+        })
+    }
+
+    fn connect_locally(&self) -> Box<dyn Stream> {
+        let (near, far) = tokio::io::duplex(PIPE_BYTES);
+        let origin = ConnectionOrigin {
+            peer: (Ipv4Addr::LOCALHOST, 0).into(),
+            local: None,
+            tls: None,
+        };
+        let principal = Some(Principal::unrestricted(USER));
+        tokio::spawn(serve_as(self.connections.clone(), far, origin, principal));
+        Box::new(near)
+    }
+
+    fn propose(&self, change: LinkChange) -> BoxFuture<'static, Result<(), String>> {
+        let actor = || Actor {
+            user: USER.into(),
+            peer: self.connections.cluster.local.config.name.clone(),
+            via: "link",
+        };
+        let command = Command::ChangeLink(change.into());
+        let proposed = self
+            .connections
+            .proposer
+            .propose_for(&actor, command, COMMAND_TIMEOUT);
+        Box::pin(async move { into_refusal_result(proposed.await).map_err(|refusal| refusal.text) })
+    }
+}

@@ -1,0 +1,121 @@
+//! The `x-federation-upstream` exchange type, which a federation link declares on its upstream. It
+//! routes like fanout, except for messages that must not cross the link.
+
+use super::fanout::Fanout;
+use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
+use crate::arguments::as_text;
+use crate::table::bindings::DestinationSlot;
+use warren_model::{FeatureLevel, Refusal};
+use warren_protocol::{Table, Value};
+
+/// The type name of these exchanges.
+pub const FEDERATION_UPSTREAM: &str = "x-federation-upstream";
+/// The header with one table for each link that a message has crossed, the latest first.
+pub const RECEIVED_FROM: &str = "x-received-from";
+
+/// Decides which messages may cross a federation link.
+#[derive(Clone, Debug)]
+pub struct HopFilter {
+    /// The number of links that a message may cross.
+    pub max_hops: i64,
+    /// The downstream's cluster name.
+    pub cluster: Box<[u8]>,
+    /// The downstream's virtual host.
+    pub vhost: Box<[u8]>,
+}
+
+impl HopFilter {
+    /// Returns why a message with this [`RECEIVED_FROM`] header may not cross, or `None` if it may.
+    #[must_use]
+    pub fn refusal(&self, received_from: Option<&Value<'_>>) -> Option<&'static str> {
+        let Some(Value::Array(hops)) = received_from else {
+            return None;
+        };
+        if i64::try_from(hops.iter().count()).is_ok_and(|count| count >= self.max_hops) {
+            return Some("the message has reached the hop limit");
+        }
+        let mut hops = hops.iter();
+        hops.any(|hop| names_site(&hop, &self.cluster, &self.vhost))
+            .then_some("the message has already been at the downstream")
+    }
+}
+
+/// Returns whether an entry of `x-received-from` or `x-bound-from` names this cluster and virtual
+/// host.
+#[must_use]
+pub fn names_site(entry: &Value<'_>, cluster: &[u8], vhost: &[u8]) -> bool {
+    let Value::Table(entry) = entry else {
+        return false;
+    };
+    let text = |key| entry.get(key).and_then(|value| as_text(&value));
+    text("cluster-name") == Some(cluster) && text("vhost") == Some(vhost)
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct FederationUpstream(Box<HopFilter>);
+
+impl FederationUpstream {
+    fn refusal(
+        &self,
+        lookup: &MatchContext<'_, '_>,
+    ) -> Result<Option<&'static str>, BadProperties> {
+        let header = lookup.message.parsed()?.header(RECEIVED_FROM.as_bytes());
+        Ok(self.0.refusal(header))
+    }
+}
+
+impl ExchangeType for FederationUpstream {
+    fn new(arguments: Table<'_>, _: &str) -> Result<Self, Refusal> {
+        let invalid = |why| Refusal::precondition_failed(format!("Argument x-max-hops {why}"));
+        let max_hops = arguments
+            .get("x-max-hops")
+            .ok_or_else(|| invalid("missing"))?;
+        let Value::I64(max_hops) = max_hops else {
+            return Err(invalid("must be of type long"));
+        };
+        let text = |key| arguments.get(key).and_then(|value| as_text(&value));
+        Ok(Self(Box::new(HopFilter {
+            max_hops,
+            cluster: text("x-downstream-name").unwrap_or_default().into(),
+            vhost: text("x-downstream-vhost").unwrap_or_default().into(),
+        })))
+    }
+
+    fn check_binding(&self, _: &[u8], _: Table<'_>) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn add(&mut self, _: &mut MatcherStore<'_>, _: &NewBinding<'_>) {}
+
+    fn remove(&mut self, _: &mut MatcherStore<'_>, _: u32) {}
+
+    fn route(
+        &self,
+        lookup: &MatchContext<'_, '_>,
+        scratch: &mut Scratch,
+        hits: &mut Vec<DestinationSlot>,
+    ) -> Result<(), BadProperties> {
+        match self.refusal(lookup)? {
+            Some(_) => Ok(()),
+            None => Fanout.route(lookup, scratch, hits),
+        }
+    }
+
+    fn explain(
+        &self,
+        lookup: &MatchContext<'_, '_>,
+        _: u32,
+    ) -> Result<(bool, String), BadProperties> {
+        let refusal = self.refusal(lookup)?;
+        let reason = refusal.unwrap_or("the message may cross the federation link");
+        Ok((refusal.is_none(), reason.to_owned()))
+    }
+
+    fn level(&self) -> FeatureLevel {
+        FeatureLevel::LINKS
+    }
+
+    fn reads_message(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,173 @@
+//! Tests the replicated state of shovels and upstreams, and the `x-federation-upstream` type.
+
+#![allow(clippy::unwrap_used)]
+
+mod world;
+
+use warren_model::command::ParameterKey;
+use warren_model::link::{LinkAction, LinkChange};
+use warren_model::{Command, FeatureLevel, NodeId};
+use warren_protocol::{OwnedTable, OwnedValue};
+use warren_routing::{FEDERATION_UPSTREAM, LinkState};
+use world::{TableFixture, args, exchange, node_down, node_up, text};
+
+fn key(name: &str) -> ParameterKey {
+    ParameterKey {
+        vhost: "/".into(),
+        component: "shovel".into(),
+        name: name.into(),
+    }
+}
+
+fn put(name: &str, value: &str) -> Command {
+    Command::PutParameter {
+        parameter: key(name),
+        value: value.into(),
+    }
+}
+
+fn change(name: &str, action: LinkAction) -> Command {
+    Command::ChangeLink(Box::new(LinkChange {
+        parameter: key(name),
+        action,
+    }))
+}
+
+fn start(world: &mut TableFixture, name: &str) -> LinkState {
+    world.run_ok(put(name, "1"));
+    world.run_ok(change(name, LinkAction::Start { value: "1".into() }));
+    world.table.link_state(&key(name)).unwrap()
+}
+
+#[test]
+fn only_the_value_that_was_started_has_a_state() {
+    let mut world = TableFixture::new();
+    let empty = world.table.digest();
+    world.run_ok(put("s", "1"));
+    assert_eq!(world.table.link_state(&key("s")), None);
+    assert!(!start(&mut world, "s").paused);
+    world.run_ok(put("s", "2"));
+    assert_eq!(world.table.link_state(&key("s")), None);
+    let stale = change("s", LinkAction::Resume { value: "1".into() });
+    assert_eq!(world.run_refused(stale).code, 406);
+    world.assert_consistent();
+    world.run_ok(Command::DeleteParameter(key("s")));
+    assert_eq!(world.table.digest(), empty);
+}
+
+#[test]
+fn progress_survives_a_pause_and_is_bound_to_its_revision() {
+    let mut world = TableFixture::new();
+    let revision = start(&mut world, "s").revision;
+    let progress = |remaining| {
+        change(
+            "s",
+            LinkAction::Progress {
+                revision,
+                remaining,
+            },
+        )
+    };
+    for command in [
+        progress(7),
+        change("s", LinkAction::Pause),
+        progress(5),
+        progress(6),
+    ] {
+        world.run_ok(command);
+    }
+    world.assert_consistent();
+    assert!(world.table.link_state(&key("s")).unwrap().paused);
+    world.run_ok(change("s", LinkAction::Resume { value: "1".into() }));
+    let state = world.table.link_state(&key("s")).unwrap();
+    assert_eq!((state.paused, state.remaining), (false, Some(5)));
+
+    let next = start(&mut world, "s").revision;
+    world.run_ok(progress(1));
+    world.run_ok(change("s", LinkAction::Finish { revision }));
+    assert_eq!(world.table.link_state(&key("s")).unwrap().remaining, None);
+    world.run_ok(change("s", LinkAction::Finish { revision: next }));
+    assert_eq!(world.table.parameter(&key("s")), None);
+}
+
+#[test]
+fn owners_are_spread_and_change_only_when_their_node_is_down() {
+    let mut world = TableFixture::new();
+    for node in 1..=3 {
+        world.run_ok(node_up(node, 1));
+    }
+    let names = ["a", "b", "c"];
+    let owners = |world: &TableFixture| {
+        names.map(|name| {
+            world
+                .table
+                .link_state(&key(name))
+                .unwrap()
+                .owner
+                .map(|NodeId(id)| id)
+        })
+    };
+    for name in names {
+        start(&mut world, name);
+    }
+    assert_eq!(owners(&world), [1, 2, 3].map(Some));
+    world.run_ok(node_down(1, 1));
+    world.run_ok(node_up(1, 2));
+    assert_eq!(owners(&world), [2, 2, 3].map(Some));
+    for (node, incarnation) in [(1, 2), (2, 1), (3, 1)] {
+        world.run_ok(node_down(node, incarnation));
+    }
+    assert_eq!(owners(&world), [None; 3]);
+    world.run_ok(node_up(3, 2));
+    assert_eq!(owners(&world), [Some(3); 3]);
+    world.assert_consistent();
+}
+
+#[test]
+fn federation_gate_drops_loops_and_messages_at_the_hop_limit() {
+    let mut world = TableFixture::new();
+    let gate = |max_hops| {
+        let mut declare = exchange("gate", FEDERATION_UPSTREAM);
+        declare.arguments = args([
+            ("x-max-hops", max_hops),
+            ("x-downstream-name", text("blue")),
+            ("x-downstream-vhost", text("/")),
+        ]);
+        Command::DeclareExchange(declare)
+    };
+    assert!(
+        world
+            .run_refused(gate(OwnedValue::I64(2)))
+            .text
+            .contains("unknown exchange type")
+    );
+    world.run_ok(Command::RaiseLevel {
+        level: FeatureLevel::LINKS.0,
+    });
+    assert!(
+        world
+            .run_refused(gate(OwnedValue::I32(2)))
+            .text
+            .contains("of type long")
+    );
+    world.run_ok(gate(OwnedValue::I64(2)));
+    world.queue("q").bind("gate", "", "q");
+    let hop = |cluster: &str, vhost: &str| {
+        OwnedValue::from(OwnedTable::from_iter([
+            ("cluster-name", cluster),
+            ("vhost", vhost),
+        ]))
+    };
+    for (received_from, crosses) in [
+        (text("forged"), true),
+        (vec![OwnedValue::Void].into(), true),
+        (vec![hop("blue", "other")].into(), true),
+        (vec![hop("blue", "/")].into(), false),
+        (vec![hop("red", "/"), hop("grey", "/")].into(), false),
+    ] {
+        let headers = args([("x-received-from", received_from.clone())]);
+        let queues = world.route_headers("gate", &headers);
+        assert_eq!(queues == ["q"], crosses, "{received_from:?}");
+    }
+    assert!(!world.cacheable("gate"));
+}

@@ -1,0 +1,144 @@
+//! Opens the TCP and TLS connections of shovels and federation links. Certificate files are read
+//! for each connection, so a renewed certificate takes effect when its link reconnects.
+
+use futures::future::BoxFuture;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
+};
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use warren_links::{Address, Dialer, Stream, TlsOptions};
+
+/// Dials through the operating system.
+#[derive(Debug)]
+pub(crate) struct NetworkDialer;
+
+impl Dialer for NetworkDialer {
+    fn dial<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        Box::pin(dial(address))
+    }
+}
+
+async fn dial(address: &Address) -> io::Result<Box<dyn Stream>> {
+    let connect = async {
+        let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
+        stream.set_nodelay(true).map(|()| stream)
+    };
+    let Some(options) = address.tls.clone() else {
+        return Ok(Box::new(connect.await?));
+    };
+    let name = options.server_name.as_ref().unwrap_or(&address.host);
+    let name = ServerName::try_from(name.clone()).map_err(io::Error::other)?;
+    let config = tokio::task::spawn_blocking(move || client_config(&options)).await??;
+    let stream = TlsConnector::from(Arc::new(config))
+        .connect(name, connect.await?)
+        .await;
+    let stream =
+        stream.map_err(|error| io::Error::other(format!("TLS handshake failed: {error}")))?;
+    Ok(Box::new(stream))
+}
+
+fn client_config(options: &TlsOptions) -> io::Result<ClientConfig> {
+    let provider = ring::default_provider();
+    let algorithms = provider.signature_verification_algorithms;
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider));
+    let builder = builder
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?;
+    let builder = if options.skips_verification {
+        builder
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(AnyCertificate(algorithms)))
+    } else {
+        builder.with_root_certificates(trusted_roots(options.ca.as_deref())?)
+    };
+    let mut config = match &options.certificate {
+        None => builder.with_no_client_auth(),
+        Some(certificate) => {
+            let path = options.key.as_ref().unwrap_or(certificate);
+            let key =
+                PrivateKeyDer::from_pem_file(path).map_err(|error| unreadable(path, error))?;
+            let chain = read_certificates(certificate)?;
+            builder
+                .with_client_auth_cert(chain, key)
+                .map_err(io::Error::other)?
+        }
+    };
+    config.enable_sni = !options.omits_server_name;
+    Ok(config)
+}
+
+fn trusted_roots(ca: Option<&Path>) -> io::Result<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(match ca {
+        Some(path) => read_certificates(path)?,
+        None => rustls_native_certs::load_native_certs().certs,
+    });
+    if roots.is_empty() {
+        return Err(io::Error::other(
+            "no trusted CA certificate was found; set cacertfile in the URI",
+        ));
+    }
+    Ok(roots)
+}
+
+fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+    let certificates = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+    certificates.map_err(|error| unreadable(path, error))
+}
+
+fn unreadable(path: &Path, error: pem::Error) -> io::Error {
+    // The parser's other errors quote the file, which may hold a key.
+    let cause = if let pem::Error::Io(error) = error {
+        error.to_string()
+    } else {
+        "it does not contain the expected PEM data".to_owned()
+    };
+    io::Error::other(format!("failed to read {}: {cause}", path.display()))
+}
+
+/// Implements `verify=verify_none`: accepts any certificate whose key the server holds.
+#[derive(Debug)]
+struct AnyCertificate(WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}

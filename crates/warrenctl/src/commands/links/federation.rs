@@ -1,0 +1,120 @@
+//! `warrenctl federation`: shows federation links, and pauses and resumes their upstreams.
+
+use super::{Named, fetch};
+use crate::client::{Method, segment};
+use crate::commands::Context;
+use crate::commands::listing::ListOptions;
+use crate::failure::Failure;
+use clap::Subcommand;
+
+const LINKS_PATH: &str = "/api/federation-links";
+const COLUMNS: [&str; 13] = [
+    "id",
+    "vhost",
+    "type",
+    "exchange",
+    "queue",
+    "upstream",
+    "status",
+    "node",
+    "forwarded",
+    "uri",
+    "timestamp",
+    "failed_end",
+    "error",
+];
+const WIDE_ONLY: [&str; 5] = ["type", "node", "uri", "timestamp", "failed_end"];
+
+/// Subcommands of `warrenctl federation`.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// List federation links with their status, and the reason of any failure.
+    #[command(after_help = "Example: warrenctl federation list --only-down")]
+    List(List),
+    /// List upstreams with their state. They are parameters of the component federation-upstream.
+    #[command(after_help = "Example: warrenctl federation upstreams")]
+    Upstreams(ListOptions),
+    /// Stop the links of an upstream until it is resumed.
+    #[command(after_help = "Example: warrenctl federation pause origin")]
+    Pause(Named),
+    /// Start an upstream that is paused, was imported, or was stored by an older release.
+    #[command(after_help = "Example: warrenctl federation resume origin")]
+    Resume(Named),
+    /// Make a link reconnect now.
+    #[command(after_help = "Example: warrenctl federation restart 1a2b3c4d")]
+    Restart(LinkId),
+}
+
+/// Arguments of `federation list`.
+#[derive(Debug, clap::Args)]
+pub struct List {
+    #[command(flatten)]
+    options: ListOptions,
+    /// List only the links that are not running.
+    #[arg(long)]
+    only_down: bool,
+}
+
+/// Identifies a link.
+#[derive(Debug, clap::Args)]
+pub struct LinkId {
+    /// The link's id, as shown by `federation list`.
+    id: String,
+}
+
+/// Runs a `federation` subcommand.
+pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
+    let act = |upstream: &Named, action: &str| {
+        let path = format!("{}/{action}", upstream.path("federation-upstreams"));
+        let done = format!("{} {action}d", upstream.describe("upstream"));
+        context.send_change(Method::Put, &path, None, &done)
+    };
+    match verb {
+        Verb::List(options) => list(context, options),
+        Verb::Upstreams(options) => {
+            let path = "/api/federation-upstreams";
+            let rows = fetch(context, path, options.vhost.as_deref())?;
+            context.print_list(
+                &rows.into(),
+                path,
+                &["vhost", "name", "state", "uris", "error"],
+            )
+        }
+        Verb::Pause(upstream) => act(upstream, "pause"),
+        Verb::Resume(upstream) => act(upstream, "resume"),
+        Verb::Restart(link) => restart(context, link),
+    }
+}
+
+/// Lists federation links.
+pub fn list(context: &Context, List { options, only_down }: &List) -> Result<(), Failure> {
+    let mut rows = fetch(context, LINKS_PATH, options.vhost.as_deref())?;
+    rows.retain(|row| !only_down || row["status"] != "running");
+    context.print_narrowed_list(&rows.into(), LINKS_PATH, &COLUMNS, &WIDE_ONLY)
+}
+
+/// Restarts a federation link.
+pub fn restart(context: &Context, LinkId { id }: &LinkId) -> Result<(), Failure> {
+    let rows = fetch(context, LINKS_PATH, None)?;
+    let vhost = rows
+        .iter()
+        .find(|row| row["id"] == *id)
+        .and_then(|row| row["vhost"].as_str());
+    let vhost = vhost.ok_or_else(|| {
+        Failure::Data(format!(
+            "no federation link '{id}'; `warrenctl federation list` shows the ids"
+        ))
+    })?;
+    // The API finds the link's node by itself.
+    let path = format!(
+        "{LINKS_PATH}/vhost/{}/{}/any/restart",
+        segment(vhost),
+        segment(id)
+    );
+    context.send_change(
+        Method::Delete,
+        &path,
+        None,
+        &format!("federation link {id} restarted"),
+    )
+}

@@ -1,0 +1,119 @@
+//! `warrenctl shovel`: manages shovels.
+
+use super::Named;
+use crate::client::Method;
+use crate::commands::Context;
+use crate::commands::listing::{self, ListOptions};
+use crate::commands::topology::parameter::json_value;
+use crate::failure::Failure;
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+const PREFIX: &str = "shovels/vhost";
+const COLUMNS: [&str; 12] = [
+    "vhost",
+    "name",
+    "state",
+    "node",
+    "forwarded",
+    "pending",
+    "remaining",
+    "src_uri",
+    "dest_uri",
+    "timestamp",
+    "failed_end",
+    "reason",
+];
+const WIDE_ONLY: [&str; 5] = ["pending", "remaining", "src_uri", "dest_uri", "timestamp"];
+
+/// Subcommands of `warrenctl shovel`.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// List shovels with their state, and the reason of any failure.
+    #[command(after_help = "Example: warrenctl shovel list --vhost shop")]
+    List(ListOptions),
+    /// Create or replace a shovel, and start it.
+    #[command(
+        visible_alias = "create",
+        after_help = "Example: warrenctl shovel declare move '{\"src-uri\": \"amqp://\", \"src-queue\": \"a\", \"dest-uri\": \"amqp://\", \"dest-queue\": \"b\"}'"
+    )]
+    Declare(Declare),
+    /// Stop and delete a shovel.
+    #[command(after_help = "Example: warrenctl shovel delete move --yes")]
+    Delete(Named),
+    /// Stop a shovel until it is resumed.
+    #[command(after_help = "Example: warrenctl shovel pause move")]
+    Pause(Named),
+    /// Start a shovel that is paused, was imported, or was stored by an older release.
+    #[command(after_help = "Example: warrenctl shovel resume move")]
+    Resume(Named),
+    /// Make a shovel reconnect now.
+    #[command(after_help = "Example: warrenctl shovel restart move")]
+    Restart(Named),
+}
+
+/// Arguments of `shovel declare`.
+#[derive(Debug, clap::Args)]
+pub struct Declare {
+    #[command(flatten)]
+    shovel: Named,
+    /// Definition, as a JSON object with RabbitMQ's keys.
+    #[arg(value_parser = json_value)]
+    definition: Value,
+}
+
+/// Runs a `shovel` subcommand.
+pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
+    match verb {
+        Verb::List(options) => list(context, options),
+        Verb::Declare(Declare { shovel, definition }) => {
+            let (path, body) = (
+                shovel.path("parameters/shovel"),
+                json!({"value": definition}),
+            );
+            let done = format!("{} started", shovel.describe("shovel"));
+            context.send_change(Method::Put, &path, Some(&body), &done)
+        }
+        Verb::Delete(shovel) => {
+            context.confirm(&format!("Delete {}", shovel.describe("shovel")))?;
+            delete(context, shovel)
+        }
+        Verb::Pause(shovel) => act(context, Method::Put, shovel, "pause", "paused"),
+        Verb::Resume(shovel) => act(context, Method::Put, shovel, "resume", "resumed"),
+        Verb::Restart(shovel) => restart(context, shovel),
+    }
+}
+
+/// Lists shovels.
+pub fn list(context: &Context, options: &ListOptions) -> Result<(), Failure> {
+    listing::list(context, "shovels", options, &COLUMNS, &WIDE_ONLY)
+}
+
+/// Deletes a shovel without prompting.
+pub fn delete(context: &Context, shovel: &Named) -> Result<(), Failure> {
+    context.delete_resource(
+        &shovel.path("parameters/shovel"),
+        &shovel.describe("shovel"),
+    )
+}
+
+/// Restarts a shovel.
+pub fn restart(context: &Context, shovel: &Named) -> Result<(), Failure> {
+    act(context, Method::Delete, shovel, "restart", "restarted")
+}
+
+fn act(
+    context: &Context,
+    method: Method,
+    shovel: &Named,
+    action: &str,
+    done: &str,
+) -> Result<(), Failure> {
+    let path = format!("{}/{action}", shovel.path(PREFIX));
+    context.send_change(
+        method,
+        &path,
+        None,
+        &format!("{} {done}", shovel.describe("shovel")),
+    )
+}

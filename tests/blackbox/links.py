@@ -1,0 +1,150 @@
+"""Helpers for the tests of shovels and federation."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable
+from typing import Any
+
+from amqp import Channel, Connection
+from configured import TIMEOUT_S
+from targets import HOST, Api, eventually
+
+EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
+
+
+def until(check: Callable[[], Any]) -> Any:
+    """Returns the first true result of `check`."""
+    return eventually(check, TIMEOUT_S)
+
+
+def numbered(start: int, end: int) -> list[bytes]:
+    return [b"%d" % number for number in range(start, end)]
+
+
+class Site:
+    """A new virtual host of a broker, with a channel in confirm mode."""
+
+    def __init__(self, api: Api, port: int) -> None:
+        self.api, self.port = api, port
+        self.vhost = f"site-{uuid.uuid4().hex[:8]}"
+        api.put("vhosts", self.vhost)
+        api.put("permissions", self.vhost, "guest", body=EVERYTHING)
+        self.local_uri = f"amqp:///{self.vhost}"
+        self.uri = f"amqp://guest:guest@{HOST}:{port}/{self.vhost}"
+        self.connections: list[Connection] = []
+        self.channel = self.open_channel()
+
+    def open_channel(self) -> Channel:
+        self.connections.append(Connection((HOST, self.port), vhost=self.vhost, timeout=TIMEOUT_S))
+        channel = self.connections[-1].channel()
+        channel.confirm_select()
+        return channel
+
+    def close(self) -> None:
+        for connection in self.connections:
+            connection.drop()
+        self.api.delete("vhosts", self.vhost)
+
+    def fill(self, queue: str, bodies: list[bytes]) -> None:
+        """Publishes to a queue, and waits for the confirms."""
+        numbers = [self.channel.publish("", queue, body) for body in bodies]
+        assert set(self.channel.confirms(numbers).values()) == {"ack"}
+
+    def counts(self, queue: str) -> tuple[int, int]:
+        """Returns the numbers of ready messages and of consumers."""
+        reply = self.channel.queue_declare(queue, passive=True)
+        return reply.message_count, reply.consumer_count
+
+    def take(self, queue: str, count: int) -> list[Any]:
+        """Consumes `count` messages."""
+        tag = self.channel.consume(queue, no_ack=True)
+        messages = self.channel.deliveries(count, tag=tag)
+        self.channel.cancel(tag)
+        return messages
+
+    def take_bodies(self, queue: str, count: int) -> list[bytes]:
+        return [message.body for message in self.take(queue, count)]
+
+    def put(self, component: str, name: str, value: Any) -> int:
+        return self.api.put("parameters", component, self.vhost, name, body={"value": value})
+
+    def shovels(self) -> list[dict[str, Any]]:
+        return self.api.get("shovels", self.vhost)
+
+    def await_shovel(self, **fields: Any) -> dict[str, Any]:
+        """Waits until the only shovel has these fields, and returns its status."""
+
+        def matching() -> dict[str, Any] | None:
+            [shovel] = self.shovels()
+            assert shovel == shovel | fields
+            return shovel
+
+        return until(matching)
+
+    def federate(self, uri: str, apply_to: str, **keys: Any) -> None:
+        """Federates the objects whose names start with `fed` with one upstream."""
+        self.put("federation-upstream", "origin", {"uri": uri, "reconnect-delay": 1} | keys)
+        policy = {"pattern": "^fed", "apply-to": apply_to, "definition": {"federation-upstream-set": "all"}}
+        self.api.put("policies", self.vhost, "federate", body=policy)
+
+    def links(self) -> list[dict[str, Any]]:
+        return self.api.get("federation-links", self.vhost)
+
+    def await_links(self, *statuses: str) -> list[dict[str, Any]]:
+        def matching() -> bool:
+            links = self.links()
+            assert [link["status"] for link in links] == list(statuses), links
+            return True
+
+        until(matching)
+        return self.links()
+
+    def names(self, kind: str) -> list[str]:
+        return [row["name"] for row in self.api.get(kind, self.vhost)]
+
+
+def check_exchange_federation(upstream: Site, downstream: Site) -> None:
+    """Checks that bindings travel upstream, messages downstream, and that a removed link cleans up."""
+    for site in upstream, downstream:
+        site.channel.exchange_declare("fed", "topic")
+    downstream.channel.queue_declare("orders")
+    downstream.channel.queue_bind("orders", "fed", "order.*")
+    downstream.federate(upstream.uri, "exchanges")
+    downstream.await_links("running")
+    until(lambda: upstream.channel.routed("fed", "order.new", b"0", properties={"user_id": "guest"}))
+    assert not upstream.channel.routed("fed", "invoice.new")
+    for body in numbered(1, 20):
+        assert upstream.channel.routed("fed", "order.new", body, headers={"mine": 1})
+    messages = downstream.take("orders", 20)
+    assert [message.body for message in messages] == numbered(0, 20)
+    assert "user_id" not in messages[0].properties
+    [hop] = messages[1].headers["x-received-from"]
+    assert (messages[1].routing_key, messages[1].headers["mine"]) == ("order.new", 1)
+    assert (hop["exchange"], hop["vhost"], hop["redelivered"]) == ("fed", upstream.vhost, False)
+    assert "guest" not in hop["uri"]
+
+    downstream.channel.queue_bind("orders", "fed", "invoice.*")
+    downstream.channel.queue_unbind("orders", "fed", "order.*")
+    until(lambda: upstream.channel.routed("fed", "invoice.new"))
+    until(lambda: not upstream.channel.routed("fed", "order.new"))
+
+    downstream.api.delete("policies", downstream.vhost, "federate")
+    until(lambda: not [name for name in upstream.names("queues") + upstream.names("exchanges") if "->" in name])
+
+
+def check_queue_federation(upstream: Site, downstream: Site) -> None:
+    """Checks that a federated queue draws messages only for a consumer."""
+    downstream.channel.queue_declare("fed")
+    downstream.federate(upstream.uri, "queues")
+    downstream.await_links("running")
+    until(lambda: upstream.names("queues") == ["fed"])
+    upstream.fill("fed", numbered(0, 20))
+    assert downstream.channel.get("fed") is None
+    assert upstream.counts("fed") == (20, 0)
+    messages = downstream.take("fed", 20)
+    assert [message.body for message in messages] == numbered(0, 20)
+    headers = messages[0].headers
+    [hop] = headers["x-received-from"]
+    assert (hop["queue"], hop["visit-count"], headers["x-original-routing-key"]) == ("fed", 1, "fed")
+    until(lambda: upstream.counts("fed") == (0, 0))

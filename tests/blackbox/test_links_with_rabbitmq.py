@@ -1,0 +1,59 @@
+"""Shovels and federation between Warren and a real RabbitMQ, in both directions."""
+
+from __future__ import annotations
+
+import pytest
+from links import Site, check_exchange_federation, check_queue_federation, numbered, until
+from rabbitmq import own_rabbitmq
+from servers import Server
+
+
+@pytest.fixture(scope="module")
+def brokers(tmp_path_factory):
+    with own_rabbitmq("4.2.5", tmp_path_factory.mktemp("rabbitmq")) as rabbit:
+        with Server(tmp_path_factory.mktemp("warren")) as warren:
+            yield {"rabbitmq": (rabbit.api, rabbit.amqp), "warren": (warren.api(), warren.amqp)}
+
+
+@pytest.fixture
+def sites(brokers):
+    sites = {name: Site(*broker) for name, broker in brokers.items()}
+    yield sites
+    for site in sites.values():
+        site.close()
+
+
+@pytest.mark.parametrize("check", [check_exchange_federation, check_queue_federation], ids=["exchange", "queue"])
+@pytest.mark.parametrize(("upstream", "downstream"), [("rabbitmq", "warren"), ("warren", "rabbitmq")])
+def test_federation(sites, check, upstream, downstream):
+    check(sites[upstream], sites[downstream])
+
+
+def test_pair_of_exchanges_delivers_once(sites):
+    pair = list(sites.values())
+    for site in pair:
+        site.channel.exchange_declare("fed", "topic")
+        site.channel.queue_declare("inbox")
+        site.channel.queue_bind("inbox", "fed", "k")
+    for site, other in pair, pair[::-1]:
+        site.federate(other.uri, "exchanges", **{"max-hops": 3})
+    for site, other in pair, pair[::-1]:
+        site.await_links("running")
+        until(lambda other=other: any("->" in b["destination"] and b["source"] == "fed" for b in other.api.get("bindings", other.vhost)))
+    # An echo of one message would arrive before the next, which takes the same link.
+    for body, (site, other) in zip(numbered(0, 4), [pair, pair[::-1]] * 2, strict=True):
+        assert site.channel.routed("fed", "k", body)
+        assert other.take_bodies("inbox", 1) == site.take_bodies("inbox", 1) == [body]
+
+
+@pytest.mark.parametrize(("source", "destination"), [("rabbitmq", "warren"), ("warren", "rabbitmq")])
+def test_shovel(sites, source, destination):
+    warren, source, destination = sites["warren"], sites[source], sites[destination]
+    bodies = [*numbered(0, 500), bytes(300_000)]
+    source.channel.queue_declare("q", arguments={"x-queue-type": "quorum"})
+    source.fill("q", bodies)
+    value = {"src-uri": source.uri, "src-queue": "q", "dest-uri": destination.uri, "dest-queue": "q"}
+    warren.put("shovel", "s", value | {"src-delete-after": "queue-length", "src-prefetch-count": 100})
+    until(lambda: warren.shovels() == [])
+    assert destination.take_bodies("q", len(bodies)) == bodies
+    assert source.counts("q")[0] == 0
