@@ -5,11 +5,14 @@
 
 use crate::client::ClientError;
 use crate::cluster::{Cluster, NodeCommand};
+use crate::workloads::shovel::destination_of;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use warren_links::LinkId;
 use warren_model::Command;
 use warren_model::command::{ApplyTo, Policy};
+use warren_model::link::{LinkAction, LinkChange};
 use warren_node::browse::{self, Bookmark, QueueBrowser};
 use warren_node::{Node, Principal};
 use warren_protocol::OwnedTable;
@@ -28,6 +31,8 @@ pub(crate) enum OperatorAction {
     /// Sets the message TTL in milliseconds. It uses an operator policy, so that a regular policy
     /// for the replica count stays in force.
     SetTtl(i32),
+    /// Starts a shovel from the queue, with the queue's name.
+    StartShovel,
 }
 
 /// An action for a node to perform, with a channel that reports its success.
@@ -73,6 +78,7 @@ impl OperatorRequest {
         match self.action {
             OperatorAction::Pause => browse::pause(node.admin(), queue, true).await.ok(),
             OperatorAction::Resume => browse::pause(node.admin(), queue, false).await.ok(),
+            OperatorAction::StartShovel => self.start_shovel(node).await,
             OperatorAction::Unpark => {
                 let mut walk =
                     QueueBrowser::new(node.admin(), queue, MessageSet::Parked, Bookmark::START);
@@ -94,5 +100,25 @@ impl OperatorRequest {
                 proposed.ok().map(drop)
             }
         }
+    }
+
+    async fn start_shovel(&self, node: &Node) -> Option<()> {
+        let (source, destination) = (&self.queue, destination_of(&self.queue));
+        let value = format!(
+            r#"{{"src-uri": "amqp://", "src-queue": "{source}", "dest-uri": "amqp://", "dest-queue": "{destination}", "reconnect-delay": 1}}"#
+        );
+        let parameter = LinkId::shovel("/", source).parameter();
+        let put = Command::PutParameter {
+            parameter: parameter.clone(),
+            value: value.clone(),
+        };
+        node.metadata().propose(put, ACTION_TIMEOUT).await.ok()?;
+        let action = LinkAction::Resume { value };
+        let start = Command::ChangeLink(Box::new(LinkChange { parameter, action }));
+        node.metadata()
+            .propose(start, ACTION_TIMEOUT)
+            .await
+            .ok()
+            .map(drop)
     }
 }

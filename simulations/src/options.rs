@@ -53,6 +53,8 @@ const DISASTER_SEEDS: Range<u64> = 14_000_000..15_000_000;
 const MESSAGE_KEY_SEEDS: Range<u64> = 15_000_000..16_000_000;
 /// First seed of the family with round-trip times of 2, 50 and 200 ms.
 const SLOW_NETWORK_SEEDS: u64 = 18_000_000;
+/// The seeds of the family in which the nodes that run shovels fail.
+const SHOVEL_SEEDS: Range<u64> = 16_000_000..17_000_000;
 /// This many seeds at the start of each family omit the fault kinds that were added later, so that
 /// they keep their meaning.
 const LEGACY_SEED_COUNT: u64 = 100;
@@ -206,6 +208,7 @@ impl Options {
             _ if DISASTER_SEEDS.contains(&seed) => return Self::disaster_run(seed, work),
             SLOW_NETWORK_SEEDS.. => return Self::slow_network_run(seed, work),
             seed if MESSAGE_KEY_SEEDS.contains(&seed) => Self::message_key_run(seed, work),
+            seed if SHOVEL_SEEDS.contains(&seed) => return Self::shovel_run(seed, work),
             CATCH_UP_SEEDS.. => return Self::catch_up_run(seed, work),
             // The faults added below could destroy the data of a second node.
             BACKUP_SEEDS.. => return Self::backup_run(seed, work).with_more_replicas(),
@@ -604,6 +607,27 @@ impl Options {
             ..Self::bench(seed, work.unwrap_or(Duration::from_secs(20)))
         };
         options.use_sequential_faults(FaultKind::Kill);
+        options
+    }
+
+    /// A run in which each node owns a shovel, and one node at a time fails for long enough to be
+    /// marked down.
+    fn shovel_run(seed: u64, work: Option<Duration>) -> Self {
+        let mut options = Self {
+            nodes: 3,
+            shards: 3,
+            workloads: vec![Workload::Shovel; 3],
+            think: Duration::from_millis(60),
+            disconnect_probability: 0.0,
+            ..Self::queue_run(seed, Some(work.unwrap_or(Duration::from_secs(15))))
+        };
+        let kinds = [
+            FaultKind::Kill,
+            FaultKind::Partition,
+            FaultKind::Hold,
+            FaultKind::PowerLoss,
+        ];
+        options.use_sequential_faults(kinds[seed as usize % kinds.len()]);
         options
     }
 

@@ -24,6 +24,7 @@ mod moves;
 mod no_ack_losses;
 mod patterns;
 mod rules;
+mod shovels;
 mod space;
 mod steady_state;
 mod unacked;
@@ -48,12 +49,13 @@ pub use no_ack_losses::NoAckRisk;
 pub use patterns::matches;
 pub use rules::SettingsChecker;
 pub(crate) use rules::{Arrival, ArrivalOrder, Guarantees, LengthLimit};
+pub use shovels::Shovels;
 pub use space::Space;
 pub(crate) use steady_state::{Breach, SteadyState, Verdict};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 23] = [
+pub const ALL: [(&str, &str); 25] = [
     (
         Digests::NAME,
         "routing tables at the same applied index have the same digest",
@@ -97,6 +99,10 @@ pub const ALL: [(&str, &str); 23] = [
     (
         HistoryReplay::NAME,
         "a new binding gets every confirmed message, from the history or live; in steady state once and in order",
+    ),
+    (
+        Shovels::NAME,
+        "a shovel runs on at most one node, belongs to a node that is up, and moves every confirmed message",
     ),
     (
         Leaders::NAME,

@@ -13,6 +13,7 @@ mod history;
 mod inspect;
 mod publish;
 mod rules;
+pub(crate) mod shovel;
 mod topology;
 pub(crate) mod traffic;
 
@@ -49,11 +50,13 @@ pub enum Workload {
     Deduplicate,
     /// Binds queues to an exchange with a history while messages are published to it.
     History,
+    /// Publishes through a shovel, and checks that every confirmed message arrives.
+    Shovel,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -64,6 +67,7 @@ impl Workload {
         Self::Rules,
         Self::Deduplicate,
         Self::History,
+        Self::Shovel,
     ];
 
     /// Returns the name used in output.
@@ -80,6 +84,7 @@ impl Workload {
             Self::Rules => "rules",
             Self::Deduplicate => "deduplicate",
             Self::History => "history",
+            Self::Shovel => "shovel",
         }
     }
 
@@ -93,7 +98,7 @@ impl Workload {
             | Self::Exclusive
             | Self::Hash
             | Self::Contend => false,
-            Self::Inspect | Self::Rules | Self::Deduplicate | Self::History => true,
+            Self::Inspect | Self::Rules | Self::Deduplicate | Self::History | Self::Shovel => true,
         }
     }
 }
@@ -169,6 +174,7 @@ impl WorkloadContext {
             Workload::Rules => rules::run(&mut self).await,
             Workload::Deduplicate => deduplicate::run(&mut self).await,
             Workload::History => history::run(&mut self).await,
+            Workload::Shovel => shovel::run(&mut self).await,
         }
         self.oracle.client_done();
     }
