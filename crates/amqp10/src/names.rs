@@ -1,0 +1,35 @@
+//! The names and field positions that both directions of the conversion share.
+
+pub(crate) const EXCHANGE: &[u8] = b"x-exchange";
+pub(crate) const ROUTING_KEY: &[u8] = b"x-routing-key";
+/// The annotation for the `type` property of AMQP 0-9-1.
+pub(crate) const BASIC_TYPE: &[u8] = b"x-basic-type";
+/// The annotation for the `CC` header.
+pub(crate) const CC: &[u8] = b"x-cc";
+pub(crate) const DEATH_HEADER: &[u8] = b"x-death";
+pub(crate) const DEATH_ANNOTATION: &[u8] = b"x-opt-deaths";
+/// The `type` of an AMQP 0-9-1 message whose body consists of encoded AMQP 1.0 sections.
+pub(crate) const ENCODED_BODY_TYPE: &[u8] = b"amqp-1.0";
+pub(crate) const QUEUE_ADDRESS_PREFIX: &[u8] = b"/queues/";
+pub(crate) const UUID_PREFIX: &str = "urn:uuid:";
+
+/// Positions in the header section.
+pub(crate) mod header {
+    pub(crate) const DURABLE: usize = 0;
+    pub(crate) const PRIORITY: usize = 1;
+    pub(crate) const TTL: usize = 2;
+    pub(crate) const FIELDS: usize = 3;
+}
+
+/// Positions in the properties section.
+pub(crate) mod property {
+    pub(crate) const MESSAGE_ID: usize = 0;
+    pub(crate) const USER_ID: usize = 1;
+    pub(crate) const REPLY_TO: usize = 4;
+    pub(crate) const CORRELATION_ID: usize = 5;
+    pub(crate) const CONTENT_TYPE: usize = 6;
+    pub(crate) const CONTENT_ENCODING: usize = 7;
+    pub(crate) const CREATION_TIME: usize = 9;
+    pub(crate) const GROUP_ID: usize = 10;
+    pub(crate) const FIELDS: usize = 11;
+}

@@ -1,0 +1,170 @@
+//! Splits an AMQP 1.0 message into its sections (part 3, section 3.2).
+
+use crate::value::{DecodeError, Elements, Value};
+
+/// The kind of a section. The discriminant is its descriptor code.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SectionKind {
+    /// Durability, priority and time to live.
+    Header = 0x70,
+    /// Annotations for the next hop only.
+    DeliveryAnnotations = 0x71,
+    /// Annotations that travel with the message.
+    MessageAnnotations = 0x72,
+    /// The standard properties.
+    Properties = 0x73,
+    /// The application's properties.
+    ApplicationProperties = 0x74,
+    /// A part of a binary body.
+    Data = 0x75,
+    /// A part of a body that is a list of values.
+    Sequence = 0x76,
+    /// A body that is one value.
+    Value = 0x77,
+    /// Annotations that follow the body.
+    Footer = 0x78,
+}
+
+const SYMBOLIC_DESCRIPTORS: [(SectionKind, &[u8]); 9] = [
+    (SectionKind::Header, b"amqp:header:list"),
+    (
+        SectionKind::DeliveryAnnotations,
+        b"amqp:delivery-annotations:map",
+    ),
+    (
+        SectionKind::MessageAnnotations,
+        b"amqp:message-annotations:map",
+    ),
+    (SectionKind::Properties, b"amqp:properties:list"),
+    (
+        SectionKind::ApplicationProperties,
+        b"amqp:application-properties:map",
+    ),
+    (SectionKind::Data, b"amqp:data:binary"),
+    (SectionKind::Sequence, b"amqp:amqp-sequence:list"),
+    (SectionKind::Value, b"amqp:amqp-value:*"),
+    (SectionKind::Footer, b"amqp:footer:map"),
+];
+
+impl SectionKind {
+    /// Returns the descriptor that introduces a section of this kind.
+    #[must_use]
+    pub const fn descriptor(self) -> Value<'static> {
+        Value::Ulong(self as u64)
+    }
+
+    fn of(descriptor: Value<'_>) -> Option<Self> {
+        let matches = |(kind, symbol): &&(Self, &[u8])| {
+            descriptor == kind.descriptor() || descriptor == Value::Symbol(symbol)
+        };
+        SYMBOLIC_DESCRIPTORS
+            .iter()
+            .find(matches)
+            .map(|(kind, _)| *kind)
+    }
+}
+
+/// The sections of a valid message. Delivery annotations are skipped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Sections<'a> {
+    /// The fields of the header, if the message has one.
+    pub header: Option<Elements<'a>>,
+    /// The map of message annotations.
+    pub annotations: Elements<'a>,
+    /// The fields of the properties.
+    pub properties: Elements<'a>,
+    /// The map of application properties.
+    pub application_properties: Elements<'a>,
+    /// The body.
+    pub body: Body<'a>,
+}
+
+/// The body sections of a message, with its footer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Body<'a> {
+    /// [`SectionKind::Data`], [`SectionKind::Sequence`] or [`SectionKind::Value`].
+    pub kind: SectionKind,
+    /// The encoded sections.
+    pub encoded: &'a [u8],
+}
+
+impl<'a> Sections<'a> {
+    /// Validates a message and locates its sections. The sections before the body may be in any
+    /// order, because some stream clients write them so.
+    ///
+    /// # Errors
+    /// Fails if a section is malformed, or if the message has no body.
+    pub fn parse(message: &'a [u8]) -> Result<Self, DecodeError> {
+        let mut header = None;
+        let [mut annotations, mut properties, mut application_properties] =
+            [Elements::default(); 3];
+        let mut rest = message;
+        while !rest.is_empty() {
+            let (kind, value, next) = read_section(rest)?;
+            match (kind, value) {
+                (SectionKind::Data | SectionKind::Sequence | SectionKind::Value, _) => {
+                    return Ok(Self {
+                        header,
+                        annotations,
+                        properties,
+                        application_properties,
+                        body: Body::parse(rest)?,
+                    });
+                }
+                (SectionKind::Header, Value::List(fields)) => header = Some(fields),
+                (SectionKind::MessageAnnotations, Value::Map(map)) => annotations = map,
+                (SectionKind::Properties, Value::List(fields)) => properties = fields,
+                (SectionKind::ApplicationProperties, Value::Map(map)) => {
+                    application_properties = map;
+                }
+                (SectionKind::DeliveryAnnotations, Value::Map(_)) | (_, Value::Null) => {}
+                _ => return Err(DecodeError::InvalidSection),
+            }
+            rest = next;
+        }
+        Err(DecodeError::MissingBody)
+    }
+}
+
+impl<'a> Body<'a> {
+    /// Validates body sections of one kind, followed by an optional footer.
+    ///
+    /// # Errors
+    /// Fails if `encoded` holds anything else.
+    pub fn parse(encoded: &'a [u8]) -> Result<Self, DecodeError> {
+        let (mut body_kind, mut rest) = (None, encoded);
+        while !rest.is_empty() {
+            let (kind, value, next) = read_section(rest)?;
+            match (kind, value, body_kind) {
+                (SectionKind::Data, Value::Binary(_), None | Some(SectionKind::Data))
+                | (SectionKind::Sequence, Value::List(_), None | Some(SectionKind::Sequence))
+                | (SectionKind::Value, _, None) => body_kind = Some(kind),
+                (SectionKind::Footer, Value::Map(_), Some(_)) if next.is_empty() => {}
+                _ => return Err(DecodeError::InvalidSection),
+            }
+            rest = next;
+        }
+        let kind = body_kind.ok_or(DecodeError::MissingBody)?;
+        Ok(Self { kind, encoded })
+    }
+
+    /// Iterates the contents of the data sections.
+    pub fn data(self) -> impl Iterator<Item = &'a [u8]> {
+        let mut rest = self.encoded;
+        std::iter::from_fn(move || {
+            let Ok((SectionKind::Data, Value::Binary(bytes), next)) = read_section(rest) else {
+                return None;
+            };
+            rest = next;
+            Some(bytes)
+        })
+    }
+}
+
+fn read_section(input: &[u8]) -> Result<(SectionKind, Value<'_>, &[u8]), DecodeError> {
+    let (Value::Described(section), rest) = Value::decode(input)? else {
+        return Err(DecodeError::InvalidSection);
+    };
+    let kind = SectionKind::of(section.descriptor()).ok_or(DecodeError::InvalidSection)?;
+    Ok((kind, section.value(), rest))
+}

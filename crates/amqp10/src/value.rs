@@ -1,0 +1,329 @@
+//! Decodes AMQP 1.0 values without copying them.
+//!
+//! [`Value::decode`] validates a value at every depth. A list, map or array then only wraps its
+//! encoded elements, which [`Elements`] decodes on demand.
+
+/// Maximum nesting depth of compound and described values. It bounds the stack usage of recursive
+/// traversals.
+pub const MAX_NESTING: usize = 32;
+
+/// The format code that introduces a descriptor.
+pub(crate) const DESCRIBED: u8 = 0x00;
+
+/// The reason why bytes are not a valid value or message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum DecodeError {
+    /// A value extends past the end of the input.
+    #[error("truncated value")]
+    Truncated,
+    /// The format code is not defined.
+    #[error("unknown format code {0:#04x}")]
+    UnknownFormat(u8),
+    /// Values are nested deeper than [`MAX_NESTING`].
+    #[error("values are nested too deeply")]
+    NestingTooDeep,
+    /// A compound value's count disagrees with its size, or a map has a key without a value.
+    #[error("element count does not match the contents")]
+    CountMismatch,
+    /// A section is unknown, out of order, or holds a value of the wrong type.
+    #[error("invalid message section")]
+    InvalidSection,
+    /// A message has no body section.
+    #[error("message has no body")]
+    MissingBody,
+}
+
+/// An AMQP 1.0 value. Strings and symbols are not checked for their character encoding.
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+pub enum Value<'a> {
+    /// No value.
+    #[default]
+    Null,
+    /// A boolean.
+    Bool(bool),
+    /// Unsigned 8-bit.
+    Ubyte(u8),
+    /// Unsigned 16-bit.
+    Ushort(u16),
+    /// Unsigned 32-bit.
+    Uint(u32),
+    /// Unsigned 64-bit.
+    Ulong(u64),
+    /// Signed 8-bit.
+    Byte(i8),
+    /// Signed 16-bit.
+    Short(i16),
+    /// Signed 32-bit.
+    Int(i32),
+    /// Signed 64-bit.
+    Long(i64),
+    /// IEEE 754 single.
+    Float(f32),
+    /// IEEE 754 double.
+    Double(f64),
+    /// An IEEE 754 decimal of 4, 8 or 16 bytes.
+    Decimal(&'a [u8]),
+    /// A Unicode code point.
+    Char(u32),
+    /// Milliseconds since the Unix epoch.
+    Timestamp(i64),
+    /// A UUID.
+    Uuid([u8; 16]),
+    /// Bytes.
+    Binary(&'a [u8]),
+    /// UTF-8 text.
+    String(&'a [u8]),
+    /// An ASCII name.
+    Symbol(&'a [u8]),
+    /// Values of any types.
+    List(Elements<'a>),
+    /// Alternating keys and values; see [`Elements::pairs`].
+    Map(Elements<'a>),
+    /// Values of one type. A descriptor of the elements is skipped.
+    Array(Elements<'a>),
+    /// A value with a descriptor.
+    Described(Described<'a>),
+}
+
+/// The encoded elements of a list, map or array.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Elements<'a> {
+    pub(crate) count: u32,
+    /// The format code that all elements of an array share.
+    pub(crate) format: Option<u8>,
+    pub(crate) bytes: &'a [u8],
+}
+
+/// A descriptor and the value that it describes, both encoded.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Described<'a> {
+    descriptor: &'a [u8],
+    value: &'a [u8],
+}
+
+impl<'a> Value<'a> {
+    /// Decodes the value at the start of `input`, and returns it with the remaining bytes.
+    ///
+    /// # Errors
+    /// Fails if the value or anything nested in it is malformed.
+    pub fn decode(input: &'a [u8]) -> Result<(Self, &'a [u8]), DecodeError> {
+        let mut reader = Reader(input);
+        let value = reader.value(0)?;
+        value.validate(0)?;
+        Ok((value, reader.0))
+    }
+
+    /// Returns the bytes of a string or symbol.
+    #[must_use]
+    pub const fn as_text(&self) -> Option<&'a [u8]> {
+        if let Self::String(text) | Self::Symbol(text) = self {
+            Some(text)
+        } else {
+            None
+        }
+    }
+
+    fn validate(self, depth: usize) -> Result<(), DecodeError> {
+        if depth > MAX_NESTING {
+            return Err(DecodeError::NestingTooDeep);
+        }
+        if let Self::Described(described) = self {
+            described.descriptor().validate(depth + 1)?;
+            return described.value().validate(depth + 1);
+        }
+        let (Self::List(elements) | Self::Map(elements) | Self::Array(elements)) = self else {
+            return Ok(());
+        };
+        // Elements of these formats occupy no bytes, so the input does not bound their count.
+        let count = match elements.format {
+            Some(0x40..=0x45) => 0,
+            _ => elements.count,
+        };
+        let mut reader = Reader(elements.bytes);
+        for _ in 0..count {
+            reader.element(elements.format)?.validate(depth + 1)?;
+        }
+        if reader.0.is_empty() {
+            Ok(())
+        } else {
+            Err(DecodeError::CountMismatch)
+        }
+    }
+}
+
+impl<'a> Elements<'a> {
+    /// Iterates the elements. An array of nulls can have billions of elements in ten bytes, so a
+    /// caller that iterates untrusted input must bound its own work.
+    pub fn iter(self) -> impl Iterator<Item = Value<'a>> {
+        let mut reader = Reader(self.bytes);
+        (0..self.count).map_while(move |_| reader.element(self.format).ok())
+    }
+
+    /// Iterates the keys and values of a map.
+    pub fn pairs(self) -> impl Iterator<Item = (Value<'a>, Value<'a>)> {
+        let mut elements = self.iter();
+        std::iter::from_fn(move || elements.next().zip(elements.next()))
+    }
+
+    /// Returns the first `N` fields of a list. Omitted trailing fields are null.
+    #[must_use]
+    pub fn fields<const N: usize>(self) -> [Value<'a>; N] {
+        let mut elements = self.iter();
+        std::array::from_fn(|_| elements.next().unwrap_or_default())
+    }
+
+    /// Returns the first value of a map whose key is the string or symbol `key`.
+    #[must_use]
+    pub fn get(self, key: &[u8]) -> Option<Value<'a>> {
+        self.pairs()
+            .find(|(name, _)| name.as_text() == Some(key))
+            .map(|(_, value)| value)
+    }
+}
+
+impl<'a> Described<'a> {
+    /// Returns the descriptor, normally a code or a symbol.
+    #[must_use]
+    pub fn descriptor(&self) -> Value<'a> {
+        Reader(self.descriptor).value(0).unwrap_or_default()
+    }
+
+    /// Returns the described value.
+    #[must_use]
+    pub fn value(&self) -> Value<'a> {
+        Reader(self.value).value(0).unwrap_or_default()
+    }
+}
+
+/// Reads values from the front of a slice. It does not look inside lists, maps and arrays.
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn element(&mut self, format: Option<u8>) -> Result<Value<'a>, DecodeError> {
+        match format {
+            Some(format) => self.payload(format, 0),
+            None => self.value(0),
+        }
+    }
+
+    /// Reads a constructor and its payload. `depth` counts the enclosing descriptors.
+    fn value(&mut self, depth: usize) -> Result<Value<'a>, DecodeError> {
+        match self.u8()? {
+            DESCRIBED => Ok(Value::Described(Described {
+                descriptor: self.skip_value(depth + 1)?,
+                value: self.skip_value(depth + 1)?,
+            })),
+            format => self.payload(format, depth),
+        }
+    }
+
+    /// Advances past one value and returns its encoding.
+    fn skip_value(&mut self, depth: usize) -> Result<&'a [u8], DecodeError> {
+        if depth > MAX_NESTING {
+            return Err(DecodeError::NestingTooDeep);
+        }
+        let start = self.0;
+        self.value(depth)?;
+        Ok(&start[..start.len() - self.0.len()])
+    }
+
+    fn payload(&mut self, format: u8, depth: usize) -> Result<Value<'a>, DecodeError> {
+        Ok(match format {
+            0x40 => Value::Null,
+            0x41 => Value::Bool(true),
+            0x42 => Value::Bool(false),
+            0x43 => Value::Uint(0),
+            0x44 => Value::Ulong(0),
+            0x45 => Value::List(Elements::default()),
+            0x50 => Value::Ubyte(self.u8()?),
+            0x51 => Value::Byte(self.u8()?.cast_signed()),
+            0x52 => Value::Uint(self.u8()?.into()),
+            0x53 => Value::Ulong(self.u8()?.into()),
+            0x54 => Value::Int(self.u8()?.cast_signed().into()),
+            0x55 => Value::Long(self.u8()?.cast_signed().into()),
+            0x56 => Value::Bool(self.u8()? != 0),
+            0x60 => Value::Ushort(u16::from_be_bytes(self.array()?)),
+            0x61 => Value::Short(i16::from_be_bytes(self.array()?)),
+            0x70 => Value::Uint(u32::from_be_bytes(self.array()?)),
+            0x71 => Value::Int(i32::from_be_bytes(self.array()?)),
+            0x72 => Value::Float(f32::from_be_bytes(self.array()?)),
+            0x73 => Value::Char(u32::from_be_bytes(self.array()?)),
+            0x74 => Value::Decimal(self.bytes(4)?),
+            0x80 => Value::Ulong(u64::from_be_bytes(self.array()?)),
+            0x81 => Value::Long(i64::from_be_bytes(self.array()?)),
+            0x82 => Value::Double(f64::from_be_bytes(self.array()?)),
+            0x83 => Value::Timestamp(i64::from_be_bytes(self.array()?)),
+            0x84 => Value::Decimal(self.bytes(8)?),
+            0x94 => Value::Decimal(self.bytes(16)?),
+            0x98 => Value::Uuid(self.array()?),
+            0xa0 | 0xb0 => Value::Binary(self.sized(format)?),
+            0xa1 | 0xb1 => Value::String(self.sized(format)?),
+            0xa3 | 0xb3 => Value::Symbol(self.sized(format)?),
+            0xc0 | 0xd0 => Value::List(self.compound(format)?),
+            0xc1 | 0xd1 => match self.compound(format)? {
+                elements if elements.count.is_multiple_of(2) => Value::Map(elements),
+                _ => return Err(DecodeError::CountMismatch),
+            },
+            0xe0 | 0xf0 => Value::Array(self.uniform(format, depth)?),
+            unknown => return Err(DecodeError::UnknownFormat(unknown)),
+        })
+    }
+
+    fn compound(&mut self, format: u8) -> Result<Elements<'a>, DecodeError> {
+        let mut contents = Reader(self.sized(format)?);
+        Ok(Elements {
+            count: contents.size(format)?,
+            format: None,
+            bytes: contents.0,
+        })
+    }
+
+    /// Reads an array, whose elements share one constructor.
+    fn uniform(&mut self, format: u8, depth: usize) -> Result<Elements<'a>, DecodeError> {
+        let Elements { count, bytes, .. } = self.compound(format)?;
+        if count == 0 {
+            return Ok(Elements::default());
+        }
+        let mut contents = Reader(bytes);
+        let mut element_format = contents.u8()?;
+        while element_format == DESCRIBED {
+            contents.skip_value(depth + 1)?;
+            element_format = contents.u8()?;
+        }
+        Ok(Elements {
+            count,
+            format: Some(element_format),
+            bytes: contents.0,
+        })
+    }
+
+    fn sized(&mut self, format: u8) -> Result<&'a [u8], DecodeError> {
+        let len = self.size(format)?;
+        self.bytes(len as usize)
+    }
+
+    /// Reads a size or count, which has four bytes in the formats 0xb*, 0xd* and 0xf*.
+    fn size(&mut self, format: u8) -> Result<u32, DecodeError> {
+        if format & 0x10 == 0 {
+            self.u8().map(u32::from)
+        } else {
+            self.array().map(u32::from_be_bytes)
+        }
+    }
+
+    fn u8(&mut self) -> Result<u8, DecodeError> {
+        self.array().map(u8::from_be_bytes)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (head, rest) = self.0.split_first_chunk().ok_or(DecodeError::Truncated)?;
+        self.0 = rest;
+        Ok(*head)
+    }
+
+    fn bytes(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
+        let (head, rest) = self.0.split_at_checked(len).ok_or(DecodeError::Truncated)?;
+        self.0 = rest;
+        Ok(head)
+    }
+}
