@@ -209,6 +209,8 @@ pub enum Command {
     Replay(Box<ReplayStep>),
     /// Changes the state of a shovel or federation upstream.
     ChangeLink(Box<LinkChange>),
+    /// Changes a single active consumer group of a stream.
+    ChangeConsumerGroup(Box<crate::consumer_group::GroupChange>),
 }
 
 /// A step in replaying the history of an exchange to its new bindings. The exchange is identified by

@@ -109,6 +109,7 @@ impl TryFrom<Command> for Definition {
             | Command::DeleteExchange { .. }
             | Command::DeleteQueue { .. }
             | Command::Unbind(_)
+            | Command::ChangeConsumerGroup(_)
             | Command::SessionClosed { .. }
             | Command::MoveShard { .. }
             | Command::PlaceShards { .. }

@@ -107,6 +107,8 @@ impl FeatureLevel {
     pub const EXCHANGE_HISTORY: FeatureLevel = FeatureLevel(8);
     /// Adds the event exchange and the firehose, and lets nodes share their open connections.
     pub const SYSTEM_EXCHANGES: FeatureLevel = FeatureLevel(8);
+    /// Enables [`Command::ChangeConsumerGroup`] and the records of consumer groups.
+    pub const CONSUMER_GROUPS: FeatureLevel = FeatureLevel(8);
 }
 
 impl Default for FeatureLevel {
@@ -162,6 +164,7 @@ impl Command {
             Command::Barrier => FeatureLevel::BARRIERS,
             Command::Replay(_) => FeatureLevel::EXCHANGE_HISTORY,
             Command::ChangeLink(_) => FeatureLevel::LINKS,
+            Command::ChangeConsumerGroup(_) => FeatureLevel::CONSUMER_GROUPS,
         }
     }
 

@@ -17,6 +17,7 @@
 
 pub mod command;
 pub mod consumer;
+pub mod consumer_group;
 pub mod definition;
 pub mod feature_level;
 pub mod ids;

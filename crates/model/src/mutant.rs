@@ -43,6 +43,7 @@ mutants! {
     RouteWithoutLease "route-without-lease" "a node routes without a lease",
     LeaseWithoutTable "lease-without-table" "a node keeps its lease although it has not applied all acknowledged commands",
     ExclusivesKept "exclusives-kept" "the exclusive queues of a closed connection are not deleted",
+    TurnTakenEarly "turn-taken-early" "a member of a stream's consumer group becomes active before its predecessor has stepped down",
     DedupLostInView "dedup-lost-in-view" "a shard snapshot omits the sessions' batch sequence numbers",
     GapAccepted "gap-accepted" "a session's batch is accepted although the previous one is missing",
     RequeueAtTail "requeue-at-tail" "a requeued message goes to the tail of the queue",

@@ -19,7 +19,7 @@
 //! | `alarms` | memory and disk alarms | [`Alarms`] |
 //! | `publish` | routing, batching and confirms | `Publisher` |
 //! | `streams` | appending to and reading streams | [`streams::Streams`] |
-//! | `connection` | AMQP connections | `Client` |
+//! | `connection` | client connections of all protocols | `Client`, `Lifecycle` |
 //! | `worker` | the tasks that own queues | `Worker` |
 //! | `placement` | moves of replicas and leadership | `Placer`, [`PlacementView`] |
 //! | `links` | the node's side of shovels and federation | `LinkHost` |
@@ -86,8 +86,9 @@ pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION};
 pub use config::{
     Config, FreeDiskProbe, LogControl, ProcessFiles, Runtimes, Settings, ShardLogLimits, Stamping,
 };
-pub use connection::registry::{ConnectionInfo, ConnectionOrigin, TlsPeer};
+pub use connection::registry::{ClientProtocol, ConnectionInfo, ConnectionOrigin, TlsPeer};
 pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
+pub use connection::stream::StreamListener;
 pub use events::{Event, Events};
 pub use node::{Node, NodeError, publish};
 pub use placement::PlacementView;
@@ -103,7 +104,9 @@ pub use recovery::stored_cluster::{
 pub use recovery::stored_shard::StoredMessage;
 pub use recovery::supervisor::{RecoveryEvent, RecoveryHost};
 pub use stats::Counters;
-pub use stats::connection::{ChannelInfo, ConnectionStatus, ConsumerInfo};
+pub use stats::connection::{
+    ChannelInfo, ConnectionStatus, ConsumerInfo, StreamConsumerInfo, StreamPublisherInfo,
+};
 pub use stats::latency::Latency;
 pub use stats::meter::{CountAndRate, MessageStats, RateWindow, add_stats};
 pub use stats::publish_totals::PublishTotals;

@@ -29,6 +29,7 @@ use crate::connection::ConnectionHandles;
 use crate::connection::registry::ConnectionOrigin;
 use crate::connection::registry::Registry;
 use crate::connection::sockets::SocketBudget;
+use crate::connection::stream::StreamListener;
 use crate::events::Events;
 use crate::placement::PlacementView;
 use crate::publish::OutgoingMessage;
@@ -119,6 +120,16 @@ impl Node {
         origin: ConnectionOrigin,
     ) {
         crate::connection::task::serve(self.connections.clone(), stream, origin).await;
+    }
+
+    /// Serves one connection of the stream protocol until it ends.
+    pub async fn serve_stream_protocol<S: AsyncRead + AsyncWrite + Unpin>(
+        self: Arc<Self>,
+        stream: S,
+        origin: ConnectionOrigin,
+        listener: &StreamListener,
+    ) {
+        crate::connection::stream::serve(self.connections.clone(), stream, origin, listener).await;
     }
 
     /// Creates a super stream's exchange, partitions and bindings, or none of them. The caller

@@ -41,6 +41,7 @@ pub use command::check::{
     CheckResult, binding_record_key, check_exchange_declared, check_exchange_deletion,
     check_not_default, check_queue_declared, exchange_record_key, queue_record_key,
 };
+pub use command::consumer_groups::ConsumerGroup;
 pub use command::import::ImportEffect;
 pub use command::members::{NodeRecord, PlacementRecord};
 pub use exchange::delayed::{DELAYED, DELAYED_TYPE};
@@ -66,8 +67,8 @@ pub use table::Table;
 pub use table::binding_scan::{BindingCopy, BindingFilter, BindingScan};
 pub use table::view::{BindingView, ExchangeView, QueueView, properties_key};
 pub use vhost::limits::Limits;
+pub use vhost::links::LinkState;
 pub use vhost::system_exchanges::{
     EVENT_EXCHANGE, EVENT_VHOST, TRACE_EXCHANGE, VHOST_FLAGS_COMPONENT, system_exchanges,
     tracing_key,
 };
-pub use vhost::links::LinkState;

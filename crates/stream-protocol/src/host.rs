@@ -29,6 +29,17 @@ pub enum Permission {
     ReadOrWrite,
 }
 
+/// Something that a frame needs a permission for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Resource<'a> {
+    /// A virtual host.
+    Vhost(&'a str),
+    /// A stream.
+    Stream(&'a str, Permission),
+    /// The exchange of a super stream.
+    SuperStream(&'a str, Permission),
+}
+
 /// A failed login.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LoginRefusal {
@@ -133,6 +144,11 @@ pub trait Host {
     /// Returns whether the node's definitions are current. If not, the session retries later. An
     /// error closes the connection.
     fn may_look_up(&mut self) -> Result<bool, String>;
+    /// Returns whether the user's permissions on these resources are known. If not, the host asks
+    /// its authorization backend, and calls [`input`](crate::Session::input) again afterwards.
+    fn knows_permissions(&mut self, resources: &[Resource<'_>]) -> bool;
+    /// Checks the user's permission on the exchange of a super stream.
+    fn check_super_stream(&self, name: &str, permission: Permission) -> Result<(), ResponseCode>;
     /// Checks the user's permission on a stream, and then looks the stream up.
     fn find_stream(&self, name: &str, permission: Permission) -> Result<StreamKey, ResponseCode>;
     /// Asks for a call of [`stream_deleted`](crate::Session::stream_deleted) when a stream is

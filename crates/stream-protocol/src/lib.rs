@@ -31,8 +31,8 @@ pub use frame::chunk::{ChunkOrigin, DeliveredChunk, StoredEntry, StoredPayload};
 pub use frame::client::{Pairs, Start};
 pub use frame::publish::PublishedEntry;
 pub use host::{
-    Filter, GroupRole, Host, LoginRefusal, Permission, Reply, Request, StreamKey, StreamStats,
-    SubscriptionKey,
+    Filter, GroupRole, Host, LoginRefusal, Permission, Reply, Request, Resource, StreamKey,
+    StreamStats, SubscriptionKey,
 };
 pub use session::publishers::Publisher;
 pub use session::subscriptions::Subscription;

@@ -4,7 +4,7 @@ use crate::config::ConfigFile;
 use crate::data_dir::{copy_marker, name_file, permissions, quarantine};
 use crate::definitions::StartupDefinitions;
 use crate::discovery;
-use crate::listen::listener::{self, ListenerKind};
+use crate::listen::listener::{self, ListenerKind, Service};
 use crate::listen::local;
 use crate::listen::tls::ClientTls;
 use crate::open_files;
@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use warren_node::{
     Certificate, Node, NodeError, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes,
+    StreamListener,
 };
 use warren_storage::{Space, Storage as _, StorageError};
 use warren_storage_rocksdb::{RocksSettings, RocksStorage};
@@ -46,11 +47,15 @@ pub(crate) async fn run(
     let http = listener::bind_all(&file.http.listen)?;
     let amqps = listener::bind_all(&file.amqp.tls_listen)?;
     let https = listener::bind_all(&file.http.tls_listen)?;
+    let stream = listener::bind_all(&file.stream.listen)?;
+    let stream_tls = listener::bind_all(&file.stream.tls_listen)?;
+    let stream_addresses = listener::local_addresses(&stream)?.join(",");
     let amqp_addresses = listener::local_addresses(&amqp)?.join(",");
     let http_addresses = listener::local_addresses(&http)?.join(",");
     let tls_addresses = [
         ("amqp/ssl", listener::local_addresses(&amqps)?),
         ("https", listener::local_addresses(&https)?),
+        ("stream/ssl", listener::local_addresses(&stream_tls)?),
     ];
     permissions::restrict(&file.node.data_dir);
     quarantine::finish_interrupted(&file.node.data_dir)?;
@@ -116,7 +121,26 @@ pub(crate) async fn run(
     let amqp_proxies = || file.amqp.trusted_proxies.clone();
     let http_proxies = || file.http.trusted_proxies.clone();
     for amqp in amqp {
-        let serve = listener::serve(node.clone(), amqp, ListenerKind::Plain, amqp_proxies());
+        let serve = listener::serve(
+            node.clone(),
+            amqp,
+            Service::Amqp,
+            ListenerKind::Plain,
+            amqp_proxies(),
+        );
+        serving.spawn_on(serve, work);
+    }
+    let serve_stream = |socket, kind, advertised_port| {
+        let service = Service::Stream(Arc::new(StreamListener {
+            advertised_host: file.stream.advertised_host.clone(),
+            advertised_port,
+            frame_max: file.stream.frame_max,
+        }));
+        let proxies = file.stream.trusted_proxies.clone();
+        listener::serve(node.clone(), socket, service, kind, proxies)
+    };
+    for socket in stream {
+        let serve = serve_stream(socket, ListenerKind::Plain, file.stream.advertised_port);
         serving.spawn_on(serve, work);
     }
     for http in http {
@@ -130,9 +154,14 @@ pub(crate) async fn run(
             for amqps in amqps {
                 let kind = ListenerKind::Tls(tls.clone());
                 serving.spawn_on(
-                    listener::serve(node.clone(), amqps, kind, amqp_proxies()),
+                    listener::serve(node.clone(), amqps, Service::Amqp, kind, amqp_proxies()),
                     work,
                 );
+            }
+            for socket in stream_tls {
+                let kind = ListenerKind::Tls(tls.clone());
+                let serve = serve_stream(socket, kind, file.stream.advertised_tls_port);
+                serving.spawn_on(serve, work);
             }
             for https in https {
                 let kind = ListenerKind::Tls(tls.clone());
@@ -152,7 +181,8 @@ pub(crate) async fn run(
     }
     serving.spawn_on(log_certificate_expiry(node.clone()), work);
     let data = files.data_dir.as_deref().unwrap_or_default();
-    tracing::info!(amqp = %amqp_addresses, http = %http_addresses, data, "listening");
+    let stream = (!stream_addresses.is_empty()).then(|| tracing::field::display(stream_addresses));
+    tracing::info!(amqp = %amqp_addresses, http = %http_addresses, stream, data, "listening");
     for (protocol, addresses) in tls_addresses {
         for address in addresses {
             tracing::info!(protocol, address, "listening with TLS");

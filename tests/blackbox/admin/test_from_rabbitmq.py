@@ -39,6 +39,9 @@ no_such_key = 1
 TLS_CLUSTER = """\
 listeners.tcp = none
 listeners.ssl.default = 5671
+stream.listeners.ssl.1 = 5551
+stream.advertised_host = streams.example.org
+stream.advertised_tls_port = 443
 ssl_options.cacertfile = certificates/ca.pem
 ssl_options.certfile = certificates/a.pem
 ssl_options.keyfile = certificates/a.key
@@ -96,6 +99,8 @@ def test_tls_and_node_list_pass_check(tmp_path: Path) -> None:
     (tmp_path / "rabbitmq.conf").write_text(TLS_CLUSTER)
     config, reasons = convert(tmp_path, "rabbitmq.conf")
     assert config["amqp"] == {"listen": [], "tls_listen": ["0.0.0.0:5671"]}
+    advertised = {"advertised_host": "streams.example.org", "advertised_tls_port": 443}
+    assert config["stream"] == {"listen": ["0.0.0.0:5552"], "tls_listen": ["0.0.0.0:5551"], **advertised}
     assert config["http"] == {"listen": ["127.0.0.1:15672"], "tls_listen": ["0.0.0.0:15671"]}
     assert config["client_tls"] == {
         "ca": "certificates/ca.pem",

@@ -29,8 +29,8 @@ pub struct Actor {
     pub user: String,
     /// Client address.
     pub peer: String,
-    /// The protocol: `amqp`, `http`, or `local` for the node's local socket, in which case `user`
-    /// is the operating system user.
+    /// The protocol: `amqp`, `stream`, `http`, or `local` for the node's local socket, in which
+    /// case `user` is the operating system user.
     pub via: &'static str,
 }
 
@@ -249,6 +249,7 @@ impl AuditAction {
             Command::BootstrapCluster { .. }
             | Command::NodeUp(_)
             | Command::NodeDown { .. }
+            | Command::ChangeConsumerGroup(_)
             | Command::SessionClosed { .. }
             | Command::PlaceShards { .. }
             | Command::Barrier

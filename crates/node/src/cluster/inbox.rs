@@ -23,6 +23,8 @@ pub(crate) enum InboxMessage {
     },
     DirectReply(Box<DirectReply>),
     Stream(Box<StreamEvent>),
+    /// One of the session's subscriptions may have gained or must give up its group's turn.
+    ConsumerGroupChanged,
     RetryRequest(u64),
     /// The result of verifying the client's login.
     LoginChecked(Result<(), String>),

@@ -105,6 +105,16 @@ impl Messenger {
         }
     }
 
+    /// Sends a message to a session, if that session is on this node.
+    pub(crate) fn notify_local_session(&self, session: SessionId, message: InboxMessage) {
+        if session.node == self.cluster.id()
+            && let Some(inbox) = self.sessions.read().get(&session.number)
+        {
+            // The receiver is dropped when the session ends.
+            let _ = inbox.send(message);
+        }
+    }
+
     pub(crate) fn broadcast_to_sessions(&self, message: impl Fn() -> InboxMessage) {
         for inbox in self.sessions.read().values() {
             let _ = inbox.send(message());

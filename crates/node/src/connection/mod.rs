@@ -1,14 +1,24 @@
 //! Client connections, from the socket to the messages sent to queue leaders. A session is the
-//! state of one AMQP connection.
+//! state of one connection.
 //!
-//! [`task`] performs the socket I/O, and [`client`] serves the requests of the AMQP state machine.
-//! [`registry`] lists the open connections for the admin API.
+//! Each protocol has a state machine in a crate without I/O, a host that serves its requests, and a
+//! task that drives both: [`task`] and [`client`] for AMQP 0-9-1, and [`stream`] for the stream
+//! protocol. The rest is shared:
+//! - [`client_socket`] reads, writes and keeps heartbeats.
+//! - [`lifecycle`] has the timeouts, counters, log and audit records.
+//! - [`admission`] applies the connection limits and the access to virtual hosts.
+//! - [`registry`] lists the open connections for the admin API.
 
+mod admission;
 pub(crate) mod client;
+mod client_socket;
 mod exclusives;
+mod lifecycle;
 pub(crate) mod lingering_close;
+mod output;
 pub(crate) mod registry;
 pub(crate) mod sockets;
+pub(crate) mod stream;
 pub(crate) mod task;
 
 use crate::alarms::Alarms;

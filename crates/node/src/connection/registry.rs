@@ -5,7 +5,6 @@
 //! read may fail to respond in time, and is then listed without statistics. It can still be closed
 //! with [`Registry::abort_after_grace`].
 
-use crate::auth::principal::Principal;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::ConnectionStatus;
@@ -18,7 +17,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
-use warren_session::Session;
 
 /// Grace period before a closed connection is aborted. Slightly longer than the client's time to
 /// acknowledge the close.
@@ -53,6 +51,35 @@ pub struct TlsPeer {
     pub user: Option<String>,
 }
 
+/// The protocol of a client connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientProtocol {
+    /// AMQP 0-9-1.
+    #[default]
+    Amqp091,
+    /// RabbitMQ's stream protocol.
+    Stream,
+}
+
+impl ClientProtocol {
+    /// Returns the protocol's name in the HTTP API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Amqp091 => "AMQP 0-9-1",
+            Self::Stream => "stream",
+        }
+    }
+
+    /// Returns the protocol's name in the audit log.
+    pub(crate) fn audit_name(self) -> &'static str {
+        match self {
+            Self::Amqp091 => "amqp",
+            Self::Stream => "stream",
+        }
+    }
+}
+
 /// A client connection.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -61,6 +88,8 @@ pub struct ConnectionInfo {
     pub number: u64,
     /// Connection name in RabbitMQ's format.
     pub name: String,
+    /// The protocol.
+    pub protocol: ClientProtocol,
     /// The client's host and port.
     pub peer: Option<SocketAddr>,
     /// The local address that the client connected to; `None` for sessions opened by the HTTP API.
@@ -108,34 +137,23 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// Registers a connection that has completed its handshake.
+    /// Registers a connection that has completed its handshake, and adds its origin to `info`.
     pub(crate) fn insert(
         &self,
-        number: u64,
-        session: &Session,
-        principal: &Principal,
+        info: ConnectionInfo,
         origin: &ConnectionOrigin,
         inbox: mpsc::UnboundedSender<InboxMessage>,
         kill: Arc<Notify>,
     ) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let (channel_max, frame_max) = session.negotiated_limits();
+        let number = info.number;
         let info = ConnectionInfo {
-            number,
             name: name(number, origin),
             peer: Some(origin.peer),
             local: origin.local,
             tls: origin.tls.clone(),
-            user: session.user().to_owned(),
-            is_external_user: !principal.is_internal(),
-            vhost: session.vhost().to_owned(),
-            mechanism: session.mechanism().to_owned(),
-            client_properties: session.client_properties().to_vec(),
             connected_at: now.map_or(0, |now| u64::try_from(now.as_millis()).unwrap_or(u64::MAX)),
-            channel_max,
-            frame_max,
-            heartbeat_s: session.heartbeat_s(),
-            live: None,
+            ..info
         };
         let entry = RegistryEntry { info, inbox, kill };
         self.all.write().insert(number, Arc::new(entry));

@@ -16,7 +16,7 @@ const HTTP_RESERVE_MAX: u64 = 64;
 /// The protocol of a client socket, with or without TLS.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum SocketKind {
-    /// AMQP.
+    /// AMQP, or another messaging protocol.
     Amqp,
     /// The HTTP API.
     Http,

@@ -82,6 +82,9 @@ impl MetadataHooks for NodeCallbacks {
                     }
                 }
                 TableEvent::LinksChanged => node.admin.links.wake(),
+                TableEvent::ConsumerGroupChanged { active } => node
+                    .messenger
+                    .notify_local_session(*active, InboxMessage::ConsumerGroupChanged),
                 TableEvent::QueueSettingsChanged => settings_changed = true,
                 // Sessions revalidate cached permissions on each use. As in RabbitMQ, existing
                 // consumers continue after their permission is revoked.

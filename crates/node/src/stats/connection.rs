@@ -27,6 +27,10 @@ pub struct ConnectionStatus {
     pub channels: Vec<ChannelInfo>,
     /// The connection's consumers, if requested.
     pub consumers: Vec<ConsumerInfo>,
+    /// The publishers of a stream protocol connection, if consumers were requested.
+    pub stream_publishers: Vec<StreamPublisherInfo>,
+    /// The subscriptions of a stream protocol connection, if consumers were requested.
+    pub stream_consumers: Vec<StreamConsumerInfo>,
 }
 
 /// The state and statistics of a channel.
@@ -87,4 +91,48 @@ pub struct ConsumerInfo {
     pub unacked: u32,
     /// How long the consumer has had unacked deliveries without settling any; 0 if it has none.
     pub stalled_ms: u64,
+}
+
+/// A publisher of the stream protocol.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StreamPublisherInfo {
+    /// The id that the client chose.
+    pub id: u8,
+    /// The name under which entries are deduplicated; empty if they are not.
+    pub reference: String,
+    /// The stream's name.
+    pub stream: String,
+    /// Entries received.
+    pub published: u64,
+    /// Entries confirmed.
+    pub confirmed: u64,
+    /// Entries refused.
+    pub errored: u64,
+}
+
+/// A subscription of the stream protocol.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StreamConsumerInfo {
+    /// The id that the client chose.
+    pub id: u8,
+    /// The stream's name.
+    pub stream: String,
+    /// The number of chunks that may be delivered.
+    pub credits: u64,
+    /// Messages delivered.
+    pub consumed: u64,
+    /// The offset before `next_offset`, or 0.
+    pub offset: u64,
+    /// The number of messages from `next_offset` to the end of the stream.
+    pub offset_lag: u64,
+    /// The offset of the next message to deliver; 0 while the subscription is inactive.
+    pub next_offset: u64,
+    /// Whether the subscription receives messages when it has credit.
+    pub active: bool,
+    /// Whether the subscription belongs to a single active consumer group.
+    pub single_active: bool,
+    /// The properties that the client sent.
+    pub properties: Vec<(String, String)>,
 }

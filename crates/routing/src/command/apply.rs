@@ -109,6 +109,12 @@ pub enum TableEvent {
     },
     /// A new binding waits for the history of its exchange.
     ReplayNeeded,
+    /// A consumer group changed. The session of its active member must check whether that member
+    /// has gained the turn, or must give it up.
+    ConsumerGroupChanged {
+        /// That session.
+        active: warren_model::SessionId,
+    },
 }
 
 impl Table {
@@ -256,6 +262,7 @@ impl Table {
                 self.apply_replay_step(step, applied);
                 Ok(())
             }
+            Command::ChangeConsumerGroup(change) => self.change_consumer_group(change, applied),
             Command::Import { .. } => {
                 unreachable!("`apply` handles imports because it allocates their queue ids")
             }

@@ -122,6 +122,7 @@ impl Table {
             while let Some(binding) = first(self.queues[slot].incoming.head) {
                 self.drop_binding(binding, &mut unused, applied);
             }
+            self.erase_consumer_groups(*id, applied);
             let queue = self.unindex_queue(slot);
             let vhost = self.vhost_name(queue.vhost).to_string();
             let name = queue.name.to_string();

@@ -391,6 +391,7 @@ impl Table {
                 &record::shard_value(node),
             );
         }
+        self.remove_group_members_on(node, applied);
         let exclusive = self.exclusive_queues_of(node, incarnation);
         let in_memory = self
             .memory_queues

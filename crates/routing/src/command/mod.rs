@@ -2,6 +2,7 @@
 
 pub(crate) mod apply;
 pub(crate) mod check;
+pub(crate) mod consumer_groups;
 pub(crate) mod declare;
 pub(crate) mod delete;
 pub(crate) mod import;

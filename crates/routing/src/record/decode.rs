@@ -100,6 +100,7 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             shard: ShardId(v.u16()?),
         },
         kind::REPLAY => Record::Replay(read_binding(k)?, v.u64()?),
+        kind::CONSUMER_GROUP => Record::ConsumerGroup(read_consumer_group(k, v)?),
         kind::POLICY => Record::Policy(read_policy(k, v)?),
         kind::TOPIC_PERMISSION => Record::TopicPermission(TopicPermission {
             user: k.text()?.into_owned(),
@@ -250,6 +251,35 @@ fn read_user(name: String, v: &mut Reader<'_>) -> Option<User> {
         hashing,
         tags,
     })
+}
+
+fn read_consumer_group(k: &mut Reader<'_>, v: &mut Reader<'_>) -> Option<crate::ConsumerGroup> {
+    let mut group = crate::ConsumerGroup {
+        stream: QueueId(k.u64()?),
+        name: k.text()?.into_owned(),
+        partition: match v.bool()? {
+            true => Some(u32::from_be_bytes(v.array()?)),
+            false => None,
+        },
+        members: Vec::new(),
+        active: None,
+    };
+    while !v.0.is_empty() {
+        let member = warren_model::consumer_group::GroupMember {
+            session: SessionId {
+                node: NodeId(v.u64()?),
+                incarnation: Incarnation(v.u64()?),
+                number: v.u64()?,
+            },
+            serial: v.u64()?,
+            subscription: v.u8()?,
+        };
+        if v.bool()? && group.active.replace(member).is_some() {
+            return None;
+        }
+        group.members.push(member);
+    }
+    group.active.is_some().then_some(group)
 }
 
 fn read_queue<'a>(v: &mut Reader<'a>) -> Option<QueueValue<'a>> {

@@ -57,6 +57,25 @@ fn describe(record: Record<'_>) -> RecordDescription {
                 ("replicas", format_nodes(&placed.replicas)),
             ],
         ),
+        Record::ConsumerGroup(group) => {
+            let members = group.members.iter().map(|member| {
+                let mark = if group.active == Some(*member) {
+                    "*"
+                } else {
+                    ""
+                };
+                format!("{}/{}{mark}", member.session, member.subscription)
+            });
+            let members = members.collect::<Vec<_>>().join(",");
+            let partition = group.partition.map(|index| index.to_string());
+            let fields = vec![
+                ("stream", group.stream.0.to_string()),
+                ("name", group.name),
+                ("partition", partition.unwrap_or_default()),
+                ("members", members),
+            ];
+            ("consumer_group", fields)
+        }
         Record::Draining(node) => ("draining", vec![("node", node.to_string())]),
         Record::User(user) => (
             "user",

@@ -330,6 +330,31 @@ pub(crate) fn vhost_details_value(details: &VhostDetails) -> Vec<u8> {
     out
 }
 
+pub(crate) fn consumer_group_key(group: &crate::ConsumerGroup) -> Vec<u8> {
+    let mut out = vec![kind::CONSUMER_GROUP];
+    out.extend_from_slice(&group.stream.0.to_be_bytes());
+    put_name(&mut out, group.name.as_bytes());
+    out
+}
+
+/// Encodes the optional partition, and then each member with a flag that marks the active one.
+pub(crate) fn consumer_group_value(group: &crate::ConsumerGroup) -> Vec<u8> {
+    let mut out = vec![VERSION, u8::from(group.partition.is_some())];
+    out.extend(group.partition.into_iter().flat_map(u32::to_be_bytes));
+    for member in &group.members {
+        let session = member.session;
+        let numbers = [
+            session.node.0,
+            session.incarnation.0,
+            session.number,
+            member.serial,
+        ];
+        out.extend(numbers.into_iter().flat_map(u64::to_be_bytes));
+        out.extend([member.subscription, u8::from(group.active == Some(*member))]);
+    }
+    out
+}
+
 fn limits_value<L: Copy>(limits: &Limits<L>, code: impl Fn(L) -> u8) -> Vec<u8> {
     let mut out = vec![VERSION];
     for (limit, value) in limits {

@@ -54,6 +54,7 @@ pub(crate) mod kind {
     pub const HISTORY: u8 = 26;
     pub const REPLAY: u8 = 27;
     pub const LINK: u8 = 30;
+    pub const CONSUMER_GROUP: u8 = 45;
 }
 
 /// An error in decoding or restoring records: they are corrupt, inconsistent, or from a newer
@@ -139,6 +140,7 @@ pub(crate) enum Record<'a> {
     },
     /// A binding that is not live yet, and its round of replay.
     Replay(BindingKey<'a>, u64),
+    ConsumerGroup(crate::ConsumerGroup),
 }
 
 #[derive(Clone, Copy)]

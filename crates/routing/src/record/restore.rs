@@ -76,6 +76,7 @@ impl Table {
             .chain(level)
             .chain(self.history_records())
             .chain(self.link_records())
+            .chain(self.consumer_group_records())
     }
 
     fn topology_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
@@ -233,6 +234,7 @@ impl Table {
             Record::Replay(binding, round) => self
                 .load_replay(&binding, round)
                 .ok_or_else(|| inconsistent("it is a duplicate, or its binding is missing")),
+            Record::ConsumerGroup(group) => self.load_consumer_group(group).map_err(inconsistent),
             Record::Policy(policy) => self.load_policy(policy).map_err(inconsistent),
             Record::TopicPermission(permission) => {
                 reject_duplicate(self.load_topic_permission(permission))

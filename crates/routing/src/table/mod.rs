@@ -81,6 +81,8 @@ pub struct Table {
     pub(crate) histories: BTreeMap<QueueId, u32>,
     /// The histories that some binding has yet to receive.
     pub(crate) pending_replays: BTreeSet<QueueId>,
+    /// The single active consumer groups of streams, by stream and name.
+    pub(crate) consumer_groups: BTreeMap<(QueueId, String), crate::ConsumerGroup>,
     pub(crate) names: Interner,
     pub(crate) bindings: Bindings,
 }

@@ -18,6 +18,10 @@ impl Session {
     ) {
         match (self.phase, request) {
             (Phase::Connected, HandshakeRequest::PeerProperties(properties)) => {
+                let find = |key| properties.iter().find(|(name, _)| name == key);
+                if let Some((_, name)) = find("connection_name").or_else(|| find("product")) {
+                    self.client = name[..name.floor_char_boundary(NAME_MAX)].to_owned();
+                }
                 (self.phase, self.client_properties) = (Phase::Authenticating, properties);
                 FrameWriter::response(&mut self.out, id, ResponseCode::Ok)
                     .pairs(&self.config.properties);
@@ -179,6 +183,12 @@ impl Session {
     #[must_use]
     pub fn client_properties(&self) -> &Pairs {
         &self.client_properties
+    }
+
+    /// Returns the client's `connection_name` property, or else its `product` property.
+    #[must_use]
+    pub fn client(&self) -> &str {
+        &self.client
     }
 
     /// Returns the negotiated heartbeat interval in seconds; 0 means disabled.

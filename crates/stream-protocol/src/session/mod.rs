@@ -3,6 +3,7 @@
 
 mod groups;
 mod handshake;
+mod permissions;
 pub(crate) mod publishers;
 mod requests;
 pub(crate) mod subscriptions;
@@ -12,7 +13,7 @@ use crate::frame::chunk::DeliverFormat;
 use crate::frame::client::ClientFrame;
 use crate::frame::wire::{FrameWriter, RequestId, SIZE_BYTES};
 use crate::frame::{ResponseCode, key};
-use crate::host::{Host, Permission, StreamKey};
+use crate::host::{Host, StreamKey};
 use publishers::Publishers;
 use requests::Requests;
 use std::collections::BTreeMap;
@@ -99,6 +100,7 @@ pub struct Session {
     /// The rest of an oversized frame, which is discarded as it arrives.
     discard: usize,
     client_properties: Pairs,
+    client: String,
     mechanism: String,
     user: String,
     vhost: String,
@@ -129,6 +131,7 @@ impl Session {
             decompressed: 0,
             discard: 0,
             client_properties: Pairs::new(),
+            client: String::new(),
             mechanism: String::new(),
             user: String::new(),
             vhost: String::new(),
@@ -183,6 +186,10 @@ impl Session {
                 break;
             }
             match ClientFrame::decode(frame) {
+                Ok(frame) if self.awaits_permissions(&frame, host) => {
+                    self.stall = Some(Stall::Pending);
+                    break;
+                }
                 Ok(frame) => self.dispatch(frame, host),
                 Err(error) => self.fail(ResponseCode::UnknownFrame, error.to_string(), host),
             }
@@ -338,28 +345,6 @@ impl Session {
                 .code(ResponseCode::StreamUnavailable)
                 .string(&name);
         }
-    }
-
-    /// Withdraws each stream that the user may no longer use, as if it had been deleted.
-    fn review_permissions(&mut self, host: &mut impl Host) {
-        let writes = self
-            .publishers()
-            .map(|(_, publisher)| (publisher.stream, &publisher.stream_name, Permission::Write));
-        let reads = self.subscriptions().map(|subscription| {
-            (
-                subscription.stream,
-                &subscription.stream_name,
-                Permission::Read,
-            )
-        });
-        let forbidden: Vec<StreamKey> = writes
-            .chain(reads)
-            .filter(|(_, name, permission)| host.find_stream(name, *permission).is_err())
-            .map(|(stream, ..)| stream)
-            .collect();
-        forbidden
-            .into_iter()
-            .for_each(|stream| self.stream_deleted(stream, host));
     }
 
     /// Appends a heartbeat to the output.

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 
 /// Maximum requests in progress. Input waits while there are this many.
 const PENDING_MAX: usize = 1024;
+/// Maximum streams in one Metadata request. Each may be a question to an authorization backend.
+pub(super) const METADATA_STREAMS_MAX: usize = 10_000;
 /// The broker reference of a stream without a leader.
 const NO_LEADER: u16 = 0xffff;
 /// The offset type for an absolute offset.
@@ -113,12 +115,19 @@ impl Session {
             ClientRequest::DeleteSuperStream { name } => {
                 self.change(id, Request::DeleteSuperStream(name.to_owned()), host)
             }
+            ClientRequest::Metadata { streams } if streams.len() > METADATA_STREAMS_MAX => {
+                let reason =
+                    format!("a metadata request names over {METADATA_STREAMS_MAX} streams");
+                self.fail(ResponseCode::PreconditionFailed, reason, host);
+            }
             ClientRequest::Metadata { streams } => self.describe_streams(id, &streams, host),
             ClientRequest::Route { key, super_stream } => {
-                self.list_streams(id, host.route(super_stream, key))
+                let allowed = host.check_super_stream(super_stream, Permission::Write);
+                self.list_streams(id, allowed.and_then(|()| host.route(super_stream, key)))
             }
             ClientRequest::Partitions { super_stream } => {
-                self.list_streams(id, host.partitions(super_stream))
+                let allowed = host.check_super_stream(super_stream, Permission::ReadOrWrite);
+                self.list_streams(id, allowed.and_then(|()| host.partitions(super_stream)))
             }
             ClientRequest::ExchangeCommandVersions(versions) => {
                 self.exchange_versions(id, &versions)

@@ -3,8 +3,8 @@
 use warren_model::command::QueueLocation;
 use warren_model::{QueueId, ShardId};
 use warren_stream_protocol::{
-    Config, Filter, Host, Permission, Phase, PublishedEntry, Request, ResponseCode, Session, Start,
-    StreamKey, SubscriptionKey,
+    Config, Filter, Host, Permission, Phase, PublishedEntry, Request, Resource, ResponseCode,
+    Session, Start, StreamKey, SubscriptionKey,
 };
 
 pub const LOG: StreamKey = StreamKey {
@@ -113,6 +113,7 @@ pub struct TestHost {
     pub now_ms: u64,
     pub has_alarm: bool,
     pub is_read_only: bool,
+    pub awaits_backend: bool,
 }
 
 impl Host for TestHost {
@@ -138,6 +139,14 @@ impl Host for TestHost {
 
     fn may_look_up(&mut self) -> Result<bool, String> {
         Ok(true)
+    }
+
+    fn knows_permissions(&mut self, _: &[Resource<'_>]) -> bool {
+        !self.awaits_backend
+    }
+
+    fn check_super_stream(&self, _: &str, _: Permission) -> Result<(), ResponseCode> {
+        Ok(())
     }
 
     fn find_stream(&self, name: &str, permission: Permission) -> Result<StreamKey, ResponseCode> {

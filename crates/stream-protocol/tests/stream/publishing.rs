@@ -99,3 +99,13 @@ fn publishing_waits_for_alarms_and_confirms() {
     peer.send_bytes(&[]);
     assert_eq!(peer.calls().len(), 1);
 }
+
+#[test]
+fn request_waits_for_the_authorization_backend() {
+    let mut peer = Peer::open();
+    peer.host.awaits_backend = true;
+    assert_eq!(peer.send(&declare_publisher(1, "")), []);
+    assert_eq!(peer.session.stall(), Some(Stall::Pending));
+    peer.host.awaits_backend = false;
+    assert_eq!(peer.send_bytes(&[]), [Frame::response(1, 1)]);
+}

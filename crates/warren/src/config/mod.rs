@@ -80,6 +80,8 @@ pub struct ConfigFile {
     pub node: NodeSection,
     /// The AMQP listeners.
     pub amqp: AmqpSection,
+    /// The listeners for the stream protocol.
+    pub stream: StreamSection,
     /// The HTTP API listeners.
     pub http: HttpSection,
     /// Cluster membership and peer links.
@@ -156,6 +158,41 @@ impl Default for AmqpSection {
             listen: ListenAddresses::loopback(5672),
             tls_listen: ListenAddresses::default(),
             trusted_proxies: TrustedProxies::default(),
+        }
+    }
+}
+
+/// `[stream]`
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct StreamSection {
+    /// TCP addresses. There is none by default.
+    pub listen: ListenAddresses,
+    /// TCP addresses for clients with TLS.
+    pub tls_listen: ListenAddresses,
+    /// The addresses whose connections begin with a PROXY protocol header.
+    pub trusted_proxies: TrustedProxies,
+    /// The host that clients are told to use, in place of the address that they connected to.
+    pub advertised_host: Option<String>,
+    /// The port that clients without TLS are told to use, in place of the one they connected to.
+    pub advertised_port: Option<u16>,
+    /// The port that clients with TLS are told to use.
+    pub advertised_tls_port: Option<u16>,
+    /// Maximum frame size in bytes, from 8 KiB to 512 MiB.
+    #[serde(deserialize_with = "units::bytes")]
+    pub frame_max: u32,
+}
+
+impl Default for StreamSection {
+    fn default() -> Self {
+        Self {
+            listen: ListenAddresses::default(),
+            tls_listen: ListenAddresses::default(),
+            trusted_proxies: TrustedProxies::default(),
+            advertised_host: None,
+            advertised_port: None,
+            advertised_tls_port: None,
+            frame_max: warren_node::StreamListener::default().frame_max,
         }
     }
 }
@@ -538,12 +575,14 @@ impl ConfigFile {
     }
 
     /// Returns the key, the protocol name in the HTTP API and the addresses of each TCP listener.
-    pub fn listeners(&self) -> [(&'static str, &'static str, &ListenAddresses); 4] {
+    pub fn listeners(&self) -> [(&'static str, &'static str, &ListenAddresses); 6] {
         [
             ("amqp.listen", "amqp", &self.amqp.listen),
             ("amqp.tls_listen", "amqp/ssl", &self.amqp.tls_listen),
             ("http.listen", "http", &self.http.listen),
             ("http.tls_listen", "https", &self.http.tls_listen),
+            ("stream.listen", "stream", &self.stream.listen),
+            ("stream.tls_listen", "stream/ssl", &self.stream.tls_listen),
         ]
     }
 }

@@ -156,6 +156,10 @@ impl ConfigFile {
             let allowed = "must have an address; use 127.0.0.1:15672 to keep plain HTTP local";
             return self.invalid("http.listen", "[]".into(), allowed.into());
         }
+        if !(8 << 10..=512 << 20).contains(&self.stream.frame_max) {
+            let (value, allowed) = (self.stream.frame_max, "must be from 8 KiB to 512 MiB");
+            return self.invalid("stream.frame_max", value.to_string(), allowed.into());
+        }
         for (key, _, addresses) in self.listeners() {
             if key.ends_with("tls_listen") && !addresses.is_empty() && self.client_tls.is_none() {
                 return self.invalid(

@@ -1,6 +1,6 @@
-//! TCP listeners. Binds the server's sockets and runs the AMQP and AMQPS accept loops, which pass
-//! each connection to the node. On AMQP and HTTP listeners alike, a connection begins with a proxy's
-//! header, if any, and then the TLS handshake, if any.
+//! TCP listeners. Binds the server's sockets and runs the accept loops, which pass each connection
+//! to the node. On all listeners, a connection begins with a proxy's header, if any, and then the
+//! TLS handshake, if any.
 
 use crate::listen::proxy::{Endpoints, ProxyError, TrustedProxies};
 use crate::listen::tls::ClientTls;
@@ -10,9 +10,10 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
-use warren_node::{ConnectionOrigin, Node, SocketKind, SocketPermit};
+use warren_node::{ConnectionOrigin, Node, SocketKind, SocketPermit, StreamListener};
 
 /// Maximum connections waiting to be accepted.
 const BACKLOG: i32 = 4096;
@@ -57,13 +58,34 @@ fn bind(address: SocketAddr, only_ipv6: bool) -> anyhow::Result<TcpListener> {
     })
 }
 
-/// The protocol that a listener accepts.
+/// Whether a listener uses TLS.
 #[derive(Clone)]
 pub enum ListenerKind {
-    /// AMQP or HTTP.
+    /// Without TLS.
     Plain,
-    /// AMQPS or HTTPS.
+    /// With TLS.
     Tls(Arc<ClientTls>),
+}
+
+/// The messaging protocol that a listener accepts.
+#[derive(Clone)]
+pub enum Service {
+    /// AMQP 0-9-1.
+    Amqp,
+    /// The stream protocol.
+    Stream(Arc<StreamListener>),
+}
+
+impl Service {
+    async fn serve<S>(self, node: Arc<Node>, stream: S, origin: ConnectionOrigin)
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        match self {
+            Self::Amqp => node.serve_from(stream, origin).await,
+            Self::Stream(listener) => node.serve_stream_protocol(stream, origin, &listener).await,
+        }
+    }
 }
 
 /// Accepts clients until the future is dropped. Accepting starts once the node can route, because
@@ -71,6 +93,7 @@ pub enum ListenerKind {
 pub async fn serve(
     node: Arc<Node>,
     listener: TcpListener,
+    service: Service,
     kind: ListenerKind,
     proxies: TrustedProxies,
 ) {
@@ -94,6 +117,7 @@ pub async fn serve(
                     node.clone(),
                     stream,
                     peer,
+                    service.clone(),
                     kind.clone(),
                     proxies.clone(),
                     permit,
@@ -143,6 +167,7 @@ async fn serve_connection(
     node: Arc<Node>,
     mut stream: TcpStream,
     peer: SocketAddr,
+    service: Service,
     kind: ListenerKind,
     proxies: Arc<TrustedProxies>,
     _permit: SocketPermit,
@@ -157,7 +182,7 @@ async fn serve_connection(
         tls: None,
     };
     let ListenerKind::Tls(tls) = kind else {
-        return node.serve_from(stream, origin).await;
+        return service.serve(node, stream, origin).await;
     };
     let Some(stream) = accept_tls(&tls, stream, peer).await else {
         return;
@@ -169,7 +194,8 @@ async fn serve_connection(
         tracing::info!(%peer, reason, "client certificate does not map to a user who may log in; not offering EXTERNAL");
     }
     let tls = Some(tls);
-    node.serve_from(stream, ConnectionOrigin { tls, ..origin })
+    service
+        .serve(node, stream, ConnectionOrigin { tls, ..origin })
         .await;
 }
 

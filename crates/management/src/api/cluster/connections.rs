@@ -397,7 +397,7 @@ fn connection_json(conn: &NodeConnection) -> Value {
         "name": info.name,
         "node": conn.node_name,
         "type": if info.local.is_some() { "network" } else { "direct" },
-        "protocol": if info.local.is_some() { "AMQP 0-9-1" } else { "Direct 0-9-1" },
+        "protocol": if info.local.is_some() { info.protocol.name() } else { "Direct 0-9-1" },
         "user": info.user,
         "user_who_performed_action": info.user,
         "vhost": info.vhost,

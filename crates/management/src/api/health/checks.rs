@@ -197,6 +197,7 @@ fn canonical_protocol(name: &str) -> String {
     match name.to_ascii_lowercase().as_str() {
         "amqp091" | "amqp0.9.1" | "amqp-0-9-1" | "amqp0-9-1" | "amqp0_9_1" => "amqp",
         "amqps" | "amqp091/ssl" => "amqp/ssl",
+        "streams" => "stream",
         "management" | "management_ui" | "ui" | "http_api" | "http1" | "http1.1" => "http",
         "https/web" => "https",
         "cli" | "distribution" => "clustering",

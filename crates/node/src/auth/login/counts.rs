@@ -20,6 +20,8 @@ pub enum LoginProtocol {
     Amqp,
     /// The HTTP API.
     Http,
+    /// The stream protocol.
+    Stream,
 }
 
 impl LoginProtocol {
@@ -28,6 +30,7 @@ impl LoginProtocol {
         match self {
             Self::Amqp => "amqp091",
             Self::Http => "http",
+            Self::Stream => "stream",
         }
     }
 }

@@ -4,7 +4,6 @@
 use super::publish::PublishTiming;
 use super::{ATTACHMENT_SHIFT, Attachment, Client, ResponseAction};
 use crate::auth::audit::{self, Actor};
-use crate::auth::limits::ConnectionLimits;
 use crate::auth::permissions::Access;
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::auth::proposals::refusal_for;
@@ -76,29 +75,13 @@ impl Host for Client {
     }
 
     fn open_vhost(&mut self, user: &str, vhost: &str) -> Result<(), Refusal> {
-        let table = self.handles.cluster.metadata().table().read();
-        if !table.vhost_exists(vhost) {
-            return Err(Refusal::new(530, format!("vhost {vhost} not found")));
-        }
-        let permitted = self.principal.check_vhost(&table, vhost);
-        let limits = ConnectionLimits::lookup(&table, vhost, user);
-        drop(table);
-        let in_use = &self.handles.access.usage;
-        self.usage = in_use.open(vhost, user, limits, permitted.is_ok())?;
-        if let Err(Refusal { text: reason, .. }) = permitted {
-            let user = user.to_owned();
-            let actor = Actor {
-                user,
-                ..self.actor()
-            };
-            if !self.principal.has_open_questions() {
-                audit::change_refused(&actor, "connection.open", vhost, "", &reason);
-            }
-            return Err(Refusal::new(530, reason));
-        }
+        let actor = Actor {
+            user: user.to_owned(),
+            ..self.actor()
+        };
+        self.usage = self.handles.admit(&self.principal, &actor, vhost)?;
         self.vhost = vhost.to_owned();
-        self.user = user.to_owned();
-        self.handles.access.usage_changed();
+        self.user = actor.user;
         Ok(())
     }
 

@@ -283,11 +283,6 @@ impl Client {
         }
     }
 
-    /// Returns the session number.
-    pub(crate) fn number(&self) -> u64 {
-        self.id.number
-    }
-
     pub(crate) fn publisher(&mut self) -> &mut Publisher {
         &mut self.publisher
     }

@@ -42,6 +42,7 @@ impl InboxMessage {
             // The client may keep publishing, and may need to before it reads again.
             Self::Queue(ToSession::Published { .. } | ToSession::Activity { .. })
             | Self::Stream(_)
+            | Self::ConsumerGroupChanged
             | Self::Close(_)
             | Self::Describe(..)
             | Self::UserDeleted(_)

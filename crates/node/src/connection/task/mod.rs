@@ -1,8 +1,8 @@
 //! The task that serves one client connection. It owns the socket and the AMQP session state, so it
 //! needs no locks.
 //!
-//! Each iteration waits until the socket is readable or writable ([`output`]), a message is in the
-//! [`inbox`], or a timer fires. It passes the input to the session, sends the resulting work to
+//! Each iteration waits until the socket is readable or writable ([`ClientSocket`]), a message is in
+//! the [`inbox`], or a timer fires. It passes the input to the session, sends the resulting work to
 //! queue leaders, and writes the output to the client. After the session ends, [`lingering_close`]
 //! gives the client time to read the remaining output.
 //!
@@ -14,8 +14,6 @@
 //!   alarm. A consumer gets an additional window only when its shard's leader changes.
 
 mod inbox;
-mod log;
-mod output;
 #[cfg(test)]
 mod tests;
 
@@ -25,43 +23,23 @@ use crate::cluster::rpc::ConnectionDetail;
 use crate::cluster::wire::ToSession;
 use crate::connection::ConnectionHandles;
 use crate::connection::client::Client;
+use crate::connection::client_socket::{ClientSocket, READ_MAX, Readiness};
+use crate::connection::lifecycle::{CLOSE_TIMEOUT, Lifecycle, LoopEnd, SessionView, Stage};
 use crate::connection::lingering_close::lingering_close;
-use crate::connection::registry::ConnectionOrigin;
+use crate::connection::registry::{ClientProtocol, ConnectionInfo, ConnectionOrigin};
 use crate::publish::replies;
-use crate::stats::churn::ChurnEvent;
 use crate::stats::connection::{ChannelInfo, ConnectionStatus};
-use crate::stats::meter::{self, MessageStats, Meter, count_and_rate};
-use bytes::{Buf, BytesMut};
+use crate::stats::meter::{self, MessageStats};
 use inbox::SessionInbox;
-use log::LoopEnd;
-use output::Output;
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
-use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, Sleep};
-use warren_session::{MessageCounts, Phase, Session};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
+use warren_session::{Phase, Session};
 
-/// The initial read buffer size. It grows while reads fill the buffer.
-const READ_MIN: usize = 8 * 1024;
-const READ_MAX: usize = 256 * 1024;
-/// With this much pending output, the client is considered not to be reading, and its deliveries
-/// wait in the inbox.
-const WRITE_HIGH: usize = 512 * 1024;
-/// Reading stops while this much of the pending output consists of responses to the client's
-/// requests.
-const WRITE_MAX: usize = 8 * 1024 * 1024;
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a closing connection waits for `connection.close-ok`, or for the client to read the
-/// remaining output.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a client's close may wait for its resources to be released. Slightly longer than the
-/// command timeout.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long a connection may hold more than [`UNFINISHED_BYTES_MAX`] of incomplete publishes while
 /// a resource alarm blocks it.
 const UNFINISHED_TIMEOUT: Duration = Duration::from_secs(15);
@@ -101,8 +79,8 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
     origin: ConnectionOrigin,
     principal: Option<Principal>,
 ) -> Option<S> {
-    let (sender, inbox) = mpsc::unbounded_channel();
-    let id = handles.messenger.register_session(sender.clone());
+    let (lifecycle, inbox) = Lifecycle::start(handles.clone(), ClientProtocol::Amqp091, origin);
+    let (id, origin) = (lifecycle.id, &lifecycle.origin);
     let mut session = Session::new(
         id,
         handles.cluster.identity(),
@@ -112,125 +90,64 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
         session.set_certificate_user(user);
     }
     let peer = origin.peer;
-    let mut client = Client::new(handles.clone(), id, peer, sender.clone());
+    let mut client = Client::new(handles.clone(), id, peer, lifecycle.sender.clone());
     if let Some(principal) = principal {
         session.set_certificate_user(principal.name().to_owned());
         client.set_principal(principal);
     }
-    let now = Instant::now();
-    let kill = Arc::new(Notify::new());
+    let killed = lifecycle.killed();
     let mut connection = Connection {
-        handles: handles.clone(),
-        stream,
+        handles,
+        socket: ClientSocket::new(stream),
+        lifecycle,
         session,
         client,
         inbox: SessionInbox::new(inbox),
-        read: BytesMut::new(),
-        read_size: READ_MIN,
-        output: Output::default(),
         blocked_since: None,
-        reported_bytes: 0,
-        eof: false,
-        handshake_since: now,
-        last_read: now,
-        last_write: now,
-        closing: None,
-        registered: false,
-        login_reported: false,
-        timer: Box::pin(tokio::time::sleep_until(now + HANDSHAKE_TIMEOUT)),
-        traffic: Meter::new(now),
-        reported: MessageCounts::default(),
-        reported_traffic: SocketTraffic::default(),
-        origin,
-        sender,
-        kill: kill.clone(),
-        span: tracing::Span::none(),
     };
     let end = tokio::select! {
         biased;
-        () = kill.notified() => LoopEnd::Aborted("closed by an operator; the client did not respond".to_owned()),
+        end = killed => end,
         end = connection.run() => end,
     };
     connection.report_counters(Instant::now());
-    handles.alarms.account_memory(connection.reported_bytes, 0);
-    if handles.registry.remove(id.number) {
-        handles
-            .counters
-            .churn
-            .count(ChurnEvent::ConnectionClosed, 1);
-    }
+    connection.lifecycle.withdraw();
     connection.client.on_disconnect();
-    handles.messenger.unregister_session(id);
-    connection.report_closed(end);
-    connection.is_finished().then_some(connection.stream)
+    let is_finished = connection.is_finished();
+    let close = connection.session.close_cause().cloned();
+    (connection.lifecycle).finish(&view(&connection.session), close, end);
+    is_finished.then(|| connection.socket.into_stream())
 }
 
 struct Connection<S> {
     handles: Arc<ConnectionHandles>,
-    stream: S,
+    socket: ClientSocket<S>,
+    lifecycle: Lifecycle,
     session: Session,
     client: Client,
     inbox: SessionInbox,
-    read: BytesMut,
-    read_size: usize,
-    output: Output,
     /// When publishing became blocked. Blocked publishes are retried periodically.
     blocked_since: Option<Instant>,
-    /// Bytes of incomplete publishes and stalled output last reported for the memory alarm.
-    reported_bytes: u64,
-    /// Whether the client has closed its side of the socket.
-    eof: bool,
-    /// When the wait for the client's side of the handshake began.
-    handshake_since: Instant,
-    last_read: Instant,
-    last_write: Instant,
-    /// The current closing phase, and when it began.
-    closing: Option<(Phase, Instant)>,
-    registered: bool,
-    /// Whether the login result has been counted and logged.
-    login_reported: bool,
-    timer: Pin<Box<Sleep>>,
-    traffic: Meter<SocketTraffic>,
-    /// The session's message counts as last added to the node's counters.
-    reported: MessageCounts,
-    reported_traffic: SocketTraffic,
-    origin: ConnectionOrigin,
-    /// The sending end of the inbox.
-    sender: mpsc::UnboundedSender<InboxMessage>,
-    /// Aborts this connection when notified.
-    kill: Arc<Notify>,
-    /// The span of the whole connection, if traces are exported.
-    span: tracing::Span,
 }
 
-/// Byte and system call counts of a connection.
-#[derive(Clone, Copy, Default)]
-struct SocketTraffic {
-    received: u64,
-    sent: u64,
-    reads: u64,
-    writes: u64,
-}
-
-impl std::ops::Sub for SocketTraffic {
-    type Output = Self;
-
-    fn sub(self, earlier: Self) -> Self {
-        Self {
-            received: self.received - earlier.received,
-            sent: self.sent - earlier.sent,
-            reads: self.reads - earlier.reads,
-            writes: self.writes - earlier.writes,
-        }
+fn view(session: &Session) -> SessionView<'_> {
+    SessionView {
+        stage: match session.phase() {
+            Phase::Header => Stage::Connected,
+            Phase::StartOk | Phase::TuneOk | Phase::Open => Stage::Handshake,
+            Phase::Login => Stage::Login,
+            Phase::Running => Stage::Running,
+            Phase::Ending => Stage::Ending,
+            Phase::Closing => Stage::Closing,
+            Phase::Closed => Stage::Closed,
+        },
+        user: session.user(),
+        vhost: session.vhost(),
+        client: session.client(),
+        mechanism: session.mechanism(),
+        login_succeeded: session.login_succeeded(),
+        refused_login: session.refused_login(),
     }
-}
-
-/// The event sources that are ready.
-#[derive(Default)]
-struct Readiness {
-    input: bool,
-    inbox: bool,
-    timer: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
@@ -249,13 +166,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.client.follow_event_bindings(&self.session, false);
             let is_reading = self.client_is_reading();
             self.client.set_reading(is_reading);
+            let has_messages = !messages.is_empty();
             for message in messages.drain(..) {
                 self.handle_message(message);
             }
-            if ready.input {
-                self.last_read = now;
-            }
-            if ready.input || ready.inbox || ready.timer {
+            if ready.input || has_messages || ready.timer {
                 self.process_input();
             }
             self.client.flush();
@@ -276,20 +191,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.client.dispatch_outcomes(&mut self.session);
             let before = self.session.out().len();
             self.client.deliver_from_streams(&mut self.session);
-            (self.output).record_deliveries(self.session.out().len() - before);
+            (self.socket).record_deliveries(self.session.out().len() - before);
             self.session.flush_confirms();
             self.client.update_usage(&self.session);
             self.report_counters(now);
+            self.track_phase();
             if ready.timer
                 && let Some(reason) = self.check_timeouts()
             {
                 return LoopEnd::Aborted(reason);
             }
-            self.track_phase();
             if self.is_finished() {
                 return LoopEnd::Finished;
             }
-            if self.eof {
+            if self.socket.is_at_eof() {
                 return LoopEnd::Eof;
             }
         }
@@ -297,19 +212,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Adds the session's new counts to the node's counters.
     fn report_counters(&mut self, now: Instant) {
-        let new = self.traffic.total - self.reported_traffic;
-        if new.received + new.sent > 0 {
-            self.handles.registry.count_bytes(new.received, new.sent);
-            self.reported_traffic = self.traffic.total;
-        }
+        self.socket.report_traffic(&self.handles.registry);
         self.report_memory();
-        let counts = self.session.counts();
-        if counts != self.reported {
-            self.handles
-                .counters
-                .count_messages(counts - self.reported, now);
+        if self.lifecycle.report_counts(self.session.counts(), now) {
             self.client.publisher().count_traffic(now);
-            self.reported = counts;
         }
     }
 
@@ -321,14 +227,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if !self.client_is_reading() {
             bytes += self.session.out().len() as u64;
         }
-        if bytes != self.reported_bytes {
-            let before = std::mem::replace(&mut self.reported_bytes, bytes);
-            self.handles.alarms.account_memory(before, bytes);
-        }
+        self.lifecycle.report_memory(bytes);
     }
 
     fn tick(&mut self, now: Instant) {
-        for _ in 0..self.traffic.tick(now) {
+        for _ in 0..self.socket.tick(now) {
             self.session.sample_counts();
         }
     }
@@ -337,7 +240,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn status(&mut self, detail: ConnectionDetail) -> ConnectionStatus {
         let now = Instant::now();
         self.tick(now);
-        let (recent, over) = self.traffic.recent(now);
+        let (of_socket, over) = self.socket.status(self.session.out(), now);
         let mut stats = MessageStats::new();
         let mut channels = Vec::new();
         for status in self.session.channels() {
@@ -360,30 +263,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 });
             }
         }
-        let state = match self.session.phase() {
-            Phase::Ending | Phase::Closing | Phase::Closed => "closing",
-            Phase::Header
-            | Phase::StartOk
-            | Phase::Login
-            | Phase::TuneOk
-            | Phase::Open
-            | Phase::Running => {
-                if self.blocked_since.is_some() {
-                    "blocked"
-                } else {
-                    "running"
-                }
-            }
-        };
-        let traffic = self.traffic.total;
+        let state = view(&self.session)
+            .stage
+            .state(self.blocked_since.is_some());
         ConnectionStatus {
             state: state.to_owned(),
             channel_count: self.session.channel_count() as u64,
-            received: count_and_rate(traffic.received, recent.received, over),
-            sent: count_and_rate(traffic.sent, recent.sent, over),
-            reads: traffic.reads,
-            writes: traffic.writes,
-            pending: self.pending_output() as u64,
             stats,
             channels,
             consumers: if detail == ConnectionDetail::Consumers {
@@ -391,6 +276,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             } else {
                 Vec::new()
             },
+            ..of_socket
         }
     }
 
@@ -411,12 +297,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     fn pending_output(&mut self) -> usize {
-        self.output.pending(self.session.out())
+        self.socket.pending(self.session.out())
     }
 
     /// Returns whether the client is keeping up with its output.
     fn client_is_reading(&mut self) -> bool {
-        self.pending_output() < WRITE_HIGH
+        self.socket.client_is_reading(self.session.out())
     }
 
     /// Returns whether the session is closed and all output has been written.
@@ -427,10 +313,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns whether to read from the socket. While publishing is blocked, reading continues
     /// until the buffer is full, so that a disconnect is noticed.
     fn wants_input(&mut self) -> bool {
-        !self.eof
-            && self.client.publisher().has_room()
-            && self.output.pending_responses(self.session.out()) < WRITE_MAX
-            && self.read.len() < self.read_max()
+        let read_max = self.read_max();
+        self.client.publisher().has_room() && self.socket.has_room(self.session.out(), read_max)
     }
 
     /// Returns the limit on unprocessed bytes in the read buffer: a complete single-frame publish
@@ -448,49 +332,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn wait(&mut self, messages: &mut Vec<InboxMessage>) -> io::Result<Readiness> {
         let wants_input = self.wants_input();
         let is_reading = self.client_is_reading();
-        let deadline = self.next_deadline();
-        if self.timer.deadline() != deadline {
-            self.timer.as_mut().reset(deadline);
-        }
-        if wants_input {
-            let spare = self.read.capacity() - self.read.len();
-            if spare < self.read_size / 2 {
-                self.read.reserve(self.read_size);
-            }
-        }
+        self.socket.set_deadline(self.next_deadline());
         poll_fn(|cx| {
-            let mut ready = Readiness::default();
-            let wrote = self
-                .output
-                .poll_write(&mut self.stream, self.session.out(), cx)?;
-            if wrote.writes > 0 {
-                self.traffic.total.sent += wrote.bytes;
-                self.traffic.total.writes += wrote.writes;
-                self.last_write = Instant::now();
-            }
-            if wants_input {
-                match pin!(self.stream.read_buf(&mut self.read)).poll(cx) {
-                    Poll::Ready(Ok(0)) => {
-                        self.eof = true;
-                        ready.input = true;
-                    }
-                    Poll::Ready(Ok(n)) => {
-                        self.traffic.total.received += n as u64;
-                        self.traffic.total.reads += 1;
-                        ready.input = true;
-                    }
-                    Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                    Poll::Pending => {}
-                }
-            }
-            ready.inbox = self.inbox.poll_take(is_reading, messages, cx);
+            let ready = self.socket.poll(self.session.out(), wants_input, cx)?;
+            let has_messages = self.inbox.poll_take(is_reading, messages, cx);
             if !is_reading {
                 // Deferring a delivery does not end the wait.
                 self.report_memory();
             }
-            ready.timer = self.timer.as_mut().poll(cx).is_ready();
             let is_awaited = !is_reading || self.session.phase() == Phase::Closed;
-            if ready.input || ready.inbox || ready.timer || (wrote.drained && is_awaited) {
+            if ready.input || has_messages || ready.timer || (ready.drained && is_awaited) {
                 Poll::Ready(Ok(ready))
             } else {
                 Poll::Pending
@@ -510,7 +361,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             InboxMessage::Queue(ToSession::Deliveries(deliveries)) => {
                 let before = session.out().len();
                 client.handle_deliveries(session, &deliveries);
-                self.output.record_deliveries(session.out().len() - before);
+                self.socket.record_deliveries(session.out().len() - before);
             }
             InboxMessage::Queue(ToSession::Published {
                 shard,
@@ -542,7 +393,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 let (before, head) = (session.out().len(), &reply.head);
                 // Other inbox messages flush waiting replies into the output, and unlike
                 // deliveries, replies are not bounded by credit.
-                if (self.output.pending(session.out()) as u64) < replies::WAITING_BYTES_MAX {
+                if (self.socket.pending(session.out()) as u64) < replies::WAITING_BYTES_MAX {
                     session.deliver_reply(
                         reply.consumer,
                         &head.address,
@@ -550,12 +401,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                         &reply.body,
                     );
                 }
-                self.output.record_deliveries(session.out().len() - before);
+                self.socket.record_deliveries(session.out().len() - before);
             }
-            InboxMessage::LoginChecked(verdict) => {
-                self.handshake_since = Instant::now();
-                session.complete_login(verdict, client);
-            }
+            InboxMessage::LoginChecked(verdict) => session.complete_login(verdict, client),
             InboxMessage::Stream(event) => client.handle_stream_event(*event),
             InboxMessage::RetryRequest(id) => client.retry_request(session, id),
             InboxMessage::NodeLost(node) => client.node_lost(session, node),
@@ -569,6 +417,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
             InboxMessage::Close(reason) => session.force_close(&reason, client),
+            // AMQP consumers belong to no consumer group.
+            InboxMessage::ConsumerGroupChanged => {}
             // Handled above.
             InboxMessage::Describe(..) => {}
             InboxMessage::UserDeleted(user) => client.user_deleted(session, &user),
@@ -582,13 +432,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Passes buffered input to the session.
     fn process_input(&mut self) {
         let was_blocked = self.client.take_replay_wait() || self.blocked_since.is_some();
-        if !self.read.is_empty() || was_blocked {
-            let before = self.read.len();
+        let before = self.socket.input().len();
+        if before > 0 || was_blocked {
             if was_blocked {
                 self.session.resume(&mut self.client);
             }
-            let done = self.session.input(&self.read, &mut self.client);
-            self.read.advance(done);
+            let done = self.session.input(self.socket.input(), &mut self.client);
+            self.socket.consume(done);
             // If complete frames remain, the session is waiting for the timer or for an inbox
             // message.
             let is_blocked =
@@ -598,9 +448,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if is_blocked && let Some(reason) = self.handles.alarms.alarm_reason() {
                 self.session.set_blocked(Some(reason));
             }
-            if before >= self.read_size && self.read_size < READ_MAX {
-                self.read_size *= 2;
-            }
         }
     }
 
@@ -608,106 +455,46 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.blocked_since.is_some() || self.client.awaits_replay {
             return Instant::now() + BLOCKED_RETRY_DELAY;
         }
-        match self.session.phase() {
-            Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open => {
-                self.handshake_since + HANDSHAKE_TIMEOUT
-            }
-            // The client is waiting for the server, so the handshake timeout does not run.
-            Phase::Login => Instant::now() + HANDSHAKE_TIMEOUT,
-            Phase::Ending => self.closing_since() + CLEANUP_TIMEOUT,
-            Phase::Closing | Phase::Closed => self.closing_since() + CLOSE_TIMEOUT,
-            Phase::Running => {
-                let heartbeat = match self.session.heartbeat_s() {
-                    0 => Instant::now() + Duration::from_secs(3600),
-                    seconds => {
-                        let interval = Duration::from_secs(seconds.into());
-                        (self.last_write + interval / 2).min(self.last_read + 2 * interval)
-                    }
-                };
-                let consumer_check = self.client.consumer_check_deadline(&self.session);
-                let deadlines = self
-                    .client
-                    .next_deadline()
-                    .into_iter()
-                    .chain(consumer_check);
-                deadlines.fold(heartbeat, Instant::min)
-            }
-        }
-    }
-
-    fn closing_since(&self) -> Instant {
-        self.closing.map_or_else(Instant::now, |(_, since)| since)
+        self.lifecycle.deadline().unwrap_or_else(|| {
+            let heartbeat = self.socket.heartbeat_deadline(self.session.heartbeat_s());
+            let consumer_check = self.client.consumer_check_deadline(&self.session);
+            let deadlines = self
+                .client
+                .next_deadline()
+                .into_iter()
+                .chain(consumer_check);
+            deadlines.fold(heartbeat, Instant::min)
+        })
     }
 
     /// Sends heartbeats and enforces timeouts. Returns a reason if the connection must end.
     fn check_timeouts(&mut self) -> Option<String> {
-        let now = Instant::now();
-        match self.session.phase() {
-            Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open
-                if now >= self.handshake_since + HANDSHAKE_TIMEOUT =>
-            {
-                Some("handshake timed out".into())
-            }
-            // A client that fills the read buffer during login is no longer read from, so its
-            // disconnect would go unnoticed.
-            Phase::Login => (!self.wants_input())
-                .then(|| "the client sent too much data before its login completed".into()),
-            Phase::Ending => (now >= self.closing_since() + CLEANUP_TIMEOUT)
-                .then(|| "timed out waiting for queues to release the connection".into()),
-            Phase::Closing | Phase::Closed => (now >= self.closing_since() + CLOSE_TIMEOUT)
-                .then(|| "timed out waiting for connection.close-ok".into()),
-            Phase::Running if self.session.heartbeat_s() > 0 => {
-                let interval = Duration::from_secs(self.session.heartbeat_s().into());
-                // Missed heartbeats do not count while the server is not reading from the client.
-                if now >= self.last_read + 2 * interval && self.wants_input() {
-                    return Some(format!(
-                        "missed heartbeats from client, timeout: {}s",
-                        self.session.heartbeat_s()
-                    ));
-                }
-                if now >= self.last_write + interval / 2 {
-                    if self.pending_output() == 0 {
-                        self.session.heartbeat();
-                    }
-                    self.last_write = now;
-                }
-                if now >= self.last_read + 2 * interval {
-                    self.last_read = now;
-                }
-                None
-            }
-            Phase::Header | Phase::StartOk | Phase::TuneOk | Phase::Open | Phase::Running => None,
+        let (wants_input, heartbeat_s) = (self.wants_input(), self.session.heartbeat_s());
+        if self.session.phase() != Phase::Running {
+            return self.lifecycle.check_timeout(wants_input);
         }
+        let is_due = (self.socket).check_heartbeats(self.session.out(), heartbeat_s, wants_input);
+        if is_due == Ok(true) {
+            self.session.heartbeat();
+        }
+        is_due.err()
     }
 
     fn track_phase(&mut self) {
-        let phase = self.session.phase();
-        if matches!(phase, Phase::Ending | Phase::Closing | Phase::Closed)
-            && self.closing.is_none_or(|(previous, _)| previous != phase)
-        {
-            self.closing = Some((phase, Instant::now()));
-        }
-        if !self.login_reported
-            && let Some(succeeded) = self.session.login_succeeded()
-        {
-            self.login_reported = true;
-            self.report_login(succeeded);
-        }
-        if !self.registered && self.session.phase() == Phase::Running {
-            self.registered = true;
-            self.handles.registry.insert(
-                self.client.number(),
-                &self.session,
-                self.client.principal(),
-                &self.origin,
-                self.sender.clone(),
-                self.kill.clone(),
-            );
-            self.handles
-                .counters
-                .churn
-                .count(ChurnEvent::ConnectionOpened, 1);
-            self.report_opened();
+        let view = view(&self.session);
+        if self.lifecycle.track(&view) {
+            let (channel_max, frame_max) = self.session.negotiated_limits();
+            let negotiated = ConnectionInfo {
+                is_external_user: !self.client.principal().is_internal(),
+                client_properties: self.session.client_properties().to_vec(),
+                channel_max,
+                frame_max,
+                heartbeat_s: self.session.heartbeat_s(),
+                ..ConnectionInfo::default()
+            };
+            self.lifecycle.open(&view, negotiated);
+            self.client.start_logging(&self.session);
+            self.client.start_events(&self.session);
         }
     }
 }

@@ -24,6 +24,7 @@ impl Conversion {
     pub(super) fn convert_network(&mut self) -> Result<(), Failure> {
         let has_tls = self.convert_tls()?;
         self.convert_amqp_listeners(has_tls)?;
+        self.convert_stream_listeners(has_tls)?;
         self.convert_http_listeners(has_tls)?;
         self.convert_nodes();
         Ok(())
@@ -112,6 +113,34 @@ impl Conversion {
             addresses if addresses.is_empty() => {}
             addresses if has_tls => self.set("amqp.tls_listen", addresses),
             _ => (tls.into_iter()).for_each(|setting| self.skip(setting, NO_CERTIFICATE)),
+        }
+        Ok(())
+    }
+
+    /// Converts the settings of the stream plugin. Any of them shows that the plugin is in use.
+    fn convert_stream_listeners(&mut self, has_tls: bool) -> Result<(), Failure> {
+        let plain = self.settings.take_under("stream.listeners.tcp");
+        let tls = self.settings.take_under("stream.listeners.ssl");
+        let mut is_used = !tls.is_empty();
+        match listen_addresses(&tls)? {
+            addresses if addresses.is_empty() => {}
+            addresses if has_tls => self.set("stream.tls_listen", addresses),
+            _ => (tls.into_iter()).for_each(|setting| self.skip(setting, NO_CERTIFICATE)),
+        }
+        if let Some(setting) = self.settings.take("stream.advertised_host") {
+            self.convert_text(setting, "stream.advertised_host");
+            is_used = true;
+        }
+        for key in ["stream.advertised_port", "stream.advertised_tls_port"] {
+            if let Some(setting) = self.settings.take(key) {
+                self.set(key, i64::from(setting.port()?));
+                is_used = true;
+            }
+        }
+        if !plain.is_empty() {
+            self.set("stream.listen", listen_addresses(&plain)?);
+        } else if is_used {
+            self.set("stream.listen", vec![format!("{ANY_ADDRESS}:5552")]);
         }
         Ok(())
     }

@@ -231,12 +231,15 @@ const REASONS: &[(&[&str], &str)] = &[
             "web_mqtt.",
             "stomp.",
             "web_stomp.",
-            "stream.",
             "amqp1_0.",
             "session_max",
             "link_max",
         ],
-        "Warren speaks only AMQP 0-9-1",
+        "Warren speaks only AMQP 0-9-1 and the stream protocol",
+    ),
+    (
+        &["stream."],
+        "it has no equivalent among the keys of [stream]",
     ),
     (
         &["event_exchange."],
@@ -247,11 +250,7 @@ const REASONS: &[(&[&str], &str)] = &[
         "Warren's shovels and upstreams take all their options from their parameters",
     ),
     (
-        &[
-            "tracing.",
-            "trust_store.",
-            "message_interceptors.",
-        ],
+        &["tracing.", "trust_store.", "message_interceptors."],
         "Warren has no such plugin",
     ),
 ];

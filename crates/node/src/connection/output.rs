@@ -3,11 +3,14 @@
 //! The flush is required because a stream may buffer bytes that it has accepted, as TLS does while
 //! its socket is full, and sends them only when polled again.
 
-use super::WRITE_HIGH;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::AsyncWrite;
+
+/// With this much pending output, the client is considered not to be reading, and its deliveries
+/// wait.
+pub(super) const WRITE_HIGH: usize = 512 * 1024;
 
 /// Tracks how much of a session's output buffer has been written. The session appends to the
 /// buffer, and only this type removes bytes from its front.

@@ -1,0 +1,237 @@
+//! A client's socket, whatever its protocol: the read buffer, the output, heartbeats, and the timer
+//! of the connection's task.
+
+use super::output::{Output, WRITE_HIGH};
+use super::registry::Registry;
+use crate::stats::connection::ConnectionStatus;
+use crate::stats::meter::{Meter, count_and_rate};
+use bytes::{Buf, BytesMut};
+use std::io;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::time::{Instant, Sleep};
+
+/// The initial read buffer size. It grows while reads fill the buffer.
+const READ_MIN: usize = 8 * 1024;
+pub(super) const READ_MAX: usize = 256 * 1024;
+/// Reading stops while this much of the pending output consists of responses to the client's
+/// requests.
+const WRITE_MAX: usize = 8 * 1024 * 1024;
+
+/// The socket of one connection. The protocol's session owns the output buffer, which the methods
+/// receive as `out`.
+pub(super) struct ClientSocket<S> {
+    stream: S,
+    read: BytesMut,
+    read_size: usize,
+    output: Output,
+    /// Whether the client has closed its side of the socket.
+    eof: bool,
+    last_read: Instant,
+    last_write: Instant,
+    timer: Pin<Box<Sleep>>,
+    traffic: Meter<SocketTraffic>,
+    reported_traffic: SocketTraffic,
+}
+
+/// What a poll of the socket found.
+#[derive(Default)]
+pub(super) struct Readiness {
+    /// Bytes have arrived, or the client has closed its side.
+    pub(super) input: bool,
+    /// The last pending byte of the output was written.
+    pub(super) drained: bool,
+    /// The deadline has passed.
+    pub(super) timer: bool,
+}
+
+/// Byte and system call counts of a connection.
+#[derive(Clone, Copy, Default)]
+struct SocketTraffic {
+    received: u64,
+    sent: u64,
+    reads: u64,
+    writes: u64,
+}
+
+impl std::ops::Sub for SocketTraffic {
+    type Output = Self;
+
+    fn sub(self, earlier: Self) -> Self {
+        Self {
+            received: self.received - earlier.received,
+            sent: self.sent - earlier.sent,
+            reads: self.reads - earlier.reads,
+            writes: self.writes - earlier.writes,
+        }
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
+    pub(super) fn new(stream: S) -> Self {
+        let now = Instant::now();
+        Self {
+            stream,
+            read: BytesMut::new(),
+            read_size: READ_MIN,
+            output: Output::default(),
+            eof: false,
+            last_read: now,
+            last_write: now,
+            timer: Box::pin(tokio::time::sleep_until(now)),
+            traffic: Meter::new(now),
+            reported_traffic: SocketTraffic::default(),
+        }
+    }
+
+    pub(super) fn into_stream(self) -> S {
+        self.stream
+    }
+
+    /// Sets the deadline of the following polls.
+    pub(super) fn set_deadline(&mut self, deadline: Instant) {
+        if self.timer.deadline() != deadline {
+            self.timer.as_mut().reset(deadline);
+        }
+    }
+
+    /// Writes pending output, reads once if `wants_input`, and checks the deadline.
+    pub(super) fn poll(
+        &mut self,
+        out: &mut Vec<u8>,
+        wants_input: bool,
+        cx: &mut Context<'_>,
+    ) -> io::Result<Readiness> {
+        let wrote = self.output.poll_write(&mut self.stream, out, cx)?;
+        if wrote.writes > 0 {
+            self.traffic.total.sent += wrote.bytes;
+            self.traffic.total.writes += wrote.writes;
+            self.last_write = Instant::now();
+        }
+        Ok(Readiness {
+            input: wants_input && self.poll_read(cx)?.is_ready(),
+            drained: wrote.drained,
+            timer: self.timer.as_mut().poll(cx).is_ready(),
+        })
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.read.capacity() - self.read.len() < self.read_size / 2 {
+            self.read.reserve(self.read_size);
+        }
+        let read = std::task::ready!(pin!(self.stream.read_buf(&mut self.read)).poll(cx))?;
+        self.eof = read == 0;
+        self.traffic.total.received += read as u64;
+        self.traffic.total.reads += u64::from(read > 0);
+        self.last_read = Instant::now();
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns the bytes that the session has not processed.
+    pub(super) fn input(&self) -> &[u8] {
+        &self.read
+    }
+
+    /// Discards the first `bytes` of the input.
+    pub(super) fn consume(&mut self, bytes: usize) {
+        if self.read.len() >= self.read_size && self.read_size < READ_MAX {
+            self.read_size *= 2;
+        }
+        self.read.advance(bytes);
+    }
+
+    pub(super) fn is_at_eof(&self) -> bool {
+        self.eof
+    }
+
+    /// Returns whether there is room for more input, and for the responses to it.
+    pub(super) fn has_room(&self, out: &[u8], input_max: usize) -> bool {
+        !self.eof && self.has_room_for_responses(out) && self.read.len() < input_max
+    }
+
+    pub(super) fn has_room_for_responses(&self, out: &[u8]) -> bool {
+        self.output.pending_responses(out) < WRITE_MAX
+    }
+
+    /// Returns the number of bytes waiting to be written.
+    pub(super) fn pending(&self, out: &[u8]) -> usize {
+        self.output.pending(out)
+    }
+
+    /// Returns whether the client is keeping up with its output.
+    pub(super) fn client_is_reading(&self, out: &[u8]) -> bool {
+        self.pending(out) < WRITE_HIGH
+    }
+
+    /// Records that `bytes` bytes of deliveries were appended to the output.
+    pub(super) fn record_deliveries(&mut self, bytes: usize) {
+        self.output.record_deliveries(bytes);
+    }
+
+    /// Returns when [`Self::check_heartbeats`] is next due.
+    pub(super) fn heartbeat_deadline(&self, heartbeat_s: u16) -> Instant {
+        if heartbeat_s == 0 {
+            return Instant::now() + Duration::from_secs(3600);
+        }
+        let interval = Duration::from_secs(heartbeat_s.into());
+        (self.last_write + interval / 2).min(self.last_read + 2 * interval)
+    }
+
+    /// Returns whether a heartbeat must be sent, or the reason to give up on a silent client.
+    /// Missed heartbeats do not count while the server does not want input.
+    pub(super) fn check_heartbeats(
+        &mut self,
+        out: &[u8],
+        heartbeat_s: u16,
+        wants_input: bool,
+    ) -> Result<bool, String> {
+        if heartbeat_s == 0 {
+            return Ok(false);
+        }
+        let (now, interval) = (Instant::now(), Duration::from_secs(heartbeat_s.into()));
+        if now >= self.last_read + 2 * interval {
+            if wants_input {
+                return Err(format!(
+                    "missed heartbeats from client, timeout: {heartbeat_s}s"
+                ));
+            }
+            self.last_read = now;
+        }
+        let is_due = now >= self.last_write + interval / 2;
+        if is_due {
+            self.last_write = now;
+        }
+        Ok(is_due && self.pending(out) == 0)
+    }
+
+    /// Takes the samples that are due for rates, and returns how many it took.
+    pub(super) fn tick(&mut self, now: Instant) -> usize {
+        self.traffic.tick(now)
+    }
+
+    /// Adds the bytes that were transferred since the last call to the node's totals.
+    pub(super) fn report_traffic(&mut self, registry: &Registry) {
+        let new = self.traffic.total - self.reported_traffic;
+        if new.received + new.sent > 0 {
+            registry.count_bytes(new.received, new.sent);
+            self.reported_traffic = self.traffic.total;
+        }
+    }
+
+    /// Returns the socket's part of the connection's status, and the period that its rates cover.
+    pub(super) fn status(&mut self, out: &[u8], now: Instant) -> (ConnectionStatus, Duration) {
+        let (recent, over) = self.traffic.recent(now);
+        let traffic = self.traffic.total;
+        let status = ConnectionStatus {
+            received: count_and_rate(traffic.received, recent.received, over),
+            sent: count_and_rate(traffic.sent, recent.sent, over),
+            reads: traffic.reads,
+            writes: traffic.writes,
+            pending: self.pending(out) as u64,
+            ..ConnectionStatus::default()
+        };
+        (status, over)
+    }
+}

@@ -1,0 +1,361 @@
+//! The life of a connection, whatever its protocol: its session id and inbox, the timeouts of its
+//! handshake and close, its entry in the registry, its share of the node's counters, and the log
+//! and audit records of its login, its opening, and who closed it and why.
+//!
+//! A protocol's task describes its session with a [`SessionView`] after each iteration.
+
+use super::ConnectionHandles;
+use super::registry::{self, ClientProtocol, ConnectionInfo, ConnectionOrigin};
+use crate::auth::audit::{self, Actor};
+use crate::auth::login::counts::LoginProtocol;
+use crate::cluster::inbox::InboxMessage;
+use crate::events::Event;
+use crate::spans;
+use crate::stats::churn::ChurnEvent;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
+use warren_model::SessionId;
+use warren_session::{CloseCause, CloseInitiator, MessageCounts};
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a closing connection waits for the client's response, or for the client to read the
+/// remaining output.
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a client's close may wait for its resources to be released. Slightly longer than the
+/// command timeout.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// The stages that the connections of all protocols pass through.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Stage {
+    /// The client has sent nothing that the protocol recognizes.
+    Connected,
+    /// The server waits for the client's next step of the handshake.
+    Handshake,
+    /// The client waits while the server checks its credentials.
+    Login,
+    Running,
+    /// The client has asked to close, and the server is finishing its work.
+    Ending,
+    /// The server has asked to close, and waits for the response.
+    Closing,
+    /// The socket can be closed once the output is written.
+    Closed,
+}
+
+impl Stage {
+    /// Returns the connection's state in the admin API.
+    pub(super) fn state(self, is_blocked: bool) -> &'static str {
+        match self {
+            Self::Ending | Self::Closing | Self::Closed => "closing",
+            _ if is_blocked => "blocked",
+            Self::Connected | Self::Handshake | Self::Login | Self::Running => "running",
+        }
+    }
+}
+
+/// The facts about a session that all protocols have. Names are empty until they are known.
+pub(super) struct SessionView<'a> {
+    pub(super) stage: Stage,
+    pub(super) user: &'a str,
+    pub(super) vhost: &'a str,
+    /// The client's name for its connection, or else its product.
+    pub(super) client: &'a str,
+    pub(super) mechanism: &'a str,
+    pub(super) login_succeeded: Option<bool>,
+    /// The reason why the login was refused.
+    pub(super) refused_login: Option<&'a str>,
+}
+
+/// The event that ended a connection's event loop.
+pub(super) enum LoopEnd {
+    /// The session has closed, and its output is written.
+    Finished,
+    /// The client closed its socket.
+    Eof,
+    /// Reading or writing failed.
+    Io(std::io::Error),
+    /// The node dropped the socket for this reason.
+    Aborted(String),
+}
+
+/// One connection's relation to the rest of the node.
+pub(super) struct Lifecycle {
+    handles: Arc<ConnectionHandles>,
+    protocol: ClientProtocol,
+    pub(super) id: SessionId,
+    pub(super) origin: ConnectionOrigin,
+    /// The sending end of the inbox.
+    pub(super) sender: mpsc::UnboundedSender<InboxMessage>,
+    /// Aborts this connection when notified.
+    kill: Arc<Notify>,
+    stage: Stage,
+    /// When the timeout of the handshake, or of the current closing stage, began.
+    since: Instant,
+    registered: bool,
+    /// Whether the login result has been counted and logged.
+    login_reported: bool,
+    /// The bytes last reported for the memory alarm.
+    reported_bytes: u64,
+    /// The session's message counts as last added to the node's counters.
+    reported_counts: MessageCounts,
+    /// The span of the whole connection, if traces are exported.
+    span: tracing::Span,
+}
+
+impl Lifecycle {
+    /// Registers the session of a connection that was just accepted, and returns its inbox.
+    pub(super) fn start(
+        handles: Arc<ConnectionHandles>,
+        protocol: ClientProtocol,
+        origin: ConnectionOrigin,
+    ) -> (Self, mpsc::UnboundedReceiver<InboxMessage>) {
+        let (sender, inbox) = mpsc::unbounded_channel();
+        let lifecycle = Self {
+            id: handles.messenger.register_session(sender.clone()),
+            handles,
+            protocol,
+            origin,
+            sender,
+            kill: Arc::default(),
+            stage: Stage::Connected,
+            since: Instant::now(),
+            registered: false,
+            login_reported: false,
+            reported_bytes: 0,
+            reported_counts: MessageCounts::default(),
+            span: tracing::Span::none(),
+        };
+        (lifecycle, inbox)
+    }
+
+    /// Completes when an operator's close has been ignored for too long.
+    pub(super) fn killed(&self) -> impl Future<Output = LoopEnd> + use<> {
+        let kill = self.kill.clone();
+        async move {
+            kill.notified().await;
+            LoopEnd::Aborted("closed by an operator; the client did not respond".to_owned())
+        }
+    }
+
+    /// Follows the session's stage. Returns true if the connection must now [`Self::open`].
+    pub(super) fn track(&mut self, session: &SessionView<'_>) -> bool {
+        let previous = std::mem::replace(&mut self.stage, session.stage);
+        // The time that the server spends on the login does not count against the client.
+        let restarts = previous == Stage::Login || self.stage != Stage::Handshake;
+        if previous != self.stage && restarts {
+            self.since = Instant::now();
+        }
+        if !self.login_reported
+            && let Some(succeeded) = session.login_succeeded
+        {
+            self.login_reported = true;
+            self.report_login(session, succeeded);
+        }
+        !self.registered && self.stage == Stage::Running
+    }
+
+    /// Returns when [`Self::check_timeout`] is due, unless the connection is running.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        match self.stage {
+            Stage::Connected | Stage::Handshake => Some(self.since + HANDSHAKE_TIMEOUT),
+            Stage::Login => Some(Instant::now() + HANDSHAKE_TIMEOUT),
+            Stage::Running => None,
+            Stage::Ending => Some(self.since + CLEANUP_TIMEOUT),
+            Stage::Closing | Stage::Closed => Some(self.since + CLOSE_TIMEOUT),
+        }
+    }
+
+    /// Returns a reason if the handshake or the close has taken too long.
+    pub(super) fn check_timeout(&self, wants_input: bool) -> Option<String> {
+        let is_overdue = self.deadline()? <= Instant::now();
+        let reason = match self.stage {
+            // A client that fills the read buffer during login is no longer read from, so its
+            // disconnect would go unnoticed.
+            Stage::Login if !wants_input => {
+                "the client sent too much data before its login completed"
+            }
+            Stage::Login | Stage::Running => return None,
+            _ if !is_overdue => return None,
+            Stage::Connected | Stage::Handshake => "handshake timed out",
+            Stage::Ending => "timed out waiting for queues to release the connection",
+            Stage::Closing | Stage::Closed => match self.protocol {
+                ClientProtocol::Amqp091 => "timed out waiting for connection.close-ok",
+                ClientProtocol::Stream => "timed out waiting for the response to Close",
+            },
+        };
+        Some(reason.to_owned())
+    }
+
+    /// Counts and logs the login result. A refused client is told only that the reason is in the
+    /// log.
+    fn report_login(&self, session: &SessionView<'_>, succeeded: bool) {
+        let (counted_as, label) = match self.protocol {
+            ClientProtocol::Amqp091 => (LoginProtocol::Amqp, "AMQP"),
+            ClientProtocol::Stream => (LoginProtocol::Stream, "stream"),
+        };
+        // Sessions opened by the HTTP API reuse a login that it has already counted.
+        if let Some(local) = self.origin.local {
+            self.handles.access.count_login(counted_as, succeeded);
+            self.handles.cluster.events.emit(|| {
+                let origin = &self.origin;
+                let error = (!succeeded).then(|| session.refused_login.unwrap_or_default());
+                Event::login(session.user, origin.peer, self.protocol.name(), error)
+                    .with("connection_name", registry::name(self.id.number, origin))
+                    .with("connection_type", "network")
+                    .with("auth_mechanism", session.mechanism)
+                    .with("ssl", origin.tls.is_some())
+                    .with_local(local)
+            });
+        }
+        if let Some(reason) = session.refused_login {
+            let actor = self.actor(session);
+            audit::login_refused(&actor, reason);
+            tracing::warn!(peer = %self.origin.peer, user = actor.user, client = session.client, reason, "{label} login refused");
+        }
+    }
+
+    /// Lists and logs a connection that has completed its handshake. `negotiated` has the details
+    /// that `session` lacks.
+    pub(super) fn open(&mut self, session: &SessionView<'_>, negotiated: ConnectionInfo) {
+        self.registered = true;
+        let info = ConnectionInfo {
+            number: self.id.number,
+            protocol: self.protocol,
+            user: session.user.to_owned(),
+            vhost: session.vhost.to_owned(),
+            mechanism: session.mechanism.to_owned(),
+            ..negotiated
+        };
+        let (inbox, kill) = (self.sender.clone(), self.kill.clone());
+        (self.handles.registry).insert(info, &self.origin, inbox, kill);
+        (self.handles.counters.churn).count(ChurnEvent::ConnectionOpened, 1);
+        let actor = self.actor(session);
+        audit::connected(&actor, session.vhost, session.client);
+        self.span = spans::connection(&actor.user, session.vhost, &actor.peer);
+        tracing::info!(
+            peer = %self.origin.peer,
+            user = session.user,
+            vhost = session.vhost,
+            client = session.client,
+            session = %self.id,
+            "connection opened"
+        );
+    }
+
+    /// Reports the message data that this connection holds, for the memory alarm.
+    pub(super) fn report_memory(&mut self, bytes: u64) {
+        if bytes != self.reported_bytes {
+            let before = std::mem::replace(&mut self.reported_bytes, bytes);
+            self.handles.alarms.account_memory(before, bytes);
+        }
+    }
+
+    /// Adds the session's new counts to the node's counters. Returns whether there were any.
+    pub(super) fn report_counts(&mut self, counts: MessageCounts, now: Instant) -> bool {
+        let before = std::mem::replace(&mut self.reported_counts, counts);
+        if counts != before {
+            self.handles.counters.count_messages(counts - before, now);
+        }
+        counts != before
+    }
+
+    /// Removes the connection from the registry, before its session releases its resources.
+    pub(super) fn withdraw(&mut self) {
+        self.report_memory(0);
+        if self.handles.registry.remove(self.id.number) {
+            (self.handles.counters.churn).count(ChurnEvent::ConnectionClosed, 1);
+        }
+    }
+
+    /// Unregisters the session, and logs its end. `close` is the first close that either side sent.
+    /// Many clients then drop the socket instead of completing the exchange, which must not be
+    /// mistaken for their own decision.
+    pub(super) fn finish(self, session: &SessionView<'_>, close: Option<CloseCause>, end: LoopEnd) {
+        self.handles.messenger.unregister_session(self.id);
+        let (success_code, forced_code) = match self.protocol {
+            ClientProtocol::Amqp091 => (200, warren_protocol::CONNECTION_FORCED),
+            ClientProtocol::Stream => (warren_stream_protocol::ResponseCode::Ok as u16, 0),
+        };
+        let is_orderly = close.is_some();
+        let cause = close.unwrap_or_else(|| end.into_cause(self.protocol));
+        let (closed_by, is_normal) = match cause.initiator {
+            CloseInitiator::Client => (
+                "client",
+                is_orderly && [0, success_code].contains(&cause.code),
+            ),
+            CloseInitiator::Server => (
+                "broker",
+                cause.code == forced_code && self.handles.cluster.local.is_stopping(),
+            ),
+        };
+        macro_rules! log {
+            ($level:ident, $message:literal) => {
+                tracing::$level!(
+                    peer = %self.origin.peer,
+                    user = session.user,
+                    vhost = session.vhost,
+                    client = session.client,
+                    session = %self.id,
+                    closed_by,
+                    code = (cause.code != 0).then_some(cause.code),
+                    reason = cause.text,
+                    $message
+                )
+            };
+        }
+        if self.registered {
+            let is_by_client = cause.initiator == CloseInitiator::Client;
+            let reason = if is_normal && is_by_client {
+                "closed"
+            } else {
+                &cause.text
+            };
+            self.span.record("reason", reason);
+            audit::disconnected(&self.actor(session), session.vhost, reason);
+            if is_normal {
+                log!(info, "connection closed");
+            } else {
+                log!(warn, "connection closed");
+            }
+            return;
+        }
+        // A load balancer's check connects and sends nothing. A refused login is already logged.
+        let is_probe =
+            session.stage == Stage::Connected && cause.initiator == CloseInitiator::Client;
+        if is_probe || is_normal || session.refused_login.is_some() {
+            log!(debug, "connection closed before it was opened");
+        } else {
+            log!(warn, "connection closed before it was opened");
+        }
+    }
+
+    /// Returns the client's identity for the audit log.
+    fn actor(&self, session: &SessionView<'_>) -> Actor {
+        Actor {
+            user: session.user.to_owned(),
+            peer: self.origin.peer.to_string(),
+            via: self.protocol.audit_name(),
+        }
+    }
+}
+
+impl LoopEnd {
+    /// Explains the end of a connection on which neither side sent a close.
+    fn into_cause(self, protocol: ClientProtocol) -> CloseCause {
+        let close = match protocol {
+            ClientProtocol::Amqp091 => "connection.close",
+            ClientProtocol::Stream => "a Close frame",
+        };
+        match self {
+            Self::Finished => CloseCause::by_server(0, "login refused"),
+            Self::Eof => {
+                CloseCause::by_client(0, format!("client closed the socket without {close}"))
+            }
+            Self::Io(error) => CloseCause::by_client(0, format!("socket failed: {error}")),
+            Self::Aborted(reason) => CloseCause::by_server(0, reason),
+        }
+    }
+}

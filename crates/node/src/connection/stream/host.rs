@@ -1,0 +1,578 @@
+//! The node's side of a stream protocol session: its login, its permissions, and the operations
+//! that it has started.
+//!
+//! An operation that must wait is a future that yields a [`Completion`]. The connection's task
+//! polls these futures itself, so they end with the connection.
+
+use super::appends::{AppendResult, Appends};
+use super::definitions::Definitions;
+use super::groups::Membership;
+use super::readers::{Fetched, Readers};
+use crate::auth::audit::{self, Actor};
+use crate::auth::limits::CountedConnection;
+use crate::auth::permissions::Access;
+use crate::auth::principal::Principal;
+use crate::connection::ConnectionHandles;
+use crate::connection::registry::{ClientProtocol, ConnectionOrigin};
+use crate::streams::{StreamAppend, StreamError, StreamSession, super_streams};
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::time::Instant;
+use warren_model::stream::{Amqp10Entry, StreamFilter, StreamStart, SubBatch};
+use warren_model::{Refusal, SessionId};
+use warren_routing::{Publish, Route, STREAM, Table};
+use warren_stream_protocol::{
+    Filter, Host, LoginRefusal, Permission, Phase, PublishedEntry, Reply, Request, Resource,
+    ResponseCode, Session, Start, StreamKey, StreamStats, SubscriptionKey,
+};
+
+/// The result of an operation.
+pub(super) enum Completion {
+    Login(Result<Principal, String>),
+    /// The authorization backend has answered.
+    Authorized,
+    Appended(u64, AppendResult),
+    Queried(u64, Result<Reply, StreamError>),
+    /// A stream or super stream was created or deleted.
+    Defined(u64, Result<(), ResponseCode>),
+    Fetched(Box<Fetched>),
+    Joined(SubscriptionKey, Result<(), ResponseCode>),
+    SteppedDown(SubscriptionKey),
+    StreamDeleted(StreamKey),
+    /// The operation has no result.
+    Nothing,
+}
+
+pub(super) struct StreamHost {
+    pub(super) handles: Arc<ConnectionHandles>,
+    pub(super) id: SessionId,
+    peer: SocketAddr,
+    certificate_user: Option<String>,
+    /// The user who has logged in. Until then, it is a user without a name or permissions.
+    pub(super) principal: Principal,
+    /// Whether the authorization backend is being asked.
+    is_asking: bool,
+    vhost: String,
+    /// This connection's entry in the usage counts, while it is open.
+    usage: Option<CountedConnection>,
+    /// Since when this node has been without its lease.
+    unroutable_since: Option<Instant>,
+    /// Opened on first use.
+    streams: Option<StreamSession>,
+    /// The operations that must finish before the client's Close is answered.
+    operations: FuturesUnordered<BoxFuture<'static, Completion>>,
+    appends: Appends,
+    watched: BTreeSet<StreamKey>,
+    deletions: FuturesUnordered<BoxFuture<'static, StreamKey>>,
+    pub(super) readers: Readers,
+    pub(super) memberships: BTreeMap<SubscriptionKey, Membership>,
+}
+
+impl StreamHost {
+    pub(super) fn new(
+        handles: Arc<ConnectionHandles>,
+        id: SessionId,
+        origin: &ConnectionOrigin,
+    ) -> Self {
+        Self {
+            handles,
+            id,
+            peer: origin.peer,
+            certificate_user: origin.tls.as_ref().and_then(|tls| tls.user.clone()),
+            principal: Principal::internal(""),
+            is_asking: false,
+            vhost: String::new(),
+            usage: None,
+            unroutable_since: None,
+            streams: None,
+            operations: FuturesUnordered::new(),
+            appends: Appends::default(),
+            watched: BTreeSet::new(),
+            deletions: FuturesUnordered::new(),
+            readers: Readers::default(),
+            memberships: BTreeMap::new(),
+        }
+    }
+
+    /// Checks the lease and the credentials at the start of an iteration.
+    pub(super) fn refresh(&mut self, session: &mut Session, now: Instant) {
+        let is_routable = self.handles.cluster.metadata().may_route();
+        self.unroutable_since = (!is_routable).then(|| self.unroutable_since.unwrap_or(now));
+        if self.principal.expires_at().is_some_and(|at| now >= at) {
+            session.abort("credential expired", self);
+        }
+        // Its group may soon have another active member.
+        if !self.memberships.is_empty()
+            && let Err(reason) = self.may_look_up()
+        {
+            session.abort(&reason, self);
+        }
+    }
+
+    /// Appends the results of the operations that have finished.
+    pub(super) fn poll_completions(&mut self, done: &mut Vec<Completion>, cx: &mut Context<'_>) {
+        (self.appends).poll(cx, |ticket, result| {
+            done.push(Completion::Appended(ticket, result))
+        });
+        while let Poll::Ready(Some(stream)) = self.deletions.poll_next_unpin(cx) {
+            done.push(Completion::StreamDeleted(stream));
+        }
+        while let Poll::Ready(Some(completion)) = self.operations.poll_next_unpin(cx) {
+            done.push(completion);
+        }
+        while let Poll::Ready(fetched) = self.readers.poll_fetched(cx) {
+            done.push(Completion::Fetched(Box::new(fetched)));
+        }
+    }
+
+    pub(super) fn complete(&mut self, session: &mut Session, completion: Completion) {
+        match completion {
+            Completion::Login(result) => self.complete_login(session, result),
+            Completion::Authorized => self.is_asking = false,
+            Completion::Appended(ticket, result) => {
+                let result = result.map_err(|error| self.code_for(session, &error));
+                session.confirm(ticket, result.as_deref().map_err(|code| *code));
+            }
+            Completion::Queried(ticket, result) => {
+                let result = match result {
+                    // Of the queries, only the one for a stored offset can find nothing.
+                    Ok(Reply::Done) => Err(ResponseCode::NoOffset),
+                    result => result.map_err(|error| self.code_for(session, &error)),
+                };
+                session.reply(ticket, result);
+            }
+            Completion::Defined(ticket, result) => {
+                session.reply(ticket, result.map(|()| Reply::Done))
+            }
+            Completion::Fetched(fetched) => {
+                if let Some((key, result)) = self.readers.accept(*fetched) {
+                    let result = result.map_err(|error| self.code_for(session, &error));
+                    session.subscribed(key, result, self);
+                }
+            }
+            Completion::Joined(key, result) => {
+                session.subscribed(key, result, self);
+                self.update_role(session, key);
+            }
+            Completion::SteppedDown(key) => {
+                session.stepped_down(key);
+                self.update_role(session, key);
+            }
+            Completion::StreamDeleted(stream) => {
+                self.watched.remove(&stream);
+                session.stream_deleted(stream, self);
+            }
+            Completion::Nothing => {}
+        }
+    }
+
+    fn complete_login(&mut self, session: &mut Session, result: Result<Principal, String>) {
+        let result = result.map(|principal| {
+            let name = principal.name().to_owned();
+            // The session refuses a renewal for another user.
+            if session.phase() == Phase::Login || name == session.user() {
+                self.principal = principal;
+            }
+            name
+        });
+        let code = ResponseCode::AuthenticationFailed;
+        session.complete_login(result.map_err(|reason| LoginRefusal { code, reason }), self);
+    }
+
+    /// Returns the code for a failed operation. If the outcome is unknown, the connection ends.
+    fn code_for(&mut self, session: &mut Session, error: &StreamError) -> ResponseCode {
+        match error {
+            StreamError::NotFound => ResponseCode::StreamNotFound,
+            StreamError::Unavailable => ResponseCode::StreamUnavailable,
+            StreamError::Refused(_) => ResponseCode::PreconditionFailed,
+            StreamError::Closed => {
+                session.abort(&error.to_string(), self);
+                ResponseCode::StreamUnavailable
+            }
+        }
+    }
+
+    /// Delivers fetched entries until the output has `output_max` bytes. Returns the number of
+    /// messages.
+    pub(super) fn deliver(&mut self, session: &mut Session, output_max: usize) -> u64 {
+        let has_lease = self.unroutable_since.is_none();
+        let may_receive = |key| has_lease || !self.memberships.contains_key(&key);
+        self.readers.deliver(session, output_max, may_receive)
+    }
+
+    /// Returns whether every operation has finished.
+    pub(super) fn is_idle(&self) -> bool {
+        self.operations.is_empty() && self.appends.is_empty()
+    }
+
+    pub(super) fn release_usage(&mut self) {
+        if let Some(used) = self.usage.take() {
+            self.handles.access.usage.close(used);
+            self.handles.access.usage_changed();
+        }
+    }
+
+    pub(super) fn user_deleted(&mut self, session: &mut Session) {
+        if self.principal.is_internal() {
+            session.abort(&format!("user '{}' is deleted", session.user()), self);
+        }
+    }
+
+    pub(super) fn vhost_deleted(&mut self, session: &mut Session) {
+        session.abort(&format!("vhost '{}' is deleted", session.vhost()), self);
+    }
+
+    /// Handles a routing table snapshot, which reports no events.
+    pub(super) fn table_replaced(&mut self, session: &mut Session) {
+        let (has_user, has_vhost) = self.with_table(|table| {
+            let has_user = table.user(session.user()).is_some();
+            (has_user, table.vhost_exists(session.vhost()))
+        });
+        if !has_user && session.login_result().is_some() {
+            self.user_deleted(session);
+        }
+        if !has_vhost && session.phase() == Phase::Running {
+            self.vhost_deleted(session);
+        }
+        self.update_roles(session);
+    }
+
+    pub(super) fn start(&self, operation: impl Future<Output = Completion> + Send + 'static) {
+        self.operations.push(operation.boxed());
+    }
+
+    pub(super) fn streams(&mut self) -> &StreamSession {
+        (self.streams).get_or_insert_with(|| self.handles.streams.session())
+    }
+
+    pub(super) fn with_table<T>(&self, read: impl FnOnce(&Table) -> T) -> T {
+        read(&self.handles.cluster.metadata().table().read())
+    }
+
+    fn actor(&self) -> Actor {
+        Actor {
+            user: self.principal.name().to_owned(),
+            peer: self.peer.to_string(),
+            via: ClientProtocol::Stream.audit_name(),
+        }
+    }
+
+    /// Runs a login. For a renewal, it also learns the new permissions on what the connection uses,
+    /// because the session reviews them at once.
+    fn start_login(&self, login: impl Future<Output = Result<Principal, String>> + Send + 'static) {
+        let (cluster, vhost) = (self.handles.cluster.clone(), self.vhost.clone());
+        let (streams, is_renewal) = (self.watched.clone(), self.usage.is_some());
+        let login = async move {
+            let principal = login.await?;
+            let review = || {
+                let table = cluster.metadata().table().read();
+                for stream in streams.iter().filter_map(|key| table.queue_by_id(key.id)) {
+                    principal.allows(&table, &vhost, Access::Read, "queue", stream.name);
+                    principal.allows(&table, &vhost, Access::Write, "queue", stream.name);
+                }
+                principal.check_vhost(&table, &vhost)
+            };
+            if is_renewal {
+                principal
+                    .decide(review)
+                    .await
+                    .map_err(|refusal| refusal.text)?;
+            }
+            Ok(principal)
+        };
+        self.start(login.map(Completion::Login));
+    }
+
+    fn check(&self, resource: Resource<'_>) -> Result<(), Refusal> {
+        self.with_table(|table| {
+            let (kind, name, permission) = match resource {
+                Resource::Vhost(vhost) => return self.principal.check_vhost(table, vhost),
+                Resource::Stream(name, permission) => ("queue", name, permission),
+                Resource::SuperStream(name, permission) => ("exchange", name, permission),
+            };
+            let may = |access| self.principal.check(table, &self.vhost, access, kind, name);
+            match permission {
+                Permission::Read => may(Access::Read),
+                Permission::Write => may(Access::Write),
+                Permission::ReadOrWrite => may(Access::Read).or_else(|_| may(Access::Write)),
+            }
+        })
+    }
+
+    fn query<T>(
+        &self,
+        ticket: u64,
+        result: impl Future<Output = Result<T, StreamError>> + Send + 'static,
+        reply: impl FnOnce(T) -> Reply + Send + 'static,
+    ) {
+        self.start(async move { Completion::Queried(ticket, result.await.map(reply)) });
+    }
+
+    fn define<F>(&self, ticket: u64, change: impl FnOnce(Definitions) -> F)
+    where
+        F: Future<Output = Result<(), ResponseCode>> + Send + 'static,
+    {
+        let changed = change(Definitions {
+            proposer: self.handles.proposer.clone(),
+            principal: self.principal.clone(),
+            actor: self.actor(),
+            vhost: self.vhost.clone(),
+        });
+        self.start(changed.map(move |result| Completion::Defined(ticket, result)));
+    }
+}
+
+impl Host for StreamHost {
+    fn now_ms(&self) -> u64 {
+        self.handles.cluster.local.started.elapsed().as_millis() as u64
+    }
+
+    fn authenticate(&mut self, user: &[u8], password: &[u8]) {
+        let (access, peer) = (self.handles.access.clone(), self.peer.ip());
+        let (user, password) = (user.to_vec(), password.to_vec());
+        let mut login = Box::pin(async move {
+            let result = access.authenticate(&user, &password, peer).await;
+            result.map_err(|error| error.to_string())
+        });
+        // The first poll counts a guess, even if the client disconnects immediately.
+        match login.as_mut().now_or_never() {
+            Some(result) => self.start_login(std::future::ready(result)),
+            None => self.start_login(login),
+        }
+    }
+
+    fn certificate_user(&self) -> Option<String> {
+        let may_log_in = |user: &String| self.handles.access.admit(user, self.peer.ip()).is_ok();
+        self.certificate_user.clone().filter(may_log_in)
+    }
+
+    fn authenticate_external(&mut self, user: &str) {
+        let (access, peer, user) = (self.handles.access.clone(), self.peer.ip(), user.to_owned());
+        self.start_login(async move {
+            let result = access.authenticate_certificate(&user, peer).await;
+            result.map_err(|error| error.to_string())
+        });
+    }
+
+    fn open_vhost(&mut self, vhost: &str) -> Result<(), String> {
+        let admitted = self.handles.admit(&self.principal, &self.actor(), vhost);
+        self.usage = admitted.map_err(|refusal| refusal.text)?;
+        self.vhost = vhost.to_owned();
+        Ok(())
+    }
+
+    fn may_look_up(&mut self) -> Result<bool, String> {
+        match self.unroutable_since {
+            None => Ok(true),
+            Some(since) if since.elapsed() < self.handles.cluster.settings().unroutable_wait => Ok(false),
+            Some(_) => Err("this node has lost contact with the majority of the cluster; connect to another node".to_owned()),
+        }
+    }
+
+    fn knows_permissions(&mut self, resources: &[Resource<'_>]) -> bool {
+        if self.principal.asks_backend() && !self.is_asking {
+            resources
+                .iter()
+                .for_each(|resource| drop(self.check(*resource)));
+            self.is_asking = self.principal.has_open_questions();
+            if self.is_asking {
+                self.start(
+                    self.principal
+                        .ask_open_questions()
+                        .map(|()| Completion::Authorized),
+                );
+            }
+        }
+        !self.is_asking
+    }
+
+    fn check_super_stream(&self, name: &str, permission: Permission) -> Result<(), ResponseCode> {
+        let checked = self.check(Resource::SuperStream(name, permission));
+        checked.map_err(|_| ResponseCode::AccessRefused)
+    }
+
+    fn find_stream(&self, name: &str, permission: Permission) -> Result<StreamKey, ResponseCode> {
+        if let Err(refusal) = self.check(Resource::Stream(name, permission)) {
+            let action = match permission {
+                Permission::Read => "queue.read",
+                Permission::Write => "queue.write",
+                Permission::ReadOrWrite => return Err(ResponseCode::AccessRefused),
+            };
+            audit::change_refused(&self.actor(), action, &self.vhost, name, &refusal.text);
+            return Err(ResponseCode::AccessRefused);
+        }
+        let found = self.handles.streams.find(&self.vhost, name);
+        found.map_err(|_| ResponseCode::StreamNotFound)
+    }
+
+    fn watch_stream(&mut self, stream: StreamKey) {
+        if self.watched.insert(stream) {
+            let deleted = self.handles.streams.deleted(stream);
+            self.deletions.push(deleted.map(move |()| stream).boxed());
+        }
+    }
+
+    fn partitions(&self, super_stream: &str) -> Result<Vec<String>, ResponseCode> {
+        self.with_table(|table| {
+            let partitions = super_streams::partitions(table, &self.vhost, super_stream);
+            let partitions = partitions.ok_or(ResponseCode::StreamNotFound)?;
+            Ok(partitions
+                .iter()
+                .map(|stream| stream.name.to_owned())
+                .collect())
+        })
+    }
+
+    fn route(&self, super_stream: &str, key: &str) -> Result<Vec<String>, ResponseCode> {
+        let publish = Publish {
+            vhost: &self.vhost,
+            exchange: super_stream.as_bytes(),
+            routing_keys: &[key.as_bytes()],
+            properties: &[],
+        };
+        self.with_table(|table| {
+            let mut route = Route::default();
+            (table.route(&publish, &mut route)).map_err(|_| ResponseCode::StreamNotFound)?;
+            let queues = route
+                .queues
+                .iter()
+                .filter_map(|target| table.queue_by_id(target.id));
+            let streams = queues.filter(|queue| queue.kind == STREAM);
+            Ok(streams.map(|stream| stream.name.to_owned()).collect())
+        })
+    }
+
+    fn request(&mut self, ticket: u64, request: Request) {
+        match request {
+            Request::Create { name, arguments } => {
+                self.define(ticket, |definitions| definitions.create(name, arguments))
+            }
+            Request::Delete(name) => self.define(ticket, |definitions| definitions.delete(name)),
+            Request::CreateSuperStream {
+                name,
+                partitions,
+                arguments,
+            } => self.define(ticket, |definitions| {
+                definitions.create_super_stream(name, partitions, arguments)
+            }),
+            Request::DeleteSuperStream(name) => {
+                self.define(ticket, |definitions| definitions.delete_super_stream(name))
+            }
+            Request::PublisherSequence(stream, reference) => {
+                let sequence = self
+                    .streams()
+                    .publisher_sequence(stream, reference.as_bytes());
+                self.query(ticket, sequence, |id| Reply::Number(id.unwrap_or(0)));
+            }
+            Request::StoreOffset(stream, name, offset) => {
+                let stored = self.streams().store_offset(stream, name.as_bytes(), offset);
+                self.query(ticket, stored, move |()| Reply::Number(offset));
+            }
+            Request::StoredOffset(stream, name) => {
+                let offset = self.streams().stored_offset(stream, name.as_bytes());
+                self.query(ticket, offset, |offset| {
+                    offset.map_or(Reply::Done, Reply::Number)
+                });
+            }
+            Request::Resolve(stream, start) => {
+                let offset = self.streams().resolve(stream, stream_start(start));
+                self.query(ticket, offset, Reply::Number);
+            }
+            Request::Stats(stream) => {
+                let stats = self.streams().stats(stream);
+                self.query(ticket, stats, |stats| {
+                    Reply::Stats(
+                        (stats.next_offset > stats.first_offset).then(|| StreamStats {
+                            first_offset: stats.first_offset,
+                            last_chunk_offset: stats.last_chunk_offset,
+                            last_offset: stats.next_offset - 1,
+                        }),
+                    )
+                });
+            }
+        }
+    }
+
+    fn may_publish(&self) -> bool {
+        !self.handles.alarms.is_active()
+    }
+
+    fn publish(
+        &mut self,
+        ticket: u64,
+        stream: StreamKey,
+        reference: &str,
+        entries: &[PublishedEntry<'_>],
+    ) {
+        let mut append = StreamAppend::default();
+        for entry in entries {
+            append.push(&Amqp10Entry {
+                data: entry.data,
+                sub_batch: entry.sub_batch.map(|batch| SubBatch {
+                    compression: batch.compression,
+                    records: batch.records,
+                    uncompressed_bytes: batch.uncompressed_bytes,
+                }),
+                filter_value: (!entry.filter_value.is_empty()).then_some(entry.filter_value),
+                publisher: (!reference.is_empty())
+                    .then_some((reference.as_bytes(), entry.publishing_id)),
+            });
+        }
+        let outcome = self.streams().append(stream, append);
+        self.appends.push(stream.id, ticket, outcome);
+    }
+
+    fn start_reading(
+        &mut self,
+        key: SubscriptionKey,
+        stream: StreamKey,
+        start: Start,
+        filter: Option<Filter>,
+    ) {
+        let filter = filter.map(|filter| StreamFilter {
+            values: filter.values,
+            match_unfiltered: filter.match_unfiltered,
+        });
+        let subscribed = self
+            .streams()
+            .subscribe(stream, stream_start(start), filter);
+        self.readers.start(key, subscribed);
+    }
+
+    fn stop_reading(&mut self, key: SubscriptionKey) {
+        self.readers.stop(key);
+    }
+
+    fn join_group(
+        &mut self,
+        key: SubscriptionKey,
+        stream: StreamKey,
+        name: &str,
+        partition: Option<u32>,
+    ) {
+        self.propose_join(key, stream, name, partition);
+    }
+
+    fn step_down(&mut self, key: SubscriptionKey) {
+        self.propose_step_down(key);
+    }
+
+    fn leave_group(&mut self, key: SubscriptionKey) {
+        self.propose_leave(key);
+    }
+}
+
+fn stream_start(start: Start) -> StreamStart {
+    match start {
+        Start::First => StreamStart::First,
+        Start::Last => StreamStart::Last,
+        Start::Next => StreamStart::Next,
+        Start::Offset(offset) => StreamStart::OffsetOrNext(offset),
+        Start::Timestamp(unix_ms) => StreamStart::Timestamp(unix_ms),
+    }
+}

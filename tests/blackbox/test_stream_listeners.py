@@ -1,0 +1,122 @@
+"""The stream protocol on nodes of the test's own: failover, TLS, alarms, slow readers and the manual's example."""
+
+import contextlib
+import ssl
+import subprocess
+import sys
+
+import pytest
+
+import stream_client as protocol
+from configured import add_keys
+from own import OwnCluster
+from ports import free_ports
+from stream_client import OK, StreamClient, sized
+from targets import HOST, REPOSITORY, eventually, from_environment
+
+
+@contextlib.contextmanager
+def stream_cluster(directory, size):
+    from_environment().skip_on("rabbitmq", "the test configures its own nodes")
+    cluster, clients = OwnCluster(directory, size), []
+    authority = cluster.authority
+    for node in cluster.nodes:
+        node.stream, node.stream_tls = free_ports(2)
+        certificate = authority.issue(node.name)
+        add_keys(
+            node,
+            stream=f'listen = "{HOST}:{node.stream}"\ntls_listen = "{HOST}:{node.stream_tls}"\nadvertised_host = "localhost"\nadvertised_tls_port = 443',
+            client_tls=f'certificate = "{certificate}.pem"\nkey = "{certificate}.key"\nca = "{authority.folder}/ca.pem"\nlogin_from = "common_name"',
+        )
+
+    def connect(number, **options):
+        node = cluster.nodes[number - 1]
+        clients.append(StreamClient((HOST, node.stream_tls if "tls" in options else node.stream), **options))
+        return clients[-1]
+
+    try:
+        cluster.up()
+        yield cluster, connect
+    finally:
+        cluster.down()
+        for client in clients:
+            client.drop()
+
+
+@pytest.fixture(scope="module")
+def single(tmp_path_factory):
+    with stream_cluster(tmp_path_factory.mktemp("stream"), 1) as started:
+        yield started
+
+
+def test_clients_of_other_nodes_continue_when_the_leader_is_killed(tmp_path):
+    group = {"single-active-consumer": "true", "name": "group"}
+    with stream_cluster(tmp_path, 3) as (cluster, connect):
+        cluster.settle()
+        assert connect(1).create("s") == OK
+        leader = cluster.number_of(cluster.api(1).get("queues", "/", "s")["leader"])
+        producer, consumer, standby = (connect(number) for number in [leader % 3 + 1, (leader + 1) % 3 + 1, leader % 3 + 1])
+        active = connect(leader)
+        assert [producer.declare_publisher("s", "orders"), consumer.subscribe("s")] == [OK, OK]
+        assert [client.subscribe("s", properties=group) for client in (active, standby)] == [OK, OK]
+        active.answer_update(active.consumer_update()[0])
+        producer.publish([b"1"], [1])
+        pending = [producer.send_entries([sized(b"%d" % id)], [id])[0] for id in range(2, 100)]
+        cluster.kill(leader)
+        producer.wait_for_confirms(pending)
+        producer.publish([b"duplicate", b"100"], [99, 100])
+        assert [(entry.offset, entry.data) for entry in consumer.entries(100)] == [(id - 1, b"%d" % id) for id in range(1, 101)]
+        assert standby.consumer_update()[1]
+
+
+def test_tls_listener_advertises_its_own_port_and_accepts_certificates(single):
+    cluster, connect = single
+    context = ssl.create_default_context(cafile=cluster.authority.folder / "ca.pem")
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    client = connect(1, tls=context)
+    assert (client.advertised, client.mechanisms) == ({"advertised_host": "localhost", "advertised_port": "443"}, ["PLAIN", "AMQPLAIN"])
+    certificate = cluster.authority.issue("guest")
+    context.load_cert_chain(f"{certificate}.pem", f"{certificate}.key")
+    assert connect(1, tls=context, mechanism="EXTERNAL", password="").create("tls") == OK
+
+
+def test_alarm_holds_publishes_until_it_clears(single):
+    cluster, connect = single
+    api, producer, consumer = cluster.api(1), connect(1), connect(1)
+    assert [producer.create("alarm"), producer.declare_publisher("alarm"), consumer.subscribe("alarm")] == [OK] * 3
+    api.put("nodes", "node1", "watermarks", body={"memory": {"bytes": 0}})
+    try:
+        eventually(lambda: api.get("nodes", "node1")["mem_alarm"], 30, "the alarm is raised")
+        ids = producer.send_entries([sized(b"m")])
+        eventually(lambda: "blocked" in [row.get("state") for row in api.get("connections")], 30, "the producer is blocked")
+        assert not consumer.has_received(protocol.DELIVER, "alarm")
+    finally:
+        api.put("nodes", "node1", "watermarks", body={"memory": {"of_memory": 0.6}})
+    producer.wait_for_confirms(ids)
+
+
+def test_client_that_does_not_read_holds_little_and_loses_nothing(single):
+    cluster, connect = single
+    producer, consumer = connect(1), connect(1)
+    assert [producer.create("long"), producer.declare_publisher("long"), consumer.subscribe("long")] == [OK] * 3
+    for _ in range(64):
+        producer.publish([bytes(512 << 10)])
+    pending = eventually(lambda: max(row.get("send_pend", 0) for row in cluster.api(1).get("connections")), 30, "the output has stalled")
+    assert pending < 2 << 20
+    assert [entry.offset for entry in consumer.entries(64)] == list(range(64))
+
+
+def test_silent_client_gets_heartbeats_and_is_dropped(single):
+    _, connect = single
+    client = connect(1, heartbeat_s=2)
+    with pytest.raises(EOFError):
+        client.wait(protocol.CLOSE)
+    assert client.frames[protocol.HEARTBEAT]
+
+
+def test_example_of_the_manual_resumes_after_its_stored_offset(single):
+    cluster, _ = single
+    manual = (REPOSITORY / "crates/docs/use/stream-protocol.md").read_text()
+    program = manual.split("```python\n")[1].split("```")[0].replace("5552", str(cluster.nodes[0].stream))
+    runs = [subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60) for _ in range(2)]
+    assert [run.stdout for run in runs] == [manual.split("```text\n")[1].split("```")[0], "3 created\n4 paid\n5 shipped\n"], runs
