@@ -6,6 +6,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use crate::client::target::Target;
 use crate::workloads::Workload;
 use crate::workloads::queue_features::QueueFeature;
+use crate::workloads::stream::StreamPhase;
 
 /// Benchmark an AMQP 0-9-1 broker and verify its deliveries. Only loopback addresses are accepted.
 #[derive(Debug, Parser)]
@@ -39,6 +40,8 @@ pub enum Command {
     Rules(RulesOptions),
     /// Measure RPC round trips over direct reply-to.
     Calls(CallsOptions),
+    /// Measure publishing to a stream over the stream protocol, or replaying it.
+    Stream(StreamOptions),
     /// Run named workloads against two brokers alternately and print the ratios.
     Compare(CompareOptions),
 }
@@ -190,6 +193,35 @@ pub struct CallsOptions {
     pub reply_queues: bool,
 }
 
+/// Arguments of `warren-bench stream`.
+#[derive(Debug, Clone, Args)]
+pub struct StreamOptions {
+    /// The brokers; only the first is used.
+    #[command(flatten)]
+    pub urls: Urls,
+    /// Phase to measure; a replay first fills the stream.
+    #[arg(value_enum)]
+    pub phase: StreamPhase,
+    /// Port of the broker's stream listener; by default 120 below its AMQP port, like 5552 and 5672.
+    #[arg(long, value_name = "PORT")]
+    pub stream_port: Option<u16>,
+    /// Body size in bytes.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(8..=65_536))]
+    pub size: u32,
+    /// Messages per Publish frame.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
+    pub batch: u16,
+    /// Maximum unconfirmed messages.
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub window: u32,
+    /// Stop publishing after COUNT messages, or at 1 GiB.
+    #[arg(long, value_name = "COUNT", default_value_t = 5_000_000, value_parser = clap::value_parser!(u64).range(1..))]
+    pub messages: u64,
+    /// Maximum duration of publishing.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    pub seconds: u32,
+}
+
 /// Arguments of `warren-bench compare`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = crate::workloads::HELP)]
@@ -200,7 +232,7 @@ pub struct CompareOptions {
     /// Broker to compare with the baseline.
     #[arg(long, value_name = "URL", value_delimiter = ',', required = true)]
     pub other: Vec<Target>,
-    /// Workloads to run; defaults to all.
+    /// Workloads to run; defaults to all but those of streams.
     #[arg(value_enum, value_name = "NAME")]
     pub names: Vec<Workload>,
     /// Measured seconds per run; for declarations, the maximum duration.

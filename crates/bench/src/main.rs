@@ -5,8 +5,8 @@
 //! each have a connection and a thread. When the remaining deliveries have arrived, [`verify`]
 //! checks them against the publishes, and [`report`] prints a summary line and a line of JSON.
 //!
-//! The other workloads measure declarations, queue features and RPC without verifying each message,
-//! or run named command lines of this program against two brokers alternately.
+//! The other workloads measure declarations, queue features, RPC and streams, or run
+//! named command lines of this program against two brokers alternately.
 //!
 //! The only workspace crates it depends on are `warren-client` and `warren-protocol`, so it works
 //! with any broker.
@@ -46,7 +46,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 
 use cli::{Cli, Command};
-use workloads::{compare, declare, load, queue_features, rpc};
+use workloads::{compare, declare, load, queue_features, rpc, stream};
 
 /// Exit code for lost confirmed messages.
 const EXIT_LOST: u8 = 1;
@@ -65,6 +65,7 @@ fn main() -> ExitCode {
         }),
         Command::Rules(options) => queue_features::run(&options).map(print_rate),
         Command::Calls(options) => rpc::run(&options).map(print_rate),
+        Command::Stream(options) => stream::run(&options).map(print_rate),
         Command::Compare(options) => compare::run(&options),
     };
     match outcome {

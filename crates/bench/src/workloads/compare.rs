@@ -23,8 +23,11 @@ struct Rates {
 /// # Errors
 /// Never fails: a failed workload is reported on standard error, and the rest still run.
 pub fn run(options: &CompareOptions) -> Result<u8> {
+    // Streams need a listener that a broker may not have.
+    let mut defaults = Workload::value_variants().to_vec();
+    defaults.retain(|workload| !workload.command().starts_with("stream "));
     let names = if options.names.is_empty() {
-        Workload::value_variants()
+        &defaults
     } else {
         &options.names
     };

@@ -6,6 +6,7 @@ pub mod declare;
 pub mod load;
 pub mod queue_features;
 pub mod rpc;
+pub mod stream;
 
 use anyhow::Result;
 use clap::{Parser as _, ValueEnum};
@@ -72,6 +73,24 @@ pub enum Workload {
     /// Direct reply-to, a hundred callers
     #[value(name = "calls-100")]
     Calls100,
+    /// Publishing 100-byte messages over the stream protocol
+    #[value(name = "stream-publish-100")]
+    StreamPublish100,
+    /// Publishing 1 KiB messages over the stream protocol
+    #[value(name = "stream-publish-1k")]
+    StreamPublish1k,
+    /// Replaying 100-byte messages over the stream protocol
+    #[value(name = "stream-replay-100")]
+    StreamReplay100,
+    /// Replaying 1 KiB messages over the stream protocol
+    #[value(name = "stream-replay-1k")]
+    StreamReplay1k,
+    /// Replaying 100-byte messages over AMQP
+    #[value(name = "stream-replay-amqp-100")]
+    StreamReplayAmqp100,
+    /// Replaying 1 KiB messages over AMQP
+    #[value(name = "stream-replay-amqp-1k")]
+    StreamReplayAmqp1k,
 }
 
 /// Each workload's command line, for `--help`.
@@ -96,6 +115,12 @@ Each workload is a command of this program. Loads report deliveries per second, 
   priorities                  rules priorities
   calls-1                     calls
   calls-100                   calls --callers 100
+  stream-publish-100          stream publish
+  stream-publish-1k           stream publish --size 1024
+  stream-replay-100           stream replay
+  stream-replay-1k            stream replay --size 1024
+  stream-replay-amqp-100      stream replay-amqp
+  stream-replay-amqp-1k       stream replay-amqp --size 1024
 
 Example: warren-bench compare --base 127.0.0.1:5672 --other 127.0.0.1:5673 transient-16 confirmed-1k declare-bindings";
 
@@ -155,6 +180,12 @@ impl Workload {
             Self::Priorities => "rules priorities",
             Self::Calls1 => "calls",
             Self::Calls100 => "calls --callers 100",
+            Self::StreamPublish100 => "stream publish",
+            Self::StreamPublish1k => "stream publish --size 1024",
+            Self::StreamReplay100 => "stream replay",
+            Self::StreamReplay1k => "stream replay --size 1024",
+            Self::StreamReplayAmqp100 => "stream replay-amqp",
+            Self::StreamReplayAmqp1k => "stream replay-amqp --size 1024",
         }
     }
 
@@ -194,6 +225,10 @@ impl Workload {
                 (options.urls.url, options.seconds) = (brokers.to_vec(), settings.seconds);
                 rpc::run(&options).map(WorkloadResult::unchecked)
             }
+            Command::Stream(mut options) => {
+                (options.urls.url, options.seconds) = (brokers.to_vec(), settings.seconds);
+                stream::run(&options).map(WorkloadResult::unchecked)
+            }
             Command::Compare(_) => anyhow::bail!("a workload cannot be a comparison"),
         }
     }
@@ -227,7 +262,7 @@ mod tests {
             assert!(
                 matches!(
                     workload.parse().unwrap(),
-                    Command::Load(_) | Command::Declare(_) | Command::Rules(_) | Command::Calls(_)
+                    Command::Load(_) | Command::Declare(_) | Command::Rules(_) | Command::Calls(_) | Command::Stream(_)
                 ),
                 "{workload:?}"
             );
