@@ -35,6 +35,8 @@ use warren_transport::PeerAddress;
 const PEER_PORT: u16 = 25_672;
 /// TCP port for AMQP.
 pub(crate) const AMQP_PORT: u16 = 5_672;
+/// The port of the stream protocol.
+pub(crate) const STREAM_PORT: u16 = 5_552;
 /// Interval at which the oracle observes each node.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(2);
 /// A node counts as faulted for this long after it quarantines its data.
@@ -403,6 +405,7 @@ impl Cluster {
             (started, _) => started?,
         };
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, AMQP_PORT)).await?;
+        let stream_listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, STREAM_PORT)).await?;
         oracle.node_up(number, node.clone());
         let (observed, observer, cluster) = (node.clone(), oracle.clone(), self.clone());
         let mut stop = Box::pin(async move {
@@ -456,10 +459,17 @@ impl Cluster {
                     let (stream, peer) = accepted?;
                     tokio::spawn(node.clone().serve(stream, peer));
                 }
+                accepted = stream_listener.accept() => {
+                    let ((stream, peer), node) = (accepted?, node.clone());
+                    let origin = warren_node::ConnectionOrigin { peer, local: None, tls: None };
+                    tokio::spawn(async move {
+                        node.serve_stream_protocol(stream, origin, &Default::default()).await
+                    });
+                }
             }
         };
         oracle.node_down(number);
-        drop(listener);
+        drop((listener, stream_listener));
         node.shutdown().await;
         // The process has exited, so its sockets are closed.
         self.inner.networks[number].close_all();

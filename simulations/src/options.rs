@@ -51,6 +51,8 @@ const CATCH_UP_SEEDS: u64 = 12_000_000;
 const DISASTER_SEEDS: Range<u64> = 14_000_000..15_000_000;
 /// The family of short runs that target deduplication and history replay.
 const MESSAGE_KEY_SEEDS: Range<u64> = 15_000_000..16_000_000;
+/// The seeds of the family whose clients form a consumer group over the stream protocol.
+const CONSUMER_GROUP_SEEDS: Range<u64> = 17_500_000..18_000_000;
 /// First seed of the family with round-trip times of 2, 50 and 200 ms.
 const SLOW_NETWORK_SEEDS: u64 = 18_000_000;
 /// The seeds of the family in which the nodes that run shovels fail.
@@ -204,6 +206,9 @@ impl Options {
     /// Derives the options from `seed`. `work` overrides the duration of the load and fault phase.
     #[must_use]
     pub fn from_seed(seed: u64, work: Option<Duration>) -> Self {
+        if CONSUMER_GROUP_SEEDS.contains(&seed) {
+            return Self::consumer_group_run(seed, work);
+        }
         let options = match seed {
             _ if DISASTER_SEEDS.contains(&seed) => return Self::disaster_run(seed, work),
             SLOW_NETWORK_SEEDS.. => return Self::slow_network_run(seed, work),
@@ -486,6 +491,19 @@ impl Options {
         options.think = Duration::from_millis(*pick(&mut rng, &[5, 20, 50]));
         options.disconnect_probability = *pick(&mut rng, &[0.0, 0.0, 0.0, 0.001]);
         options
+    }
+
+    /// A run whose clients join and leave a consumer group. In half of them, nodes are isolated for
+    /// long enough to be marked down.
+    fn consumer_group_run(seed: u64, work: Option<Duration>) -> Self {
+        let options = match seed % 2 {
+            0 => Self::inspection_run(seed, Some(work.unwrap_or(Duration::from_secs(12)))),
+            _ => Self::leader_run(seed, work),
+        };
+        Self {
+            workloads: vec![Workload::ConsumerGroup; 5],
+            ..options
+        }
     }
 
     /// A run whose clients test queue settings while leaders change.

@@ -78,7 +78,9 @@ pub fn parse(input: &[u8]) -> Result<Option<(Frame<'_>, usize)>, Malformed> {
         },
         // Credit for an inactive subscription.
         0x8009 => Frame::Other,
-        RESPONSE.. => take::<4>(fields).and(take(fields).map(u16::from_be_bytes).map(Frame::Response))?,
+        RESPONSE.. => {
+            take::<4>(fields).and(take(fields).map(u16::from_be_bytes).map(Frame::Response))?
+        }
         _ => Frame::Other,
     };
     Ok(Some((frame, size + 4)))
@@ -97,7 +99,10 @@ pub fn handshake(user: &str, password: &str, vhost: &str) -> [Vec<u8>; 4] {
     [
         request(17, &[&pairs(&[])]),
         request(18, &[]),
-        request(19, &[&text("PLAIN"), &count(secret.len()), secret.as_bytes()]),
+        request(
+            19,
+            &[&text("PLAIN"), &count(secret.len()), secret.as_bytes()],
+        ),
         [tune, request(21, &[&text(vhost)])].concat(),
     ]
 }
@@ -155,7 +160,10 @@ pub fn credit(chunks: u16) -> Vec<u8> {
 
 /// Returns the response to a ConsumerUpdate. An active subscription starts at the next message.
 pub fn answer_update(correlation: u32) -> Vec<u8> {
-    frame(26 | RESPONSE, &[&correlation.to_be_bytes(), &OK.to_be_bytes(), &[0, 3]])
+    frame(
+        26 | RESPONSE,
+        &[&correlation.to_be_bytes(), &OK.to_be_bytes(), &[0, 3]],
+    )
 }
 
 fn request(key: u16, fields: &[&[u8]]) -> Vec<u8> {
@@ -164,7 +172,13 @@ fn request(key: u16, fields: &[&[u8]]) -> Vec<u8> {
 
 fn frame(key: u16, fields: &[&[u8]]) -> Vec<u8> {
     let fields = fields.concat();
-    [&count(4 + fields.len())[..], &key.to_be_bytes(), &[0, 1], &fields].concat()
+    [
+        &count(4 + fields.len())[..],
+        &key.to_be_bytes(),
+        &[0, 1],
+        &fields,
+    ]
+    .concat()
 }
 
 fn count(count: usize) -> [u8; 4] {
@@ -176,6 +190,11 @@ fn text(text: &str) -> Vec<u8> {
 }
 
 fn pairs(pairs: &[(&str, &str)]) -> Vec<u8> {
-    let texts = pairs.iter().flat_map(|(key, value)| [text(key), text(value)]);
-    count(pairs.len()).into_iter().chain(texts.flatten()).collect()
+    let texts = pairs
+        .iter()
+        .flat_map(|(key, value)| [text(key), text(value)]);
+    count(pairs.len())
+        .into_iter()
+        .chain(texts.flatten())
+        .collect()
 }

@@ -6,6 +6,7 @@
 //! again soon after the last fault. The run itself checks that nothing panics and that every node
 //! starts.
 
+mod consumer_groups;
 mod deadlines;
 mod declares;
 mod deduplication;
@@ -29,6 +30,7 @@ mod space;
 mod steady_state;
 mod unacked;
 
+pub use consumer_groups::ConsumerGroups;
 pub(crate) use deadlines::Deadline;
 pub use declares::{Declares, Fact};
 pub(crate) use deduplication::Deduplication;
@@ -55,7 +57,7 @@ pub(crate) use steady_state::{Breach, SteadyState, Verdict};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 25] = [
+pub const ALL: [(&str, &str); 26] = [
     (
         Digests::NAME,
         "routing tables at the same applied index have the same digest",
@@ -123,6 +125,10 @@ pub const ALL: [(&str, &str); 25] = [
     (
         Memory::NAME,
         "after the queues are drained, memory usage is bounded by the remaining messages",
+    ),
+    (
+        ConsumerGroups::NAME,
+        "two members of a stream's consumer group never consume at the same time, and in steady state one is soon active",
     ),
     (
         Exclusives::NAME,

@@ -5,6 +5,7 @@
 //! client stops using a private name if a change to it got no response.
 
 mod consume;
+mod consumer_group;
 mod contend;
 mod deduplicate;
 mod exclusive;
@@ -35,6 +36,8 @@ pub enum Workload {
     Publish,
     /// Consumes from the shared queues.
     Consume,
+    /// Joins and leaves a single active consumer group over the stream protocol.
+    ConsumerGroup,
     /// Declares exclusive queues, disconnects, and reclaims their names through another connection.
     Exclusive,
     /// Publishes to a consistent-hash exchange and occasionally changes its bindings.
@@ -56,10 +59,11 @@ pub enum Workload {
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
+        Self::ConsumerGroup,
         Self::Exclusive,
         Self::Hash,
         Self::Contend,
@@ -77,6 +81,7 @@ impl Workload {
             Self::Topology => "topology",
             Self::Publish => "publish",
             Self::Consume => "consume",
+            Self::ConsumerGroup => "consumer-group",
             Self::Exclusive => "exclusive",
             Self::Hash => "hash",
             Self::Contend => "contend",
@@ -98,7 +103,12 @@ impl Workload {
             | Self::Exclusive
             | Self::Hash
             | Self::Contend => false,
-            Self::Inspect | Self::Rules | Self::Deduplicate | Self::History | Self::Shovel => true,
+            Self::ConsumerGroup
+            | Self::Inspect
+            | Self::Rules
+            | Self::Deduplicate
+            | Self::History
+            | Self::Shovel => true,
         }
     }
 }
@@ -167,6 +177,7 @@ impl WorkloadContext {
             Workload::Topology => topology::run(&mut self).await,
             Workload::Publish => publish::run(&mut self).await,
             Workload::Consume => consume::run(&mut self).await,
+            Workload::ConsumerGroup => consumer_group::run(&mut self).await,
             Workload::Exclusive => exclusive::run(&mut self).await,
             Workload::Hash => hash::run(&mut self).await,
             Workload::Contend => contend::run(&mut self).await,

@@ -262,7 +262,11 @@ mod tests {
             assert!(
                 matches!(
                     workload.parse().unwrap(),
-                    Command::Load(_) | Command::Declare(_) | Command::Rules(_) | Command::Calls(_) | Command::Stream(_)
+                    Command::Load(_)
+                        | Command::Declare(_)
+                        | Command::Rules(_)
+                        | Command::Calls(_)
+                        | Command::Stream(_)
                 ),
                 "{workload:?}"
             );

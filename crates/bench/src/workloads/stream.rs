@@ -140,14 +140,20 @@ fn replay_over_amqp(target: &Target, messages: u64) -> Result<Duration> {
             consumer.send(&request::frame(request::ack(next, true)))?;
             last_progress = Instant::now();
         }
-        ensure!(last_progress.elapsed() < TIMEOUT, "no delivery after message {next}");
+        ensure!(
+            last_progress.elapsed() < TIMEOUT,
+            "no delivery after message {next}"
+        );
         consumer.input.fill(&mut consumer.socket)?;
     }
 }
 
 fn check_order(body: &[u8], next: &mut u64) -> Result<()> {
     let id = body.first_chunk().map(|id| u64::from_be_bytes(*id));
-    ensure!(id == Some(*next), "expected message {next}, but received {id:?}");
+    ensure!(
+        id == Some(*next),
+        "expected message {next}, but received {id:?}"
+    );
     *next += 1;
     Ok(())
 }
@@ -179,7 +185,10 @@ impl StreamConnection {
 
     fn require(&mut self, request: &[u8], action: &str) -> Result<()> {
         let code = self.request(request)?;
-        ensure!(code == stream::OK, "failed to {action}: response code {code}");
+        ensure!(
+            code == stream::OK,
+            "failed to {action}: response code {code}"
+        );
         Ok(())
     }
 
@@ -191,7 +200,11 @@ impl StreamConnection {
                 self.fill()?;
                 continue;
             };
-            let code = if let Frame::Response(code) = frame { Some(code) } else { None };
+            let code = if let Frame::Response(code) = frame {
+                Some(code)
+            } else {
+                None
+            };
             self.input.consume(size);
             if let Some(code) = code {
                 return Ok(code);
