@@ -99,6 +99,17 @@ def test_delivery_from_a_stream_is_copied(cluster, vhost, ch):
     assert [(copy.routing_key, copy.body) for copy in ch.drain("copies")] == [("deliver.log", b"entry")]
 
 
+def test_history_exchange_keeps_copies_for_a_later_binding(cluster, vhost, ch):
+    ch.exchange_declare("recent", "x-recent-history")
+    ch.exchange_bind("recent", TRACE, "publish.#")
+    cluster.api(1).put("vhosts", vhost, body={"tracing": True})
+    assert ch.routed("shop", "order.new") and not ch.routed("shop", "lost")
+    ch.queue_declare("copies")
+    ch.queue_bind("copies", "recent")
+    ch.consume("copies")
+    assert [copy.headers["routed_queues"] for copy in ch.deliveries(2)] == [["work"], []]
+
+
 def test_flag_is_kept_by_other_updates_and_affects_one_vhost(cluster, vhost, ch):
     bind_copies(ch)
     cluster.api(1).put("vhosts", vhost, body={"tracing": True})

@@ -12,7 +12,7 @@ use warren_model::QueueId;
 use warren_model::message::Message;
 use warren_model::metadata::RecordFlags;
 use warren_protocol::{OwnedTable, OwnedValue, Properties};
-use warren_routing::TRACE_EXCHANGE;
+use warren_routing::{RouteError, TRACE_EXCHANGE};
 
 /// Copies are dropped while a session has this many bytes in flight. The publisher's window is much
 /// smaller, but does not hold deliveries back.
@@ -81,7 +81,8 @@ impl Publisher {
         let mut headers = self.trace_headers(user, vhost, self.firehose.channel, message);
         let queues: Vec<OwnedValue> = {
             let table = self.handles.cluster.metadata().table().read();
-            let queues = hops.iter().filter_map(|hop| table.queue_by_id(hop.queue));
+            let queues = hops.iter().filter(|hop| !hop.is_history);
+            let queues = queues.filter_map(|hop| table.queue_by_id(hop.queue));
             queues.map(|queue| queue.name.into()).collect()
         };
         headers.put("routed_queues", queues);
@@ -156,11 +157,18 @@ impl Publisher {
             properties: &encode_within_frame(Properties::default(), headers, frame_max),
             body,
         };
-        self.publish_system_message(vhost, &copy);
+        if !self.publish_system_message(vhost, &copy) {
+            self.handles.cluster.events.count_dropped();
+        }
     }
 
-    /// Publishes an event or a copy, without permission checks and without an outcome.
-    pub(super) fn publish_system_message(&mut self, vhost: &str, message: &OutgoingMessage<'_>) {
+    /// Publishes an event or a copy, without permission checks and without an outcome. Returns
+    /// false if an exchange on its route is replaying its history, so that it must be sent later.
+    pub(super) fn publish_system_message(
+        &mut self,
+        vhost: &str,
+        message: &OutgoingMessage<'_>,
+    ) -> bool {
         let handles = self.handles.clone();
         let table = handles.cluster.metadata().table().read();
         let query = warren_routing::Publish {
@@ -169,18 +177,25 @@ impl Publisher {
             routing_keys: &[message.routing_key],
             properties: message.properties,
         };
-        // The virtual host may have been deleted meanwhile.
-        if table.route_system_message(&query, &mut self.route).is_err() {
-            return;
+        // Another error means that the virtual host has been deleted meanwhile.
+        if let Err(error) = table.route_system_message(&query, &mut self.route) {
+            return !matches!(error, RouteError::Replaying);
         }
         let assignment = handles.cluster.assignment(&table);
-        drop(table);
         let mut hops = Hops::new();
         for index in 0..self.route.queues.len() {
             let queue = self.route.queues[index];
-            hops.push(self.hop(&assignment, queue.id, queue.place));
+            if !self.route.histories().contains(&queue.id) {
+                hops.push(self.hop(&assignment, queue.id, queue.place));
+            }
         }
+        // The count belongs to the publish that is being copied.
+        let history_count = self.history_count;
+        self.add_history_hops(&assignment, &mut hops);
+        self.history_count = history_count;
+        drop(table);
         self.enqueue(message, RecordFlags::default(), &hops, None);
+        true
     }
 }
 

@@ -251,7 +251,6 @@ impl EventTask {
         while session.publisher.has_room()
             && let Some(waiting) = self.backlog.pop_front()
         {
-            self.backlog_bytes -= waiting.event.size();
             if (waiting.incarnation).is_none_or(|own| own == cluster.incarnation()) {
                 let message = OutgoingMessage {
                     exchange: EVENT_EXCHANGE.as_bytes(),
@@ -259,9 +258,13 @@ impl EventTask {
                     properties: &waiting.event.properties(waiting.at_ms, frame_max),
                     body: &[],
                 };
-                (session.publisher).publish_system_message(EVENT_VHOST, &message);
+                if !(session.publisher).publish_system_message(EVENT_VHOST, &message) {
+                    self.backlog.push_front(waiting);
+                    break;
+                }
                 self.updates.extend(waiting.ends.map(closed_update));
             }
+            self.backlog_bytes -= waiting.event.size();
         }
         session.publisher.flush();
         self.is_overflowing &= !self.backlog.is_empty();
