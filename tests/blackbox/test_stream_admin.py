@@ -11,7 +11,9 @@ import pytest
 
 from amqp import Connection
 from configured import TIMEOUT_S, configured_cluster, warrenctl
+from stream_client import OK
 from targets import HOST, ApiError, eventually
+from test_stream_listeners import stream_cluster
 
 
 @pytest.fixture(scope="module")
@@ -165,3 +167,34 @@ def test_invalid_super_stream_creates_nothing(cluster, vhost, ctl, ch):
             api.put("stream", "super-streams", vhost, name, body=body)
     assert "no super stream" in ctl("super-stream", "delete", "ordinary", status=65)
     assert api.get("definitions", vhost) == before
+
+
+def test_stream_protocol_clients_are_listed_and_reported(tmp_path):
+    with stream_cluster(tmp_path, 1) as (cluster, connect), Connection(cluster.amqp(1)) as connection:
+        api, events = cluster.api(1), connection.channel()
+        events.queue_declare("events")
+        events.queue_bind("events", "amq.rabbitmq.event", "connection.*")
+        events.consume("events", no_ack=True)
+        client = connect(1)
+        assert client.create("s") == client.declare_publisher("s", "writer") == OK
+        client.publish([b"a", b"b", b"c"])
+        assert client.subscribe("s", credit=0, id=4) == OK
+        [name] = [row["name"] for row in api.get("stream", "connections")]
+        assert api.get("stream", "connections", "/", name)["protocol"] == "stream"
+        [publisher] = api.get("stream", "connections", "/", name, "publishers")
+        assert (publisher["reference"], publisher["confirmed"], publisher["queue"]["name"]) == ("writer", 3, "s")
+        assert api.get("stream", "publishers", "/", "other") == []
+        assert api.get("stream", "/", "s", "tracking")["writers"] == {"writer": 3}
+        eventually(lambda: [c["offset_lag"] for c in api.get("stream", "connections", "/", name, "consumers")] == [3], TIMEOUT_S)
+        [reader] = eventually(lambda: [r for r in api.get("streams", "/", "s")["consumer_details"] if r["connection"]], TIMEOUT_S)
+        assert (reader["consumer_tag"], reader["connection"]) == ("stream.subid-4", name)
+        assert "writer" in warrenctl(cluster.nodes[0], "stream", "publishers").stdout
+        assert warrenctl(cluster.nodes[0], "stream", "consumers").stdout.split()[-3:] == ["up", "0", "3"]
+        api.put("users", "other", body={"password": "p", "tags": "management"})
+        api.put("permissions", "/", "other", body={"configure": "", "write": "", "read": ""})
+        assert cluster.api(1, "other", "p").get("stream", "consumers", "/") == []
+        with pytest.raises(ApiError, match="HTTP 401"):
+            cluster.api(1, "other", "p").get("stream", "connections", "/", name, "consumers")
+        client.drop()
+        seen = [(event.routing_key, event.headers["name"], event.headers["protocol"]) for event in events.deliveries(2)]
+        assert seen == [("connection.created", name, "stream"), ("connection.closed", name, "stream")]

@@ -89,6 +89,7 @@ CASES = {
     "queue quorum-status": Case(f"q {IN}"), "queue transfer-leader": Case(f"q node2 {IN}"), "queue grow": Case("node2"), "queue shrink": Case("node2 --yes", DATA),
     "queue purge": Case(f"q --yes {IN}"), "queue pause": Case(f"q2 {IN}", first=(f"queue declare q2 {IN}",)), "queue resume": Case(f"q {IN}"), "queue parked": Case(f"q {IN}"),
     "message peek": Case(f"q {IN}"), "message move": Case(f"q q {IN}"), "message return": Case(f"q {IN}"),
+    "stream publishers": Case(), "stream consumers": Case(),
     "stream list": Case(), "stream show": Case(f"s {IN}"), "stream lag": Case(f"s {IN}"), "stream offsets": Case(f"s {IN}"), "stream truncate": Case(f"s --all --yes {IN}"),
     "stream set-offset": Case(f"s a 1 {IN}"), "stream delete-offset": Case(f"s gone --yes {IN}", first=(f"stream set-offset s gone 1 {IN}",)),
     "super-stream list": Case(), "super-stream declare": Case(f"kept.s {IN}", DATA), "super-stream delete": Case(f"gone.s --yes {IN}", first=(f"super-stream declare gone.s {IN}",)),

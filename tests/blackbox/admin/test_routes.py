@@ -18,6 +18,7 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
         "health/checks/below-node-connection-limit", "health/checks/ready-to-serve-clients", "health/checks/is-in-service",
         "health/checks/metadata-store/initialized", "health/checks/metadata-store/initialized/with-data", "health/checks/reached-target-cluster-size",
         *(f"health/checks/quorum-queues-without-elected-leaders/{which}" for which in ("all-vhosts", "all-vhosts/pattern/^w", "vhost/%2F", "vhost/%2F/pattern/^w")),
+        "stream/connections", "stream/connections/%2F", "stream/publishers", "stream/publishers/%2F", "stream/publishers/%2F/ws", "stream/consumers", "stream/consumers/%2F",
         "streams", "streams/%2F", "streams/%2F/ws", "stream/%2F/ws/tracking", "stream/super-streams", "stream/super-streams/%2F",
         "shovels", "shovels/%2F", "shovels/vhost/%2F/w", "federation-links", "federation-links/%2F", "federation-links/state/down", "federation-links/%2F/state/down",
         "federation-upstreams", "health/checks/links",
@@ -29,7 +30,8 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
 OPEN_CHECKS = {f"health/checks/{check}" for check in ("below-node-connection-limit", "ready-to-serve-clients", "is-in-service", "reached-target-cluster-size")}
 #: What says something of the node itself, in whatever state it is.
 OWN = {"whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/node1/memory", "nodes/node1/memory/relative", "deprecated-features", "deprecated-features/used", "auth/attempts/node1", "auth/attempts/node1/source", "extensions", "feature-flags", "connections", "channels", "consumers",
-       "routing/digest", "routing/diff", "ring", "ring/plan", "cluster", "doctor", "log", "session", "history", "totals/%2F", "ring/what-if/node1"}
+       "routing/digest", "routing/diff", "ring", "ring/plan", "cluster", "doctor", "log", "session", "history", "totals/%2F", "ring/what-if/node1",
+       *(path for path in GETS if path.startswith(("stream/connections", "stream/publishers", "stream/consumers")))}
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -12,6 +12,8 @@ REPOSITORY = Path(__file__).resolve().parents[3]
 ELSEWHERE = {("get", "/api/health/checks/port-listener/{port}"), ("post", "/api/session"), ("delete", "/api/session")}
 #: The tests of external logins cover these.
 ELSEWHERE |= {("post", f"/api/auth/{path}") for path in ("explain", "sso/authorize", "sso/token")} | {("get", "/js/oidc-oauth/login-callback.html")}
+#: These need a client of the stream protocol, and are in test_stream_admin.py.
+ELSEWHERE |= {("get", "/api/stream/connections/{vhost}/{name}" + below) for below in ("", "/publishers", "/consumers")}
 
 
 def arguments(source: str, start: int) -> str:

@@ -443,6 +443,14 @@ fn response_schemas() -> Map<String, Value> {
             "Stream",
             "vhost:s name:s arguments:o state:s leader:s first_offset:n next_offset:n messages:n bytes:n segments:n last_timestamp_ms:n epoch:n consumers:n max_offset_lag:n consumer_details:a offsets:a publishers:a",
         ),
+        (
+            "StreamPublisher",
+            "publisher_id:n reference:s published:n confirmed:n errored:n queue:o connection_details:o",
+        ),
+        (
+            "StreamConsumer",
+            "subscription_id:n credits:n consumed:n offset:n offset_lag:n active:b activity_status:s properties:o queue:o connection_details:o",
+        ),
         ("Tracking", "offsets:o writers:o"),
         ("SuperStream", "vhost:s name:s partitions:a binding_keys:a"),
         (

@@ -18,7 +18,7 @@ use crate::api::cluster::{
 use crate::api::definitions::{export, import};
 use crate::api::health::{checks, quorum};
 use crate::api::messages::browse;
-use crate::api::streams::{self, offsets, super_streams};
+use crate::api::streams::{self, clients, offsets, super_streams};
 use crate::api::topology::{
     bindings, exchanges, globals, limits, parameters, policies, queue_details, queues, vhosts,
 };
@@ -316,6 +316,28 @@ fn client_routes() -> Router<Arc<Node>> {
             "/api/vhosts/{vhost}/channels",
             get(connections::channels_of_vhost),
         )
+        .route("/api/stream/connections", get(clients::connections))
+        .route("/api/stream/connections/{vhost}", get(clients::connections))
+        .route(
+            "/api/stream/connections/{vhost}/{name}",
+            get(clients::connection),
+        )
+        .route(
+            "/api/stream/connections/{vhost}/{name}/publishers",
+            get(clients::publishers),
+        )
+        .route(
+            "/api/stream/connections/{vhost}/{name}/consumers",
+            get(clients::consumers),
+        )
+        .route("/api/stream/publishers", get(clients::publishers))
+        .route("/api/stream/publishers/{vhost}", get(clients::publishers))
+        .route(
+            "/api/stream/publishers/{vhost}/{queue}",
+            get(clients::publishers),
+        )
+        .route("/api/stream/consumers", get(clients::consumers))
+        .route("/api/stream/consumers/{vhost}", get(clients::consumers))
         .route("/api/consumers", get(connections::consumers))
         .route(
             "/api/consumers/{vhost}",

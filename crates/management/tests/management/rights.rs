@@ -28,6 +28,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get health/checks/quorum-queues-without-elected-leaders/all-vhosts,
         get health/checks/quorum-queues-without-elected-leaders/all-vhosts/pattern/{pattern},
         get healthchecks/node, get healthchecks/node/{node}, get connections, get channels, get consumers, get vhosts,
+        get stream/connections, get stream/publishers, get stream/consumers,
         get streams, get stream/super-streams, get exchanges, get queues, get queues/detailed, get bindings, get policies, get operator-policies, get vhost-limits,
         get routing/digest, get routing/explain, get doctor, get history, get session, post session, delete session",
     ),
@@ -85,6 +86,8 @@ const RIGHTS: [([&str; 4], &str); 10] = [
     (
         ["?+", "?+", "++", "++"],
         "get vhosts/{vhost}, get vhost-limits/{vhost}, get consumers/{vhost},
+        get stream/connections/{vhost}, get stream/connections/{vhost}/{name}, get stream/connections/{vhost}/{name}/publishers,
+        get stream/connections/{vhost}/{name}/consumers, get stream/publishers/{vhost}, get stream/publishers/{vhost}/{queue}, get stream/consumers/{vhost},
         get health/checks/quorum-queues-without-elected-leaders/vhost/{vhost},
         get health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}/pattern/{pattern}",
     ),

@@ -12,6 +12,7 @@
 mod admission;
 pub(crate) mod client;
 mod client_socket;
+mod events;
 mod exclusives;
 mod lifecycle;
 pub(crate) mod lingering_close;

@@ -250,6 +250,8 @@ const READ_ONLY_VERBS: &[&str] = &[
     "quorum-status",
     "lag",
     "offsets",
+    "publishers",
+    "consumers",
     "check",
 ];
 

@@ -31,18 +31,18 @@ pub(crate) const UNRESPONSIVE_NODES_HEADER: HeaderName =
 const REASON_HEADER: &str = "x-reason";
 
 /// A connection and the node that serves it.
-struct NodeConnection {
+pub(crate) struct NodeConnection {
     node: NodeId,
-    node_name: String,
-    info: ConnectionInfo,
+    pub(crate) node_name: String,
+    pub(crate) info: ConnectionInfo,
 }
 
 /// The response headers and body of a listing.
-type ListResponse = Result<(HeaderMap, Json<Value>), Error>;
+pub(crate) type ListResponse = Result<(HeaderMap, Json<Value>), Error>;
 
 /// Returns the connections that the user may see and that match `filter`, sorted by name, and a
 /// header that lists unresponsive nodes.
-async fn visible_connections(
+pub(crate) async fn visible_connections(
     node: &Arc<Node>,
     access: &Access,
     detail: ConnectionDetail,
@@ -122,7 +122,7 @@ async fn list_connections(
 }
 
 /// Finds a connection by name and checks that the user may see it.
-async fn find_connection(
+pub(crate) async fn find_connection(
     node: &Arc<Node>,
     access: &Access,
     detail: ConnectionDetail,
@@ -387,7 +387,7 @@ pub(crate) async fn totals(node: &Arc<Node>, access: &Access) -> (u64, u64) {
     (all.len() as u64, channels.sum())
 }
 
-fn connection_json(conn: &NodeConnection) -> Value {
+pub(crate) fn connection_json(conn: &NodeConnection) -> Value {
     let info = &conn.info;
     let mut fields = Map::new();
     let (peer_host, peer_port) = host_and_port(info.peer);
@@ -513,7 +513,7 @@ fn consumer_json(
     }))
 }
 
-fn host_and_port(address: Option<SocketAddr>) -> (Value, Value) {
+pub(crate) fn host_and_port(address: Option<SocketAddr>) -> (Value, Value) {
     match address {
         Some(address) => (
             json!(address.ip().to_canonical().to_string()),

@@ -3,6 +3,7 @@
 //! A stream is declared and deleted as a queue. The numbers here come from its leader, so they are
 //! exact. A stream whose leader does not respond is listed with state `down` and without them.
 
+pub(crate) mod clients;
 pub(crate) mod offsets;
 pub(crate) mod super_streams;
 

@@ -5,13 +5,13 @@
 //! appears, it registers the objects that are already open, so that their end is reported too.
 
 use super::Client;
+use crate::connection::events::connection_events;
 use crate::connection::registry::{ConnectionInfo, RegistryEntry};
 use crate::events::{ClientObject, Event, Report};
 use crate::publish::TracedDelivery;
 use std::sync::Arc;
 use warren_model::QueueId;
 use warren_model::message::Message;
-use warren_protocol::{OwnedValue, Table, Value};
 use warren_session::{ConsumerStatus, Session};
 
 /// The state that a session keeps for its events.
@@ -50,7 +50,7 @@ impl Client {
     fn register_objects(&mut self, session: &Session, is_new: bool) {
         self.events.is_reporting = true;
         self.report_opened(ClientObject::Connection, is_new, |info| {
-            ["connection.created", "connection.closed"].map(|key| self.connection_event(key, info))
+            connection_events(&self.handles.cluster, self.id, info)
         });
         for channel in session.channels() {
             self.report_channel(channel.number, is_new);
@@ -180,39 +180,5 @@ impl Client {
             .with("user", self.user.as_str())
             .with("node", self.handles.cluster.local.config.name.as_str())
             .by(&self.user)
-    }
-
-    fn connection_event(&self, key: &'static str, info: &ConnectionInfo) -> Event {
-        let mut event = (self.client_event(key))
-            .with("pid", self.id.to_string())
-            .with("name", info.name.as_str())
-            .with("type", "network")
-            .with("protocol", "AMQP 0-9-1")
-            .with("auth_mechanism", info.mechanism.as_str())
-            .with("timeout", i32::from(info.heartbeat_s))
-            .with("frame_max", i64::from(info.frame_max))
-            .with("channel_max", i32::from(info.channel_max))
-            .with("connected_at", info.connected_at.cast_signed())
-            .with("ssl", info.tls.is_some())
-            .with_peer(self.peer)
-            .with_table("client_properties", &info.client_properties);
-        if let Some(local) = info.local {
-            event = event.with_local(local);
-        }
-        let properties = Table::parse(&info.client_properties).unwrap_or_default();
-        if let Some(Value::LongStr(name)) = properties.get("connection_name") {
-            event = event.with("user_provided_name", name);
-        }
-        let tls = info.tls.iter().flat_map(|tls| {
-            [
-                ("ssl_protocol", Some(&tls.protocol)),
-                ("ssl_cipher", Some(&tls.cipher)),
-                ("peer_cert_subject", tls.subject.as_ref()),
-                ("peer_cert_issuer", tls.issuer.as_ref()),
-                ("peer_cert_validity", tls.validity.as_ref()),
-            ]
-        });
-        tls.filter_map(|(name, text)| Some((name, OwnedValue::from(text?.as_str()))))
-            .fold(event, |event, (name, text)| event.with(name, text))
     }
 }

@@ -541,7 +541,14 @@ impl Host for StreamHost {
         let subscribed = self
             .streams()
             .subscribe(stream, stream_start(start), filter);
-        self.readers.start(key, subscribed);
+        let connection = self.handles.registry.get(self.id.number);
+        let label = crate::streams::ReaderLabel {
+            connection: connection.map_or_else(String::new, |entry| entry.info.name.clone()),
+            consumer: format!("stream.subid-{}", key.id),
+        };
+        self.readers.start(key, async move {
+            (subscribed.await).inspect(|subscription| subscription.set_label(label))
+        });
     }
 
     fn stop_reading(&mut self, key: SubscriptionKey) {

@@ -19,6 +19,7 @@ mod status;
 
 use super::ConnectionHandles;
 use super::client_socket::{ClientSocket, READ_MAX, Readiness};
+use super::events::ConnectionReporter;
 use super::lifecycle::{CLOSE_TIMEOUT, Lifecycle, LoopEnd, SessionView, Stage};
 use super::lingering_close::lingering_close;
 use super::output::WRITE_HIGH;
@@ -96,12 +97,14 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
         session,
         inbox,
         counts: Meter::default(),
+        events: ConnectionReporter::default(),
     };
     let end = tokio::select! {
         biased;
         end = killed => end,
         end = connection.run() => end,
     };
+    (connection.events).end(&connection.handles, connection.lifecycle.id);
     let is_finished = connection.is_finished();
     let Connection {
         socket,
@@ -190,6 +193,7 @@ struct Connection<S> {
     host: StreamHost,
     inbox: mpsc::UnboundedReceiver<InboxMessage>,
     counts: Meter<MessageCounts>,
+    events: ConnectionReporter,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
@@ -313,10 +317,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// client that has seen its connection open or close finds the same in the admin API.
     fn report(&mut self, now: Instant) {
         let view = view(&self.session);
-        if self.lifecycle.track(&view) {
+        let is_new = self.lifecycle.track(&view);
+        if is_new {
             let negotiated = self.negotiated();
             self.lifecycle.open(&view, negotiated);
         }
+        (self.events).follow_bindings(&self.handles, self.lifecycle.id, is_new);
         if self.session.phase() != Phase::Running {
             self.host.release_usage();
         }

@@ -29,6 +29,22 @@ const CONSUMER_COLUMNS: [&str; 5] = [
     "offset_lag",
 ];
 const OFFSET_COLUMNS: [&str; 3] = ["name", "offset", "offset_lag"];
+const PUBLISHER_COLUMNS: [&str; 6] = [
+    "queue.name",
+    "connection_details.name",
+    "reference",
+    "published",
+    "confirmed",
+    "errored",
+];
+const SUBSCRIPTION_COLUMNS: [&str; 6] = [
+    "queue.name",
+    "connection_details.name",
+    "properties.name",
+    "activity_status",
+    "offset",
+    "offset_lag",
+];
 const SUPER_STREAMS: &str = "stream/super-streams";
 
 /// Subcommands of `warrenctl stream`.
@@ -46,6 +62,12 @@ pub enum Verb {
     /// List a stream's stored offsets and their lag.
     #[command(after_help = "Example: warrenctl stream offsets events")]
     Offsets(VhostResource),
+    /// List the publishers that use the stream protocol.
+    #[command(after_help = "Example: warrenctl stream publishers --vhost shop")]
+    Publishers(ListOptions),
+    /// List the consumers that use the stream protocol, with their groups.
+    #[command(after_help = "Example: warrenctl stream consumers --vhost shop")]
+    Consumers(ListOptions),
     /// Store an offset; its consumer continues after it when it next starts.
     #[command(after_help = "Example: warrenctl stream set-offset events billing 4199")]
     SetOffset(SetOffset),
@@ -141,6 +163,20 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Lag(stream) => print_part(context, stream, "consumer_details", &CONSUMER_COLUMNS),
         Verb::Offsets(stream) => print_part(context, stream, "offsets", &OFFSET_COLUMNS),
+        Verb::Publishers(options) => listing::list(
+            context,
+            "stream/publishers",
+            options,
+            &PUBLISHER_COLUMNS,
+            &[],
+        ),
+        Verb::Consumers(options) => listing::list(
+            context,
+            "stream/consumers",
+            options,
+            &SUBSCRIPTION_COLUMNS,
+            &[],
+        ),
         Verb::SetOffset(SetOffset { stored, offset }) => {
             let done = format!("{} set to {offset}", stored.description());
             let body = json!({"offset": offset});
