@@ -106,6 +106,8 @@ pub(crate) enum NodeCommand {
     Jump(Duration),
     /// Request this many replicas for every shard.
     Replicate(u32),
+    /// Pin some shards to this node.
+    Pin(usize),
     /// Perform an operator action on a queue.
     Operate(OperatorRequest),
 }
@@ -438,6 +440,9 @@ impl Cluster {
                         let shards = cluster.inner.options.shards;
                         drop(tokio::spawn(replicate(observed.clone(), replicas, shards)));
                     }
+                    Some(NodeCommand::Pin(to)) => {
+                        tokio::spawn(crate::placement::pin_shards(observed.clone(), to));
+                    }
                     Some(NodeCommand::Operate(request)) => {
                         drop(tokio::spawn(request.run(observed.clone())));
                     }
@@ -491,6 +496,7 @@ impl Cluster {
             loopback_users: Vec::new(),
             logs: options.logs,
             round_trip_max: options.round_trip_max(),
+            ring: crate::placement::ring_config(options.seed, number),
             snapshot_bytes_per_second: options.snapshot_bytes_per_second(),
             wall_clock_ms: crate::wall_clock::now_ms,
             ..Settings::default()

@@ -30,6 +30,7 @@ mod operator;
 pub mod options;
 pub mod oracle;
 mod panics;
+mod placement;
 mod probe;
 mod run;
 pub mod timeline;

@@ -8,6 +8,7 @@
 //! a new option its own generator.
 
 use crate::faults::{Fault, FaultKind};
+use crate::placement::{PLACEMENT_SEEDS, PlacementScenario};
 use crate::workloads::{ConsumeMode, Workload};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -174,6 +175,9 @@ impl Options {
         match self.seed {
             _ if self.is_disaster() => Settings::default().snapshot_bytes_per_second,
             seed if MESSAGE_KEY_SEEDS.contains(&seed) => 16 << 20,
+            seed if PLACEMENT_SEEDS.contains(&seed) => {
+                Settings::default().snapshot_bytes_per_second
+            }
             CATCH_UP_SEEDS.. => 256 << 10,
             ..CATCH_UP_SEEDS => Settings::default().snapshot_bytes_per_second,
         }
@@ -208,6 +212,10 @@ impl Options {
     pub fn from_seed(seed: u64, work: Option<Duration>) -> Self {
         if CONSUMER_GROUP_SEEDS.contains(&seed) {
             return Self::consumer_group_run(seed, work);
+        }
+        if let Some(scenario) = PlacementScenario::from_seed(seed) {
+            let work = work.unwrap_or(Duration::from_secs(12));
+            return scenario.apply(Self::queue_run(seed, Some(work)));
         }
         let options = match seed {
             _ if DISASTER_SEEDS.contains(&seed) => return Self::disaster_run(seed, work),

@@ -12,9 +12,12 @@ mod disaster;
 use crate::certificates::Certificates;
 use crate::cluster::{Cluster, NodeCommand};
 use crate::faults::FaultDriver;
-use crate::invariants::{Digests, Exclusives, Fact, Leaders, Levels, Memory, Space};
+use crate::invariants::{
+    Balance, Digests, Exclusives, Fact, Growth, Leaders, Levels, Memory, Space,
+};
 use crate::options::{Options, node_name};
 use crate::oracle::{Oracle, Phase, Violation};
+use crate::placement::PlacementScenario;
 use crate::timeline::{Detail, Timeline};
 use crate::workloads::{Workload, WorkloadContext};
 use crate::{drain, panics, probe};
@@ -228,6 +231,10 @@ impl<'a> Run<'a> {
             self.cluster
                 .send_command(0, NodeCommand::Replicate(replicas));
         }
+        let placement = PlacementScenario::from_seed(self.options.seed);
+        if let Some(to) = placement.and_then(|scenario| scenario.pinned_to) {
+            self.cluster.send_command(0, NodeCommand::Pin(to));
+        }
         self.oracle.enter(Phase::Working);
         let begins = self.sim.elapsed();
         let mut driver = FaultDriver::new(
@@ -310,8 +317,35 @@ impl<'a> Run<'a> {
             CHECKING_TIMEOUT,
             |run| run.all_tables_satisfy(|_, table| table.level() == FeatureLevel::NEWEST),
         )?;
+        if let Some(scenario) = placement {
+            self.await_on_all_nodes(Growth::NAME, |node| {
+                Growth::check(node, scenario.shards_per_node)
+            })?;
+            self.await_on_all_nodes(Balance::NAME, Balance::check)?;
+        }
         while !self.step()? {}
         self.check_resource_usage()
+    }
+
+    /// Steps until `check` passes on every node. Reports its last failure on timeout.
+    fn await_on_all_nodes(
+        &mut self,
+        invariant: &'static str,
+        check: impl Fn(&warren_node::Node) -> Result<(), String>,
+    ) -> Option<()> {
+        let end = self.sim.elapsed() + CHECKING_TIMEOUT;
+        while let Err(failure) = self
+            .oracle
+            .running()
+            .iter()
+            .try_for_each(|(_, node)| check(node))
+        {
+            if self.sim.elapsed() > end {
+                self.oracle.report_violation(invariant, failure);
+            }
+            self.step()?;
+        }
+        Some(())
     }
 
     /// Returns whether every node has served a client since the last fault.
@@ -342,7 +376,8 @@ impl<'a> Run<'a> {
     /// Records every node's status of every shard in the timeline.
     fn record_shards(&self) {
         for (number, node) in self.oracle.running() {
-            for shard in 0..self.options.shards {
+            let shards = node.metadata().table().read().shard_count();
+            for shard in 0..shards.max(self.options.shards) {
                 if let Some(status) = node.shard_status(ShardId(shard)) {
                     self.oracle
                         .record(&node_name(number), format_args!("{status:?}"));
@@ -369,10 +404,11 @@ impl<'a> Run<'a> {
         }
         let kept_bytes = self.oracle.state().kept_bytes;
         for (number, node) in self.oracle.running() {
+            let shards = node.metadata().table().read().shard_count();
             let space = Space {
                 checkpoint_bytes: self.options.logs.checkpoint_bytes,
                 log_bytes_max: self.options.logs.log_bytes_max,
-                shards: self.options.shards.into(),
+                shards: shards.into(),
                 kept_bytes,
                 commands: node.metadata().table().read().index(),
             };

@@ -15,7 +15,7 @@ from targets import HOST, REPOSITORY, eventually, from_environment
 TIMEOUT_S = 60
 
 
-def add_keys(node: OwnNode, **sections: str) -> None:
+def add_keys(node: OwnNode, /, **sections: str) -> None:
     """Adds lines to sections of a node's configuration file."""
     path = node.folder / "node.toml"
     text = path.read_text()

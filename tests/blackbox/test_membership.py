@@ -99,10 +99,8 @@ def test_a_fourth_node_joins_under_load(cluster):
     assert any(re.search("adding a node to the cluster .*name=node4", node.log) for node in cluster.nodes), "operators are told"
     load.flows()
     eventually(lambda: owned(cluster, 4).get("node4", 0) > 0, MOVED_S, "the fourth node owns shards")
-    after = owned(cluster, 1)
-    shards = sum(after.values())
-    assert shards == sum(before.values()) == 12
-    assert after["node4"] <= shards // 2, f"more than a fair share moved: {before}, {after}"
+    assert sum(before.values()) == 12
+    eventually(lambda: list(owned(cluster, 1).values()) == [4] * 4, MOVED_S, "each node leads four of sixteen shards")
     with Connection(cluster.amqp(4), timeout=30) as connection:
         ch = connection.channel()
         ch.confirm_select()

@@ -76,7 +76,7 @@ def test_what_only_quorum_queues_know(nodes, target, argument, value, arguments)
     nodes.channel(3).queue_declare("q1", arguments={**QUORUM, argument: value, **more})
 
 
-@pytest.mark.parametrize("size", [1, 2, 3, 5, 100])
+@pytest.mark.parametrize("size", [pytest.param(1, marks=pytest.mark.calm("a single replica is unavailable while its node restarts")), 2, 3, 5, 100])
 def test_initial_group_size(nodes, size):
     """Any size from 1 is taken, also one that the cluster has not so many nodes for; the queue works and shows the argument as it was sent."""
     arguments = {**QUORUM, "x-quorum-initial-group-size": size}

@@ -55,6 +55,13 @@ def nodes_of(folder: Path, files: Path, data: Path | None = None, binary: Path |
         cluster.down()
 
 
+def is_balanced(cluster: Configured) -> bool:
+    """Returns whether all shards have leaders, nothing moves, and nodes differ by at most one leader."""
+    ring = cluster.api(1).get("ring")
+    led = [member["shards_owned"] for member in ring["members"]]
+    return not ring["moves"] and sum(led) == ring["shards"] and max(led) - min(led) <= 1
+
+
 def save(cluster: Configured, archive: Path) -> None:
     """Packs the data folders of nodes that are gone."""
     with tarfile.open(archive, "w:xz", preset=9) as packed:

@@ -10,9 +10,9 @@ from typing import Iterator
 import pytest
 
 from interface import interface
-from release import FOLDER, NODES, Configured, nodes_of
+from release import FOLDER, NODES, Configured, is_balanced, nodes_of
 from stored import look, lost
-from targets import REPOSITORY
+from targets import REPOSITORY, eventually
 
 RELEASES = sorted(path.parent.name for path in FOLDER.glob("*/stored.json"))
 
@@ -36,6 +36,8 @@ def test_there_is_a_release() -> None:
 
 def test_what_it_stored_opens_whole(release: Path, cluster: Configured) -> None:
     stored = json.loads((release / "stored.json").read_text())
+    # A queue's counts are incomplete while its leader moves.
+    eventually(lambda: is_balanced(cluster), 60, "all nodes lead equal shares")
     assert stored["queues"] and lost(stored, look(cluster)) == []
 
 

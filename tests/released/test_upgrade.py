@@ -13,7 +13,7 @@ import pytest
 from amqp import ChannelClosed, Connection, refused
 from load import Consumer, Producer, accounts, drained
 from own import OwnCluster
-from release import FOLDER, nodes_of
+from release import FOLDER, is_balanced, nodes_of
 from stored import fill, look, lost, properties_without_counts
 from targets import Target, eventually
 
@@ -94,14 +94,21 @@ def test_nodes_are_upgraded_one_after_the_other(release: Path, tmp_path: Path) -
         for client in (*producers, *consumers):
             client.start()
         before = cluster.view(1)["level"]
+        bystanders = [*producers[:-1], *consumers[:-1]]
         for number in cluster.all():
             eventually(lambda: all(producer.confirmed for producer in producers), 20, "publishes are confirmed")
+            if number == cluster.size:
+                eventually(lambda: all(client.connections > 1 for client in bystanders), 20, "clients of upgraded nodes have reconnected")
+                connections = [client.connections for client in bystanders]
             restart(cluster, number, cluster.binary)
             if number == 1:
                 restart(cluster, cluster.size, server)
             if number < cluster.size and before < DELAYS:
                 delays_are_refused(cluster, upgraded=cluster.all()[:number])
+        # Leaders move once the last node is upgraded.
+        eventually(lambda: is_balanced(cluster), 60, "all nodes lead equal shares")
         drained(producers, consumers)
+        assert [client.connections for client in bystanders] == connections, "rebalancing disconnected a client"
         accounts(producers, consumers, lived=False)
         latest = max(member["level"] or 0 for member in cluster.view(1)["members"])
         assert latest >= max(before, DELAYS)

@@ -98,12 +98,13 @@ export type Placement = {
   shard: number;
   leader: string | null;
   replicas: string[] | null;
+  pinned_to?: string | null;
   lag?: number | null;
   queues?: number;
 };
 export type Move = { shard: number; what: string; from: string | null; to: string | null };
 export type Ring = {
-  members: { name: string; up: boolean }[];
+  members: { name: string; up: boolean; zone?: string | null; weight?: number }[];
   placements: Placement[];
   moves: Move[];
 };

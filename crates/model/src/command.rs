@@ -8,6 +8,7 @@
 use crate::definition::Definition;
 use crate::ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 use crate::link::LinkChange;
+use crate::ring::RingCommand;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// Maximum queues that one import may declare. Objects created by a log entry are numbered with 16
@@ -17,12 +18,12 @@ pub const IMPORTED_QUEUES_MAX: usize = 50_000;
 /// A change to the replicated routing table.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub enum Command {
-    /// The first command of a cluster, which fixes its identity and shard count. A second one is
-    /// refused.
+    /// The first command of a cluster, which sets its identity and initial shard count. A second
+    /// one is refused.
     BootstrapCluster {
         /// The cluster's identity, chosen at random by the bootstrap member.
         cluster: u128,
-        /// Number of shards, at least 1; never changes.
+        /// Number of shards, at least 1.
         shards: u16,
     },
     /// Marks a node as up. Adds a new node, or updates the address and incarnation of a known one.
@@ -211,6 +212,8 @@ pub enum Command {
     ChangeLink(Box<LinkChange>),
     /// Changes a single active consumer group of a stream.
     ChangeConsumerGroup(Box<crate::consumer_group::GroupChange>),
+    /// Changes an input of shard placement.
+    Ring(Box<RingCommand>),
 }
 
 /// A step in replaying the history of an exchange to its new bindings. The exchange is identified by

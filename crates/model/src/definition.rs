@@ -113,6 +113,7 @@ impl TryFrom<Command> for Definition {
             | Command::SessionClosed { .. }
             | Command::MoveShard { .. }
             | Command::PlaceShards { .. }
+            | Command::Ring(_)
             | Command::DeletePolicy { .. }
             | Command::DeleteGlobalParameter { .. }
             | Command::ClearTopicPermissions { .. }

@@ -53,6 +53,8 @@ impl FeatureLevel {
     pub const LINKS: FeatureLevel = FeatureLevel(8);
     /// Enables direct reply-to between nodes.
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
+    /// Enables [`Command::Ring`], and with it bounded loads, zones, pins and shard growth.
+    pub const BALANCED_PLACEMENT: FeatureLevel = FeatureLevel(8);
     /// Enables [`Command::Barrier`].
     pub const BARRIERS: FeatureLevel = FeatureLevel(4);
     /// Enables admin requests for the management UI's history and for replica lag.
@@ -159,6 +161,7 @@ impl Command {
             | Command::DeleteParameter(_)
             | Command::SetVhostLimit { .. }
             | Command::SetUserLimit { .. } => FeatureLevel::FIRST,
+            Command::Ring(_) => FeatureLevel::BALANCED_PLACEMENT,
             Command::Import { .. } => FeatureLevel::IMPORTS,
             Command::RaiseLevel { .. } => FeatureLevel(2),
             Command::Barrier => FeatureLevel::BARRIERS,

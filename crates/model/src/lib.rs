@@ -27,6 +27,7 @@ pub mod metadata;
 pub mod mutant;
 pub mod outcome;
 pub mod queue_settings;
+pub mod ring;
 pub mod stream;
 
 pub use command::Command;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use warren_auth::AuthSettings;
 use warren_model::command::PasswordHashing;
+use warren_model::ring::NodeProfile;
 use warren_model::{FeatureLevel, NodeId};
 use warren_session::Limits;
 use warren_transport::{PeerAddress, RoundTripMax, ShardThreads, Tls};
@@ -142,6 +143,8 @@ pub struct Settings {
     pub round_trip_max: RoundTripMax,
     /// The UDP port of the first shard thread, which the others follow. With 0, the system chooses.
     pub first_thread_port: u16,
+    /// This node's input to shard placement.
+    pub ring: RingConfig,
     /// Retention limits for shard logs.
     pub logs: ShardLogLimits,
     /// Returns milliseconds since the Unix epoch, for message expiry. Simulations replace the
@@ -160,6 +163,17 @@ pub enum Stamping {
     IfMissing,
     /// Replacing the publisher's value.
     Always,
+}
+
+/// A node's input to shard placement.
+#[derive(Clone, Debug, Default)]
+pub struct RingConfig {
+    /// The node's zone and weight.
+    pub profile: NodeProfile,
+    /// The default replica count, if this node records the cluster's first settings.
+    pub replicas: Option<u8>,
+    /// The number of shards per node, if this node records the cluster's first settings.
+    pub shards_per_node: Option<u16>,
 }
 
 fn system_clock_ms() -> u64 {
@@ -229,6 +243,7 @@ impl Default for Settings {
             snapshot_bytes_per_second: 100 << 20,
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,
+            ring: RingConfig::default(),
             logs: ShardLogLimits::default(),
             wall_clock_ms: system_clock_ms,
         }

@@ -84,7 +84,8 @@ pub use cluster::directory::leader_directory::LeaderDirectory;
 pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkAmount, WatermarkUpdate};
 pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION};
 pub use config::{
-    Config, FreeDiskProbe, LogControl, ProcessFiles, Runtimes, Settings, ShardLogLimits, Stamping,
+    Config, FreeDiskProbe, LogControl, ProcessFiles, RingConfig, Runtimes, Settings,
+    ShardLogLimits, Stamping,
 };
 pub use connection::registry::{ClientProtocol, ConnectionInfo, ConnectionOrigin, TlsPeer};
 pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
@@ -116,7 +117,6 @@ pub use streams::super_streams;
 pub use warren_consensus::{RollbackStatus, ShardStatus};
 pub use warren_model::command::PasswordHashing;
 pub use warren_passwords::{check_argon2id, verify_password};
-pub use warren_placement::REPLICAS;
 pub use warren_queue::MessageCounts;
 pub use warren_session::Limits;
 pub use warren_storage::StorageStats;

@@ -1,31 +1,37 @@
-//! Assigns shards to nodes, as a pure function of the cluster's members.
+//! Assigns shards to nodes by consistent hashing with bounded loads.
 //!
-//! The main type is [`Ring`], a consistent-hash ring. Each member has [`VNODES`] virtual nodes on
-//! it, at positions derived from the member's *name*, so a replacement node inherits its
-//! predecessor's positions. A shard also has a position, and is assigned to the first members
-//! clockwise from it.
+//! The main type is [`Ring`]. Each member has [`VNODES`] virtual nodes on it, at positions derived
+//! from the member's *name*. A shard also has a position, and prefers the first members clockwise
+//! from it that are below their share.
 //!
-//! A ring is built from the routing table's members for each epoch. The node queries it for a
-//! shard's replicas, preferred leader and current leader. The admin CLI uses [`Ring::plan`] to
-//! preview the moves that a membership change would cause.
+//! A ring is built from the routing table's members for each epoch. [`Ring::plan`] takes the
+//! placement that the table records, and returns a balanced placement close to it. In the
+//! published algorithm (Mirrokni, Thorup and Zadimoghaddam, 2016), a tight bound makes every change
+//! cascade around the ring. Starting from the recorded placement avoids that.
 //!
 //! The crate may depend only on `model`, and uses no clock, randomness or I/O.
 //!
 //! # Invariants
 //! - Equal sets of members produce equal rings, in any order, on every node and in every release:
 //!   [`hash`] never changes.
-//! - A member that is marked down stays on the ring. Only its share moves, to the next members that
-//!   are up, and exactly that share returns when it recovers.
-//! - A joining member takes about its fair share, and nothing else moves.
+//! - Members of equal weight differ by at most one leader and, without zones, by one replica.
+//! - No zone has more replicas of a shard than necessary. This takes precedence over balance.
+//! - A balanced placement is stable. A member that is marked down stays on the ring, so a restart
+//!   moves nothing.
+//! - A joining or leaving member moves little more than its own share.
 //!
 //! # Cost
-//! A ring of n members takes n × 128 × 16 bytes. A lookup is a binary search and a short walk.
+//! A ring of n members takes n × 128 × 16 bytes. A plan takes shards × members steps, and a pass
+//! over the shards for each replica that moves.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod balance;
+mod plan;
 mod ring;
 
-pub use ring::{Member, Move, REPLICAS, Ring, VNODES, Vnode};
+pub use plan::ShardDemand;
+pub use ring::{Member, Ring, VNODES};
 
 use warren_model::ShardId;
 
@@ -50,13 +56,10 @@ pub fn hash(parts: &[&[u8]]) -> u64 {
     state ^ (state >> 31)
 }
 
-/// Returns the default shard for a queue. A queue keeps the shard it was assigned at declaration.
-///
-/// # Panics
-/// Panics if `shards` is 0. A cluster has at least one shard.
-pub fn shard_of(vhost: &str, name: &str, shards: u16) -> ShardId {
-    assert!(shards > 0, "a cluster has at least one shard");
-    ShardId(spread("queue", vhost, name, shards.into()) as u16)
+/// Returns a queue's default shard among `shards`. A queue keeps the shard it was assigned at
+/// declaration.
+pub fn shard_of(vhost: &str, name: &str, shards: &[ShardId]) -> Option<ShardId> {
+    choose("queue", vhost, name, shards)
 }
 
 /// Picks one of `candidates` uniformly by hashing a queue's name. Choices with different `domain`
@@ -78,19 +81,24 @@ fn spread(domain: &str, vhost: &str, name: &str, count: usize) -> usize {
 mod tests {
     use super::*;
 
+    fn shard_among_64(name: &str) -> ShardId {
+        let shards: Vec<ShardId> = (0..64).map(ShardId).collect();
+        shard_of("/", name, &shards).unwrap()
+    }
+
     #[test]
     fn hash_matches_golden_values() {
         assert_eq!(hash(&[]), 0xf52a_15e9_a9b5_e89b);
         assert_eq!(hash(&[b"queue", b"/", b"q1"]), 0xe585_8704_863e_7ccd);
         assert_ne!(hash(&[b"ab", b"c"]), hash(&[b"a", b"bc"]));
-        assert_eq!(shard_of("/", "q1", 64), ShardId(57));
+        assert_eq!(shard_among_64("q1"), ShardId(57));
     }
 
     #[test]
     fn queues_spread_evenly_over_shards() {
         let mut counts = [0u32; 64];
         for i in 0..64_000 {
-            counts[usize::from(shard_of("/", &format!("queue-{i}"), 64).0)] += 1;
+            counts[usize::from(shard_among_64(&format!("queue-{i}")).0)] += 1;
         }
         assert!(
             counts.iter().all(|count| (850..1150).contains(count)),

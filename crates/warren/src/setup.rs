@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use warren_auth::AuthSettings;
+use warren_model::ring::NodeProfile;
 use warren_node::{
     Certificate, CertificateUse, Config, FreeDiskProbe, Limits, PasswordHashing, ProcessFiles,
-    Settings, ShardLogLimits,
+    RingConfig, Settings, ShardLogLimits,
 };
 use warren_transport::{PeerAddress, RoundTripMax, Tls};
 
@@ -157,6 +158,14 @@ pub(crate) fn node_config(
             metrics_objects_max: file.http.metrics_objects_max,
             http_path_prefix: file.http.path_prefix.as_str().to_owned(),
             stuck_consumer_after: Duration::from_secs(file.log.stuck_consumer_s.into()),
+            ring: RingConfig {
+                profile: NodeProfile {
+                    zone: file.node.zone.clone(),
+                    weight: file.node.weight,
+                },
+                replicas: file.cluster.replicas,
+                shards_per_node: file.cluster.shards_per_node,
+            },
             logs: disk.map_or_else(ShardLogLimits::default, |bytes| {
                 ShardLogLimits::for_disk(bytes, file.cluster.shards)
             }),

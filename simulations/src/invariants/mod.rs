@@ -24,6 +24,7 @@ mod messages;
 mod moves;
 mod no_ack_losses;
 mod patterns;
+mod placement;
 mod rules;
 mod shovels;
 mod space;
@@ -49,6 +50,7 @@ pub use moves::Moves;
 pub(crate) use moves::{ObservedShard, Role};
 pub use no_ack_losses::NoAckRisk;
 pub use patterns::matches;
+pub use placement::{Balance, Growth};
 pub use rules::SettingsChecker;
 pub(crate) use rules::{Arrival, ArrivalOrder, Guarantees, LengthLimit};
 pub use shovels::Shovels;
@@ -57,7 +59,7 @@ pub(crate) use steady_state::{Breach, SteadyState, Verdict};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 26] = [
+pub const ALL: [(&str, &str); 28] = [
     (
         Digests::NAME,
         "routing tables at the same applied index have the same digest",
@@ -113,6 +115,14 @@ pub const ALL: [(&str, &str); 26] = [
     (
         Moves::NAME,
         "a fault-free leader keeps its shard unless it hands over to the preferred leader or the replicas change",
+    ),
+    (
+        Balance::NAME,
+        "in the end, leaders and replicas are spread by weight and over zones, and pinned shards are led by their nodes",
+    ),
+    (
+        Growth::NAME,
+        "in the end, the cluster has its number of shards per node, and each has a leader and the voters that it is placed on",
     ),
     (
         Levels::NAME,

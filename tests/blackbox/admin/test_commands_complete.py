@@ -83,6 +83,7 @@ CASES = {
     "cluster revive": Case("node2"), "cluster forget": Case("nobody --yes", **NONE), "cluster await-ready": Case("--nodes 3 --timeout 1", UNAVAILABLE),
     "doctor": Case(code=UNAVAILABLE), "cluster prepare-join": Case("node9 --address 127.0.0.1:9"),
     "ring show": Case(), "ring plan": Case(), "ring rebalance": Case(),
+    "ring pin": Case("0 nobody", **NONE), "ring unpin": Case("0"), "ring set": Case("replicas 3 --yes"),
     "routing digest": Case(code=UNAVAILABLE), "routing diff": Case(code=UNAVAILABLE), "routing explain": Case("amq.topic k"),
     "exchange list": Case(), "exchange show": Case("amq.topic"), "exchange declare": Case(f"e {IN}"), "exchange delete": Case(f"gone --yes {IN}", first=(EXCHANGE,)),
     "queue list": Case(), "queue show": Case(f"q {IN}"), "queue declare": Case(f"q2 {IN}"), "queue delete": Case(f"gone --yes {IN}", first=(QUEUE,)),

@@ -179,7 +179,7 @@ def cleaned(node):
 def test_strange_bodies_and_values(cluster, document):
     client, failures, sent = Client(cluster[2]), [], 0
     right = {"vhost": "%2F", "user": "fuzzed", "exchange": "amq.topic", "queue": "fuzz", "source": "amq.topic", "kind": "q", "destination": "fuzz", "component": "c",
-             "name": "fuzz", "node": "none", "properties_key": "~"}
+             "name": "fuzz", "node": "none", "shard": "0", "properties_key": "~"}
     for method, path, operation in operations(document):
         if "requestBody" not in operation:
             continue

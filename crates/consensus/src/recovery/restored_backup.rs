@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
+use warren_model::ring::SHARDS_MAX;
 use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_transport::Hello;
 
@@ -110,7 +111,7 @@ impl MetadataCore {
             let shards = table.placed_on(self.me());
             shards.map(|(shard, _)| log::group_of(shard)).collect()
         };
-        for group in self.groups() {
+        for group in Self::groups() {
             let Some(bound) = self.generations.lower_bound(group) else {
                 continue;
             };
@@ -135,7 +136,7 @@ impl MetadataCore {
         }
         let store = self.generations.storage().log();
         let was_written = |group: &u64| store.bounds(*group).map_or(true, |log| log.last > 0);
-        for group in self.groups().filter(was_written) {
+        for group in Self::groups().filter(was_written) {
             match self.log_of(group).and_then(|log| log.position()) {
                 Ok(position) if position.last.is_some() && self.may_lead(group) => {
                     positions.push((group, position));
@@ -168,10 +169,9 @@ impl MetadataCore {
     }
 
     /// Returns the log numbers of all groups that may exist. Just after a start, a node can have
-    /// shard logs before it has reapplied the entry that sets the shard count.
-    fn groups(&self) -> impl Iterator<Item = u64> + use<> {
-        let cluster = self.machine.table().read().cluster();
-        let shards = (0..cluster.map_or(u16::MAX, |(_, shards)| shards)).map(ShardId);
+    /// shard logs before it has reapplied the entry that adds those shards.
+    fn groups() -> impl Iterator<Item = u64> {
+        let shards = (0..SHARDS_MAX).map(ShardId);
         std::iter::once(METADATA).chain(shards.map(log::group_of))
     }
 

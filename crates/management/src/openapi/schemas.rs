@@ -21,6 +21,7 @@ pub(super) fn path_parameter_description(name: &str) -> &'static str {
         "component" => "Component that the parameter belongs to",
         "node" => "Node name",
         "id" => "Id of a federation link",
+        "shard" => "Shard number",
         "name" => "Name of the object",
         "port" => "Port number",
         "protocol" => "Protocol name, such as amqp, amqp/ssl or http",
@@ -356,7 +357,7 @@ fn response_schemas() -> Map<String, Value> {
         ),
         (
             "Ring",
-            "epoch:n shards:n members:a owners:a placements:a moves:a given:a",
+            "epoch:n shards:n default_replicas:n shards_per_node:n members:a owners:a placements:a moves:a given:a",
         ),
         ("Findings", "findings:a partial:b"),
         ("Plan", "epoch:n moves:a"),
@@ -686,6 +687,10 @@ fn request_schemas() -> Map<String, Value> {
             ),
         ),
         ("NewLeader", schema(&["node"], json!({"node": text()}))),
+        (
+            "NewRingSetting",
+            schema(&["value"], json!({"value": integer()})),
+        ),
         ("NewName", schema(&["name"], json!({"name": text()}))),
         ("NewAction", schema(&["action"], json!({"action": text()}))),
         ("NewParameter", schema(&["value"], json!({"value": {}}))),

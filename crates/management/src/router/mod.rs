@@ -13,7 +13,7 @@ mod samples;
 
 use crate::api::cluster::{
     connections, diff, feature_flags, log, log_level, membership, nodes, overview, replicas, ring,
-    status, totals, watermarks,
+    ring_settings, status, totals, watermarks,
 };
 use crate::api::definitions::{export, import};
 use crate::api::health::{checks, quorum};
@@ -560,6 +560,11 @@ fn metadata_routes() -> Router<Arc<Node>> {
                 .merge(delete(permissions::delete)),
         )
         .route("/api/rebalance/queues", post(replicas::rebalance))
+        .route("/api/ring/settings/{name}", put(ring_settings::set))
+        .route(
+            "/api/ring/pins/{shard}",
+            put(ring_settings::pin).merge(delete(ring_settings::unpin)),
+        )
         .route(
             "/api/queues/{vhost}/{queue}/actions",
             post(queues::run_action),

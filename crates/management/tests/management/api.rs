@@ -42,7 +42,7 @@ async fn status_routes_report_node_state() {
     );
     assert_eq!(
         ring["members"],
-        json!([{"node": api.node.id().to_string(), "name": "node1", "address": "127.0.0.1:1", "up": true, "incarnation": 1, "shards_owned": 8}])
+        json!([{"node": api.node.id().to_string(), "name": "node1", "address": "127.0.0.1:1", "up": true, "incarnation": 1, "zone": null, "weight": 1, "shards_owned": 8, "shards_placed": 8}])
     );
 
     let cluster = api.get("cluster").await;

@@ -112,6 +112,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         put topic-permissions/{vhost}/{user}, delete topic-permissions/{vhost}/{user}, delete topic-permissions/{vhost}/{user}/{exchange},
         put operator-policies/{vhost}/{name}, delete operator-policies/{vhost}/{name}, put vhost-limits/{vhost}/{name},
         delete vhost-limits/{vhost}/{name}, put user-limits/{user}/{name}, delete user-limits/{user}/{name},
+        put ring/settings/{name}, put ring/pins/{shard}, delete ring/pins/{shard},
         post cluster/drain/{node}, post cluster/revive/{node}, post cluster/forget/{node}",
     ),
     // Public routes that need no authentication.
@@ -171,6 +172,7 @@ fn fill_path(path: &str, vhost: &str) -> String {
         ("within", "1"),
         ("unit", "days"),
         ("port", "1"),
+        ("shard", "0"),
         ("protocol", "amqp"),
         ("pattern", "q"),
         ("node", "none"),

@@ -25,6 +25,8 @@ export function shardsCard(view, ring, node) {
     .sort((a, b) => rank(a) - rank(b));
   const replica = (/** @type {string} */ name) =>
     up.has(name) ? badge(name) : badge(`${name} (down)`, "bad");
+  const pin = (/** @type {Placement} */ { pinned_to }) =>
+    !!pinned_to && badge(`pinned to ${pinned_to}`);
   /** @type {Listing<Placement>} */
   const listing = new Listing(view, "shards-", PAGE_SIZE);
   const page = listing.paginate(rows);
@@ -32,7 +34,7 @@ export function shardsCard(view, ring, node) {
     { title: "Shard", cell: (p) => String(p.shard) },
     { title: "State", cell: (p) => state(conditions[rank(p)]) },
     { title: "Leader", cell: (p) => (p.leader ? link("nodes", p.leader) : "none") },
-    { title: "Members", cell: (p) => h("span", "row", p.replicas?.map(replica)) },
+    { title: "Members", cell: (p) => h("span", "row", p.replicas?.map(replica), pin(p)) },
     { title: "Entries behind", count: (p) => p.lag ?? undefined, wide: true },
     { title: "Queues", count: (p) => p.queues },
   ]);

@@ -81,8 +81,15 @@ export class RingView extends View {
     return table(members, "No members yet.", [
       {
         title: "Node",
-        cell: ({ name, up }) =>
-          h("span", "row", h("span", `state ${tone(name)}`, name), !up && badge("down", "bad")),
+        cell: ({ name, up, zone, weight = 1 }) =>
+          h(
+            "span",
+            "row",
+            h("span", `state ${tone(name)}`, name),
+            !!zone && badge(`zone ${zone}`),
+            weight !== 1 && badge(`weight ${weight}`),
+            !up && badge("down", "bad"),
+          ),
       },
       { title: "Leaders", cell: ({ name }) => [...led(name)].join(" → "), end: true },
       {

@@ -16,6 +16,7 @@ use tracing::Span;
 use warren_consensus::{ProposeError, Proposed, SharedTable};
 use warren_model::command::{Destination, Policy};
 use warren_model::link::LinkAction;
+use warren_model::ring::RingCommand;
 use warren_model::{Command, CommandOutcome, Definition, NodeId, QueueId};
 use warren_routing::Table;
 
@@ -229,6 +230,10 @@ impl AuditAction {
             self.object = name(node).unwrap_or(self.object);
         } else if let Command::MoveShard { to, .. } = command {
             self.detail = name(to).unwrap_or(self.detail);
+        } else if let Command::Ring(command) = command
+            && let RingCommand::Pin { node: Some(to), .. } = &**command
+        {
+            self.detail = name(to).unwrap_or(self.detail);
         }
         self
     }
@@ -240,6 +245,21 @@ impl AuditAction {
             object: object.to_owned(),
             detail,
         })
+    }
+
+    fn from_ring_command(command: &RingCommand) -> Option<Self> {
+        let set = |name, value: u16| Self::new("ring.set", "", name, value.to_string());
+        match *command {
+            RingCommand::Initialize(_) | RingCommand::DescribeNode { .. } => None,
+            RingCommand::SetReplicas(replicas) => set("replicas", replicas.into()),
+            RingCommand::SetShardsPerNode(shards) => set("shards-per-node", shards),
+            RingCommand::Grow { shards, .. } => set("shards", shards),
+            RingCommand::Pin { shard, node } => {
+                let action = node.map_or("shard.unpin", |_| "shard.pin");
+                let node = node.map(|node| node.to_string()).unwrap_or_default();
+                Self::new(action, "", &shard.0.to_string(), node)
+            }
+        }
     }
 
     /// Describes a command, or returns `None` if it is internal to the broker.
@@ -271,6 +291,7 @@ impl AuditAction {
             Command::MoveShard { shard, to } => {
                 Self::new("shard.move", "", &shard.0.to_string(), to.to_string())
             }
+            Command::Ring(command) => Self::from_ring_command(command),
             Command::PutVhost { name } => Self::new("vhost.declare", name, name, nothing()),
             Command::DeleteVhost { name } => Self::new("vhost.delete", name, name, nothing()),
             Command::SetVhostDetails { vhost, details } => {

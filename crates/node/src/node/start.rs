@@ -23,6 +23,7 @@ use crate::links::LinkHost;
 use crate::local::{LocalNode, random_bytes};
 use crate::placement::PlacementView;
 use crate::placement::placer::Placer;
+use crate::placement::planner::warn_of_ignored_settings;
 use crate::placement::quorum_log::log_quorum_changes;
 use crate::publish::PublishHandles;
 use crate::publish::events::publish_events;
@@ -146,17 +147,9 @@ impl Node {
             let _ = node.access.roster.set(Roster::new(&table));
             node.incarnations.lock().update(table.nodes());
             node.name_members_in_log(&table);
+            warn_of_ignored_settings(config, &table);
             table.cluster()
         };
-        if let Some((_, shards)) = cluster
-            && shards != config.shards
-        {
-            tracing::warn!(
-                shards,
-                configured = config.shards,
-                "ignoring the configured shard count: it is fixed when the cluster is bootstrapped"
-            );
-        }
         if node.cluster.metadata.set(metadata.clone()).is_err() {
             unreachable!("metadata group opened twice");
         }

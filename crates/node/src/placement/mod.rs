@@ -1,8 +1,8 @@
 //! Shard placement: moves replicas and leadership to where the placement ring wants them.
 //!
-//! The [`placer`] opens, closes and hands over Raft groups, and receives requests from peers
-//! through its inbox ([`placer_inbox`]). The other modules report replication progress and whether a
-//! node can be stopped safely.
+//! The [`planner`] records where shards should be. The [`placer`] opens, closes and hands over Raft
+//! groups, and receives requests from peers through its inbox ([`placer_inbox`]). The other modules
+//! report replication progress and whether a node can be stopped safely.
 
 pub(crate) mod hand_over;
 mod health;
@@ -10,6 +10,7 @@ pub(crate) mod lag;
 pub(crate) mod moves;
 pub(crate) mod placer;
 pub(crate) mod placer_inbox;
+pub(crate) mod planner;
 pub(crate) mod quorum_critical;
 pub(crate) mod quorum_log;
 

@@ -5,7 +5,7 @@
 //! leader knows which replicas already vote and have caught up.
 
 use crate::placement::PlacementView;
-use crate::placement::placer::{has_caught_up, wanted_replicas};
+use crate::placement::placer::has_caught_up;
 use serde::{Deserialize, Serialize};
 use warren_consensus::ShardStatus;
 use warren_model::NodeId;
@@ -29,15 +29,15 @@ impl PlacementView {
     /// that is down is omitted, because it cannot make progress.
     pub(crate) fn replica_moves(&self) -> Vec<ReplicaMove> {
         let table = self.cluster.metadata().table().read();
-        let assignment = self.cluster.assignment(&table);
+        let plan = self.cluster.assignment(&table).plan(&table);
         let is_up = |node: &NodeId| table.node(*node).is_some_and(|record| record.up);
         let mut all = Vec::new();
         for (shard, _) in self.cluster.leaders().led_by(self.cluster.id()) {
-            let Some(status) = self.shards.status(shard) else {
+            let wanted = plan.get(usize::from(shard.0));
+            let Some((status, wanted)) = self.shards.status(shard).zip(wanted) else {
                 continue;
             };
-            let wanted = wanted_replicas(&table, &assignment, shard);
-            let pending = moves(&status, self.cluster.id(), &wanted);
+            let pending = moves(&status, self.cluster.id(), wanted);
             let moves = pending.filter(|(node, is_incoming)| !is_incoming || is_up(node));
             all.extend(moves.map(|(node, is_incoming)| ReplicaMove {
                 shard: shard.0,

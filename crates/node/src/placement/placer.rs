@@ -3,8 +3,7 @@
 //!
 //! [`Placer::run`] wakes when the table changes and also periodically. It has three roles:
 //!
-//! - The metadata leader places shards that have no placement yet, and updates a placement when the
-//!   ring or the replica count requested by queues changes.
+//! - Every node runs the [`Planner`], which on the metadata leader updates the placements.
 //! - Every node opens the Raft groups of its replicas and closes those that have moved away.
 //! - A shard's leader changes the group's membership to match the placement, and transfers
 //!   leadership to the preferred leader once that has caught up.
@@ -14,10 +13,11 @@
 //! - A replica is deleted only after the shard leader confirms its removal.
 //! - A node runs one membership change at a time, which paces replica moves.
 
-use crate::cluster::directory::assignment::{RingAssignment, preferred_leader, replicas_on};
+use crate::cluster::directory::assignment::preferred_leader;
 use crate::cluster::wire::{LastLogIndex, NodeMessage};
 use crate::placement::PlacementView;
 use crate::placement::hand_over;
+use crate::placement::planner::Planner;
 use crate::worker::store::state_keys;
 use crate::worker::{ShardMessage, open_replica};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,15 +26,10 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use warren_consensus::{ChangeError, RollbackStatus, ShardStatus};
-use warren_model::command::Placement;
-use warren_model::{Command, NodeId, ShardId, mutant};
-use warren_routing::Table;
+use warren_model::{NodeId, ShardId, mutant};
 
 /// How often the placer runs when it is not woken.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long the first placement waits for configured peers that have not joined yet.
-const BOOTSTRAP_WAIT: Duration = Duration::from_secs(2);
-const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A replica has caught up if it is missing at most this many entries, or only entries that were
 /// appended moments ago.
 const CAUGHT_UP_LAG_MAX: u64 = 64;
@@ -50,11 +45,14 @@ const EVACUATION_BACKOFF: Duration = Duration::from_secs(10);
 /// Performs this node's share of shard placement.
 pub(crate) struct Placer {
     placement: Arc<PlacementView>,
-    bootstrap_seen: Option<Instant>,
+    planner: Planner,
     /// Unopened shards with data from before this start. Even a replica that is now placed
     /// elsewhere may still be needed, so it is deleted only when the shard leader confirms its
     /// removal.
     left_over: Option<BTreeSet<ShardId>>,
+    /// The number of shards that have been scanned for such data. The table may lag behind the
+    /// shard logs after a start, so shards that it gains later are scanned too.
+    scanned: u16,
     /// Shards whose replica has moved off this node. They must not be bootstrapped again, even
     /// though this node was a bootstrap member.
     moved_away: BTreeSet<ShardId>,
@@ -79,67 +77,21 @@ impl Placer {
     /// Runs until the node stops.
     pub(crate) async fn run(placement: Arc<PlacementView>) {
         let mut placer = Self {
+            planner: Planner::new(placement.cluster.clone()),
             placement,
-            bootstrap_seen: None,
             left_over: None,
+            scanned: 0,
             moved_away: BTreeSet::new(),
             backoffs: BTreeMap::new(),
             evacuated_to: BTreeMap::new(),
             change: None,
         };
         while !placer.placement.cluster.local.is_stopping() {
-            placer.update_placements().await;
+            placer.planner.propose_changes().await;
             placer.open_and_close().await;
             placer.request_preferred_shards();
             placer.reconcile_led_shards().await;
             let _ = tokio::time::timeout(POLL_INTERVAL, placer.placement.inbox.woken()).await;
-        }
-    }
-
-    /// On the metadata leader, proposes the placements that the ring requires.
-    async fn update_placements(&mut self) {
-        let status = self.placement.cluster.metadata().status();
-        if status.leader != Some(self.placement.cluster.id()) || !status.has_lease {
-            return;
-        }
-        let placements = {
-            let table = self.placement.cluster.metadata().table().read();
-            let Some((_, shards)) = table.cluster() else {
-                return;
-            };
-            let assignment = self.placement.cluster.assignment(&table);
-            let expected = self.placement.cluster.local.config.peers.iter();
-            let all_here = expected
-                .filter(|peer| peer.name != self.placement.cluster.local.config.name)
-                .all(|peer| table.nodes().any(|n| n.name == peer.name));
-            let since = *self.bootstrap_seen.get_or_insert_with(Instant::now);
-            let is_new = table.placement(ShardId(0)).is_none();
-            if is_new && !all_here && since.elapsed() < BOOTSTRAP_WAIT {
-                return;
-            }
-            let mut placements = Vec::new();
-            for shard in (0..shards).map(ShardId) {
-                let replicas = wanted_replicas(&table, &assignment, shard);
-                let placed = table.placement(shard);
-                if !replicas.is_empty() && placed.is_none_or(|p| p.replicas != replicas) {
-                    placements.push(Placement { shard, replicas });
-                }
-            }
-            placements
-        };
-        if placements.is_empty() {
-            return;
-        }
-        tracing::info!(shards = placements.len(), "placing shards");
-        let command = Command::PlaceShards { placements };
-        if let Err(error) = self
-            .placement
-            .cluster
-            .metadata()
-            .propose(command, PLACEMENT_TIMEOUT)
-            .await
-        {
-            tracing::warn!(%error, "failed to commit shard placements; will retry");
         }
     }
 
@@ -234,10 +186,10 @@ impl Placer {
         }
     }
 
-    /// Returns the unopened shards that have local data, scanning the storage on first use. Empty
+    /// Returns the unopened shards that have local data, scanning each shard's storage once. Empty
     /// until the shard count is known.
     fn left_over(&mut self, shards: u16) -> BTreeSet<ShardId> {
-        if shards > 0 && self.left_over.is_none() {
+        if shards > self.scanned {
             let store = self.placement.storage.state();
             let has_data = |shard: &ShardId| {
                 state_keys::has_checkpoint(&*store, *shard)
@@ -247,7 +199,9 @@ impl Placer {
                         false
                     })
             };
-            self.left_over = Some((0..shards).map(ShardId).filter(has_data).collect());
+            let found = (self.scanned..shards).map(ShardId).filter(has_data);
+            self.left_over.get_or_insert_default().extend(found);
+            self.scanned = shards;
         }
         self.left_over.clone().unwrap_or_default()
     }
@@ -476,16 +430,6 @@ impl Placer {
             .get(&shard)
             .is_some_and(|until| Instant::now() < *until)
     }
-}
-
-/// Returns the nodes on which the ring currently places a shard's replicas, preferred leader first.
-/// The stored placement follows later.
-pub(crate) fn wanted_replicas(
-    table: &Table,
-    assignment: &RingAssignment,
-    shard: ShardId,
-) -> Vec<NodeId> {
-    replicas_on(table, &assignment.ring, shard)
 }
 
 fn membership_matches(status: &ShardStatus, placed: &[NodeId]) -> bool {

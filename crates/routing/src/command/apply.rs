@@ -100,7 +100,7 @@ pub enum TableEvent {
         /// The new preferred leader.
         to: NodeId,
     },
-    /// The replica placement of one or more shards changed.
+    /// The replica placement of one or more shards changed, or an input of the placement did.
     ShardsPlaced,
     /// An exchange with a history was deleted, so the messages of its history queue must be dropped.
     HistoryDeleted {
@@ -189,6 +189,7 @@ impl Table {
                     .unwrap_or_else(CommandOutcome::Refused);
             }
             Command::PlaceShards { placements } => self.place_shards(placements, applied),
+            Command::Ring(command) => self.change_ring(command, applied),
             Command::PutVhost { name } => self.put_vhost(name, applied),
             Command::DeleteVhost { name } => self.delete_vhost(name, applied),
             Command::PutUser(user) => self.put_user(user, applied),

@@ -199,10 +199,12 @@ impl Table {
         if !self.is_location_available(declare) {
             return Ok(CommandOutcome::Retry);
         }
+        let vhost = self.vhost(&declare.vhost)?;
+        let location = self.locate_in_pool(declare, applied);
         let queue = Queue {
             id,
-            place: declare.location,
-            vhost: self.vhost(&declare.vhost)?,
+            place: location,
+            vhost,
             name: declare.name.as_str().into(),
             durable: declare.durable,
             auto_delete: declare.auto_delete,
@@ -219,11 +221,11 @@ impl Table {
         self.index_queue(queue);
         applied.events.push(TableEvent::QueueCreated {
             id,
-            place: declare.location,
+            place: location,
         });
         Ok(CommandOutcome::Queue {
             id,
-            location: declare.location,
+            location,
             created: true,
         })
     }

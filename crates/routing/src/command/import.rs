@@ -62,6 +62,7 @@ impl Table {
         applied: &mut ApplyOutput,
     ) -> CommandOutcome {
         let initial_lens = (applied.changes.len(), applied.events.len());
+        let shards = self.save_shards();
         let (mut undo, mut position) = (Vec::new(), first);
         for definition in definitions {
             let undo_step = self.prepare_undo(definition);
@@ -77,6 +78,7 @@ impl Table {
             };
             if let Some(failure) = failure {
                 self.roll_back(undo);
+                self.restore_shards(shards);
                 applied.changes.truncate(initial_lens.0);
                 applied.events.truncate(initial_lens.1);
                 return failure;

@@ -229,6 +229,7 @@ impl Table {
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         if self.nodes.contains_key(&node) {
+            self.erase_pins_of(node, applied);
             self.forget_node(node, applied);
             self.members_changed(applied);
         }
@@ -241,12 +242,15 @@ impl Table {
         to: NodeId,
         applied: &mut ApplyOutput,
     ) -> Result<CommandOutcome, Refusal> {
-        let shards = self.cluster.map_or(0, |(_, shards)| shards);
-        if shard.0 >= shards {
-            return Err(Refusal::precondition_failed(format!(
-                "shard {} does not exist: the cluster has {shards} shards",
-                shard.0
-            )));
+        self.check_shard_exists(shard)?;
+        if let Some(pinned) = self.pinned_leader(shard) {
+            return match pinned.id == to {
+                true => Ok(CommandOutcome::Done),
+                false => Err(Refusal::precondition_failed(format!(
+                    "shard {} is pinned to node '{}'; unpin it first",
+                    shard.0, pinned.name
+                ))),
+            };
         }
         if !self.nodes.get(&to).is_some_and(|node| node.up) {
             return Ok(CommandOutcome::Retry);
@@ -354,6 +358,7 @@ impl Table {
     fn forget_node(&mut self, node: NodeId, applied: &mut ApplyOutput) {
         self.mark_down(node, applied);
         self.erase_draining(node, applied);
+        self.set_profile(node, None, applied);
         if let Some(member) = self.nodes.remove(&node) {
             self.erase(
                 applied,
@@ -434,7 +439,7 @@ impl Table {
             .push(TableEvent::MembersChanged { epoch: self.epoch });
     }
 
-    fn advance_epoch(&mut self, applied: &mut ApplyOutput) {
+    pub(crate) fn advance_epoch(&mut self, applied: &mut ApplyOutput) {
         self.epoch += 1;
         let value = record::epoch_value(self.epoch);
         match self.epoch {

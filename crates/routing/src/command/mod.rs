@@ -7,3 +7,4 @@ pub(crate) mod declare;
 pub(crate) mod delete;
 pub(crate) mod import;
 pub(crate) mod members;
+pub(crate) mod ring;

@@ -18,6 +18,7 @@ use crate::table::hash::StableHasher;
 use crate::table::queue::Queue;
 use std::collections::BTreeSet;
 use warren_model::command::{DeclareExchange, QueueLocation};
+use warren_model::ring::Pool;
 use warren_model::{QueueId, QueueSettings, Refusal, ShardId};
 use warren_protocol::Value;
 
@@ -128,8 +129,11 @@ impl Table {
         let mut hash = StableHasher::new();
         hash.write(vhost.as_bytes());
         hash.write(name.as_bytes());
-        let shards = self.cluster.map_or(1, |(_, shards)| shards);
-        let shard = ShardId((hash.finish() % u64::from(shards)) as u16);
+        // The other pools have fewer replicas than the default.
+        let shards = self.pools().remove(&Pool::General);
+        let shard = shards.map_or(ShardId(0), |shards| {
+            shards[(hash.finish() % shards.len() as u64) as usize]
+        });
         if self.index_history(vhost, name, id, shard).is_some() {
             self.put(
                 applied,

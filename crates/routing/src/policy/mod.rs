@@ -27,7 +27,6 @@ use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::exchange::Exchange;
 use crate::policy::pattern::Pattern;
 use crate::record;
-use crate::table::queue::Queue;
 use crate::table::{Table, set_group_size};
 use std::collections::BTreeMap;
 use warren_model::command::{ApplyTo, Policy};
@@ -288,15 +287,15 @@ impl Policies {
 
     /// Returns the replica count that a queue requests. As in RabbitMQ, this is the greater of its
     /// argument and its policy value, or 0 if neither is set.
-    pub(crate) fn group_size(&self, queue: &Queue, level: FeatureLevel) -> u32 {
-        let by_argument = queue_arguments::group_size(&queue.arguments).unwrap_or(0);
-        let kind = queue_arguments::type_name(&queue.arguments);
+    pub(crate) fn group_size(&self, name: &str, arguments: &[u8], level: FeatureLevel) -> u32 {
+        let by_argument = queue_arguments::group_size(arguments).unwrap_or(0);
+        let kind = queue_arguments::type_name(arguments);
         let key = match kind {
             queue_arguments::QUORUM => GROUP_SIZE,
             queue_arguments::STREAM => CLUSTER_SIZE,
             _ => return by_argument,
         };
-        let effective = self.effective(PolicyTarget::Queue(&queue.name, kind, level));
+        let effective = self.effective(PolicyTarget::Queue(name, kind, level));
         let definition = FieldTable::parse(&effective.definition).unwrap_or_default();
         let by_policy = definition.get(key).and_then(|value| value.as_integer());
         let by_policy = by_policy.map_or(0, |size| u32::try_from(size.max(0)).unwrap_or(u32::MAX));
@@ -395,7 +394,9 @@ impl Table {
         if is_key_used(GROUP_SIZE) || is_key_used(CLUSTER_SIZE) {
             for slot in entry.queues.values() {
                 let queue = &mut self.queues[*slot];
-                let group_size = entry.policies.group_size(queue, level);
+                let group_size = entry
+                    .policies
+                    .group_size(&queue.name, &queue.arguments, level);
                 set_group_size(&mut self.group_sizes, queue, group_size);
             }
         }

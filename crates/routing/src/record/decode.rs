@@ -7,9 +7,12 @@ use warren_model::command::{
 };
 use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, SessionId, ShardId};
 
+use super::ring::RingRecord;
 use super::{BindingKey, QueueValue, Record, RoutingRecordError, VERSION, kind};
 use crate::command::members::{NodeRecord, PlacementRecord};
+use crate::table::ring::ShardOptions;
 use crate::vhost::limits::Limits;
+use warren_model::ring::{NodeProfile, Pool, RingSettings};
 
 impl<'a> Record<'a> {
     /// Decodes one record. References to other records are not checked.
@@ -63,6 +66,25 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
                 },
             )
         }
+        kind::NODE_PROFILE => Record::Ring(RingRecord::Profile(
+            NodeId(k.u64()?),
+            NodeProfile {
+                weight: v.u16()?,
+                zone: Some(v.sized_text()?).filter(|zone| !zone.is_empty()),
+            },
+        )),
+        kind::RING_SETTINGS => Record::Ring(RingRecord::Settings(RingSettings {
+            replicas: v.u8()?,
+            shards_per_node: v.u16()?,
+            initial_shards: v.u16()?,
+        })),
+        kind::SHARD_OPTIONS => Record::Ring(RingRecord::Options(
+            ShardId(k.u16()?),
+            ShardOptions {
+                pool: Pool::from_code(v.u8()?),
+                pinned_to: Some(v.sized_text()?).filter(|name| !name.is_empty()),
+            },
+        )),
         kind::DRAINING => Record::Draining(NodeId(k.u64()?)),
         kind::USER => Record::User(read_user(k.text()?.into_owned(), v)?),
         kind::VHOST => Record::Vhost(k.text()?.into_owned()),

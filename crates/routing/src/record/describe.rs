@@ -57,6 +57,7 @@ fn describe(record: Record<'_>) -> RecordDescription {
                 ("replicas", format_nodes(&placed.replicas)),
             ],
         ),
+        Record::Ring(record) => record.describe(),
         Record::ConsumerGroup(group) => {
             let members = group.members.iter().map(|member| {
                 let mark = if group.active == Some(*member) {

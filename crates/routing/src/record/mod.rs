@@ -12,6 +12,7 @@ pub(crate) mod describe;
 mod encode;
 pub(crate) mod events;
 pub(crate) mod restore;
+pub(crate) mod ring;
 
 pub(crate) use encode::*;
 
@@ -51,6 +52,9 @@ pub(crate) mod kind {
     pub const VHOST_DETAILS: u8 = 18;
     pub const PARAMETER: u8 = 19;
     pub const LEVEL: u8 = 20;
+    pub const NODE_PROFILE: u8 = 21;
+    pub const RING_SETTINGS: u8 = 22;
+    pub const SHARD_OPTIONS: u8 = 23;
     pub const HISTORY: u8 = 26;
     pub const REPLAY: u8 = 27;
     pub const LINK: u8 = 30;
@@ -100,6 +104,7 @@ pub(crate) enum Record<'a> {
     Node(NodeRecord),
     Shard(ShardId, NodeId),
     Placement(ShardId, PlacementRecord),
+    Ring(ring::RingRecord),
     User(User),
     Vhost(String),
     Permission(Permission),

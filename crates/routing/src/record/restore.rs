@@ -74,6 +74,7 @@ impl Table {
             .chain(self.vhost_details_records())
             .chain(self.parameter_records())
             .chain(level)
+            .chain(self.ring.records())
             .chain(self.history_records())
             .chain(self.link_records())
             .chain(self.consumer_group_records())
@@ -151,6 +152,7 @@ impl Table {
             Record::Placement(shard, placed) => {
                 reject_duplicate(self.placements.insert(shard, placed).is_some())
             }
+            Record::Ring(record) => reject_duplicate(self.ring.load(record)),
             Record::Draining(node) => {
                 if !self.nodes.contains_key(&node) {
                     return Err(inconsistent("its node is missing"));

@@ -10,6 +10,7 @@ pub(crate) mod digest;
 pub(crate) mod hash;
 pub(crate) mod names;
 pub(crate) mod queue;
+pub(crate) mod ring;
 pub(crate) mod slab;
 pub(crate) mod view;
 
@@ -21,6 +22,7 @@ use crate::table::bindings::{Bindings, DestinationSlot};
 use crate::table::digest::Digest;
 use crate::table::names::Interner;
 use crate::table::queue::Queue;
+use crate::table::ring::RingState;
 use crate::table::slab::Slab;
 use crate::text;
 use crate::vhost::limits::Limits;
@@ -44,7 +46,7 @@ pub struct Table {
     /// The cluster's feature level, or `None` if it has never been raised.
     pub(crate) level: Option<FeatureLevel>,
     pub(crate) digest: Digest,
-    /// The cluster's id and shard count, set at bootstrap.
+    /// The cluster's id, set at bootstrap, and its shard count.
     pub(crate) cluster: Option<(u128, u16)>,
     pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
     /// Nodes that are being drained of replicas.
@@ -52,6 +54,7 @@ pub struct Table {
     /// Preferred shard leaders that override the placement ring.
     pub(crate) shard_overrides: BTreeMap<ShardId, NodeId>,
     pub(crate) placements: BTreeMap<ShardId, PlacementRecord>,
+    pub(crate) ring: RingState,
     pub(crate) users: BTreeMap<String, User>,
     /// By user, then virtual host.
     pub(crate) permissions: BTreeMap<String, BTreeMap<String, Permission>>,
@@ -284,7 +287,9 @@ impl Table {
                 .or_default()
                 .insert(id);
         }
-        let group_size = self.vhosts[vhost].policies.group_size(&queue, self.level());
+        self.ring.count_queue(queue.place, 1);
+        let policies = &self.vhosts[vhost].policies;
+        let group_size = policies.group_size(&name, &queue.arguments, self.level());
         set_group_size(&mut self.group_sizes, &mut queue, group_size);
         let slot = self.queues.insert(queue);
         let queues = &self.queues;
@@ -331,6 +336,7 @@ impl Table {
         if let QueueLocation::Node(node, incarnation) = queue.place {
             remove_id(&mut self.memory_queues, &(node, incarnation), queue.id);
         }
+        self.ring.count_queue(queue.place, -1);
         set_group_size(&mut self.group_sizes, &mut queue, 0);
         queue
     }

@@ -128,6 +128,10 @@ pub struct NodeSection {
     pub data_dir: PathBuf,
     /// Treat the data as a possible restored copy at every start, and wait for all other nodes.
     pub await_all_at_start: bool,
+    /// The node's failure domain. Each shard's replicas are spread over the zones.
+    pub zone: Option<String>,
+    /// The node's share of leaders and replicas, relative to the other nodes.
+    pub weight: u16,
 }
 
 impl Default for NodeSection {
@@ -136,6 +140,8 @@ impl Default for NodeSection {
             name: node_name::FORMER_DEFAULT.into(),
             data_dir: "warren-data".into(),
             await_all_at_start: false,
+            zone: None,
+            weight: 1,
         }
     }
 }
@@ -245,8 +251,12 @@ pub struct ClusterSection {
     pub round_trip_max_ms: u64,
     /// The first of the consecutive UDP ports of the shard threads. With 0, the system chooses.
     pub first_thread_port: u16,
-    /// The number of shards, from 1 to 4096. It is fixed when the cluster is bootstrapped.
+    /// The number of shards, from 1 to 4096, with which a new cluster starts.
     pub shards: u16,
+    /// A new cluster's setting for the number of shards that it keeps per node as it grows.
+    pub shards_per_node: Option<u16>,
+    /// A new cluster's default number of replicas: 1, 3 or 5.
+    pub replicas: Option<u8>,
 }
 
 impl Default for ClusterSection {
@@ -260,6 +270,8 @@ impl Default for ClusterSection {
             round_trip_max_ms: (*RoundTripMax::MILLISECONDS.start()).into(),
             first_thread_port: 0,
             shards: 12,
+            shards_per_node: None,
+            replicas: None,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Checks the ranges of values and the rules that relate several keys.
 
 use super::{ConfigError, ConfigFile, VerifyMode};
+use warren_model::ring::{REPLICA_COUNTS, SHARDS_MAX, SHARDS_PER_NODE_MAX, WEIGHT_MAX};
 use warren_transport::{RoundTripMax, ShardThreads};
 
 impl ConfigFile {
@@ -130,19 +131,43 @@ impl ConfigFile {
                 );
             }
         }
-        if !(1..=4096).contains(&self.cluster.shards) {
-            return self.invalid(
-                "cluster.shards",
-                self.cluster.shards.to_string(),
-                "must be in the range 1 to 4096".into(),
-            );
-        }
+        self.validate_placement()?;
         if (peers.len() > 1 || self.cluster.peers_dns.is_some()) && self.tls.is_none() {
             return self.invalid(
                 "tls",
                 "(missing)".into(),
                 "peer links require TLS; set ca, certificate and key in [tls]".into(),
             );
+        }
+        Ok(())
+    }
+
+    fn validate_placement(&self) -> Result<(), ConfigError> {
+        let (node, cluster) = (&self.node, &self.cluster);
+        for (key, value, min, max) in [
+            ("cluster.shards", Some(cluster.shards), 1, SHARDS_MAX),
+            (
+                "cluster.shards_per_node",
+                cluster.shards_per_node,
+                0,
+                SHARDS_PER_NODE_MAX,
+            ),
+            ("node.weight", Some(node.weight), 1, WEIGHT_MAX),
+        ] {
+            if let Some(value) = value.filter(|value| !(min..=max).contains(value)) {
+                let allowed = format!("must be in the range {min} to {max}");
+                return self.invalid(key, value.to_string(), allowed);
+            }
+        }
+        if let Some(replicas) = cluster.replicas.filter(|n| !REPLICA_COUNTS.contains(n)) {
+            let allowed = "must be 1, 3 or 5";
+            return self.invalid("cluster.replicas", replicas.to_string(), allowed.into());
+        }
+        let is_valid =
+            |zone: &str| (1..=255).contains(&zone.len()) && !zone.contains(char::is_control);
+        if let Some(zone) = node.zone.as_deref().filter(|zone| !is_valid(zone)) {
+            let allowed = "must have 1 to 255 bytes and no control characters";
+            return self.invalid("node.zone", format!("{zone:?}"), allowed.into());
         }
         Ok(())
     }

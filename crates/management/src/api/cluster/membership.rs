@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{Command, NodeId, ShardId};
-use warren_node::{Node, REPLICAS};
+use warren_node::Node;
 use warren_routing::Table;
 
 /// Interval for polling the routing table while waiting for a node to be marked down or to become
@@ -104,7 +104,7 @@ struct ReplicaCounts {
 impl ReplicaCounts {
     fn for_drain(table: &Table, id: NodeId) -> Self {
         let accepts_replicas = |node: NodeId| !table.is_draining(node);
-        let capped = |nodes: usize| nodes.min(REPLICAS);
+        let capped = |nodes: usize| nodes.min(table.default_replicas().into());
         Self {
             before: capped(table.nodes().filter(|n| accepts_replicas(n.id)).count()),
             after: capped(

@@ -11,6 +11,7 @@ pub(crate) mod nodes;
 pub(crate) mod overview;
 pub(crate) mod replicas;
 pub(crate) mod ring;
+pub(crate) mod ring_settings;
 pub(crate) mod status;
 pub(crate) mod totals;
 pub(crate) mod watermarks;

@@ -91,6 +91,7 @@ fn shard_status_json(node: &Node, table: &Table, shard: ShardId) -> Value {
     json!({
         "leader": leader.and_then(name_of),
         "preferred_leader": preferred.and_then(name_of),
+        "pinned_to": table.pinned_leader(shard).map(|node| &node.name),
         "replicas": replicas.collect::<Vec<_>>(),
         "term": local_status.as_ref().map(|local_status| local_status.term),
         "commit_index": local_status.as_ref().and_then(|local_status| local_status.committed),

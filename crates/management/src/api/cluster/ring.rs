@@ -4,42 +4,39 @@
 use crate::NodeState;
 use crate::api::cluster::availability::{Availability, ShardAvailability, ShardState};
 use crate::api::cluster::replicas;
-use crate::api::topology::queues;
 use crate::server::extract::QueryParams;
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
-use warren_model::command::QueueLocation;
 use warren_model::{NodeId, ShardId};
-use warren_node::Node;
+use warren_routing::Table;
 
-/// Returns the ring's members and each shard's state, replicas and leader. Counting each shard's
-/// queues visits all queues, so it is done only on request.
+/// Returns the ring's members and each shard's state, replicas and leader. Each shard's number of
+/// queues is added on request.
 pub(crate) async fn ring(State(node): NodeState, parameters: QueryParams) -> Json<Value> {
-    let queue_counts = match parameters.is_true("queues") {
-        true => Some(count_queues(&node).await),
-        false => None,
-    };
     let cluster = Availability::observe(&node).await;
     let name = |id: NodeId| cluster.name(id);
+    let table = node.metadata().table().read();
     let shards = cluster.shards.iter().map(|shard| {
-        let mut row = shard_json(&cluster, shard);
-        if let Some(counts) = &queue_counts {
-            row["queues"] = json!(counts.get(&shard.id).unwrap_or(&0));
+        let mut row = shard_json(&cluster, &table, shard);
+        if parameters.is_true("queues") {
+            row["queues"] = json!(table.queues_in(shard.id));
         }
         row
     });
     let leaders = cluster.shards.iter().map(|s| s.leader.and_then(name));
-    let table = node.metadata().table().read();
     let members = table.nodes().map(|member| {
+        let profile = table.node_profile(member.id).cloned().unwrap_or_default();
         json!({
             "node": member.id.to_string(),
             "name": member.name,
             "address": member.address,
             "up": cluster.is_up(member.id),
             "incarnation": member.incarnation.0,
+            "zone": profile.zone,
+            "weight": profile.weight,
             "shards_owned": cluster.shards_led(member.id),
+            "shards_placed": table.placed_on(member.id).count(),
         })
     });
     let overrides = replicas::leadership_overrides(&table)
@@ -48,6 +45,8 @@ pub(crate) async fn ring(State(node): NodeState, parameters: QueryParams) -> Jso
     Json(json!({
         "epoch": node.queue_leaders(&table).epoch(),
         "shards": cluster.shards.len(),
+        "default_replicas": table.default_replicas(),
+        "shards_per_node": table.ring_settings().map_or(0, |settings| settings.shards_per_node),
         "members": members.collect::<Vec<_>>(),
         "owners": leaders.collect::<Vec<_>>(),
         "placements": shards.collect::<Vec<_>>(),
@@ -63,25 +62,7 @@ pub(crate) async fn plan(State(node): NodeState) -> Json<Value> {
     Json(json!({"epoch": epoch, "moves": pending_moves(&cluster)}))
 }
 
-/// Counts the queues of each shard that has any.
-async fn count_queues(node: &Node) -> BTreeMap<ShardId, u64> {
-    let vhosts: Vec<String> = {
-        let table = node.metadata().table().read();
-        table.vhosts().map(str::to_owned).collect()
-    };
-    let mut counts = BTreeMap::new();
-    for vhost in vhosts {
-        queues::for_each(node, &vhost, |queue| {
-            if let QueueLocation::Shard(shard) = queue.place {
-                *counts.entry(shard).or_default() += 1;
-            }
-        })
-        .await;
-    }
-    counts
-}
-
-fn shard_json(cluster: &Availability, shard: &ShardAvailability) -> Value {
+fn shard_json(cluster: &Availability, table: &Table, shard: &ShardAvailability) -> Value {
     let name = |id: NodeId| cluster.name(id);
     let replicas: Vec<_> = shard.replicas.iter().map(|id| name(*id)).collect();
     json!({
@@ -90,6 +71,7 @@ fn shard_json(cluster: &Availability, shard: &ShardAvailability) -> Value {
         "leader": shard.leader.and_then(name),
         "preferred_leader": shard.preferred.and_then(name),
         "replicas": (!replicas.is_empty()).then_some(replicas),
+        "pinned_to": table.pinned_leader(shard.id).map(|node| &node.name),
         "lag": lag(cluster, shard),
     })
 }

@@ -1,9 +1,13 @@
 //! Assignments derived from the placement ring: the preferred leaders of shards, and the worker for
 //! each queue. The actual shard leaders are tracked in [`crate::cluster::directory::leaders`].
 
+use crate::cluster::directory::plan::{Plan, plan_on, ring_of};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use warren_model::{Incarnation, NodeId, QueueId, ShardId};
-use warren_placement::{Member, REPLICAS, Ring};
+use warren_model::ring::Pool;
+use warren_model::{Incarnation, NodeId, QueueId, ShardId, mutant};
+use warren_placement::Ring;
 use warren_routing::Table;
 
 /// Number of worker slots. Sessions address a node's queue workers by slot, because they do not know
@@ -33,7 +37,12 @@ pub(crate) fn slot_of_queue(queue: QueueId) -> u8 {
 #[derive(Debug)]
 pub(crate) struct RingAssignment {
     pub(crate) epoch: u64,
-    pub(crate) ring: Ring,
+    ring: Ring,
+    /// The last plan, with the replica counts that it was made for. They are the only input of a
+    /// plan that can change within an epoch.
+    plan: Mutex<Option<(Vec<u32>, Arc<Plan>)>>,
+    /// The shards of each pool that accept new queues.
+    pub(super) pools: BTreeMap<Pool, Vec<ShardId>>,
     pub(super) preferred_leaders: Vec<Option<NodeId>>,
     up: Vec<(NodeId, Incarnation)>,
 }
@@ -49,17 +58,33 @@ impl RingAssignment {
             .collect();
         let preferred_leaders = (0..shards)
             .map(ShardId)
-            .map(|shard| match table.placement(shard) {
-                Some(_) => preferred_leader(table, shard),
-                None => ring.leader(shard),
-            })
+            .map(|shard| preferred_leader(table, shard))
             .collect();
+        // A shard that was just added takes queues only once it has a placement.
+        let mut pools = table.pools();
+        let is_placed = |shard: &ShardId| table.placement(*shard).is_some();
+        for shards in pools.values_mut().filter(|all| all.iter().any(is_placed)) {
+            shards.retain(is_placed);
+        }
         Self {
             epoch: table.epoch(),
             ring,
+            plan: Mutex::default(),
+            pools,
             preferred_leaders,
             up,
         }
+    }
+
+    /// Returns the placement that the ring requires for `table`, which must be of this epoch. The
+    /// recorded placement follows later.
+    pub(crate) fn plan(&self, table: &Table) -> Arc<Plan> {
+        let shards = (0..self.shards()).map(ShardId);
+        let counts: Vec<u32> = shards.map(|shard| table.replica_count(shard)).collect();
+        let mut cached = self.plan.lock();
+        cached.take_if(|(planned_for, _)| *planned_for != counts);
+        let (_, plan) = cached.get_or_insert_with(|| (counts, plan_on(table, &self.ring).into()));
+        plan.clone()
     }
 
     pub(crate) fn shards(&self) -> u16 {
@@ -84,24 +109,6 @@ impl RingAssignment {
     }
 }
 
-/// Builds the placement ring. Draining nodes are excluded, unless all nodes are draining.
-fn ring_of(table: &Table, is_draining: impl Fn(NodeId) -> bool) -> Ring {
-    let is_eligible = |node: NodeId| !is_draining(node);
-    let any = table.nodes().any(|n| is_eligible(n.id));
-    let members = table.nodes().filter(|n| is_eligible(n.id) || !any);
-    Ring::new(members.map(|n| Member {
-        node: n.id,
-        name: &n.name,
-        up: n.up,
-    }))
-}
-
-/// Returns the nodes on which `ring` places a shard's replicas, preferred leader first.
-pub(crate) fn replicas_on(table: &Table, ring: &Ring, shard: ShardId) -> Vec<NodeId> {
-    let wanted = usize::try_from(table.group_size(shard)).unwrap_or(usize::MAX);
-    ring.replicas(shard, REPLICAS.max(wanted))
-}
-
 /// The placement of a shard once all moves have finished.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PlannedShard {
@@ -121,21 +128,19 @@ pub fn plan_drain(table: &Table, node: NodeId, draining: bool) -> Vec<PlannedSha
         }
     };
     let is_up = |id| table.node(id).is_some_and(|record| record.up);
-    let ring = ring_of(table, is_draining);
-    let shards = table.cluster().map_or(0, |(_, shards)| shards);
-    let plan = |shard| {
-        let replicas = replicas_on(table, &ring, shard);
-        let leader = choose_leader(&replicas, table.shard_override(shard), is_up, is_draining);
+    let planned = |(replicas, shard): (Vec<NodeId>, u16)| {
+        let leader = choose_leader(table, ShardId(shard), &replicas, is_up, is_draining);
         PlannedShard { replicas, leader }
     };
-    (0..shards).map(ShardId).map(plan).collect()
+    let plan = plan_on(table, &ring_of(table, is_draining));
+    plan.into_iter().zip(0..).map(planned).collect()
 }
 
 /// Returns the preferred leader of a placed shard.
 ///
-/// Among the replicas that are up and not draining, this is the one that an operator selected, or
-/// else the first. If all are draining, it is the first replica that is up. A node without a
-/// replica is never chosen, even if an operator selected it.
+/// Among the replicas that are up and not draining, this is the one that an operator pinned or
+/// transferred the shard to, or else the first. If all are draining, it is the first replica that is
+/// up. A node without a replica is never chosen, even if an operator selected it.
 pub(crate) fn preferred_leader(table: &Table, shard: ShardId) -> Option<NodeId> {
     let is_up = |node| table.node(node).is_some_and(|record| record.up);
     preferred_leader_among(table, shard, is_up)
@@ -149,20 +154,21 @@ pub fn preferred_leader_among(
     up: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
     let replicas = &table.placement(shard)?.replicas;
-    choose_leader(replicas, table.shard_override(shard), up, |node| {
-        table.is_draining(node)
-    })
+    choose_leader(table, shard, replicas, up, |node| table.is_draining(node))
 }
 
 fn choose_leader(
+    table: &Table,
+    shard: ShardId,
     replicas: &[NodeId],
-    selected: Option<NodeId>,
     up: impl Fn(NodeId) -> bool,
     is_draining: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
     let is_up = |node: &NodeId| up(*node);
     let is_eligible = |node: &NodeId| is_up(node) && !is_draining(*node);
-    selected
+    let pinned = table.pinned_leader(shard).filter(|_| !mutant!(PinsIgnored));
+    (pinned.map(|node| node.id))
+        .or_else(|| table.shard_override(shard))
         .filter(|node| replicas.contains(node) && is_eligible(node))
         .or_else(|| replicas.iter().copied().find(is_eligible))
         .or_else(|| replicas.iter().copied().find(is_up))

@@ -84,8 +84,12 @@ impl Cluster {
         table: &Table,
         queue: &DeclareQueue,
     ) -> Option<QueueLocation> {
+        let is_led = |shard| {
+            let leader = self.leaders.get(shard).and_then(|l| table.node(l.node));
+            leader.is_some_and(|leader| leader.up)
+        };
         self.assignment(table)
-            .locate_new_queue(table, self.id(), queue)
+            .locate_new_queue(table, self.id(), queue, is_led)
     }
 
     /// Returns the test for the queues that this node currently serves.

@@ -1,9 +1,9 @@
-//! `warrenctl ring`: shows and rebalances the placement ring, which assigns each shard its replica
-//! nodes and a preferred leader.
+//! `warrenctl ring`: shows, configures and rebalances the placement ring, which assigns each shard
+//! its replica nodes and a preferred leader.
 
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
 use crate::cli::Format;
@@ -12,27 +12,30 @@ use crate::commands::{Context, cluster, listing};
 use crate::failure::Failure;
 use crate::output;
 
-const MEMBER_COLUMNS: [&str; 6] = [
+const MEMBER_COLUMNS: [&str; 9] = [
     "name",
     "node",
     "up",
     "incarnation",
+    "zone",
+    "weight",
     "shards_owned",
+    "shards_placed",
     "address",
 ];
 
 const MEMBER_WIDE_ONLY: [&str; 2] = ["node", "incarnation"];
 
-const SHARD_COLUMNS: [&str; 7] = [
+const SHARD_COLUMNS: [&str; 8] = [
     "shard",
     "state",
     "leader",
     "preferred_leader",
+    "pinned_to",
     "replicas",
     "lag",
     "queues",
 ];
-const SHARD_WIDE_ONLY: [&str; 1] = ["preferred_leader"];
 
 const MOVE_COLUMNS: [&str; 5] = ["shard", "what", "from", "to", "when"];
 
@@ -52,6 +55,42 @@ pub enum Verb {
     /// Leaderships that a node lost while it was down return automatically and need no rebalance.
     #[command(after_help = "Example: warrenctl ring rebalance --wait --timeout 60")]
     Rebalance(Rebalance),
+    /// Make a node the leader of a shard until it is unpinned.
+    ///
+    /// The node gets a replica if it has none. Another replica leads while the node is down or
+    /// drained. `queue quorum-status` shows the shard of a queue.
+    #[command(after_help = "Example: warrenctl ring pin 7 node2")]
+    Pin {
+        /// Number of the shard.
+        shard: u16,
+        /// Node that is to lead the shard.
+        node: String,
+    },
+    /// Return a pinned shard to the leader that the ring prefers.
+    #[command(after_help = "Example: warrenctl ring unpin 7")]
+    Unpin {
+        /// Number of the shard.
+        shard: u16,
+    },
+    /// Change the default number of replicas, or add shards.
+    #[command(after_help = "Example: warrenctl ring set replicas 5 --yes")]
+    Set {
+        /// Setting to change.
+        setting: Setting,
+        /// New value.
+        value: u16,
+    },
+}
+
+/// A cluster-wide setting of the placement.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Setting {
+    /// Replicas of a queue that does not request a number: 1, 3 or 5.
+    Replicas,
+    /// Number of shards. It can only be raised.
+    Shards,
+    /// Shards that the cluster keeps for each node as it grows; 0 adds none.
+    ShardsPerNode,
 }
 
 /// Arguments of `ring rebalance`.
@@ -71,7 +110,35 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Show => show(context),
         Verb::Plan => plan(context),
         Verb::Rebalance(options) => rebalance(context, options),
+        Verb::Pin { shard, node } => context.send_change(
+            Method::Put,
+            &format!("/api/ring/pins/{shard}"),
+            Some(&json!({"node": node})),
+            &format!("pinned shard {shard} to node '{node}'"),
+        ),
+        Verb::Unpin { shard } => context.send_change(
+            Method::Delete,
+            &format!("/api/ring/pins/{shard}"),
+            None,
+            &format!("unpinned shard {shard}"),
+        ),
+        Verb::Set { setting, value } => set(context, *setting, *value),
     }
+}
+
+fn set(context: &Context, setting: Setting, value: u16) -> Result<(), Failure> {
+    let (name, consequence) = match setting {
+        Setting::Replicas => ("replicas", "existing queues gain or lose replicas too"),
+        Setting::Shards => ("shards", "shards cannot be removed again"),
+        Setting::ShardsPerNode => ("shards-per-node", "shards cannot be removed again"),
+    };
+    context.confirm(&format!("Set {name} to {value} ({consequence})"))?;
+    context.send_change(
+        Method::Put,
+        &format!("/api/ring/settings/{name}"),
+        Some(&json!({"value": value})),
+        &format!("set {name} to {value}"),
+    )
 }
 
 /// Returns the moves in a response from `/api/ring`, each with an added `when` field that states
@@ -195,13 +262,18 @@ fn show(context: &Context) -> Result<(), Failure> {
         listing::validate_column(output::sort_column(sort), &shards, &SHARD_COLUMNS)?;
         output::sort(&mut shards, sort);
     }
+    let mut wide_only = vec!["preferred_leader"];
+    if shards.iter().all(|shard| shard["pinned_to"].is_null()) {
+        wide_only.push("pinned_to");
+    }
     context.print_text(&response, || {
         format!(
-            "ring epoch {}, {} shards\n\n{}\n{}",
+            "ring epoch {}, {} shards, {} replicas by default\n\n{}\n{}",
             output::cell(&response["epoch"]),
             output::cell(&response["shards"]),
+            output::cell(&response["default_replicas"]),
             context.table(&MEMBER_COLUMNS, &MEMBER_WIDE_ONLY, &members),
-            context.table(&SHARD_COLUMNS, &SHARD_WIDE_ONLY, &shards)
+            context.table(&SHARD_COLUMNS, &wide_only, &shards)
         )
     })
 }

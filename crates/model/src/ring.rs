@@ -1,0 +1,108 @@
+//! The inputs of shard placement that the routing table records, and the commands that change them.
+//! They are archived within a [`crate::Command`], so their rkyv layout is a stored format.
+
+use crate::ids::{NodeId, ShardId};
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The number of replicas per shard, unless the cluster or a queue asks for another.
+pub const DEFAULT_REPLICAS: u8 = 3;
+/// The values allowed for [`RingSettings::replicas`].
+pub const REPLICA_COUNTS: [u8; 3] = [1, 3, 5];
+/// The maximum number of shards in a cluster.
+pub const SHARDS_MAX: u16 = 4096;
+/// The maximum of [`RingSettings::shards_per_node`].
+pub const SHARDS_PER_NODE_MAX: u16 = 64;
+/// The maximum of [`NodeProfile::weight`].
+pub const WEIGHT_MAX: u16 = 100;
+
+/// A change to an input of shard placement.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub enum RingCommand {
+    /// Records the first settings, which starts balanced placement. Has no effect if the cluster
+    /// has settings.
+    Initialize(RingSettings),
+    /// Changes [`RingSettings::replicas`].
+    SetReplicas(u8),
+    /// Changes [`RingSettings::shards_per_node`].
+    SetShardsPerNode(u16),
+    /// Records a member's zone and weight.
+    DescribeNode {
+        /// The node.
+        node: NodeId,
+        /// Its configured zone and weight.
+        profile: NodeProfile,
+    },
+    /// Adds shards to a pool until it has at least `shards`.
+    Grow {
+        /// The pool.
+        pool: Pool,
+        /// The size of the pool afterwards.
+        shards: u16,
+    },
+    /// Pins a shard's leader to a node, or removes its pin.
+    Pin {
+        /// The shard.
+        shard: ShardId,
+        /// The node that leads whenever it is up and not drained, or `None` to unpin.
+        node: Option<NodeId>,
+    },
+}
+
+/// The cluster-wide settings of shard placement.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RingSettings {
+    /// The number of replicas of a queue that does not request a count.
+    pub replicas: u8,
+    /// The general pool grows to this many shards for each node. 0 disables that.
+    pub shards_per_node: u16,
+    /// The number of shards before any were added.
+    pub initial_shards: u16,
+}
+
+/// What a node's configuration says about its share of the shards.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct NodeProfile {
+    /// The node's failure domain. Never empty.
+    pub zone: Option<String>,
+    /// The node's share, relative to the other nodes.
+    pub weight: u16,
+}
+
+impl Default for NodeProfile {
+    fn default() -> Self {
+        Self {
+            zone: None,
+            weight: 1,
+        }
+    }
+}
+
+/// A set of shards that new queues are spread over. Each pool is balanced by itself.
+#[derive(
+    Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default,
+)]
+pub enum Pool {
+    /// The shards of queues that need at least the default number of replicas.
+    #[default]
+    General,
+    /// The shards of queues that request this number of replicas, which is below the default.
+    Reduced(u8),
+}
+
+impl Pool {
+    /// Returns the pool's stored form: its replica count, or 0 for the general pool.
+    pub fn code(self) -> u8 {
+        match self {
+            Self::General => 0,
+            Self::Reduced(replicas) => replicas,
+        }
+    }
+
+    /// The inverse of [`Self::code`].
+    pub fn from_code(code: u8) -> Self {
+        match code {
+            0 => Self::General,
+            replicas => Self::Reduced(replicas),
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Applies the commands that change the inputs of shard placement. Each change advances the ring
+//! epoch, and the metadata leader then plans a new placement.
+//!
+//! Shards are only ever added, and a queue never changes its shard.
+
+use crate::command::apply::{ApplyOutput, TableEvent};
+use crate::record::{self, ring::RingRecord};
+use crate::table::Table;
+use crate::table::digest::Digest;
+use crate::table::ring::ShardOptions;
+use warren_model::command::{DeclareQueue, QueueLocation};
+use warren_model::ring::{
+    NodeProfile, Pool, REPLICA_COUNTS, RingCommand, RingSettings, SHARDS_MAX, SHARDS_PER_NODE_MAX,
+    WEIGHT_MAX,
+};
+use warren_model::{NodeId, Refusal, ShardId};
+
+/// The state before an import, which may create the first shards of a pool.
+pub(crate) struct SavedShards {
+    cluster: Option<(u128, u16)>,
+    epoch: u64,
+    digest: Digest,
+}
+
+impl Table {
+    pub(crate) fn change_ring(
+        &mut self,
+        command: &RingCommand,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
+        let changes = applied.changes.len();
+        match *command {
+            RingCommand::Initialize(settings) => {
+                self.set_ring_settings(self.ring.settings.unwrap_or(settings), applied)?;
+            }
+            RingCommand::SetReplicas(replicas) => {
+                let settings = RingSettings {
+                    replicas,
+                    ..self.initialized_settings()?
+                };
+                self.set_ring_settings(settings, applied)?;
+            }
+            RingCommand::SetShardsPerNode(shards_per_node) => {
+                let settings = RingSettings {
+                    shards_per_node,
+                    ..self.initialized_settings()?
+                };
+                self.set_ring_settings(settings, applied)?;
+            }
+            RingCommand::DescribeNode { node, ref profile } => {
+                self.member_name(node)?;
+                if profile.zone.as_deref() == Some("")
+                    || !(1..=WEIGHT_MAX).contains(&profile.weight)
+                {
+                    return Err(Refusal::precondition_failed(format!(
+                        "a zone must not be empty, and a weight must be in the range 1 to {WEIGHT_MAX}"
+                    )));
+                }
+                self.set_profile(node, Some(profile.clone()), applied);
+            }
+            RingCommand::Grow { pool, shards } => self.grow_pool(pool, shards, applied)?,
+            RingCommand::Pin { shard, node } => self.pin(shard, node, applied)?,
+        }
+        if applied.changes.len() > changes {
+            self.ring_changed(applied);
+        }
+        Ok(())
+    }
+
+    /// Returns the location of a new queue. That is the proposer's choice, unless the queue belongs
+    /// in a reduced pool that the proposer did not know. The first such queue creates the pool,
+    /// with a shard for each node that is up.
+    pub(crate) fn locate_in_pool(
+        &mut self,
+        declare: &DeclareQueue,
+        applied: &mut ApplyOutput,
+    ) -> QueueLocation {
+        let QueueLocation::Shard(proposed) = declare.location else {
+            return declare.location;
+        };
+        let pool = self.pool_for(declare);
+        if pool == self.pool_of(proposed) {
+            return declare.location;
+        }
+        let nodes = self.nodes().filter(|n| n.up && !self.is_draining(n.id));
+        let nodes = u16::try_from(nodes.count().max(1)).unwrap_or(SHARDS_MAX);
+        // At the shard limit, the queue gets the replicas of the proposed shard.
+        if !self.pools().contains_key(&pool) && self.grow_pool(pool, nodes, applied).is_ok() {
+            self.ring_changed(applied);
+        }
+        let shards = self.pools().remove(&pool).unwrap_or_default();
+        let emptiest = shards
+            .into_iter()
+            .min_by_key(|shard| self.queues_in(*shard));
+        QueueLocation::Shard(emptiest.unwrap_or(proposed))
+    }
+
+    pub(crate) fn save_shards(&self) -> SavedShards {
+        SavedShards {
+            cluster: self.cluster,
+            epoch: self.epoch,
+            digest: self.digest,
+        }
+    }
+
+    /// Removes the shards that a refused import added. Its other changes must have been undone.
+    pub(crate) fn restore_shards(&mut self, saved: SavedShards) {
+        if self.cluster != saved.cluster {
+            (self.cluster, self.epoch, self.digest) = (saved.cluster, saved.epoch, saved.digest);
+            let shards = self.shard_count();
+            self.ring.options.retain(|shard, _| shard.0 < shards);
+        }
+    }
+
+    pub(crate) fn check_shard_exists(&self, shard: ShardId) -> Result<(), Refusal> {
+        let shards = self.shard_count();
+        if shard.0 < shards {
+            return Ok(());
+        }
+        Err(Refusal::precondition_failed(format!(
+            "shard {} does not exist: the cluster has {shards} shards",
+            shard.0
+        )))
+    }
+
+    pub(crate) fn set_profile(
+        &mut self,
+        node: NodeId,
+        profile: Option<NodeProfile>,
+        applied: &mut ApplyOutput,
+    ) {
+        let before = self.ring.profiles.remove(&node);
+        self.ring
+            .profiles
+            .extend(profile.clone().map(|profile| (node, profile)));
+        let record = |profile| RingRecord::Profile(node, profile);
+        self.write_ring_record(before.map(record), profile.map(record), applied);
+    }
+
+    /// Removes the pins to a node that leaves for good.
+    pub(crate) fn erase_pins_of(&mut self, node: NodeId, applied: &mut ApplyOutput) {
+        let is_pinned = |shard: &ShardId| self.pinned_leader(*shard).is_some_and(|n| n.id == node);
+        let pinned: Vec<ShardId> = self
+            .ring
+            .options
+            .keys()
+            .copied()
+            .filter(is_pinned)
+            .collect();
+        for shard in pinned {
+            self.set_shard_options(shard, self.pool_of(shard), None, applied);
+        }
+    }
+
+    fn pin(
+        &mut self,
+        shard: ShardId,
+        node: Option<NodeId>,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
+        self.check_shard_exists(shard)?;
+        let name = node.map(|node| self.member_name(node)).transpose()?;
+        if name.is_some()
+            && let Some(transferred_to) = self.shard_overrides.remove(&shard)
+        {
+            let value = record::shard_value(transferred_to);
+            self.erase(applied, record::shard_key(shard), &value);
+        }
+        self.set_shard_options(shard, self.pool_of(shard), name, applied);
+        Ok(())
+    }
+
+    fn grow_pool(
+        &mut self,
+        pool: Pool,
+        wanted: u16,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
+        self.initialized_settings()?;
+        let size = self.pools().get(&pool).map_or(0, Vec::len) as u16;
+        let Some((cluster, before)) = self.cluster.filter(|_| size < wanted) else {
+            return Ok(());
+        };
+        let after = before.saturating_add(wanted - size);
+        if after > SHARDS_MAX {
+            return Err(Refusal::precondition_failed(format!(
+                "a cluster can have at most {SHARDS_MAX} shards"
+            )));
+        }
+        self.cluster = Some((cluster, after));
+        let [old, new] = [before, after].map(|shards| record::cluster_value(cluster, shards));
+        self.replace(applied, record::cluster_key(), &old, new);
+        for shard in (before..after).map(ShardId) {
+            self.set_shard_options(shard, pool, None, applied);
+        }
+        Ok(())
+    }
+
+    fn set_ring_settings(
+        &mut self,
+        settings: RingSettings,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
+        if !REPLICA_COUNTS.contains(&settings.replicas) {
+            return Err(Refusal::precondition_failed(
+                "the default number of replicas must be 1, 3 or 5",
+            ));
+        }
+        if settings.shards_per_node > SHARDS_PER_NODE_MAX {
+            return Err(Refusal::precondition_failed(format!(
+                "the number of shards per node must be at most {SHARDS_PER_NODE_MAX}"
+            )));
+        }
+        let before = self.ring.settings.replace(settings);
+        let [before, after] = [before, Some(settings)].map(|s| s.map(RingRecord::Settings));
+        self.write_ring_record(before, after, applied);
+        Ok(())
+    }
+
+    fn set_shard_options(
+        &mut self,
+        shard: ShardId,
+        pool: Pool,
+        pinned_to: Option<String>,
+        applied: &mut ApplyOutput,
+    ) {
+        let options = Some(ShardOptions { pool, pinned_to });
+        let options = options.filter(|options| *options != ShardOptions::default());
+        let before = self.ring.options.remove(&shard);
+        self.ring
+            .options
+            .extend(options.clone().map(|options| (shard, options)));
+        let record = |options| RingRecord::Options(shard, options);
+        self.write_ring_record(before.map(record), options.map(record), applied);
+    }
+
+    fn write_ring_record(
+        &mut self,
+        before: Option<RingRecord>,
+        after: Option<RingRecord>,
+        applied: &mut ApplyOutput,
+    ) {
+        match [before, after].map(|record| record.map(|record| record.encode())) {
+            [None, Some((key, value))] => self.put(applied, key, value),
+            [Some((key, old)), None] => self.erase(applied, key, &old),
+            [Some((_, old)), Some((key, new))] if old != new => {
+                self.replace(applied, key, &old, new);
+            }
+            [None, None] | [Some(_), Some(_)] => {}
+        }
+    }
+
+    fn ring_changed(&mut self, applied: &mut ApplyOutput) {
+        self.advance_epoch(applied);
+        applied.events.push(TableEvent::ShardsPlaced);
+    }
+
+    fn initialized_settings(&self) -> Result<RingSettings, Refusal> {
+        self.ring.settings.ok_or_else(|| {
+            Refusal::precondition_failed(
+                "the cluster does not use balanced placement yet; retry when all nodes are upgraded",
+            )
+        })
+    }
+
+    fn member_name(&self, node: NodeId) -> Result<String, Refusal> {
+        let name = self.node(node).map(|member| member.name.clone());
+        name.ok_or_else(|| Refusal::not_found(format!("no node {node} in the cluster")))
+    }
+}

@@ -1,0 +1,91 @@
+//! The records of the inputs of shard placement. An absent zone or pin is stored as an empty name.
+
+use super::encode::put_sized;
+use super::{VERSION, kind};
+use crate::table::ring::{RingState, ShardOptions};
+use warren_model::ring::{NodeProfile, RingSettings};
+use warren_model::{NodeId, ShardId};
+
+/// One input of shard placement.
+pub(crate) enum RingRecord {
+    Profile(NodeId, NodeProfile),
+    Settings(RingSettings),
+    Options(ShardId, ShardOptions),
+}
+
+impl RingRecord {
+    /// Returns the record's key and value.
+    pub(crate) fn encode(&self) -> (Vec<u8>, Vec<u8>) {
+        let mut value = vec![VERSION];
+        let key = match self {
+            Self::Profile(node, NodeProfile { zone, weight }) => {
+                value.extend_from_slice(&weight.to_be_bytes());
+                put_sized(&mut value, zone.as_deref().unwrap_or("").as_bytes());
+                [&[kind::NODE_PROFILE][..], &node.0.to_be_bytes()].concat()
+            }
+            Self::Settings(settings) => {
+                value.push(settings.replicas);
+                value.extend_from_slice(&settings.shards_per_node.to_be_bytes());
+                value.extend_from_slice(&settings.initial_shards.to_be_bytes());
+                vec![kind::RING_SETTINGS]
+            }
+            Self::Options(shard, ShardOptions { pool, pinned_to }) => {
+                value.push(pool.code());
+                put_sized(&mut value, pinned_to.as_deref().unwrap_or("").as_bytes());
+                [&[kind::SHARD_OPTIONS][..], &shard.0.to_be_bytes()].concat()
+            }
+        };
+        (key, value)
+    }
+
+    /// Returns the record's kind and fields, for operators.
+    pub(super) fn describe(self) -> (&'static str, Vec<(&'static str, String)>) {
+        match self {
+            Self::Profile(node, profile) => (
+                "node_profile",
+                vec![
+                    ("node", node.to_string()),
+                    ("zone", profile.zone.unwrap_or_default()),
+                    ("weight", profile.weight.to_string()),
+                ],
+            ),
+            Self::Settings(settings) => (
+                "ring_settings",
+                vec![
+                    ("replicas", settings.replicas.to_string()),
+                    ("shards_per_node", settings.shards_per_node.to_string()),
+                    ("initial_shards", settings.initial_shards.to_string()),
+                ],
+            ),
+            Self::Options(shard, options) => (
+                "shard_options",
+                vec![
+                    ("shard", shard.0.to_string()),
+                    ("pool", options.pool.code().to_string()),
+                    ("pinned_to", options.pinned_to.unwrap_or_default()),
+                ],
+            ),
+        }
+    }
+}
+
+impl RingState {
+    /// Returns all records, sorted by key.
+    pub(crate) fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
+        let profiles = self.profiles.iter();
+        let profiles = profiles.map(|(node, profile)| RingRecord::Profile(*node, profile.clone()));
+        let options = self.options.iter();
+        let options = options.map(|(shard, options)| RingRecord::Options(*shard, options.clone()));
+        let all = profiles.chain(self.settings.map(RingRecord::Settings));
+        all.chain(options).map(|record| record.encode())
+    }
+
+    /// Adds a stored record. Returns whether it is a duplicate.
+    pub(crate) fn load(&mut self, record: RingRecord) -> bool {
+        match record {
+            RingRecord::Profile(node, profile) => self.profiles.insert(node, profile).is_some(),
+            RingRecord::Settings(settings) => self.settings.replace(settings).is_some(),
+            RingRecord::Options(shard, options) => self.options.insert(shard, options).is_some(),
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The inputs of shard placement: the cluster's settings, each node's zone and weight, and each
+//! shard's pool, pin and replica count.
+//!
+//! Replicas belong to a shard, so a shard has as many as its most demanding queue. A queue that
+//! requests fewer than the default therefore goes to a shard of a [`Pool::Reduced`].
+
+use crate::command::members::NodeRecord;
+use crate::table::Table;
+use std::collections::BTreeMap;
+use warren_model::command::{DeclareQueue, QueueLocation};
+use warren_model::ring::{DEFAULT_REPLICAS, NodeProfile, Pool, RingSettings};
+use warren_model::{NodeId, ShardId};
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RingState {
+    pub settings: Option<RingSettings>,
+    pub profiles: BTreeMap<NodeId, NodeProfile>,
+    /// Only options that differ from the default.
+    pub options: BTreeMap<ShardId, ShardOptions>,
+    /// The number of queues in each shard. Derived from the queue records.
+    queue_counts: BTreeMap<ShardId, u32>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ShardOptions {
+    pub pool: Pool,
+    /// A name instead of an id, so that a replacement node inherits the pin.
+    pub pinned_to: Option<String>,
+}
+
+impl RingState {
+    pub(crate) fn count_queue(&mut self, location: QueueLocation, change: i32) {
+        if let QueueLocation::Shard(shard) = location {
+            let count = self.queue_counts.entry(shard).or_default();
+            *count = count.saturating_add_signed(change);
+        }
+    }
+}
+
+impl Table {
+    /// Returns the number of shards in all pools, which is 0 before the cluster is bootstrapped.
+    pub fn shard_count(&self) -> u16 {
+        self.cluster.map_or(0, |(_, shards)| shards)
+    }
+
+    /// Returns the placement settings, or `None` until the cluster uses balanced placement.
+    pub fn ring_settings(&self) -> Option<RingSettings> {
+        self.ring.settings
+    }
+
+    /// Returns a member's zone and weight, once it has reported them.
+    pub fn node_profile(&self, node: NodeId) -> Option<&NodeProfile> {
+        self.ring.profiles.get(&node)
+    }
+
+    /// Returns the node that a shard's leadership is pinned to.
+    pub fn pinned_leader(&self, shard: ShardId) -> Option<&NodeRecord> {
+        let name = self.ring.options.get(&shard)?.pinned_to.as_ref()?;
+        self.nodes.values().find(|node| node.name == *name)
+    }
+
+    /// Returns the pool that a shard belongs to.
+    pub fn pool_of(&self, shard: ShardId) -> Pool {
+        let options = self.ring.options.get(&shard);
+        options.map_or(Pool::General, |options| options.pool)
+    }
+
+    /// Returns the shards of each pool that has any, in ascending order.
+    pub fn pools(&self) -> BTreeMap<Pool, Vec<ShardId>> {
+        let mut pools: BTreeMap<Pool, Vec<ShardId>> = BTreeMap::new();
+        for shard in (0..self.shard_count()).map(ShardId) {
+            pools.entry(self.pool_of(shard)).or_default().push(shard);
+        }
+        pools
+    }
+
+    /// Returns the pool for a new replicated queue. An even replica count is rounded up, because it
+    /// tolerates no more failures than the odd count below it.
+    pub fn pool_for(&self, declare: &DeclareQueue) -> Pool {
+        let (Some(settings), Some(vhost)) = (self.ring.settings, self.find_vhost(&declare.vhost))
+        else {
+            return Pool::General;
+        };
+        let arguments = &self.with_default_type(declare).arguments;
+        let policies = &self.vhosts[vhost].policies;
+        match u8::try_from(policies.group_size(&declare.name, arguments, self.level())) {
+            Ok(size @ 1..) if size | 1 < settings.replicas => Pool::Reduced(size | 1),
+            Ok(_) | Err(_) => Pool::General,
+        }
+    }
+
+    /// Returns the number of replicas of a queue that does not request a count.
+    pub fn default_replicas(&self) -> u8 {
+        let settings = self.ring.settings;
+        settings.map_or(DEFAULT_REPLICAS, |settings| settings.replicas)
+    }
+
+    /// Returns the number of replicas that a shard should have, if there are enough nodes.
+    ///
+    /// A shard of a reduced pool has the default count while it is empty, so that it does not
+    /// depend on one node, and while a queue in it no longer requests a count.
+    pub fn replica_count(&self, shard: ShardId) -> u32 {
+        let requests = self.group_sizes.range((shard, 0)..=(shard, u32::MAX));
+        let requesting: u32 = requests.map(|(_, queues)| queues).sum();
+        let least = match self.pool_of(shard) {
+            Pool::Reduced(replicas) if requesting > 0 && requesting == self.queues_in(shard) => {
+                replicas
+            }
+            Pool::Reduced(_) | Pool::General => self.default_replicas(),
+        };
+        self.group_size(shard).max(least.into())
+    }
+
+    /// Returns the number of queues in a shard.
+    pub fn queues_in(&self, shard: ShardId) -> u32 {
+        self.ring.queue_counts.get(&shard).copied().unwrap_or(0)
+    }
+}

@@ -1,0 +1,179 @@
+//! The inputs of shard placement: settings, node profiles, pins, pools and shard growth.
+
+#![allow(clippy::unwrap_used)]
+
+mod world;
+
+use warren_model::command::{ApplyTo, DeclareQueue, Policy, QueueLocation};
+use warren_model::ring::{NodeProfile, Pool, RingCommand, RingSettings};
+use warren_model::{Command, CommandOutcome, Definition, NodeId, ShardId};
+use warren_protocol::OwnedValue;
+use world::*;
+
+fn ring(command: RingCommand) -> Command {
+    Command::Ring(Box::new(command))
+}
+
+fn initialize(replicas: u8) -> Command {
+    ring(RingCommand::Initialize(RingSettings {
+        replicas,
+        shards_per_node: 2,
+        initial_shards: 8,
+    }))
+}
+
+/// Returns a table with two nodes, eight shards and the given default replica count.
+fn balanced(replicas: u8) -> TableFixture {
+    let mut world = TableFixture::new();
+    world.run_ok(node_up(2, 1));
+    world.run_ok(initialize(replicas));
+    world
+}
+
+fn quorum_queue(name: &str, size: Option<i64>) -> DeclareQueue {
+    let kind = ("x-queue-type", text("quorum"));
+    DeclareQueue {
+        durable: true,
+        location: QueueLocation::Shard(ShardId(0)),
+        arguments: match size {
+            Some(size) => args([kind, ("x-quorum-initial-group-size", OwnedValue::I64(size))]),
+            None => args([kind]),
+        },
+        ..queue(name)
+    }
+}
+
+/// Declares a queue, and returns its shard and that shard's replica count.
+fn declare(world: &mut TableFixture, name: &str, size: Option<i64>) -> (u16, u32) {
+    let outcome = world.run(Command::DeclareQueue(quorum_queue(name, size)));
+    let CommandOutcome::Queue {
+        location: QueueLocation::Shard(shard),
+        ..
+    } = outcome
+    else {
+        panic!("{outcome:?}");
+    };
+    (shard.0, world.table.replica_count(shard))
+}
+
+#[test]
+fn settings_are_initialized_once_and_validated() {
+    let mut world = TableFixture::new();
+    world.run_refused(ring(RingCommand::SetReplicas(5)));
+    world.run_ok(initialize(5));
+    world.run_ok(initialize(1));
+    assert_eq!(world.table.replica_count(ShardId(0)), 5);
+    world.run_refused(ring(RingCommand::SetReplicas(2)));
+    world.run_refused(ring(RingCommand::SetShardsPerNode(65)));
+    let epoch = world.table.epoch();
+    world.run_ok(ring(RingCommand::SetReplicas(1)));
+    assert_eq!(
+        (world.table.default_replicas(), world.table.epoch()),
+        (1, epoch + 1)
+    );
+    world.assert_consistent();
+}
+
+#[test]
+fn shards_grow_up_to_limit_and_never_shrink() {
+    let mut world = balanced(3);
+    let pool = Pool::General;
+    for shards in [11, 9] {
+        world.run_ok(ring(RingCommand::Grow { pool, shards }));
+        assert_eq!(world.table.shard_count(), 11);
+    }
+    world.run_refused(ring(RingCommand::Grow { pool, shards: 4097 }));
+    world.assert_consistent();
+}
+
+#[test]
+fn queue_below_default_count_goes_to_reduced_pool() {
+    let mut world = balanced(5);
+    assert_eq!(declare(&mut world, "default", None), (0, 5));
+    assert_eq!(declare(&mut world, "one", Some(1)), (8, 1));
+    assert_eq!(declare(&mut world, "another", Some(1)), (9, 1));
+    assert_eq!(declare(&mut world, "two", Some(2)), (10, 3));
+    assert_eq!(declare(&mut world, "four", Some(4)), (0, 5));
+    assert_eq!(world.table.shard_count(), 12);
+    world.assert_consistent();
+    world.run(delete_queue("one"));
+    assert_eq!(world.table.replica_count(ShardId(8)), 5);
+}
+
+#[test]
+fn queue_regains_default_count_when_its_policy_is_deleted() {
+    let mut world = balanced(3);
+    world.run_ok(Command::PutPolicy(Policy {
+        vhost: "/".into(),
+        operator: false,
+        name: "single".into(),
+        pattern: "^by-policy".into(),
+        apply_to: ApplyTo::Queues,
+        priority: 0,
+        definition: args([("target-group-size", OwnedValue::I64(1))]),
+    }));
+    assert_eq!(declare(&mut world, "by-policy", None), (8, 1));
+    declare(&mut world, "elsewhere", Some(1));
+    assert_eq!(declare(&mut world, "beside", Some(1)), (8, 1));
+    world.run_ok(Command::DeletePolicy {
+        vhost: "/".into(),
+        operator: false,
+        name: "single".into(),
+    });
+    assert_eq!(world.table.replica_count(ShardId(8)), 3);
+}
+
+#[test]
+fn refused_import_creates_no_pool() {
+    let mut world = balanced(3);
+    let definitions = vec![
+        Definition::Queue(quorum_queue("one", Some(1))),
+        Definition::Binding(binding("missing", "", "one")),
+    ];
+    world.run_refused(Command::Import { definitions });
+    assert_eq!(world.table.shard_count(), 8);
+    world.assert_consistent();
+}
+
+#[test]
+fn pin_survives_restart_and_replacement_but_not_removal() {
+    let (mut world, shard) = (balanced(3), ShardId(3));
+    let pinned = |world: &TableFixture| world.table.pinned_leader(shard).map(|node| node.id.0);
+    let node = NodeId(2);
+    let profile = NodeProfile {
+        zone: Some("west".into()),
+        weight: 2,
+    };
+    world.run_ok(ring(RingCommand::DescribeNode { node, profile }));
+    world.run_ok(Command::MoveShard {
+        shard,
+        to: NodeId(1),
+    });
+    world.run_ok(ring(RingCommand::Pin {
+        shard,
+        node: Some(node),
+    }));
+    assert_eq!(world.table.shard_override(shard), None);
+    world.run_refused(Command::MoveShard {
+        shard,
+        to: NodeId(1),
+    });
+    world.run_ok(node_up(2, 2));
+    world.run_ok(node_down(2, 2));
+    assert_eq!(pinned(&world), Some(2));
+    world.assert_consistent();
+
+    let Command::NodeUp(mut replacement) = node_up(2, 1) else {
+        unreachable!()
+    };
+    replacement.node = NodeId(9);
+    world.run_ok(Command::NodeUp(replacement.clone()));
+    assert_eq!(
+        (pinned(&world), world.table.node_profile(node)),
+        (Some(9), None)
+    );
+    world.run_ok(Command::NodeForgotten { node: NodeId(9) });
+    world.run_ok(Command::NodeUp(replacement));
+    assert_eq!(pinned(&world), None);
+    world.assert_consistent();
+}

@@ -1,0 +1,124 @@
+"""Balanced placement on real nodes: even shares, zones, weights, pins, replica counts and shard growth."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from amqp import Connection
+from configured import TIMEOUT_S, add_keys, configured_cluster, warrenctl
+from own import OwnCluster
+from targets import eventually
+
+
+def settled_ring(cluster, shards):
+    """Waits until the cluster has this many shards, all running and none moving, and returns the ring."""
+
+    def ring():
+        found = cluster.api(1).get("ring")
+        is_running = all(shard["state"] == "running" for shard in found["placements"])
+        return found if found["shards"] == shards and is_running and not found["moves"] else None
+
+    return eventually(ring, TIMEOUT_S, f"{shards} shards have settled")
+
+
+def shares(ring):
+    return {member["name"]: (member["shards_owned"], member["shards_placed"]) for member in ring["members"]}
+
+
+def succeeds(result):
+    assert result.returncode == 0, result
+
+
+def test_joining_node_gets_even_share_of_old_and_new_shards(tmp_path):
+    with configured_cluster(tmp_path, 3, shards=12) as cluster:
+        assert set(shares(settled_ring(cluster, 12)).values()) == {(4, 12)}
+        with Connection(cluster.amqp(1), timeout=TIMEOUT_S) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+
+            def declare_and_publish(prefix):
+                for number in range(40):
+                    channel.queue_declare(f"{prefix}{number}")
+                    assert channel.routed("", f"{prefix}{number}", b"m")
+
+            declare_and_publish("old")
+            cluster.add("node4")
+            declare_and_publish("during")
+            ring = settled_ring(cluster, 16)
+            assert set(shares(ring).values()) == {(4, 12)}
+            assert [shard["leader"] for shard in ring["placements"][:12]].count("node4") == 3
+            declare_and_publish("new")
+            assert max(cluster.api(1).get("queues", "quorum", "/", f"new{number}", "status")["shard"] for number in range(40)) >= 12
+            for prefix in ("old", "during", "new"):
+                assert [channel.bodies(f"{prefix}{number}") for number in range(40)] == [[b"m"]] * 40
+
+
+def test_zones_and_weights_shape_placement(tmp_path):
+    zones = {"node1": "a", "node2": "b", "node3": "c", "node4": "c"}
+    cluster = OwnCluster(tmp_path, 4)
+    for node in cluster.nodes:
+        path = node.folder / "node.toml"
+        path.write_text(path.read_text().replace("shards = 12", "shards = 6\nshards_per_node = 0"))
+        add_keys(node, node=f'zone = "{zones[node.name]}"\nweight = {3 if node.name == "node1" else 1}')
+    try:
+        cluster.up()
+        expected = {"node1": (3, 6), "node2": (1, 6), "node3": (1, 3), "node4": (1, 3)}
+        eventually(lambda: shares(cluster.api(1).get("ring")) == expected, TIMEOUT_S, "shares follow weights and zones")
+        ring = settled_ring(cluster, 6)
+        assert {member["name"]: member["zone"] for member in ring["members"]} == zones
+        assert all(sorted(zones[name] for name in shard["replicas"]) == ["a", "b", "c"] for shard in ring["placements"])
+    finally:
+        cluster.down()
+
+
+def test_pin_survives_restart_and_rebalance_until_unpinned(tmp_path):
+    with configured_cluster(tmp_path, 3, shards=3) as cluster:
+        before = settled_ring(cluster, 3)["owners"]
+        pinned = next(node for node in cluster.nodes[1:] if node.name != before[0])
+        succeeds(warrenctl(cluster.nodes[0], "ring", "pin", "0", pinned.name))
+        assert settled_ring(cluster, 3)["owners"] == [pinned.name, *before[1:]]
+        cluster.kill(cluster.number_of(pinned.name))
+        cluster.start(cluster.number_of(pinned.name))
+        succeeds(warrenctl(cluster.nodes[0], "ring", "rebalance"))
+        shard = settled_ring(cluster, 3)["placements"][0]
+        assert (shard["leader"], shard["pinned_to"]) == (pinned.name, pinned.name)
+        succeeds(warrenctl(cluster.nodes[0], "ring", "unpin", "0"))
+        assert settled_ring(cluster, 3)["owners"] == before
+        for arguments in (("pin", "3", "node1"), ("pin", "0", "nobody"), ("set", "replicas", "2", "--yes"), ("set", "shards", "2", "--yes")):
+            assert warrenctl(cluster.nodes[0], "ring", *arguments).returncode == 65, arguments
+
+
+def test_replica_counts_by_default_argument_and_policy(tmp_path):
+    with configured_cluster(tmp_path, 3, shards=1, cluster="replicas = 1") as cluster:
+        api = cluster.api(1)
+
+        def counts():
+            return Counter(len(shard["replicas"]) for shard in api.get("ring")["placements"])
+
+        def members(queue):
+            return api.get("queues", "/", queue)["members"]
+
+        settled_ring(cluster, 1)
+        assert counts() == {1: 1}
+        succeeds(warrenctl(cluster.nodes[0], "ring", "set", "replicas", "3", "--yes"))
+        succeeds(warrenctl(cluster.nodes[0], "ring", "set", "shards", "2", "--yes"))
+        settled_ring(cluster, 2)
+        assert counts() == {3: 2}
+
+        api.put("policies", "/", "single", body={"pattern": "^by-policy$", "apply-to": "queues", "definition": {"target-group-size": 1}})
+        quorum = {"x-queue-type": "quorum"}
+        queues = {"by-argument": {**quorum, "x-quorum-initial-group-size": 1}, "by-policy": quorum, "default": quorum}
+        with Connection(cluster.amqp(1), timeout=TIMEOUT_S) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            for queue, arguments in queues.items():
+                channel.queue_declare(queue, arguments=arguments)
+                assert channel.routed("", queue, b"m")
+            settled_ring(cluster, 5)
+            assert [len(members(queue)) for queue in queues] == [1, 1, 3]
+
+            (holder,) = members("by-argument")
+            api.post("cluster", "drain", holder)
+            settled_ring(cluster, 5)
+            assert members("by-argument") != [holder]
+            assert [channel.bodies(queue) for queue in queues] == [[b"m"]] * 3
