@@ -18,9 +18,11 @@ use rcgen::{
 };
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use warren_consensus::{Committed, DataGenerations, Leadership, Replica, Shards, ShardsConfig};
+use warren_consensus::{
+    Committed, DataGenerations, Leadership, Replica, ShardSnapshot, Shards, ShardsConfig,
+};
 use warren_model::{Incarnation, NodeId, ShardId};
-use warren_storage::{Scan, Storage, StorageError};
+use warren_storage::{Storage, StorageError};
 use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 use warren_transport::{
     Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls, TokioNetwork,
@@ -76,8 +78,8 @@ impl Replica for ForwardingReplica {
         async { Ok(()) }.boxed()
     }
 
-    fn snapshot(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
-        async { Ok(Box::new(std::iter::empty()) as Scan) }.boxed()
+    fn snapshot(&self) -> BoxFuture<'static, Result<ShardSnapshot, StorageError>> {
+        async { Ok(ShardSnapshot::Complete(Box::new(std::iter::empty()))) }.boxed()
     }
 
     fn stage(

@@ -50,6 +50,7 @@ pub use metadata::{
     Config, MemberStatus, Metadata, OpenError, ProposeError, Proposed, SharedTable, Status,
 };
 pub use raft::blocking::BlockingPool;
+pub use raft::snapshot_sender::ShardSnapshot;
 pub use recovery::{DataGenerations, RollbackStatus};
 pub use shards::{
     ChangeError, Committed, Leadership, Replica, ReplicaStatus, ShardOpenError, ShardStatus,

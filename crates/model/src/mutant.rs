@@ -101,6 +101,8 @@ mutants! {
     CopiesImpatient "copies-impatient" "a node with restored data does not wait for unreachable peers",
     KeysForgotten "keys-forgotten" "a new leader does not know a queue's deduplication keys",
     PublishDuringReplay "publish-during-replay" "publishers do not wait while an exchange replays its history to a new binding",
+    SnapshotOmitsMessage "snapshot-omits-message" "an incremental snapshot omits the first message that its receiver lacks",
+    PublishersForgotten "publishers-forgotten" "a stream's checkpoint omits the sequences of its publishers",
 }
 
 #[cfg(feature = "mutants")]

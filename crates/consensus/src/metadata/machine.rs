@@ -47,6 +47,7 @@ use crate::raft::entry::{
     Decision, EntryResults, LogIdRecord, Malformed, MembershipRecord, ProposalBatch, VERSION,
     strip_version,
 };
+use crate::raft::snapshot_sender::ShardSnapshot;
 use crate::raft::{EntryPayload, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::{BlockingPool, MetadataHooks};
 
@@ -118,7 +119,7 @@ pub(crate) enum SnapshotData {
     /// A consistent scan of the state store, to be sent to a peer.
     Scan(Scan),
     /// A scan of a shard's state that the replica is still preparing.
-    PendingScan(BoxFuture<'static, Result<Scan, StorageError>>),
+    PendingScan(BoxFuture<'static, Result<ShardSnapshot, StorageError>>),
     /// Records received from the leader.
     Received(Vec<(Bytes, Bytes)>),
     /// Records received from the leader and already staged in a shard's replica.

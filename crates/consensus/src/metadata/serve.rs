@@ -193,6 +193,9 @@ impl MetadataCore {
             }
             Request::ReadIndex => reply_to.send(&self.handle_read_index()),
             Request::NodeUpCheck => reply_to.send(&self.handle_node_up_check(from)),
+            Request::SnapshotBase => reply_to.send(&Reply::Failed(
+                "request is not supported by the metadata group".into(),
+            )),
             Request::Positions => {
                 let core = Arc::clone(self);
                 drop(self.spawn(async move {

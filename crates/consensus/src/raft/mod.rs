@@ -11,7 +11,7 @@ pub(crate) mod log;
 pub(crate) mod network;
 mod runtime;
 pub(crate) mod serve;
-mod snapshot_sender;
+pub(crate) mod snapshot_sender;
 mod types;
 pub(crate) mod vote_policy;
 pub(crate) mod wire;

@@ -33,6 +33,15 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The records of a shard's snapshot.
+pub enum ShardSnapshot {
+    /// The same records for any receiver.
+    Complete(Scan),
+    /// Returns the records for a receiver with this [base](crate::Replica::snapshot_base), without
+    /// blocking. Requires feature level 8.
+    Incremental(Box<dyn FnOnce(Bytes) -> Scan + Send>),
+}
+
 /// Packs the records of a snapshot into parts.
 struct PartReader {
     records: Scan,
@@ -78,7 +87,7 @@ impl GroupConnection {
         }
         let _slot = self.window.reserve_snapshot().await;
         let reader = PartReader {
-            records: records_of(data).await?,
+            records: self.records_of(data).await?,
             part_bytes: PART_BYTES.min(self.network.throttle.burst_bytes()),
             digest: blake3::Hasher::new(),
         };
@@ -118,6 +127,25 @@ impl GroupConnection {
         }
     }
 
+    async fn records_of(&self, data: SnapshotData) -> Result<Scan, RaftRpcError> {
+        let snapshot = match data {
+            SnapshotData::Scan(scan) => return Ok(scan),
+            SnapshotData::PendingScan(snapshot) => snapshot.await,
+            SnapshotData::Durable | SnapshotData::Received(_) | SnapshotData::Staged => {
+                return Err(Malformed::new("snapshot", "no data to send").into());
+            }
+        };
+        let records = match snapshot.map_err(|error| Malformed::new("snapshot", error))? {
+            ShardSnapshot::Complete(scan) => return Ok(scan),
+            ShardSnapshot::Incremental(records) => records,
+        };
+        let (request, timeout) = (Request::SnapshotBase, self.network.config.append_timeout);
+        match self.send_part(request, Bytes::new(), timeout).await? {
+            Reply::SnapshotBase(base) => Ok(records(base.into())),
+            _ => Err(RaftRpcError::UnexpectedReply),
+        }
+    }
+
     async fn read_part(&self, mut reader: PartReader) -> Result<(PartReader, Part), RaftRpcError> {
         let read = move || reader.read().map(|part| (reader, part));
         let read = self.network.blocking.run(read).await;
@@ -152,16 +180,6 @@ impl GroupConnection {
             if linked.is_err() || Instant::now() >= give_up_at {
                 return Err(error.into());
             }
-        }
-    }
-}
-
-async fn records_of(data: SnapshotData) -> Result<Scan, Malformed> {
-    match data {
-        SnapshotData::Scan(scan) => Ok(scan),
-        SnapshotData::PendingScan(scan) => scan.await.map_err(|e| Malformed::new("snapshot", e)),
-        SnapshotData::Durable | SnapshotData::Received(_) | SnapshotData::Staged => {
-            Err(Malformed::new("snapshot", "no data to send"))
         }
     }
 }

@@ -243,6 +243,8 @@ pub(crate) enum Request {
     /// Requests the receiver's Raft position in each group. Sent only to nodes that support
     /// [`FeatureLevel::RAFT_POSITIONS`].
     Positions,
+    /// Requests a description of the data that a shard's replica has, before a snapshot is sent.
+    SnapshotBase,
 }
 
 /// Identifies the group that a request is addressed to.
@@ -308,7 +310,7 @@ impl GroupId {
         Ok((
             shard,
             format,
-            Request::decode(request, FeatureLevel::FIRST)?,
+            Request::decode(request, FeatureLevel::NEWEST)?,
         ))
     }
 }
@@ -390,6 +392,8 @@ pub(crate) enum Reply {
     Refused(String),
     /// The receiver's Raft positions by log number, and the metadata group's members.
     Positions(Vec<(u64, RaftPosition)>, Members),
+    /// The description that `SnapshotBase` requested.
+    SnapshotBase(Vec<u8>),
 }
 
 impl Reply {
@@ -492,7 +496,8 @@ impl Request {
             | Request::BootstrapPromise { .. }
             | Request::Join { .. }
             | Request::NodeUpCheck
-            | Request::Positions => false,
+            | Request::Positions
+            | Request::SnapshotBase => false,
         }
     }
 
@@ -513,6 +518,7 @@ impl Request {
             Request::Propose { proposals } => required_level(proposals),
             Request::NodeUpCheck => FeatureLevel::CONTINUITY,
             Request::Positions => FeatureLevel::RAFT_POSITIONS,
+            Request::SnapshotBase => FeatureLevel::STREAMS,
         }
     }
 }

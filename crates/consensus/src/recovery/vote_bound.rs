@@ -87,7 +87,8 @@ impl RaftPosition {
             | Request::BootstrapPromise { .. }
             | Request::Join { .. }
             | Request::NodeUpCheck
-            | Request::Positions => None,
+            | Request::Positions
+            | Request::SnapshotBase => None,
         }
     }
 }

@@ -4,7 +4,9 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use warren_model::NodeId;
-use warren_storage::{Scan, StorageError};
+use warren_storage::StorageError;
+
+use crate::raft::snapshot_sender::ShardSnapshot;
 
 /// Owns one shard's state on this node.
 ///
@@ -29,7 +31,13 @@ pub trait Replica: Send + Sync + 'static {
     ///
     /// The scan is read on a blocking thread, and dropped when the transfer ends. Records are not
     /// split, so their size bounds the memory that a transfer uses.
-    fn snapshot(&self) -> BoxFuture<'static, Result<Scan, StorageError>>;
+    fn snapshot(&self) -> BoxFuture<'static, Result<ShardSnapshot, StorageError>>;
+
+    /// Describes the data that this replica has, for the sender of a
+    /// [`ShardSnapshot::Incremental`]. Consensus does not interpret it.
+    fn snapshot_base(&self) -> BoxFuture<'static, Result<Bytes, StorageError>> {
+        Box::pin(std::future::ready(Ok(Bytes::new())))
+    }
 
     /// Stages records of a snapshot from another node. If `first` is true, discards previously
     /// staged records.

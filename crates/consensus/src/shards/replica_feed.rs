@@ -22,11 +22,12 @@ use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use warren_model::NodeId;
-use warren_storage::{Scan, StorageError};
+use warren_storage::StorageError;
 
 use super::replica::{Committed, Leadership, Replica};
 use crate::raft::entry::{LogIdRecord, Malformed, MembershipRecord, VERSION, strip_version};
 use crate::raft::log::AppendGate;
+use crate::raft::snapshot_sender::ShardSnapshot;
 use crate::raft::{LogId, SnapshotMeta, StoredMembership};
 
 /// Makes all calls to one replica, in order.
@@ -272,9 +273,18 @@ impl ReplicaFeed {
     /// Starts a snapshot of the entries applied so far.
     pub(crate) fn snapshot(
         &self,
-    ) -> (SnapshotMeta, BoxFuture<'static, Result<Scan, StorageError>>) {
+    ) -> (
+        SnapshotMeta,
+        BoxFuture<'static, Result<ShardSnapshot, StorageError>>,
+    ) {
         let state = self.state.lock();
         (state.position.meta(), self.replica.snapshot())
+    }
+
+    /// Asks the replica what a snapshot may omit.
+    pub(crate) fn snapshot_base(&self) -> BoxFuture<'static, Result<Bytes, StorageError>> {
+        let _in_order = self.state.lock();
+        self.replica.snapshot_base()
     }
 
     /// Passes records of a received snapshot to the replica.
@@ -340,7 +350,7 @@ mod tests {
             self.record("checkpoint".into())
         }
 
-        fn snapshot(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
+        fn snapshot(&self) -> BoxFuture<'static, Result<ShardSnapshot, StorageError>> {
             async { Err(StorageError::Closed) }.boxed()
         }
 

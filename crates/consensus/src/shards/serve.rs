@@ -132,6 +132,7 @@ impl ShardGroup {
                 };
                 self.handle_snapshot_part(part, reply_to);
             }
+            Request::SnapshotBase => self.handle_snapshot_base(reply_to),
             Request::Propose { .. }
             | Request::Renew { .. }
             | Request::Release { .. }

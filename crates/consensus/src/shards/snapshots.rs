@@ -105,6 +105,17 @@ impl SnapshotPart {
 }
 
 impl ShardGroup {
+    /// Tells the leader what its snapshot may omit.
+    pub(super) fn handle_snapshot_base(self: &Arc<Self>, reply_to: ReplySender) {
+        let base = self.feed.snapshot_base();
+        drop(self.spawn(async move {
+            reply_to.send(&match base.await {
+                Ok(base) => Reply::SnapshotBase(base.into()),
+                Err(error) => Reply::Failed(error.to_string()),
+            });
+        }));
+    }
+
     /// Stages a snapshot part, and installs the snapshot after the last one.
     pub(super) fn handle_snapshot_part(
         self: &Arc<Self>,

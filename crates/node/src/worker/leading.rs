@@ -45,6 +45,7 @@ impl Worker {
             ShardMessage::JobCompleted(store, result) => self.complete_job(shard, &store, *result),
             ShardMessage::Checkpoint(position, done) => self.checkpoint(shard, &position, done),
             ShardMessage::CreateSnapshot(done) => self.create_snapshot(shard, done),
+            ShardMessage::SnapshotBase(done) => drop(done.send(self.snapshot_base(shard))),
             ShardMessage::StageSnapshot {
                 records,
                 first,

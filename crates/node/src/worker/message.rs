@@ -8,11 +8,11 @@ use crate::stats::queue_rows::{QueueStatsReport, ReplicaCounts};
 use bytes::Bytes;
 use std::sync::Arc;
 use tokio::sync::oneshot;
-use warren_consensus::{Committed, Leadership};
+use warren_consensus::{Committed, Leadership, ShardSnapshot};
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};
 use warren_queue::DeadLetterOutcome;
 use warren_queue::leader::DiskReadResult;
-use warren_storage::{Scan, StorageError};
+use warren_storage::StorageError;
 
 pub(crate) enum WorkerMessage {
     /// A message from a session.
@@ -81,7 +81,9 @@ pub(crate) enum ShardMessage {
     /// Persist the state at this log position.
     Checkpoint(Bytes, oneshot::Sender<Result<(), StorageError>>),
     /// Create a snapshot for another node.
-    CreateSnapshot(oneshot::Sender<Result<Scan, StorageError>>),
+    CreateSnapshot(oneshot::Sender<Result<ShardSnapshot, StorageError>>),
+    /// Describe what a snapshot from another node may omit.
+    SnapshotBase(oneshot::Sender<Result<Bytes, StorageError>>),
     /// Stage records of a snapshot from another node.
     StageSnapshot {
         records: Vec<(Bytes, Bytes)>,

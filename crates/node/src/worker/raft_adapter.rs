@@ -8,9 +8,9 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use warren_consensus::Shards;
-use warren_consensus::{Committed, Leadership, Replica, ShardOpenError};
+use warren_consensus::{Committed, Leadership, Replica, ShardOpenError, ShardSnapshot};
 use warren_model::{NodeId, ShardId};
-use warren_storage::{Scan, StorageError};
+use warren_storage::StorageError;
 
 /// Loads a shard's stored state into its worker and starts its Raft group. `bootstrap` lists the
 /// initial members if this node is one of them.
@@ -70,8 +70,12 @@ impl Replica for WorkerReplicaHandle {
         self.request(|done| ShardMessage::Checkpoint(position, done))
     }
 
-    fn snapshot(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
+    fn snapshot(&self) -> BoxFuture<'static, Result<ShardSnapshot, StorageError>> {
         self.request(ShardMessage::CreateSnapshot)
+    }
+
+    fn snapshot_base(&self) -> BoxFuture<'static, Result<Bytes, StorageError>> {
+        self.request(ShardMessage::SnapshotBase)
     }
 
     fn stage(

@@ -32,6 +32,8 @@ pub(crate) struct ShardReplica {
     pub(crate) snapshot_pins: Vec<std::sync::Weak<()>>,
     /// The applied index of the snapshot being staged in the next generation, if any.
     pub(crate) staged: Option<u64>,
+    /// Protects the chunks that the staged snapshot keeps, as one of `snapshot_pins`.
+    pub(crate) kept_chunks_pin: Option<std::sync::Arc<()>>,
     /// Set when an entry failed to apply.
     pub(crate) failed: bool,
 }
@@ -111,10 +113,12 @@ impl ShardReplica {
     /// transfer, and the Raft group stops if the installation then fails.
     pub(crate) fn take_obsolete_snapshot(&mut self) -> bool {
         let applied = self.state.applied();
-        self.staged.take_if(|index| *index <= applied).is_some()
+        let is_obsolete = self.staged.take_if(|index| *index <= applied).is_some();
+        self.kept_chunks_pin.take_if(|_| is_obsolete);
+        is_obsolete
     }
 
-    /// Returns whether a snapshot is being sent.
+    /// Returns whether a snapshot is being sent, or a staged one refers to the current chunks.
     pub(crate) fn is_sending_snapshot(&mut self) -> bool {
         self.snapshot_pins.retain(|pin| pin.strong_count() > 0);
         !self.snapshot_pins.is_empty()

@@ -2,10 +2,12 @@
 
 use super::persistence::{StorageReply, generation_of, log_reader};
 use super::store::StoreId;
+use super::store::base::{KeptChunks, SnapshotBase};
 use super::store::snapshot::{self, SnapshotReader};
 use super::{ShardMessage, ShardReplica, Worker};
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use warren_consensus::ShardSnapshot;
 use warren_model::ShardId;
 use warren_storage::{Scan, Space, StorageError, StorageLocation};
 
@@ -14,7 +16,7 @@ impl Worker {
     pub(super) fn create_snapshot(
         &mut self,
         shard: ShardId,
-        done: oneshot::Sender<Result<Scan, StorageError>>,
+        done: oneshot::Sender<Result<ShardSnapshot, StorageError>>,
     ) {
         let replica = self.replicas.get_mut(&shard);
         let Some(replica) = replica.filter(|replica| !replica.failed) else {
@@ -29,7 +31,20 @@ impl Worker {
             log_reader(&self.handles, shard),
             format,
         );
-        let _ = done.send(Ok(Box::new(reader)));
+        let _ = done.send(Ok(if reader.wants_base() {
+            // Without a valid base, the snapshot is complete.
+            ShardSnapshot::Incremental(Box::new(|base: Bytes| -> Scan {
+                Box::new(reader.with_base(SnapshotBase::decode(&base).unwrap_or_default()))
+            }))
+        } else {
+            ShardSnapshot::Complete(Box::new(reader))
+        }));
+    }
+
+    /// Describes the messages that a snapshot for this replica may omit.
+    pub(super) fn snapshot_base(&self, shard: ShardId) -> Result<Bytes, StorageError> {
+        let replica = self.replicas.get(&shard).ok_or(StorageError::Closed)?;
+        Ok(SnapshotBase::of(replica).encode())
     }
 
     /// Stages records of a snapshot received from another node.
@@ -48,11 +63,12 @@ impl Worker {
         };
         if first {
             replica.staged = snapshot::applied_index(&records);
+            replica.kept_chunks_pin = None;
         }
-        if replica.staged.is_none() {
+        let Some(kept) = (replica.staged).and_then(|_| KeptChunks::pin(replica, &records)) else {
             let _ = done.send(Err(incomplete_snapshot()));
             return;
-        }
+        };
         let staged = generation_of(&self.handles, shard, replica).next();
         self.run_in_order(shard, move || {
             let cleared = if first {
@@ -60,7 +76,8 @@ impl Worker {
             } else {
                 Ok(())
             };
-            let _ = done.send(cleared.and_then(|()| snapshot::stage(&staged, records)));
+            let written = cleared.and_then(|()| snapshot::stage(&staged, records));
+            let _ = done.send(written.and_then(|()| kept.stage(&staged)));
         });
     }
 
@@ -123,8 +140,8 @@ impl Worker {
     }
 }
 
-/// Returns the error for a snapshot whose first part was dropped or never arrived. The sender then
-/// restarts the transfer.
+/// Returns the error for a snapshot whose first part was dropped or never arrived, or whose base is
+/// out of date. The sender then restarts the transfer.
 fn incomplete_snapshot() -> StorageError {
     StorageError::Corrupt {
         detail: "incomplete shard snapshot".into(),

@@ -10,9 +10,9 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use warren_model::ShardId;
-use warren_storage::{Scan, Space, StateStore, StorageError, Write};
+use warren_storage::{Space, StateStore, StorageError, Write};
 
-use crate::{Committed, Leadership, Replica};
+use crate::{Committed, Leadership, Replica, ShardSnapshot};
 
 /// A replica's state and the calls it has processed, in channel order.
 #[derive(Default, Clone, Debug)]
@@ -58,7 +58,7 @@ type Done = oneshot::Sender<Result<(), StorageError>>;
 enum Call {
     Apply(Vec<Committed>),
     Checkpoint(Bytes, Done),
-    Snapshot(oneshot::Sender<Result<Scan, StorageError>>),
+    Snapshot(oneshot::Sender<Result<ShardSnapshot, StorageError>>),
     Stage(Vec<(Bytes, Bytes)>, bool, Done),
     Install(Bytes, Done),
     Forget(Done),
@@ -170,7 +170,7 @@ fn handle(shard: ShardId, store: &dyn StateStore, seen: &Mutex<ReplicaState>, ca
                 readers.lock().push(std::thread::current().id());
                 Ok(record)
             });
-            drop(reply.send(Ok(Box::new(scan))));
+            drop(reply.send(Ok(ShardSnapshot::Complete(Box::new(scan)))));
         }
         Call::Stage(records, first, done) => {
             seen.staged_records += records.len();
@@ -252,7 +252,7 @@ impl Replica for ListReplica {
         self.call(|done| Call::Checkpoint(position, done))
     }
 
-    fn snapshot(&self) -> BoxFuture<'static, Result<Scan, StorageError>> {
+    fn snapshot(&self) -> BoxFuture<'static, Result<ShardSnapshot, StorageError>> {
         self.call(Call::Snapshot)
     }
 

@@ -86,6 +86,11 @@ impl Catalog {
         self.chunks.values().map(|chunk| &chunk.summary)
     }
 
+    /// Returns all chunks with their orders, ascending.
+    pub(super) fn chunks(&self) -> impl Iterator<Item = (u64, &Arc<ChunkSummary>)> {
+        (self.chunks.iter()).map(|(order, chunk)| (*order, &chunk.summary))
+    }
+
     /// Returns the chunk that holds a position, if any does.
     pub(super) fn find(&self, queue: QueueId, position: u64) -> Option<&Arc<ChunkSummary>> {
         let (_, section) = self

@@ -109,7 +109,9 @@ pub(crate) fn load(
     let mut replica = ShardReplica::default();
     let mut position = None;
     if let Some(stored) = state_keys::read_checkpoint(&**store, shard)? {
-        let numbers = stored.chunks.iter().map(|(_, summary)| summary.number);
+        // A new chunk's number is also its order, so it must exceed those of inherited chunks too.
+        let numbers = (stored.chunks.iter()).flat_map(|(order, summary)| [*order, summary.number]);
+        let numbers = numbers.filter(|number| Generation::is_own(*number));
         replica.store.next_chunk = numbers.max().map_or(0, |last| last + 1);
         replica.store.catalog = Arc::new(RwLock::new(Catalog::restore(stored.chunks)));
         (replica.state, replica.generation) = (stored.state, stored.generation);

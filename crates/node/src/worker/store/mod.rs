@@ -12,6 +12,7 @@
 //! - A checkpoint writes the indexes and the catalog atomically.
 //! - Files and log entries are deleted only after a checkpoint that does not need them is durable.
 
+pub(crate) mod base;
 mod catalog;
 pub(crate) mod checkpoint;
 mod chunk;
@@ -39,6 +40,10 @@ use std::sync::Arc;
 use warren_model::{FeatureLevel, QueueId, ShardId};
 use warren_queue::shard::ShardState;
 use warren_storage::{ChunkId, Space, StateStore, StorageError, StorageLocation};
+
+/// The low bits of a chunk's number, which name its file. The bits above them are 0 for a file of
+/// the catalog's own generation, and otherwise one more than the generation that wrote the file.
+const FILE_NUMBER_BITS: u32 = 40;
 
 /// Reads the payload of one of the shard's log entries. Returns `None` if it has been purged.
 pub(crate) type LogReader = Box<dyn Fn(u64) -> Result<Option<Bytes>, StorageError> + Send>;
@@ -114,11 +119,31 @@ impl Generation {
         }
     }
 
+    /// Whether a chunk number names a file of the catalog's own generation.
+    fn is_own(number: u64) -> bool {
+        number >> FILE_NUMBER_BITS == 0
+    }
+
+    /// Whether a chunk number can name the files of this generation.
+    fn can_be_inherited(generation: u32) -> bool {
+        u64::from(generation) < u64::MAX >> FILE_NUMBER_BITS
+    }
+
+    /// Returns the number by which this generation refers to a chunk of the previous one.
+    fn inherit(&self, number: u64) -> u64 {
+        if Self::is_own(number) {
+            u64::from(self.number) << FILE_NUMBER_BITS | number
+        } else {
+            number
+        }
+    }
+
     fn chunk_id(&self, number: u64) -> ChunkId {
+        let earlier = ((number >> FILE_NUMBER_BITS) as u32).checked_sub(1);
         ChunkId {
             shard: self.shard.0,
-            generation: self.number,
-            number,
+            generation: earlier.unwrap_or(self.number),
+            number: number % (1 << FILE_NUMBER_BITS),
         }
     }
 

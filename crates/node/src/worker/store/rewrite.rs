@@ -20,8 +20,8 @@ pub(super) struct LiveChunk {
 
 /// A live message of a chunk.
 pub(super) struct LiveMessage {
-    queue: QueueId,
-    position: u64,
+    pub(super) queue: QueueId,
+    pub(super) position: u64,
     value: usize,
     /// The value's byte range in the chunk.
     bytes: Range<u64>,

@@ -4,7 +4,9 @@
 //!
 //! A snapshot is a sequence of key-value records, which [`state_keys`] describes. From feature
 //! level 7, messages travel as whole chunks, so a body is sent and stored once.
+//! From level 8, a shard with a stream sends only what the receiver [lacks](super::base).
 
+use super::base::SnapshotBase;
 use super::checkpoint::{self, remove_chunks};
 use super::chunk::{ChunkBuilder, ChunkSummary};
 use super::jobs::{ExtentsByEntry, add_entry, extents_by_entry, read_entry, records_of, value_of};
@@ -31,6 +33,9 @@ pub(crate) struct SnapshotReader {
     /// read chunks.
     chunk_bytes: Option<u64>,
     state: ShardState,
+    /// The messages that the receiver has, which are omitted.
+    base: SnapshotBase,
+    has_keyed_messages: bool,
     steps: VecDeque<Step>,
     ready: VecDeque<Record>,
     next_chunk: u64,
@@ -80,10 +85,30 @@ impl SnapshotReader {
             ready: first_records(&state),
             state,
             steps,
+            base: SnapshotBase::default(),
+            has_keyed_messages: !replica.store.keyed.is_empty(),
             next_chunk: 0,
             entry: None,
             _pin: pin,
         }
+    }
+
+    /// Whether to ask the receiver for its base. Streams keep their messages for long, so a
+    /// returning replica has most of them. A stream also proves that the cluster is at level 8.
+    pub(crate) fn wants_base(&self) -> bool {
+        (self.state.queues()).any(|(_, index)| index.stream().is_some())
+    }
+
+    /// Omits the messages that the receiver has. Must be called before the first record is read.
+    pub(crate) fn with_base(mut self, base: SnapshotBase) -> Self {
+        // A queue's keyed messages must precede all its chunks, including those that are kept.
+        if base.is_empty() || self.has_keyed_messages || self.chunk_bytes.is_none() {
+            return self;
+        }
+        (self.steps).retain(|step| !matches!(step, Step::Chunk(chunk) if !base.lacks_any(chunk)));
+        (self.ready).push_back(record(state_keys::BASE, &[], base.encode()));
+        (self.next_chunk, self.base) = (base.next_order, base);
+        self
     }
 
     fn run(&mut self, step: Step) -> Result<(), StorageError> {
@@ -104,13 +129,16 @@ impl SnapshotReader {
             }
             Step::Chunk(summary) => {
                 let chunk = LiveChunk::new(summary, &self.state);
-                let messages = chunk.live_messages(&self.generation)?;
+                let mut messages = chunk.live_messages(&self.generation)?;
+                messages.retain(|message| self.base.lacks(message.queue, message.position));
                 chunk.copy_to(&mut builder, &self.generation, &messages)?;
             }
             Step::Log(entries) => {
                 let mut entries =
                     entries.unwrap_or_else(|| extents_by_entry(&self.state, u64::MAX));
-                while let Some((entry, extents)) = entries.pop_first() {
+                while let Some((entry, mut extents)) = entries.pop_first() {
+                    // Entries move to chunks whole, so the receiver has all of an extent or none.
+                    extents.retain(|(queue, extent)| self.base.lacks(*queue, extent.first));
                     add_entry(
                         &mut builder,
                         &read_entry(&self.generation, &self.log, entry)?,
@@ -256,9 +284,11 @@ pub(crate) fn stage(staged: &Generation, records: Vec<Record>) -> Result<(), Sto
     let mut batches = Vec::new();
     for (key, value) in records {
         let (space, write) = match key.split_first() {
+            // `KeptChunks` stages what this record stands for.
+            Some((&state_keys::BASE, [])) => continue,
             Some((&state_keys::CHUNK, order)) => {
                 let order = order.try_into().map(u64::from_be_bytes).ok();
-                let summary = (order.filter(|order| *order < u64::MAX))
+                let summary = (order.filter(|order| Generation::is_own(*order)))
                     .and_then(|order| ChunkSummary::decode(order, &value))
                     .filter(|summary| summary.bytes == value.len() as u64)
                     .ok_or_else(|| invalid_record(&key))?;

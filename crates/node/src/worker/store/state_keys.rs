@@ -19,7 +19,8 @@
 //! ```
 //!
 //! A snapshot has the same records without shard and generation: `'a' -> applied`, `'s'`, `'r'`,
-//! `'q' queue` and `'m' queue position`. Its `'k' order` records hold whole chunks.
+//! `'q' queue` and `'m' queue position`. Its `'k' order` records hold whole chunks. An incremental
+//! snapshot also has `'b' -> base`.
 //!
 //! Invariant: the write that completes a state also switches the current generation, so data from
 //! an interrupted transfer is never read.
@@ -47,6 +48,8 @@ pub(crate) const QUEUE: u8 = b'q';
 pub(crate) const MESSAGE: u8 = b'm';
 /// Key tag for a chunk. Also used in snapshots.
 pub(crate) const CHUNK: u8 = b'k';
+/// Key tag for the base of an incremental snapshot (from feature level 8).
+pub(crate) const BASE: u8 = b'b';
 /// Key tag for a snapshot's applied index.
 pub(crate) const APPLIED: u8 = b'a';
 
