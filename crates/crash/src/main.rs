@@ -6,7 +6,7 @@
 //! [`publisher`]s and [`consumer`]s connect to every node, with one thread and one connection each,
 //! while the [`scheduler`] module injects the [`faults`] derived from the seed. After the cluster
 //! has recovered and the queues are drained, the [`checker`] analyses the recorded [`history`], and
-//! [`report`] prints the result.
+//! [`report`] prints the result. Each node also has a [`stream`] client.
 //!
 //! Invariants:
 //!
@@ -41,6 +41,7 @@ mod run;
 mod sandbox;
 mod scheduler;
 mod shared;
+mod stream;
 
 use std::process::ExitCode;
 

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::checker::{CheckLimits, SECOND, check};
+use crate::checker::{CheckLimits, Findings, SECOND, check};
 use crate::cli::Cli;
 use crate::consumer::Consumer;
 use crate::faults::FaultPlan;
@@ -23,6 +23,7 @@ use crate::publisher::Publisher;
 use crate::report::Report;
 use crate::scheduler::FaultScheduler;
 use crate::shared::{Phase, RoundState, micros};
+use crate::stream::StreamClient;
 use warren_test_support::Interrupt;
 
 /// Maximum duration of a round.
@@ -125,7 +126,7 @@ impl Round<'_> {
             BACKLOG,
         );
         let begin = shared.now();
-        let (publishers, consumers) = self.run_clients(scheduler, &shared)?;
+        let (publishers, consumers, stream_findings) = self.run_clients(scheduler, &shared)?;
         if last {
             scheduler.finish()?;
         }
@@ -143,18 +144,20 @@ impl Round<'_> {
             grace: 5 * SECOND,
             disconnect_delay: 2 * SECOND,
         };
-        let verdict = check(&history, &limits);
+        let mut verdict = check(&history, &limits);
+        verdict.findings.merge(stream_findings);
         let passed = verdict.findings.violations() == 0;
         report.add_round(&history, verdict);
         Ok(passed)
     }
 
-    /// Runs the clients while the scheduler injects faults, and returns their logs.
+    /// Runs the clients while the scheduler injects faults, and returns their logs and the
+    /// findings of the stream clients.
     fn run_clients(
         &self,
         scheduler: &mut FaultScheduler,
         shared: &RoundState,
-    ) -> Result<(Vec<PublisherLog>, Vec<ConsumerLog>)> {
+    ) -> Result<(Vec<PublisherLog>, Vec<ConsumerLog>, Findings)> {
         let until = Instant::now() + self.duration;
         let address = |scheduler: &FaultScheduler, number: usize| {
             let node = number % NODES;
@@ -172,6 +175,15 @@ impl Round<'_> {
                 let publisher = Publisher::new(shared, number as u16, node, address, seed);
                 publishers.push(scope.spawn(|| publisher.run()));
             }
+            let streams = (0..NODES).map(|number| {
+                let (node, address) = address(scheduler, number);
+                let (client, hang_limit) = (
+                    StreamClient::new(shared, node, address),
+                    self.cli.hang_limit,
+                );
+                scope.spawn(move || client.run(hang_limit))
+            });
+            let streams: Vec<_> = streams.collect();
             let result = scheduler.round(shared, until);
             if result.is_err() {
                 scheduler.kill_all();
@@ -186,7 +198,11 @@ impl Round<'_> {
                 .into_iter()
                 .map(|client| client.join().map_err(failed))
                 .collect::<Result<_>>()?;
-            result.map(|()| (publishers, consumers))
+            let mut findings = Findings::default();
+            for client in streams {
+                findings.merge(client.join().map_err(failed)?);
+            }
+            result.map(|()| (publishers, consumers, findings))
         })
     }
 }

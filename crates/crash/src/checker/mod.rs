@@ -17,6 +17,7 @@ mod finding;
 mod messages;
 mod order;
 mod stalls;
+mod stream;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -24,6 +25,7 @@ mod tests;
 
 pub use finding::{FindingClass, Findings};
 pub use stalls::{Stall, percentile};
+pub use stream::StreamLedger;
 
 use crate::history::{FaultLog, History, IncidentKind, Micros, PublishOutcome};
 
