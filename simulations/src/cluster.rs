@@ -8,6 +8,7 @@
 use crate::certificates::Certificates;
 use crate::faults::FaultKind;
 use crate::network::HostNetwork;
+use crate::node_task::NodeTask;
 use crate::operator::OperatorRequest;
 use crate::options::{Options, node_name};
 use crate::oracle::Oracle;
@@ -110,6 +111,8 @@ pub(crate) enum NodeCommand {
     Pin(usize),
     /// Perform an operator action on a queue.
     Operate(OperatorRequest),
+    /// Run a workload's task.
+    Run(NodeTask),
 }
 
 impl Cluster {
@@ -443,6 +446,7 @@ impl Cluster {
                     Some(NodeCommand::Pin(to)) => {
                         tokio::spawn(crate::placement::pin_shards(observed.clone(), to));
                     }
+                    Some(NodeCommand::Run(task)) => task.spawn(observed.clone()),
                     Some(NodeCommand::Operate(request)) => {
                         drop(tokio::spawn(request.run(observed.clone())));
                     }

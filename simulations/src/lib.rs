@@ -26,6 +26,7 @@ pub mod faults;
 pub mod invariants;
 mod message;
 mod network;
+mod node_task;
 mod operator;
 pub mod options;
 pub mod oracle;

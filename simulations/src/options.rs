@@ -52,6 +52,8 @@ const CATCH_UP_SEEDS: u64 = 12_000_000;
 const DISASTER_SEEDS: Range<u64> = 14_000_000..15_000_000;
 /// The family of short runs that target deduplication and history replay.
 const MESSAGE_KEY_SEEDS: Range<u64> = 15_000_000..16_000_000;
+/// The family of short runs that target streams.
+const STREAM_SEEDS: Range<u64> = 17_000_000..17_500_000;
 /// The seeds of the family whose clients form a consumer group over the stream protocol.
 const CONSUMER_GROUP_SEEDS: Range<u64> = 17_500_000..18_000_000;
 /// First seed of the family with round-trip times of 2, 50 and 200 ms.
@@ -178,6 +180,7 @@ impl Options {
             seed if PLACEMENT_SEEDS.contains(&seed) => {
                 Settings::default().snapshot_bytes_per_second
             }
+            seed if STREAM_SEEDS.contains(&seed) => 16 << 20,
             CATCH_UP_SEEDS.. => 256 << 10,
             ..CATCH_UP_SEEDS => Settings::default().snapshot_bytes_per_second,
         }
@@ -219,6 +222,7 @@ impl Options {
         }
         let options = match seed {
             _ if DISASTER_SEEDS.contains(&seed) => return Self::disaster_run(seed, work),
+            seed if STREAM_SEEDS.contains(&seed) => Self::stream_run(seed, work),
             SLOW_NETWORK_SEEDS.. => return Self::slow_network_run(seed, work),
             seed if MESSAGE_KEY_SEEDS.contains(&seed) => Self::message_key_run(seed, work),
             seed if SHOVEL_SEEDS.contains(&seed) => return Self::shovel_run(seed, work),
@@ -654,6 +658,25 @@ impl Options {
             FaultKind::PowerLoss,
         ];
         options.use_sequential_faults(kinds[seed as usize % kinds.len()]);
+        options
+    }
+
+    /// A run whose clients use streams while leaders change. With an even seed, nodes stay down for
+    /// so long that they need incremental snapshots.
+    fn stream_run(seed: u64, work: Option<Duration>) -> Self {
+        let mut options = Self {
+            shards: 3,
+            workloads: vec![Workload::Stream; 3],
+            think: Duration::from_millis(150),
+            logs: ShardLogLimits {
+                checkpoint_bytes: 16 << 10,
+                log_bytes_max: 32 << 10,
+            },
+            ..Self::inspection_run(seed, Some(work.unwrap_or(Duration::from_secs(16))))
+        };
+        if seed.is_multiple_of(2) {
+            options.use_sequential_faults(FaultKind::Kill);
+        }
         options
     }
 

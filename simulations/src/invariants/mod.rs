@@ -29,6 +29,7 @@ mod rules;
 mod shovels;
 mod space;
 mod steady_state;
+mod streams;
 mod unacked;
 
 pub use consumer_groups::ConsumerGroups;
@@ -56,10 +57,11 @@ pub(crate) use rules::{Arrival, ArrivalOrder, Guarantees, LengthLimit};
 pub use shovels::Shovels;
 pub use space::Space;
 pub(crate) use steady_state::{Breach, SteadyState, Verdict};
+pub(crate) use streams::{StreamModel, StreamReading};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 28] = [
+pub const ALL: [(&str, &str); 29] = [
     (
         Digests::NAME,
         "routing tables at the same applied index have the same digest",
@@ -147,6 +149,10 @@ pub const ALL: [(&str, &str); 28] = [
     (
         ForcedRecovery::NAME,
         "a forced recovery keeps the messages that its report promises, and no former member routes again with its old data",
+    ),
+    (
+        StreamModel::NAME,
+        "a stream's offsets have no gaps and never change, confirmed entries and stored offsets survive, and a repeated publishing id is stored once",
     ),
     (
         "no-hang",

@@ -15,6 +15,7 @@ mod inspect;
 mod publish;
 mod rules;
 pub(crate) mod shovel;
+mod stream;
 mod topology;
 pub(crate) mod traffic;
 
@@ -55,11 +56,13 @@ pub enum Workload {
     History,
     /// Publishes through a shovel, and checks that every confirmed message arrives.
     Shovel,
+    /// Appends to a private stream with repeated publishing ids, and reads it.
+    Stream,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -72,6 +75,7 @@ impl Workload {
         Self::Deduplicate,
         Self::History,
         Self::Shovel,
+        Self::Stream,
     ];
 
     /// Returns the name used in output.
@@ -90,6 +94,7 @@ impl Workload {
             Self::Deduplicate => "deduplicate",
             Self::History => "history",
             Self::Shovel => "shovel",
+            Self::Stream => "stream",
         }
     }
 
@@ -108,7 +113,8 @@ impl Workload {
             | Self::Rules
             | Self::Deduplicate
             | Self::History
-            | Self::Shovel => true,
+            | Self::Shovel
+            | Self::Stream => true,
         }
     }
 }
@@ -186,6 +192,7 @@ impl WorkloadContext {
             Workload::Deduplicate => deduplicate::run(&mut self).await,
             Workload::History => history::run(&mut self).await,
             Workload::Shovel => shovel::run(&mut self).await,
+            Workload::Stream => stream::run(&mut self).await,
         }
         self.oracle.client_done();
     }

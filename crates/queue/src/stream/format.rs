@@ -15,6 +15,7 @@ use super::index::Mark;
 use super::tracking::Tracking;
 use super::{StreamChange, StreamCursor, StreamIndex, StreamLayout};
 use crate::format::codec::{ByteReader, put_u32, put_u64};
+use warren_model::mutant;
 
 const LAYOUT: u8 = 1;
 const TRIM: u8 = 2;
@@ -42,7 +43,7 @@ impl StreamIndex {
     }
 
     pub(crate) fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
-        let index = Self {
+        let mut index = Self {
             layout: StreamLayout::decode(read)?,
             first_offset: read.u64()?,
             last_chunk: read.u64()?,
@@ -55,6 +56,9 @@ impl StreamIndex {
                 offsets: list(read, |read| Some((name(read)?, read.u64()?)))?,
             },
         };
+        if mutant!(PublishersForgotten) {
+            index.tracking.publishers.clear();
+        }
         let marks = || index.marks.iter().chain([&index.end]);
         let offsets = index.marks.front()?.at.offset..=index.end.at.offset;
         let is_valid = offsets.contains(&index.first_offset)

@@ -1,0 +1,193 @@
+//! The stream workload: a named publisher appends to a private stream through changing nodes and
+//! repeats earlier entries, while a reader on another node follows from a random offset. The client
+//! also stores offsets and truncates. It calls the node's stream API, which all protocols share.
+
+use super::WorkloadContext;
+use crate::invariants::{StreamModel, StreamReading};
+use crate::node_task::run_on;
+use std::ops::Range;
+use std::sync::Arc;
+use warren_model::QueueRef;
+use warren_model::stream::{Amqp10Entry, StreamPayload, StreamStart};
+use warren_node::Node;
+use warren_node::streams::{StreamAppend, StreamSession};
+use warren_protocol::OwnedTable;
+
+/// The name of the publisher and of the stored offset.
+const REFERENCE: &[u8] = b"client";
+/// How far before the end a reader usually starts, at most.
+const READ_BACK_MAX: u64 = 40;
+
+pub(super) async fn run(ctx: &mut WorkloadContext) {
+    let name: Arc<str> = format!("s.{}", ctx.host).into();
+    let mut arguments = OwnedTable::new();
+    arguments.put("x-queue-type", "stream");
+    loop {
+        let Some(mut client) = ctx.connect().await else {
+            return;
+        };
+        if client.declare_with(&name, &arguments).await.is_ok() {
+            let _ = client.close().await;
+            break;
+        }
+    }
+    let mut model = StreamModel::default();
+    while !ctx.oracle.is_stopping() {
+        match ctx.below(20) {
+            0 => truncate(ctx, &name, &mut model).await,
+            1..3 => store_offset(ctx, &name, &mut model).await,
+            _ => {
+                let from = model.confirmed - below(ctx, model.confirmed.min(READ_BACK_MAX) + 1);
+                append_and_read(ctx, &name, &mut model, from).await;
+            }
+        }
+        ctx.think().await;
+    }
+    // All faults have ended. If the whole stream cannot be read, the run reports a hang.
+    while !append_and_read(ctx, &name, &mut model, 0).await {
+        ctx.think().await;
+    }
+}
+
+/// Appends a few entries while a reader waits for them. Returns whether the reader got them.
+async fn append_and_read(
+    ctx: &mut WorkloadContext,
+    name: &Arc<str>,
+    model: &mut StreamModel,
+    from: u64,
+) -> bool {
+    let confirmed = model.confirmed;
+    let (first, end) = (
+        confirmed.saturating_sub(below(ctx, 3)),
+        confirmed + 1 + below(ctx, 8),
+    );
+    model.sent = model.sent.max(end);
+    let (writer, reader) = (running_node(ctx), running_node(ctx));
+    let (to_write, to_read) = (name.clone(), name.clone());
+    let (appended, reading) = futures::join!(
+        run_on(&ctx.cluster, writer, move |node| append(
+            open(&node, &to_write),
+            first..end
+        )),
+        run_on(&ctx.cluster, reader, move |node| read(
+            open(&node, &to_read),
+            from..end
+        )),
+    );
+    let outcome = (appended.is_some(), reading.is_some());
+    let event = format_args!("'{name}': append {first}..{end} and read from {from}: {outcome:?}");
+    ctx.oracle.record(&ctx.host, event);
+    if appended.is_some() {
+        model.confirmed = end;
+    }
+    let Some(reading) = reading else {
+        return false;
+    };
+    let verdict = (model.check(confirmed, &reading)).map_err(|error| format!("'{name}': {error}"));
+    ctx.oracle.report_if_failed(StreamModel::NAME, verdict);
+    true
+}
+
+async fn store_offset(ctx: &mut WorkloadContext, name: &Arc<str>, model: &mut StreamModel) {
+    let (offset, node, name) = (below(ctx, 1 << 30), running_node(ctx), name.clone());
+    let stored = run_on(&ctx.cluster, node, move |node| {
+        let opened = open(&node, &name);
+        async move {
+            let (session, stream) = opened?;
+            session.store_offset(stream, REFERENCE, offset).await.ok()
+        }
+    });
+    match stored.await {
+        Some(()) => model.stored = Some(offset),
+        None => drop(model.maybe_stored.insert(offset)),
+    }
+}
+
+/// Removes little, so that a returning replica still has most of the stream.
+async fn truncate(ctx: &mut WorkloadContext, name: &Arc<str>, model: &mut StreamModel) {
+    let (before, node) = (below(ctx, model.confirmed / 8 + 1), running_node(ctx));
+    model.truncated = model.truncated.max(before);
+    let name = name.clone();
+    let truncated = run_on(&ctx.cluster, node, move |node| {
+        let opened = open(&node, &name);
+        async move {
+            let (session, stream) = opened?;
+            session.truncate(stream, before).await.ok()
+        }
+    });
+    truncated.await;
+}
+
+fn open(node: &Node, name: &str) -> Option<(StreamSession, QueueRef)> {
+    let stream = node.streams().find("/", name).ok()?;
+    Some((node.streams().session(), stream))
+}
+
+async fn append(opened: Option<(StreamSession, QueueRef)>, numbers: Range<u64>) -> Option<()> {
+    let ((session, stream), mut entries) = (opened?, StreamAppend::default());
+    for number in numbers {
+        entries.push(&Amqp10Entry {
+            data: &contents(number),
+            publisher: Some((REFERENCE, number)),
+            ..Amqp10Entry::default()
+        });
+    }
+    let refused = session.append(stream, entries).await.ok()?;
+    refused.is_empty().then_some(())
+}
+
+async fn read(
+    opened: Option<(StreamSession, QueueRef)>,
+    offsets: Range<u64>,
+) -> Option<StreamReading> {
+    let (session, stream) = opened?;
+    let subscribed = session.subscribe(stream, StreamStart::Offset(offsets.start), None);
+    let mut reader = subscribed.await.ok()?;
+    let (stats, sequence, stored) = futures::try_join!(
+        session.stats(stream),
+        session.publisher_sequence(stream, REFERENCE),
+        session.stored_offset(stream, REFERENCE),
+    )
+    .ok()?;
+    let mut entries = Vec::new();
+    while reader.next_offset() < offsets.end {
+        let batch = reader.next(64 << 10).await.ok()?;
+        entries.extend(
+            batch
+                .entries()
+                .map(|entry| (entry.offset, number_of(&entry.payload))),
+        );
+    }
+    Some(StreamReading {
+        from: offsets.start,
+        next_offset: stats.next_offset,
+        sequence,
+        stored,
+        entries,
+    })
+}
+
+fn contents(number: u64) -> Vec<u8> {
+    number
+        .to_be_bytes()
+        .repeat(20 + (number * 37 % 150) as usize)
+}
+
+fn number_of(payload: &StreamPayload<'_>) -> Option<u64> {
+    let StreamPayload::Amqp10(entry) = payload else {
+        return None;
+    };
+    let number = u64::from_be_bytes(*entry.data.first_chunk()?);
+    (entry.data == contents(number)).then_some(number)
+}
+
+/// Picks a node that is running, if there is one, because a task for any other only times out.
+fn running_node(ctx: &mut WorkloadContext) -> usize {
+    let mut nodes: Vec<usize> = (ctx.oracle.running().iter().map(|(node, _)| *node)).collect();
+    nodes.extend(nodes.is_empty().then_some(0));
+    *ctx.pick(&nodes)
+}
+
+fn below(ctx: &mut WorkloadContext, end: u64) -> u64 {
+    ctx.below(end as usize) as u64
+}
