@@ -91,6 +91,14 @@ def test_rust_example_prints_the_documented_output(cluster: OwnCluster, name: st
     check_example(name, [program], cluster)
 
 
+def test_streams_page_example_prints_the_documented_output(cluster: OwnCluster) -> None:
+    page = (DOCS / "use/streams.md").read_text()
+    program, output = (page.split(f"```{kind}\n")[1].split("```")[0] for kind in ("python", "text"))
+    program = program.replace("BlockingConnection()", f"BlockingConnection(pika.URLParameters({amqp_url(cluster, 1)!r}))")
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=90)
+    assert result.stdout == output, result.stderr
+
+
 def test_reconnect_example_survives_the_loss_of_its_node(three_nodes: OwnCluster) -> None:
     cluster = three_nodes
     command = [sys.executable, DOCS / "examples/python/reconnect.py", *(amqp_url(cluster, node) for node in cluster.all())]

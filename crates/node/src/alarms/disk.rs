@@ -79,8 +79,8 @@ pub(crate) async fn watch_disk(alarms: Arc<Alarms>) {
     }
 }
 
-/// Raises or clears the disk alarm. Returns the available bytes above the next threshold, or `None` if
-/// the alarm is raised or the free space is unknown.
+/// Raises or clears the disk alarm. Returns the available bytes above the next threshold, or `None`
+/// if the alarm is raised or the free space is unknown.
 pub(super) fn check_disk(alarms: &Alarms) -> Option<u64> {
     let free = free_bytes(alarms)?;
     let reserve = alarms.storage.released_reserve_bytes();
