@@ -1,11 +1,13 @@
 """The stream protocol on nodes of the test's own: failover, TLS, alarms, slow readers and the manual's example."""
 
+import asyncio
 import contextlib
 import ssl
 import subprocess
 import sys
 
 import pytest
+import rstream
 
 import stream_client as protocol
 from configured import add_keys
@@ -112,6 +114,36 @@ def test_silent_client_gets_heartbeats_and_is_dropped(single):
     with pytest.raises(EOFError):
         client.wait(protocol.CLOSE)
     assert client.frames[protocol.HEARTBEAT]
+
+
+def test_group_of_rstream_consumers_shares_the_partitions(single):
+    cluster, connect = single
+    assert connect(1).create_super_stream("shared", {f"shared-{index}": str(index) for index in range(3)}) == OK
+    options = {"host": "localhost", "port": cluster.nodes[0].stream, "username": "guest", "password": "guest", "super_stream": "shared"}
+    properties = {"single-active-consumer": "true", "name": "group", "super-stream": "shared"}
+    received = set()
+
+    async def start_at_first(is_active, context):
+        return rstream.OffsetSpecification(rstream.OffsetType.FIRST, 0)
+
+    async def consume():
+        async with contextlib.AsyncExitStack() as stack:
+            for member in range(3):
+                consumer = await stack.enter_async_context(rstream.SuperStreamConsumer(**options))
+
+                def record(message, context, member=member):
+                    received.add((member, context.stream))
+
+                await consumer.subscribe(record, properties=dict(properties), consumer_update_listener=start_at_first)
+            while not received >= {(index, f"shared-{index}") for index in range(3)}:
+                await asyncio.sleep(0.05)
+
+    for index in range(3):
+        producer = connect(1)
+        assert producer.declare_publisher(f"shared-{index}") == OK
+        producer.publish([b"m"])
+    asyncio.run(asyncio.wait_for(consume(), 60))
+    assert all(member <= int(stream[-1]) for member, stream in received)
 
 
 def test_example_of_the_manual_resumes_after_its_stored_offset(single):
