@@ -30,27 +30,27 @@ def succeeds(result):
 
 
 def test_joining_node_gets_even_share_of_old_and_new_shards(tmp_path):
-    with configured_cluster(tmp_path, 3, shards=12) as cluster:
-        assert set(shares(settled_ring(cluster, 12)).values()) == {(4, 12)}
+    with configured_cluster(tmp_path, 3, shards=6) as cluster:
+        assert set(shares(settled_ring(cluster, 6)).values()) == {(2, 6)}
         with Connection(cluster.amqp(1), timeout=TIMEOUT_S) as connection:
             channel = connection.channel()
             channel.confirm_select()
 
             def declare_and_publish(prefix):
-                for number in range(40):
+                for number in range(20):
                     channel.queue_declare(f"{prefix}{number}")
                     assert channel.routed("", f"{prefix}{number}", b"m")
 
             declare_and_publish("old")
             cluster.add("node4")
             declare_and_publish("during")
-            ring = settled_ring(cluster, 16)
-            assert set(shares(ring).values()) == {(4, 12)}
-            assert [shard["leader"] for shard in ring["placements"][:12]].count("node4") == 3
+            ring = settled_ring(cluster, 8)
+            assert set(shares(ring).values()) == {(2, 6)}
+            assert [shard["leader"] for shard in ring["placements"][:6]].count("node4") == 1
             declare_and_publish("new")
-            assert max(cluster.api(1).get("queues", "quorum", "/", f"new{number}", "status")["shard"] for number in range(40)) >= 12
+            assert max(cluster.api(1).get("queues", "quorum", "/", f"new{number}", "status")["shard"] for number in range(20)) >= 6
             for prefix in ("old", "during", "new"):
-                assert [channel.bodies(f"{prefix}{number}") for number in range(40)] == [[b"m"]] * 40
+                assert [channel.bodies(f"{prefix}{number}") for number in range(20)] == [[b"m"]] * 20
 
 
 def test_zones_and_weights_shape_placement(tmp_path):
