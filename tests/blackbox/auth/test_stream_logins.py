@@ -5,7 +5,7 @@ import time
 import pytest
 from identity import SigningKey, WebService, node_with
 from ports import free_ports
-from stream_client import ACCESS_REFUSED, METADATA_UPDATE, OK, VHOST_REFUSED, Refused, StreamClient
+from stream_client import ACCESS_REFUSED, LOGIN_REFUSED, METADATA_UPDATE, OK, VHOST_REFUSED, Refused, StreamClient
 from targets import HOST
 
 KEY = SigningKey("k1", "ES256")
@@ -62,3 +62,11 @@ def test_renewed_token_replaces_expiry_and_permissions(connect):
     connect(user="", password=KEY.token(exp=expires + 0.5)).wait_for_end()
     assert time.time() >= expires
     assert [renewed.subscribe("open"), renewed.declare_publisher("open")] == [OK, ACCESS_REFUSED]
+
+
+def test_large_token_grants_only_its_scopes(connect):
+    client = connect(user="", password=KEY.token("warren.read:*/open", sub="guest", groups=["g" * 100] * 150))
+    assert [client.subscribe("open"), client.subscribe("secret", id=1)] == [OK, ACCESS_REFUSED]
+    assert [client.declare_publisher("open"), client.create("other")] == [ACCESS_REFUSED] * 2
+    with pytest.raises(Refused, match=f"^{LOGIN_REFUSED}$"):
+        connect(user="", password=KEY.token(aud="other"))
