@@ -27,7 +27,7 @@ fn router_operations(router: &axum::Router) -> Operations {
         // OpenAPI writes a wildcard parameter like any other parameter.
         let path = found[2].replace("{*", "{");
         // The management UI's files are not part of the API.
-        if path == "/" || path == "/web/{file}" {
+        if path == "/" || path == "/web/{file}" || path.starts_with("/js/") {
             continue;
         }
         for method in methods[&found[1]]

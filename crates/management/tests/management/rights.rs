@@ -106,6 +106,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         delete auth/attempts/{node}/source, post all-configuration, post definitions, post definitions/{vhost},
         delete connections/{name}, delete connections/username/{user}, delete users/{user}/connections,
         put queues/quorum/{vhost}/{queue}/leader, post queues/quorum/replicas/on/{node}/grow, delete queues/quorum/replicas/on/{node}/shrink,
+        post queues/{vhost}/{queue}/import,
         post queues/{vhost}/{queue}/actions, post rebalance/queues, put vhosts/{vhost}, delete vhosts/{vhost}, post vhosts/{vhost}/start/{node},
         delete vhosts/{vhost}/deletion/protection, post vhosts/{vhost}/deletion/protection,
         post users/bulk-delete, put users/{user}, delete users/{user}, put permissions/{vhost}/{user}, delete permissions/{vhost}/{user},
