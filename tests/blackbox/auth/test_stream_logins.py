@@ -70,3 +70,9 @@ def test_large_token_grants_only_its_scopes(connect):
     assert [client.declare_publisher("open"), client.create("other")] == [ACCESS_REFUSED] * 2
     with pytest.raises(Refused, match=f"^{LOGIN_REFUSED}$"):
         connect(user="", password=KEY.token(aud="other"))
+
+
+def test_token_cannot_renew_the_login_of_an_internal_user(connect):
+    client = connect(user="guest", password="guest")
+    with pytest.raises(Refused, match=f"^{LOGIN_REFUSED}$"):
+        client.authenticate("", KEY.token(sub="guest"))

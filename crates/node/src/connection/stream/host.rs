@@ -172,13 +172,22 @@ impl StreamHost {
     }
 
     fn complete_login(&mut self, session: &mut Session, result: Result<Principal, String>) {
-        let result = result.map(|principal| {
+        let result = result.and_then(|principal| {
+            // An external identity is a different user than the internal one with its name.
+            if session.phase() != Phase::Login
+                && principal.name() == session.user()
+                && principal.is_internal() != self.principal.is_internal()
+            {
+                return Err(
+                    "a renewal cannot switch between an internal and an external user".into(),
+                );
+            }
             let name = principal.name().to_owned();
             // The session refuses a renewal for another user.
             if session.phase() == Phase::Login || name == session.user() {
                 self.principal = principal;
             }
-            name
+            Ok(name)
         });
         let code = ResponseCode::AuthenticationFailed;
         session.complete_login(result.map_err(|reason| LoginRefusal { code, reason }), self);
