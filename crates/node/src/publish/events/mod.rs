@@ -23,6 +23,8 @@ use warren_routing::{EVENT_EXCHANGE, EVENT_VHOST, RecordChange};
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// How long an idle session is kept, because opening and closing one adds entries to shard logs.
 const LINGER: Duration = Duration::from_secs(2);
+/// How long events wait for the link to a node that is up.
+const LINK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often to look for orphans to report while there are any.
 const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum reports that are handled before publishing.
@@ -46,6 +48,8 @@ struct EventTask {
     backlog: VecDeque<WaitingEvent>,
     backlog_bytes: usize,
     is_overflowing: bool,
+    /// Since when events have been waiting for a link.
+    unlinked_since: Option<Instant>,
     presence: Presence,
     /// The incarnation in which orphans were last checked.
     incarnation: Incarnation,
@@ -66,6 +70,7 @@ pub(crate) async fn publish_events(handles: Arc<PublishHandles>) {
         backlog: VecDeque::new(),
         backlog_bytes: 0,
         is_overflowing: false,
+        unlinked_since: None,
         presence: Presence::default(),
         updates: Vec::new(),
         flushes: Vec::new(),
@@ -168,6 +173,7 @@ impl EventTask {
                 }
             }
             Report::LinkUp(peer) => {
+                self.unlinked_since = None;
                 let cluster = &self.handles.cluster;
                 let snapshot = self
                     .presence
@@ -240,10 +246,28 @@ impl EventTask {
         self.report_ends(adopted, None);
     }
 
-    /// Publishes waiting events as far as the lease and the window allow.
+    /// Whether to wait for the link to a node that is up. A node that has just started can have its
+    /// lease before all its links, and events for another node's in-memory queue would be lost.
+    fn awaits_link(&mut self) -> bool {
+        let cluster = &self.handles.cluster;
+        let linked = cluster.linked_peers();
+        let is_reachable = |node: NodeId| node == cluster.id() || linked.contains(&node);
+        let table = cluster.metadata().table().read();
+        if cluster.local.is_stopping() || table.nodes().all(|n| !n.up || is_reachable(n.id)) {
+            self.unlinked_since = None;
+            return false;
+        }
+        let since = self.unlinked_since.get_or_insert_with(Instant::now);
+        since.elapsed() < LINK_WAIT_MAX
+    }
+
+    /// Publishes waiting events as far as the links, the lease and the window allow.
     fn publish_backlog(&mut self) {
+        if self.backlog.is_empty() || self.awaits_link() {
+            return;
+        }
         let (handles, cluster) = (&self.handles, &self.handles.cluster);
-        if self.backlog.is_empty() || !cluster.metadata().may_route() {
+        if !cluster.metadata().may_route() {
             return;
         }
         let session = (self.session).get_or_insert_with(|| StandalonePublisher::open(handles));
