@@ -71,17 +71,23 @@ def test_nodes_with_different_thread_counts_serve_all_queues(tmp_path):
 
 def test_slow_links_are_logged_and_make_the_node_unhealthy(tmp_path):
     with cluster_with(tmp_path, [[]] * 3, far=True) as cluster:
+        far = cluster.nodes[2]
+        far.stop()
         cluster.relay.delay_s = 0.1
+        far.start()
 
         def names_the_setting():
             try:
                 cluster.api(3).get("health")
             except ApiError as error:
                 return "cluster.round_trip_max_ms" in str(error)
+            except OSError:
+                pass  # The node is still starting.
             return False
 
         eventually(names_the_setting, TIMEOUT_S, "the far node reports the round-trip time")
         eventually(lambda: "exceeds cluster.round_trip_max_ms" in cluster.nodes[0].log, TIMEOUT_S, "a near node warns")
+        assert "became shard leader" not in far.log.rpartition("starting Warren")[2]
         cluster.relay.delay_s = 0
         eventually(cluster.nodes[2].healthy, TIMEOUT_S, "the far node recovers")
 

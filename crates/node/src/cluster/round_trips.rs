@@ -61,12 +61,16 @@ pub(crate) async fn watch_round_trips(cluster: Weak<Cluster>) {
     }
 }
 
+/// Returns the longest round-trip time at which a leader keeps its lease. Beyond it, the
+/// acknowledgement of one heartbeat expires before that of the next arrives.
+pub(crate) fn usable_max(limit: RoundTripMax) -> Duration {
+    limit.duration() * 5 / 2
+}
+
 /// Describes the failure if the peers that are too slow leave this node without a majority.
 fn failure(limit: RoundTripMax, members: usize, measured: &[(String, Duration)]) -> Option<String> {
-    // Beyond this, the acknowledgement of one heartbeat expires before that of the next arrives.
-    let fatal = limit.duration() * 5 / 2;
     let slow: Vec<String> = (measured.iter())
-        .filter(|(_, round_trip)| *round_trip > fatal)
+        .filter(|(_, round_trip)| *round_trip > usable_max(limit))
         .map(|(peer, round_trip)| format!("{} ms to {peer}", round_trip.as_millis()))
         .collect();
     let usable = 1 + measured.len() - slow.len();

@@ -14,6 +14,7 @@
 //! - A node runs one membership change at a time, which paces replica moves.
 
 use crate::cluster::directory::assignment::preferred_leader;
+use crate::cluster::round_trips;
 use crate::cluster::wire::{LastLogIndex, NodeMessage};
 use crate::placement::PlacementView;
 use crate::placement::hand_over;
@@ -272,10 +273,13 @@ impl Placer {
         }
     }
 
-    /// Transfers leadership to the preferred leader `to`, unless that is this node or it lags.
+    /// Transfers leadership to the preferred leader `to`, unless that is this node or it lags. A
+    /// node behind a link that is too slow would only lose the shard again.
     async fn transfer_if_caught_up(&mut self, shard: ShardId, status: &ShardStatus, to: NodeId) {
+        let limit = round_trips::usable_max(self.placement.cluster.settings().round_trip_max);
         if to != self.placement.cluster.id()
             && has_caught_up(status, to)
+            && has_acked_within(status, to, limit)
             && let Err(error) = hand_over::transfer_shard(&self.placement, shard, to).await
         {
             tracing::info!(shard = shard.0, %to, %error, "failed to transfer leadership to the preferred leader; will retry");
@@ -458,6 +462,13 @@ pub(crate) fn has_caught_up(status: &ShardStatus, node: NodeId) -> bool {
         .last_log_before
         .map_or(near, |before| near.min(before));
     status.voters.contains(&node) && matched.is_some_and(|at| at >= enough)
+}
+
+/// Returns whether `node` has acknowledged a request that was sent at most `limit` ago.
+fn has_acked_within(status: &ShardStatus, node: NodeId, limit: Duration) -> bool {
+    let replica = status.replicas.iter().find(|replica| replica.node == node);
+    let age = replica.and_then(|replica| replica.acked_ago);
+    age.is_some_and(|age| age <= limit)
 }
 
 /// Returns whether the local node `leader` leads the shard, and `node` is neither a member nor
