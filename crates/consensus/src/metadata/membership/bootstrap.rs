@@ -85,10 +85,15 @@ impl MetadataCore {
     /// Whether this node may join again after being removed in its absence.
     ///
     /// It may not if another node with its name is up. (A namesake that is down has itself been
-    /// replaced.) A node that started fresh may always try: it may have been partitioned before it
+    /// replaced.) A new node may always try: it may have been partitioned or restarted before it
     /// learned that its predecessor is down, and the leader decides.
     fn may_rejoin(&self) -> bool {
-        let is_new = self.opened_fresh.load(Ordering::Acquire);
+        let is_listed = {
+            let metrics = self.raft.metrics();
+            let latest = metrics.borrow_watched();
+            latest.membership_config.get_node(&self.me()).is_some()
+        };
+        let is_new = self.opened_fresh.load(Ordering::Acquire) || !is_listed;
         is_new
             || !self.machine.table().read().nodes().any(|record| {
                 record.name == self.config.name && record.id != self.me() && record.up
