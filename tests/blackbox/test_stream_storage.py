@@ -4,18 +4,22 @@ The nodes have small disks, which makes their logs small, so a few megabytes rea
 """
 
 import os
+import re
 import shutil
+import urllib.request
 
 import pytest
 
 from amqp import Connection
 from own import own_cluster
 from small_disks import MIB, body, cluster_on_small_disks, data_dir, has_disk_alarm, publish_confirmed
-from targets import eventually
+from targets import HOST, eventually
 
 DISK_BYTES = 256 * MIB
 SIZE = 8 << 10
 STREAM = {"durable": True, "arguments": {"x-queue-type": "stream"}}
+WRITTEN, PURGED = "rabbitmq_raft_log_last_written_index", "warren_shard_log_purged_index"
+FIRST_ENTRIES_MAX = 10
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -43,6 +47,11 @@ def chunk_sizes(cluster, node, generation):
     return {path: path.stat().st_size for path in data_dir(cluster, node).glob(f"chunks/*/{generation}-*.chunk")}
 
 
+def metric(cluster, node, name):
+    with urllib.request.urlopen(f"http://{HOST}:{cluster.nodes[node - 1].http}/metrics", timeout=60) as response:
+        return int(re.search(rf"^{name} (\d+)", response.read().decode(), re.MULTILINE)[1])
+
+
 def leader(cluster, node):
     return cluster.api(node).get("queues", "/", "s")["leader"]
 
@@ -52,20 +61,24 @@ def member(cluster, node, name):
 
 
 def test_returning_replica_keeps_its_chunks_and_a_torn_one_is_restored(tmp_path):
-    before, missed = 10 * MIB // SIZE, 8 * MIB // SIZE
+    before, missed = 10 * MIB // SIZE, 32 * MIB // SIZE
     with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES) as cluster:
         cluster.settle()
         cluster.api(1).put("queues", "/", "s", body=STREAM)
         name = eventually(lambda: leader(cluster, 1), 30, "the stream has a leader")
         node = cluster.number_of(name)
         other = node % 3 + 1
+        earlier = metric(cluster, node, WRITTEN)
         publish(cluster, other, range(before))
+        # The metric is a sum over all shards, each of which starts with a few entries.
+        last_index = metric(cluster, node, WRITTEN) - earlier + FIRST_ENTRIES_MAX
 
-        # The others purge their logs only once the node is marked down.
         cluster.kill(node)
         kept = min(chunk_sizes(cluster, node, 0), key=lambda path: path.stat().st_mtime_ns)
-        eventually(lambda: not member(cluster, other, name)["up"], 30, "the node is marked down")
+        survivors = [n for n in cluster.all() if n != node]
+        eventually(lambda: all(metric(cluster, n, "warren_links") == 1 for n in survivors), 30, "the links to the node are down")
         publish(cluster, other, range(before, before + missed))
+        eventually(lambda: all(metric(cluster, n, PURGED) > last_index for n in survivors), 60, "the entries that the node needs are purged")
         cluster.start(node)
         eventually(lambda: leader(cluster, other) == name, 120, "the node leads the stream again")
         replay(cluster, other, range(before + missed))

@@ -550,7 +550,7 @@ fn write_shard_replicas(out: &mut Exposition, node: &Node) {
     };
     let of_shard = |shard| node.shard_status(ShardId(shard));
     let groups: Vec<ShardStatus> = (0..all).filter_map(of_shard).collect();
-    let families: [Family<ShardStatus, u64>; 6] = [
+    let families: [Family<ShardStatus, u64>; 7] = [
         (
             "rabbitmq_raft_term",
             "Sum of the Raft terms of this node's shard replicas",
@@ -580,6 +580,11 @@ fn write_shard_replicas(out: &mut Exposition, node: &Node) {
             "rabbitmq_raft_log_last_written_index",
             "Last written index, summed over shard replicas",
             |s| s.last_log.unwrap_or(0),
+        ),
+        (
+            "warren_shard_log_purged_index",
+            "Last index removed from the log, summed over shard replicas",
+            |s| s.purged.unwrap_or(0),
         ),
     ];
     for (name, help, value_of) in families {
