@@ -8,7 +8,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -95,6 +95,8 @@ pub(crate) struct ShardGroup {
     pub(super) leader_monitor: LeaderMonitor,
     /// Whether openraft's election timer is enabled.
     pub(super) runs_timer: AtomicBool,
+    /// Consecutive heartbeat intervals in which this leader had its links but no lease.
+    pub(super) stalled_ticks: AtomicU32,
     spawner: Spawner,
     runtime: tokio::runtime::Handle,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -233,6 +235,7 @@ impl ShardGroup {
             votes_from,
             vote_policy: Mutex::new(VotePolicy::for_shard(votes_from, last_cleared)),
             runs_timer: AtomicBool::new(true),
+            stalled_ticks: AtomicU32::new(0),
             spawner,
             runtime,
             tasks: Mutex::default(),

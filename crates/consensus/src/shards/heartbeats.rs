@@ -110,6 +110,7 @@ impl ShardGroup {
         if self.ended.load(Ordering::Acquire) {
             return;
         }
+        self.resign_if_too_slow(wire);
         let needs_raft = self.with_metrics(|metrics| {
             let leads = metrics.state == ServerState::Leader;
             leads.then(|| self.add_heartbeats(metrics, wire, batches))

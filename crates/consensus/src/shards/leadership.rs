@@ -1,8 +1,9 @@
 //! Reports a shard's leadership from openraft to the replica, and transfers leadership.
 //!
-//! A leader transfers leadership in three cases:
+//! A leader transfers leadership in four cases:
 //! - The node requests it.
 //! - The leader is no longer a member.
+//! - Its followers respond too slowly for it to hold a lease.
 //! - openraft rejected one of its entries, because no quorum had responded for a lease period,
 //!   although it still leads. The term is then fenced, and proposals can resume only in a new one.
 

@@ -1,13 +1,20 @@
 //! The leader lease of a shard: the time after a quorum's acknowledgement in which no other node can
 //! be elected.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::{Instant as _, ServerState};
 use openraft_rt_tokio::TokioInstant;
 use warren_model::NodeId;
 
+use super::config::ShardsConfig;
 use super::group::{Metrics, ShardGroup};
+use crate::raft::wire::Wire;
+
+/// A leader resigns after this many lease periods without a lease. That is longer than the idle
+/// timeout of a link, so it happens only if the followers are alive.
+const RESIGN_AFTER_LEASES: u32 = 10;
 
 impl ShardGroup {
     /// Whether this node is the leader and a quorum has acknowledged it within the last `lease`.
@@ -34,6 +41,34 @@ impl ShardGroup {
             return Some(Duration::ZERO);
         }
         self.acks.age(node, metrics.current_term)
+    }
+
+    /// Called once per heartbeat interval. Transfers leadership if the followers' acknowledgements
+    /// keep arriving too late. They still receive the heartbeats, so they would elect no successor,
+    /// and this leader could never deliver.
+    pub(super) fn resign_if_too_slow(&self, wire: &dyn Wire) {
+        let ShardsConfig {
+            lease, heartbeat, ..
+        } = *self.config;
+        let has_linked_majority = |metrics: &Metrics| {
+            let voters = || metrics.membership_config.voter_ids();
+            let linked = voters().filter(|node| *node == self.me() || wire.is_linked(*node));
+            linked.count() * 2 > voters().count()
+        };
+        let stalled = (self.feed.leading())
+            .filter(|_| !self.is_acked_within(lease) && self.with_metrics(has_linked_majority));
+        let Some(term) = stalled else {
+            return self.stalled_ticks.store(0, Ordering::Relaxed);
+        };
+        let ticks = self.stalled_ticks.fetch_add(1, Ordering::Relaxed);
+        if heartbeat * ticks >= lease * RESIGN_AFTER_LEASES {
+            tracing::info!(
+                shard = self.shard.0,
+                term,
+                "followers respond too slowly for a lease; transferring leadership"
+            );
+            self.feed.fence(term);
+        }
     }
 
     /// Lets openraft renew its own lease, without which it rejects writes. That lease runs out in an

@@ -60,3 +60,16 @@ async fn isolated_idle_leader_loses_its_lease_before_a_successor_is_elected() {
     assert!(!cluster.at(leader).is_sole_leader(SHARD));
     assert!(began.elapsed() < Duration::from_millis(450));
 }
+
+#[tokio::test(start_paused = true)]
+async fn idle_leader_behind_a_slow_link_transfers_leadership() {
+    let (cluster, leader, term) = idle_cluster().await;
+    // Followers still get a heartbeat in every interval, so none of them starts an election.
+    cluster
+        .net
+        .set_extra_latency(NodeId(leader), Duration::from_millis(120));
+    sleep(IDLE * 2).await;
+    let (successor, newer) = cluster.leader().await;
+    assert!(successor != leader && newer > term);
+    assert!(cluster.at(successor).is_sole_leader(SHARD));
+}
