@@ -181,6 +181,10 @@ mod tests {
             Some(warren_model::FeatureLevel::NEWEST)
         }
 
+        fn round_trip(&self, _: NodeId) -> Option<Duration> {
+            Some(Duration::ZERO)
+        }
+
         fn is_linked(&self, _: NodeId) -> bool {
             true
         }

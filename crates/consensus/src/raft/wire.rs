@@ -52,6 +52,8 @@ pub(crate) trait Wire: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Frame, RequestError>>;
     /// Returns the highest feature level that a node supports, or `None` if there is no link.
     fn peer_level(&self, node: NodeId) -> Option<FeatureLevel>;
+    /// Returns the measured round-trip time to a node, or `None` if there is no link.
+    fn round_trip(&self, node: NodeId) -> Option<Duration>;
     /// Whether a link to the node is up.
     fn is_linked(&self, to: NodeId) -> bool;
     /// Sets the nodes to keep links to.
@@ -151,6 +153,11 @@ impl Wire for Transport {
 
     fn peer_level(&self, node: NodeId) -> Option<FeatureLevel> {
         Transport::peer_level(self, node)
+    }
+
+    fn round_trip(&self, node: NodeId) -> Option<Duration> {
+        let link = self.links().into_iter().find(|l| l.hello.node == node);
+        link.map(|link| link.rtt)
     }
 
     fn is_linked(&self, to: NodeId) -> bool {

@@ -95,7 +95,7 @@ pub(crate) struct ShardGroup {
     pub(super) leader_monitor: LeaderMonitor,
     /// Whether openraft's election timer is enabled.
     pub(super) runs_timer: AtomicBool,
-    /// Consecutive heartbeat intervals in which this leader had its links but no lease.
+    /// Consecutive heartbeat intervals in which this leader had slow links and no lease.
     pub(super) stalled_ticks: AtomicU32,
     spawner: Spawner,
     runtime: tokio::runtime::Handle,

@@ -50,13 +50,15 @@ impl ShardGroup {
         let ShardsConfig {
             lease, heartbeat, ..
         } = *self.config;
-        let has_linked_majority = |metrics: &Metrics| {
+        // Followers that are silent for another reason, such as a rollback check, could not take over.
+        let has_slow_majority = |metrics: &Metrics| {
             let voters = || metrics.membership_config.voter_ids();
-            let linked = voters().filter(|node| *node == self.me() || wire.is_linked(*node));
-            linked.count() * 2 > voters().count()
+            let is_slow = |node| wire.round_trip(node).is_some_and(|time| time > lease / 2);
+            let slow = voters().filter(|node| *node != self.me() && is_slow(*node));
+            (1 + slow.count()) * 2 > voters().count()
         };
         let stalled = (self.feed.leading())
-            .filter(|_| !self.is_acked_within(lease) && self.with_metrics(has_linked_majority));
+            .filter(|_| !self.is_acked_within(lease) && self.with_metrics(has_slow_majority));
         let Some(term) = stalled else {
             return self.stalled_ticks.store(0, Ordering::Relaxed);
         };

@@ -319,6 +319,10 @@ impl Wire for Endpoint {
         (self.is_linked(node)).then_some(warren_model::FeatureLevel::NEWEST)
     }
 
+    fn round_trip(&self, node: NodeId) -> Option<Duration> {
+        self.is_linked(node).then_some(Duration::ZERO)
+    }
+
     fn is_linked(&self, to: NodeId) -> bool {
         self.net.state.lock().links.contains_key(&pair(self.me, to))
     }

@@ -298,6 +298,10 @@ impl Wire for Endpoint {
         (self.is_linked(node)).then_some(warren_model::FeatureLevel::NEWEST)
     }
 
+    fn round_trip(&self, node: NodeId) -> Option<Duration> {
+        (self.is_linked(node)).then(|| self.net.latency(self.me, node) * 2)
+    }
+
     fn is_linked(&self, to: NodeId) -> bool {
         !self.net.is_down(self.me, to)
     }
