@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import signal
 import subprocess
+import urllib.request
 from pathlib import Path
 from typing import Any, Iterator
 
@@ -117,6 +118,10 @@ class OwnNode:
 
     def api(self) -> Api:
         return Api(self.http)
+
+    def has_shards(self) -> bool:
+        with urllib.request.urlopen(f"http://{HOST}:{self.http}/metrics", timeout=30) as response:
+            return b"\nwarren_shard_groups 0\n" not in response.read()
 
     def healthy(self) -> bool:
         """Whether it routes now."""
@@ -243,6 +248,8 @@ def own_cluster(folder: Path, size: int = 3, **options: Any) -> Iterator[OwnClus
     cluster = OwnCluster(folder, size, **options)
     try:
         cluster.up()
+        # A new cluster is healthy a moment before it has placed its shards.
+        eventually(cluster.nodes[0].has_shards, 60, "the shards are placed")
         yield cluster
     finally:
         cluster.down()
