@@ -38,6 +38,15 @@ fn excerpt(text: &str) -> String {
     printable.take(CHARS_MAX).collect()
 }
 
+/// Returns whether a backend that looks users up by name handles these credentials.
+fn is_user_login(credentials: Credentials<'_>, certificate_logins: bool) -> bool {
+    match credentials {
+        Credentials::Password { .. } => true,
+        Credentials::Verified(_) => certificate_logins,
+        Credentials::Token(_) => false,
+    }
+}
+
 /// Returns the user name and, unless the user is already authenticated, the password.
 fn user_and_password(credentials: Credentials<'_>) -> Result<(&str, Option<&[u8]>), BackendError> {
     let refuse = |reason: &str| Err(BackendError::Refused(reason.to_owned()));

@@ -158,11 +158,7 @@ impl ExternalBackend for LdapBackend {
     }
 
     fn handles(&self, credentials: Credentials<'_>) -> bool {
-        match credentials {
-            Credentials::Password { .. } => true,
-            Credentials::Verified(_) => self.certificate_logins,
-            Credentials::Token(_) => false,
-        }
+        crate::is_user_login(credentials, self.certificate_logins)
     }
 
     fn log_in<'a>(
