@@ -119,9 +119,12 @@ class OwnNode:
     def api(self) -> Api:
         return Api(self.http)
 
-    def has_shards(self) -> bool:
+    def metrics(self) -> str:
         with urllib.request.urlopen(f"http://{HOST}:{self.http}/metrics", timeout=30) as response:
-            return b"\nwarren_shard_groups 0\n" not in response.read()
+            return response.read().decode()
+
+    def has_shards(self) -> bool:
+        return "\nwarren_shard_groups 0\n" not in self.metrics()
 
     def healthy(self) -> bool:
         """Whether it routes now."""

@@ -6,14 +6,13 @@ The nodes have small disks, which makes their logs small, so a few megabytes rea
 import os
 import re
 import shutil
-import urllib.request
 
 import pytest
 
 from amqp import Connection
 from own import own_cluster
 from small_disks import MIB, body, cluster_on_small_disks, data_dir, has_disk_alarm, publish_confirmed
-from targets import HOST, eventually
+from targets import eventually
 
 DISK_BYTES = 256 * MIB
 SIZE = 8 << 10
@@ -48,8 +47,7 @@ def chunk_sizes(cluster, node, generation):
 
 
 def metric(cluster, node, name):
-    with urllib.request.urlopen(f"http://{HOST}:{cluster.nodes[node - 1].http}/metrics", timeout=60) as response:
-        return int(re.search(rf"^{name} (\d+)", response.read().decode(), re.MULTILINE)[1])
+    return int(re.search(rf"^{name} (\d+)", cluster.nodes[node - 1].metrics(), re.MULTILINE)[1])
 
 
 def leader(cluster, node):

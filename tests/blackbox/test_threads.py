@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import urllib.request
 from pathlib import Path
 
 from amqp import Connection
 from own import OwnCluster
-from targets import HOST, ApiError, eventually, from_environment
+from targets import ApiError, eventually, from_environment
 
 TIMEOUT_S = 60
 
@@ -36,8 +35,7 @@ def thread_names(cluster, node):
 
 
 def thread_links(cluster, node):
-    with urllib.request.urlopen(f"http://{HOST}:{cluster.nodes[node - 1].http}/metrics", timeout=TIMEOUT_S) as response:
-        lines = response.read().decode().splitlines()
+    lines = cluster.nodes[node - 1].metrics().splitlines()
     return [float(line.split()[-1]) for line in lines if line.startswith("warren_link_thread_links{")]
 
 
