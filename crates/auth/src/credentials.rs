@@ -1,4 +1,4 @@
-//! What a client presents to log in.
+//! The credentials of a login.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -13,7 +13,7 @@ pub const CALLBACK_PATH: &str = "js/oidc-oauth/login-callback.html";
 
 /// A client of an identity provider.
 pub trait SingleSignOn: Debug + Send + Sync {
-    /// Returns the settings that anybody may know.
+    /// Returns the public settings.
     fn client(&self) -> &SignOnClient;
 
     /// Starts a login.
@@ -52,7 +52,7 @@ pub struct SignOnRequest {
     pub verifier: String,
 }
 
-/// What is exchanged for tokens.
+/// The grant that is exchanged for tokens.
 #[derive(Clone, Copy)]
 pub enum Grant<'a> {
     /// The result of a login at the provider.

@@ -63,7 +63,7 @@ pub(super) struct Entry {
     pub(super) values: Vec<String>,
 }
 
-/// What a search looks for.
+/// The scope and filter of a search.
 #[derive(Clone, Copy)]
 pub(super) enum Search<'a> {
     /// The base entry itself.

@@ -1,4 +1,4 @@
-//! [`FollowerAcks`]: what a shard's leader knows about its followers' acknowledgements.
+//! [`FollowerAcks`]: a shard leader's record of its followers' acknowledgements.
 //!
 //! The leader lease is computed from this record and not from openraft's. openraft does not see node
 //! heartbeats, and its own heartbeats to a *settled* follower are answered without being sent. A

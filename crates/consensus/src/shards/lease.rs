@@ -12,8 +12,7 @@ use super::config::ShardsConfig;
 use super::group::{Metrics, ShardGroup};
 use crate::raft::wire::Wire;
 
-/// A leader resigns after this many lease periods without a lease. That is longer than the idle
-/// timeout of a link, so it happens only if the followers are alive.
+/// A leader resigns after this many lease periods with slow links and no lease.
 const RESIGN_AFTER_LEASES: u32 = 10;
 
 impl ShardGroup {

@@ -281,7 +281,7 @@ impl ReplicaFeed {
         (state.position.meta(), self.replica.snapshot())
     }
 
-    /// Asks the replica what a snapshot may omit.
+    /// Asks the replica for the data that a snapshot may omit.
     pub(crate) fn snapshot_base(&self) -> BoxFuture<'static, Result<Bytes, StorageError>> {
         let _in_order = self.state.lock();
         self.replica.snapshot_base()

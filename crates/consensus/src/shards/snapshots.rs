@@ -105,7 +105,7 @@ impl SnapshotPart {
 }
 
 impl ShardGroup {
-    /// Tells the leader what its snapshot may omit.
+    /// Reports to the leader the data that its snapshot may omit.
     pub(super) fn handle_snapshot_base(self: &Arc<Self>, reply_to: ReplySender) {
         let base = self.feed.snapshot_base();
         drop(self.spawn(async move {

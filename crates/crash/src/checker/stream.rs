@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::{FindingClass, Findings};
 use crate::history::Micros;
 
-/// What a client has published to its stream and read from it.
+/// The messages that a client has published to its stream and read from it.
 #[derive(Debug, Default)]
 pub struct StreamLedger {
     /// The sequence number of the message at each offset that has been read.
