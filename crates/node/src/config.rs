@@ -208,6 +208,11 @@ impl ShardLogLimits {
     pub(crate) fn chunk_bytes(self) -> u64 {
         self.checkpoint_bytes / 4
     }
+
+    /// Returns the size up to which a chunk is a value in the state store instead of a file.
+    pub(crate) fn inline_chunk_bytes_max(self) -> u64 {
+        (self.chunk_bytes() / 32).max(1 << 10)
+    }
 }
 
 impl Default for ShardLogLimits {

@@ -23,6 +23,17 @@ pub(crate) struct PendingWrites {
     claimed: AtomicU64,
 }
 
+/// The data that a job may enlarge, by writing more than it frees.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Growth {
+    /// The job may go below the watermark, as long as it leaves room for the log.
+    None,
+    /// The job must stay above the watermark.
+    Queues,
+    /// The job must also leave the margin at which streams are refused.
+    Streams,
+}
+
 /// Disk space that is set aside for a running job until this value is dropped.
 pub(crate) struct SpaceClaim {
     alarms: Arc<Alarms>,
@@ -37,10 +48,7 @@ impl Drop for SpaceClaim {
 }
 
 /// Claims space for a job that writes `bytes`, or returns `None` if the disk is too full.
-///
-/// A job that frees as much as it writes may go below the watermark, as long as it leaves room for
-/// the log. A job that `may_grow` the data must stay above the watermark.
-pub(crate) fn claim(alarms: &Arc<Alarms>, bytes: u64, may_grow: bool) -> Option<SpaceClaim> {
+pub(crate) fn claim(alarms: &Arc<Alarms>, bytes: u64, growth: Growth) -> Option<SpaceClaim> {
     let claimed = alarms
         .watermarks
         .pending_writes
@@ -52,7 +60,10 @@ pub(crate) fn claim(alarms: &Arc<Alarms>, bytes: u64, may_grow: bool) -> Option<
         bytes,
     };
     let mut needed = claimed + 2 * alarms.cluster.settings().logs.chunk_bytes();
-    if may_grow {
+    if growth == Growth::Streams {
+        needed += alarms.stream_margin();
+    }
+    if growth != Growth::None {
         let kept = alarms.watermarks.disk_free_limit();
         needed = kept.saturating_add(needed + alarms.storage.released_reserve_bytes());
     }

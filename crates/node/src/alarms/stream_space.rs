@@ -27,10 +27,15 @@ impl Alarms {
         self.stream_space.short.read().is_empty()
     }
 
+    /// Returns the free bytes above the disk watermark that streams leave to queues.
+    pub(super) fn stream_margin(&self) -> u64 {
+        (self.watermarks.disk_free_limit()).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX)
+    }
+
     /// Updates this node's state from its free bytes above the disk watermark. Returns the bytes
     /// that can be written until the next threshold is reached.
     pub(super) fn check_stream_space(&self, headroom: Option<u64>) -> Option<u64> {
-        let margin = (self.watermarks.disk_free_limit()).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
+        let margin = self.stream_margin();
         let for_streams = headroom.and_then(|bytes| bytes.checked_sub(margin));
         let is_short = for_streams.is_none() && self.cluster.level() >= FeatureLevel::STREAMS;
         self.stream_space.broadcaster.update(

@@ -119,9 +119,9 @@ impl StoredShard {
             number: 1,
         };
         let log = Box::new(move |index| self.log.payload(index));
-        let format = (ShardLogLimits::default(), level);
-        SnapshotReader::new(&mut self.replica, self.generation, log, format)
-            .try_for_each(|record| snapshot::stage(&staged, vec![record?]))
+        let limits = ShardLogLimits::default();
+        SnapshotReader::new(&mut self.replica, self.generation, log, (limits, level))
+            .try_for_each(|record| snapshot::stage(&staged, vec![record?], limits))
             .and_then(|()| snapshot::install(&staged, &position))
             .map_err(io::Error::other)?;
         Ok(position)

@@ -203,8 +203,8 @@ impl Worker {
         let Some(replica) = self.replicas.get_mut(&shard) else {
             return;
         };
-        let job = replica.next_job(level, |space| {
-            disk::claim(&handles.alarms, space.bytes, space.may_grow)
+        let job = replica.next_job(handles.cluster.settings().logs, level, |space| {
+            disk::claim(&handles.alarms, space.bytes, space.growth)
         });
         let leads = self.leaders.contains_key(&QueueGroup::Shard(shard));
         let slowest = |replica: &ShardReplica| {

@@ -70,13 +70,14 @@ impl Worker {
             return;
         };
         let staged = generation_of(&self.handles, shard, replica).next();
+        let limits = self.handles.cluster.settings().logs;
         self.run_in_order(shard, move || {
             let cleared = if first {
                 snapshot::discard_staged(&staged)
             } else {
                 Ok(())
             };
-            let written = cleared.and_then(|()| snapshot::stage(&staged, records));
+            let written = cleared.and_then(|()| snapshot::stage(&staged, records, limits));
             let _ = done.send(written.and_then(|()| kept.stage(&staged)));
         });
     }

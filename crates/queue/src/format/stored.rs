@@ -12,11 +12,31 @@ use warren_model::message::{Message, extension};
 pub fn value(record: Bytes, arrived_ms: u64) -> Bytes {
     match arrived_ms {
         0 => record,
-        _ => [&record[..], &arrived_ms.to_le_bytes()].concat().into(),
+        _ => {
+            let mut out = Vec::with_capacity(value_len(record.len(), arrived_ms));
+            append_value(&mut out, &record, arrived_ms);
+            out.into()
+        }
     }
 }
 
+/// Like [`value`], but appends to `out`.
+#[inline]
+pub fn append_value(out: &mut Vec<u8>, record: &[u8], arrived_ms: u64) {
+    out.extend_from_slice(record);
+    if arrived_ms != 0 {
+        out.extend_from_slice(&arrived_ms.to_le_bytes());
+    }
+}
+
+/// Returns the size of the value for a record of `record_len` bytes.
+#[inline]
+pub fn value_len(record_len: usize, arrived_ms: u64) -> usize {
+    record_len + usize::from(arrived_ms != 0) * size_of::<u64>()
+}
+
 /// Splits a store value into the record and its arrival time, which is 0 if unknown.
+#[inline]
 pub fn split(value: &[u8]) -> (&[u8], u64) {
     let len = Message::read(value, 0).map_or(value.len(), |message| {
         message.record_len() + extension(value).len()

@@ -11,6 +11,7 @@
 //! messages, and stops at the last section that has lost one.
 
 use super::chunk::ChunkSummary;
+use super::merge;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,11 +19,6 @@ use std::sync::Arc;
 use warren_model::QueueId;
 use warren_queue::index::QueueIndex;
 use warren_queue::shard::ShardState;
-
-/// Chunks below the target size divided by this number are merged with small neighbours.
-const SMALL_DIVISOR: u64 = 4;
-/// Maximum messages in a merged chunk, which bounds the memory that merging takes.
-const MERGED_MESSAGES_MAX: u64 = 1 << 19;
 
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
@@ -173,24 +169,19 @@ impl Catalog {
 
     /// Returns the groups of chunks that may be worth rewriting as one chunk: neighbours that are
     /// far below `target_bytes`, and single chunks of which half may be dead.
-    pub(super) fn rewrite_candidates(&self, target_bytes: u64) -> Vec<Vec<u64>> {
-        let mut groups: Vec<Vec<u64>> = Vec::new();
-        // The bytes and messages of the last group, if it consists of small chunks.
-        let mut open: Option<(u64, u64)> = None;
-        for (order, chunk) in &self.chunks {
-            let size = (chunk.summary.bytes, chunk.live);
-            let is_small = size.0 < target_bytes / SMALL_DIVISOR;
-            let merged = open
-                .map(|(bytes, messages)| (bytes + size.0, messages + size.1))
-                .filter(|merged| is_small && merged.0 <= target_bytes)
-                .filter(|merged| merged.1 <= MERGED_MESSAGES_MAX);
-            match groups.last_mut().filter(|_| merged.is_some()) {
-                Some(group) => group.push(*order),
-                None => groups.push(vec![*order]),
-            }
-            open = merged.or(is_small.then_some(size));
-        }
-        groups.retain(|group| group.len() > 1 || self.chunks[&group[0]].may_be_sparse());
+    pub(super) fn rewrite_candidates(
+        &self,
+        target_bytes: u64,
+        state: &ShardState,
+    ) -> Vec<Vec<u64>> {
+        let chunks = self.chunks.iter();
+        let sizes = (chunks.clone()).map(|(order, chunk)| (*order, &*chunk.summary, chunk.live));
+        let mut groups = merge::groups(sizes, target_bytes, |id| state.stream(id).is_some());
+        let merged: BTreeSet<u64> = groups.iter().flatten().copied().collect();
+        let sparse =
+            chunks.filter(|(order, chunk)| chunk.may_be_sparse() && !merged.contains(order));
+        groups.extend(sparse.map(|(order, _)| vec![*order]));
+        groups.sort_unstable();
         groups
     }
 

@@ -2,6 +2,7 @@
 //! previous one.
 
 use super::catalog::Catalog;
+use super::chunk_io::{list_chunks, remove_chunks};
 use super::keyed::{self, StoredRanges};
 use super::{Generation, state_keys};
 use crate::worker::ShardReplica;
@@ -94,8 +95,7 @@ impl Checkpoint {
         remove_chunks(
             &**store,
             obsolete.map(|number| self.generation.chunk_id(number)),
-        );
-        Ok(())
+        )
     }
 }
 
@@ -141,18 +141,18 @@ pub(crate) fn load(
     if !orphans.is_empty() {
         // The checkpoint that was just read may have been written by this process without a sync.
         store.sync()?;
-        remove_chunks(&**store, orphans);
+        remove_chunks(&**store, orphans)?;
     }
     Ok((replica, position))
 }
 
-/// Returns the shard's chunk files that are not in the catalog. Fails if one that is in the catalog
+/// Returns the shard's chunks that are not in the catalog. Fails if one that is in the catalog
 /// is missing.
 fn orphaned_chunks(
     generation: &Generation,
     catalog: &Catalog,
 ) -> Result<BTreeSet<ChunkId>, StorageError> {
-    let mut files = BTreeSet::from_iter(generation.store.list_chunks(generation.shard.0)?);
+    let mut files = list_chunks(&*generation.store, generation.shard)?;
     for summary in catalog.summaries() {
         if !files.remove(&generation.chunk_id(summary.number)) {
             return Err(generation.missing_chunk(summary.number));
@@ -165,16 +165,5 @@ fn orphaned_chunks(
 pub(crate) fn delete_shard(store: &dyn StateStore, shard: ShardId) -> Result<(), StorageError> {
     store.write_spaces(state_keys::delete_shard(shard))?;
     store.sync()?;
-    remove_chunks(store, store.list_chunks(shard.0)?);
-    Ok(())
-}
-
-/// Removes chunk files. A failure only wastes space until the shard is next loaded.
-pub(super) fn remove_chunks(store: &dyn StateStore, chunks: impl IntoIterator<Item = ChunkId>) {
-    for chunk in chunks {
-        match store.remove_chunk(chunk) {
-            Ok(()) | Err(StorageError::Closed) => {}
-            Err(error) => tracing::warn!(%chunk, %error, "failed to remove an unused chunk"),
-        }
-    }
+    remove_chunks(store, list_chunks(store, shard)?)
 }

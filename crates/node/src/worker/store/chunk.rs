@@ -20,6 +20,7 @@ use bytes::{Buf, BufMut, Bytes};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use warren_model::QueueId;
+use warren_queue::stored;
 
 const VERSION: u8 = 1;
 const SUMMARY_BYTES: u64 = 17;
@@ -169,18 +170,49 @@ impl Run {
     }
 }
 
-/// Assembles a chunk.
+/// A value that has yet to be copied into a chunk.
+struct PendingValue {
+    source: usize,
+    range: Range<usize>,
+    arrived_ms: u64,
+}
+
+impl PendingValue {
+    fn len(&self) -> usize {
+        stored::value_len(self.range.len(), self.arrived_ms)
+    }
+}
+
+/// Assembles a chunk. It refers to its sources, and copies each value once at the end.
 #[derive(Default)]
 pub(super) struct ChunkBuilder {
-    values: Vec<Bytes>,
+    sources: Vec<Bytes>,
+    values: Vec<PendingValue>,
     /// For each queue, the position of each message and its index in `values`.
     queues: BTreeMap<QueueId, Vec<(u64, usize)>>,
     bytes: u64,
 }
 
 impl ChunkBuilder {
-    /// Adds a value and returns its handle for [`Self::add_message`].
-    pub(super) fn add_value(&mut self, value: Bytes) -> usize {
+    /// Adds a log entry or a chunk, and returns its handle for [`Self::add_value`].
+    pub(super) fn add_source(&mut self, source: Bytes) -> usize {
+        self.sources.push(source);
+        self.sources.len() - 1
+    }
+
+    /// Adds a value and returns its handle for [`Self::add_message`]. It consists of a range of a
+    /// source, followed by `arrived_ms` unless that is 0.
+    pub(super) fn add_value(
+        &mut self,
+        source: usize,
+        range: Range<usize>,
+        arrived_ms: u64,
+    ) -> usize {
+        let value = PendingValue {
+            source,
+            range,
+            arrived_ms,
+        };
         self.bytes += value.len() as u64;
         self.values.push(value);
         self.values.len() - 1
@@ -224,12 +256,15 @@ impl ChunkBuilder {
             offset += value.len() as u64;
             out.put_u32_le(offset as u32);
         }
-        values.iter().for_each(|value| out.put_slice(value));
+        for value in values {
+            let record = &self.sources[value.source][value.range.clone()];
+            stored::append_value(&mut out, record, value.arrived_ms);
+        }
         Some((summary, out.into()))
     }
 
     /// Numbers the values in the order of their first use, and groups the messages into runs.
-    fn lay_out(&self) -> (Vec<Section>, Vec<Run>, Vec<&Bytes>) {
+    fn lay_out(&self) -> (Vec<Section>, Vec<Run>, Vec<&PendingValue>) {
         let (mut sections, mut runs, mut values) = (Vec::new(), Vec::<Run>::new(), Vec::new());
         let mut numbers = vec![None; self.values.len()];
         for (&queue, messages) in &self.queues {
@@ -268,7 +303,8 @@ mod tests {
 
     fn sample() -> (ChunkSummary, Bytes) {
         let mut builder = ChunkBuilder::default();
-        let [b, a] = ["bb", "a"].map(|value| builder.add_value(value.into()));
+        let source = builder.add_source("bba".into());
+        let [b, a] = [0..2, 2..3].map(|range| builder.add_value(source, range, 0));
         for (queue, position, value) in [(2, 9, b), (1, 5, a), (1, 6, b)] {
             builder.add_message(QueueId(queue), position, value);
         }

@@ -5,8 +5,10 @@
 //! harmless: they are written nevertheless, and a later sweep frees them.
 
 use super::chunk::{ChunkBuilder, ChunkSummary};
+use super::packer::ChunkPacker;
 use super::rewrite::LiveChunk;
 use super::{Generation, LogReader, state_keys};
+use crate::config::ShardLogLimits;
 use crate::worker::ShardReplica;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -27,17 +29,28 @@ pub(super) type ExtentsByEntry = BTreeMap<u64, Vec<(QueueId, Extent)>>;
 /// A bounded amount of blocking work for one shard.
 pub(crate) struct StoreJob {
     pub(super) kind: JobKind,
-    /// The number of the chunk that the job may write.
+    /// The number of the first chunk that the job may write.
     pub(super) number: u64,
+    pub(super) limits: ShardLogLimits,
 }
 
 pub(super) enum JobKind {
-    /// Copies the live messages of log entries to a chunk.
-    MoveToChunk(ExtentsByEntry),
+    /// Copies the live messages of log entries to chunks.
+    MoveToChunks(ExtentsByEntry, ChunkPacker),
     /// Copies them to one key per queue and position, as feature levels below 7 require.
     MoveToKeys(ExtentsByEntry),
     /// Replaces chunks, given with their orders, by one that holds their live messages.
     Rewrite(Vec<(u64, LiveChunk)>),
+}
+
+impl JobKind {
+    /// Returns how many chunk numbers the job may use.
+    pub(super) fn chunks(&self) -> u64 {
+        match self {
+            Self::MoveToChunks(_, packer) => packer.chunks(),
+            Self::MoveToKeys(_) | Self::Rewrite(_) => 1,
+        }
+    }
 }
 
 /// The outcome of a successful [`StoreJob`].
@@ -46,7 +59,7 @@ pub(crate) struct JobResult(Outcome);
 enum Outcome {
     Moved {
         through: u64,
-        chunk: Option<ChunkSummary>,
+        chunks: Vec<ChunkSummary>,
         keyed: Vec<(QueueId, Range<u64>)>,
     },
     Rewritten {
@@ -64,23 +77,35 @@ impl StoreJob {
         generation: &Generation,
         log: &LogReader,
     ) -> Result<JobResult, StorageError> {
+        let write = |number, builder: ChunkBuilder| {
+            let Some((summary, contents)) = builder.finish(number) else {
+                return Ok(None);
+            };
+            generation.put_chunk(number, contents, self.limits)?;
+            Ok(Some(summary))
+        };
         let outcome = match self.kind {
-            JobKind::MoveToChunk(entries) => {
-                let mut builder = ChunkBuilder::default();
+            JobKind::MoveToChunks(entries, mut packer) => {
                 for (entry, extents) in &entries {
-                    add_entry(&mut builder, &read_entry(generation, log, *entry)?, extents);
+                    packer.add_entry(&read_entry(generation, log, *entry)?, extents);
                 }
                 if mutant!(StoredMessagesLost) {
-                    builder = ChunkBuilder::default();
+                    packer = ChunkPacker::default();
+                }
+                let mut chunks = Vec::new();
+                for (number, builder) in (self.number..).zip(packer.into_builders()) {
+                    chunks.extend(write(number, builder)?);
                 }
                 Outcome::Moved {
                     through: last_entry(&entries),
-                    chunk: write_chunk(generation, self.number, builder)?,
+                    chunks,
                     keyed: Vec::new(),
                 }
             }
             JobKind::MoveToKeys(entries) => move_to_keys(generation, log, &entries)?,
-            JobKind::Rewrite(chunks) => rewrite(generation, self.number, &chunks)?,
+            JobKind::Rewrite(chunks) => {
+                rewrite(generation, &chunks, |builder| write(self.number, builder))?
+            }
         };
         Ok(JobResult(outcome))
     }
@@ -93,10 +118,10 @@ impl JobResult {
         match self.0 {
             Outcome::Moved {
                 through,
-                chunk,
+                chunks,
                 keyed,
             } => {
-                if let Some(chunk) = chunk {
+                for chunk in chunks {
                     catalog.insert(chunk.number, chunk);
                 }
                 for (queue, positions) in keyed {
@@ -154,15 +179,15 @@ fn move_to_keys(
     store.write(Space::Message, writes)?;
     Ok(Outcome::Moved {
         through: last_entry(entries),
-        chunk: None,
+        chunks: Vec::new(),
         keyed,
     })
 }
 
 fn rewrite(
     generation: &Generation,
-    number: u64,
     chunks: &[(u64, LiveChunk)],
+    write: impl FnOnce(ChunkBuilder) -> Result<Option<ChunkSummary>, StorageError>,
 ) -> Result<Outcome, StorageError> {
     let mut builder = ChunkBuilder::default();
     for (order, chunk) in chunks {
@@ -175,22 +200,8 @@ fn rewrite(
     }
     Ok(Outcome::Rewritten {
         orders: chunks.iter().map(|(order, _)| *order).collect(),
-        chunk: write_chunk(generation, number, builder)?,
+        chunk: write(builder)?,
     })
-}
-
-fn write_chunk(
-    generation: &Generation,
-    number: u64,
-    builder: ChunkBuilder,
-) -> Result<Option<ChunkSummary>, StorageError> {
-    let Some((summary, contents)) = builder.finish(number) else {
-        return Ok(None);
-    };
-    generation
-        .store
-        .put_chunk(generation.chunk_id(number), contents)?;
-    Ok(Some(summary))
 }
 
 /// Copies the extents that are in log entries up to `through`.
@@ -209,24 +220,6 @@ pub(super) fn extents_by_entry(state: &ShardState, through: u64) -> ExtentsByEnt
 
 fn last_entry(entries: &ExtentsByEntry) -> u64 {
     entries.keys().next_back().copied().unwrap_or(0)
-}
-
-/// Adds the live messages of one log entry to a chunk. Queues that share a record in the entry also
-/// share its value in the chunk.
-pub(super) fn add_entry(
-    builder: &mut ChunkBuilder,
-    payload: &Bytes,
-    extents: &[(QueueId, Extent)],
-) {
-    let mut handles = BTreeMap::new();
-    for (queue, extent) in extents {
-        for (position, record) in records_of(extent, payload) {
-            let handle = *handles
-                .entry((record.start, record.end))
-                .or_insert_with(|| builder.add_value(value_of(extent, payload, record)));
-            builder.add_message(*queue, position, handle);
-        }
-    }
 }
 
 pub(super) fn read_entry(

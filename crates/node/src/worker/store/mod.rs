@@ -1,14 +1,15 @@
 //! The persistent state of a shard replica: checkpoints, and the messages that have left the log.
 //!
 //! A message stays in its log entry until that part of the log is reclaimed. It then moves to an
-//! immutable [chunk] file, which the [catalog] tracks. Below feature level 7 it moves to a key of
-//! its own instead ([keyed]). [reclaim] decides when, and [jobs] do the work.
+//! immutable [chunk], which the [catalog] tracks. Queues share chunks, and each stream has its own
+//! ([packer]). Below feature level 7 a message moves to a key of its own instead ([keyed]).
+//! [reclaim] decides when, and [jobs] do the work.
 //!
 //! Nothing here knows the node or the worker. Functions that take a [`Generation`] or a store block
 //! on the disk. The worker runs those that write on the shard's serial queue, in order.
 //!
 //! Invariants, which together ensure that no crash loses a message:
-//! - A chunk is durable before the catalog or an index refers to it.
+//! - A chunk is durable no later than the first checkpoint that refers to it.
 //! - A checkpoint writes the indexes and the catalog atomically.
 //! - Files and log entries are deleted only after a checkpoint that does not need them is durable.
 
@@ -16,8 +17,11 @@ pub(crate) mod base;
 mod catalog;
 pub(crate) mod checkpoint;
 mod chunk;
+mod chunk_io;
 mod jobs;
 mod keyed;
+mod merge;
+mod packer;
 mod reader;
 mod reclaim;
 mod rewrite;
@@ -145,10 +149,6 @@ impl Generation {
             generation: earlier.unwrap_or(self.number),
             number: number % (1 << FILE_NUMBER_BITS),
         }
-    }
-
-    fn read_chunk(&self, number: u64, range: Range<u64>) -> Result<Option<Bytes>, StorageError> {
-        self.store.read_chunk(self.chunk_id(number), range)
     }
 
     fn missing_chunk(&self, number: u64) -> StorageError {

@@ -14,8 +14,10 @@
 //! Cost: a short-lived message is never written to the store. Apart from the first move, data is
 //! copied only to free at least as many bytes, or to merge small chunks.
 
-use super::jobs::{JobKind, JobResult, StoreJob, extents_by_entry};
+use super::jobs::{ExtentsByEntry, JobKind, JobResult, StoreJob, extents_by_entry};
+use super::packer::ChunkPacker;
 use super::rewrite::LiveChunk;
+use crate::alarms::disk::Growth;
 use crate::config::ShardLogLimits;
 use crate::worker::ShardReplica;
 use std::collections::VecDeque;
@@ -62,8 +64,7 @@ struct RunningJob {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SpaceRequest {
     pub(crate) bytes: u64,
-    /// Whether the job may write more than it frees, because it copies a body once per queue.
-    pub(crate) may_grow: bool,
+    pub(crate) growth: Growth,
 }
 
 impl ReclaimPlan {
@@ -134,7 +135,17 @@ impl ShardReplica {
             limits.checkpoint_bytes / SLACK_DIVISOR,
             limits.checkpoint_bytes,
         );
-        self.store.plan.rewrites = catalog.rewrite_candidates(limits.chunk_bytes()).into();
+        // A running rewrite may insert its result between the chunks of a new group.
+        if self
+            .store
+            .plan
+            .running
+            .as_ref()
+            .is_none_or(|job| job.is_move)
+        {
+            let groups = catalog.rewrite_candidates(limits.chunk_bytes(), &self.state);
+            self.store.plan.rewrites = groups.into();
+        }
         drop(catalog);
 
         let needed = self.needed_log_bytes().min(log_bytes);
@@ -158,6 +169,7 @@ impl ShardReplica {
     /// that claim.
     pub(crate) fn next_job<C>(
         &mut self,
+        limits: ShardLogLimits,
         level: FeatureLevel,
         mut claim: impl FnMut(SpaceRequest) -> Option<C>,
     ) -> Option<(StoreJob, C)> {
@@ -168,8 +180,15 @@ impl ShardReplica {
             (self.next_move(level, &mut claim)).or_else(|| self.next_rewrite(&mut claim))?;
         self.store.plan.running = Some(running);
         let number = self.store.next_chunk;
-        self.store.next_chunk += 1;
-        Some((StoreJob { kind, number }, claim))
+        self.store.next_chunk += kind.chunks();
+        Some((
+            StoreJob {
+                kind,
+                number,
+                limits,
+            },
+            claim,
+        ))
     }
 
     /// Applies the result of the running job. After a failure (`None`), the remaining jobs wait for
@@ -283,25 +302,60 @@ impl ShardReplica {
     ) -> Option<(JobKind, RunningJob, C)> {
         loop {
             let &(through, bytes) = self.store.plan.moves.front()?;
-            let may_grow = !self.store.uses_chunks(level);
-            let claim = claim(SpaceRequest { bytes, may_grow })?;
+            let uses_chunks = self.store.uses_chunks(level);
+            let growth = if uses_chunks {
+                Growth::None
+            } else {
+                Growth::Queues
+            };
+            let mut space = claim(SpaceRequest { bytes, growth })?;
             self.store.plan.moves.pop_front();
             let entries = extents_by_entry(&self.state, through);
-            if !entries.is_empty() {
-                let kind = if may_grow {
-                    JobKind::MoveToKeys(entries)
-                } else {
-                    JobKind::MoveToChunk(entries)
-                };
-                return Some((
-                    kind,
-                    RunningJob {
-                        is_move: true,
-                        bytes,
-                    },
-                    claim,
-                ));
+            if entries.is_empty() {
+                continue;
             }
+            let kind = if uses_chunks {
+                let (packer, larger_space) = self.packer_for(&entries, bytes, claim);
+                space = larger_space.unwrap_or(space);
+                JobKind::MoveToChunks(entries, packer)
+            } else {
+                JobKind::MoveToKeys(entries)
+            };
+            return Some((
+                kind,
+                RunningJob {
+                    is_move: true,
+                    bytes,
+                },
+                space,
+            ));
+        }
+    }
+
+    /// Returns the packer for a move that has claimed `bytes`, and a larger claim if it needs one.
+    ///
+    /// A message that was routed to many streams is copied for each. If the disk has no room for
+    /// that, the streams share one chunk, so that the log can still be purged.
+    fn packer_for<C>(
+        &self,
+        entries: &ExtentsByEntry,
+        bytes: u64,
+        claim: &mut impl FnMut(SpaceRequest) -> Option<C>,
+    ) -> (ChunkPacker, Option<C>) {
+        let extents = entries.values().flatten();
+        let of_streams = extents.filter(|(queue, _)| self.state.stream(*queue).is_some());
+        let copies: u64 = of_streams
+            .clone()
+            .map(|(_, extent)| extent.live_bytes())
+            .sum();
+        let packer = ChunkPacker::new(of_streams.map(|(queue, _)| *queue));
+        if copies <= bytes {
+            return (packer, None);
+        }
+        let (bytes, growth) = (bytes + copies, Growth::Streams);
+        match claim(SpaceRequest { bytes, growth }) {
+            Some(space) => (packer, Some(space)),
+            None => (ChunkPacker::default(), None),
         }
     }
 
@@ -321,7 +375,7 @@ impl ShardReplica {
             let bytes = if chunks.len() == 1 { total / 2 } else { total };
             let request = SpaceRequest {
                 bytes,
-                may_grow: false,
+                growth: Growth::None,
             };
             if let Some(claim) = chunks.first().and_then(|_| claim(request)) {
                 let live = chunks

@@ -89,10 +89,11 @@ impl LiveChunk {
         messages: &[LiveMessage],
     ) -> Result<(), StorageError> {
         let end = messages.iter().map(|message| message.bytes.end).max();
-        let chunk = self.read(generation, end.unwrap_or(0))?;
+        let source = builder.add_source(self.read(generation, end.unwrap_or(0))?);
         let mut handles = vec![None; self.summary.values as usize];
         for message in messages {
-            let add = || builder.add_value(slice(&chunk, message.bytes.clone()));
+            let range = message.bytes.start as usize..message.bytes.end as usize;
+            let add = || builder.add_value(source, range, 0);
             let handle = *handles[message.value].get_or_insert_with(add);
             builder.add_message(message.queue, message.position, handle);
         }

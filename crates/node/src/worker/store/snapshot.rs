@@ -7,9 +7,11 @@
 //! From level 8, a shard with a stream sends only what the receiver [lacks](super::base).
 
 use super::base::SnapshotBase;
-use super::checkpoint::{self, remove_chunks};
+use super::checkpoint;
 use super::chunk::{ChunkBuilder, ChunkSummary};
-use super::jobs::{ExtentsByEntry, add_entry, extents_by_entry, read_entry, records_of, value_of};
+use super::chunk_io::{list_chunks, remove_chunks};
+use super::jobs::{ExtentsByEntry, extents_by_entry, read_entry, records_of, value_of};
+use super::packer::ChunkPacker;
 use super::rewrite::LiveChunk;
 use super::{Generation, LogReader, corrupt_messages, state_keys};
 use crate::config::ShardLogLimits;
@@ -21,6 +23,9 @@ use warren_model::{FeatureLevel, QueueId, mutant};
 use warren_queue::index::ExtentLocation;
 use warren_queue::shard::ShardState;
 use warren_storage::{Space, StorageError, StorageLocation};
+
+/// The streams' copies of the log may take this multiple of the log size limit.
+const STREAM_COPIES_FACTOR_MAX: u64 = 4;
 
 type Record = (Bytes, Bytes);
 
@@ -36,6 +41,8 @@ pub(crate) struct SnapshotReader {
     /// The messages that the receiver has, which are omitted.
     base: SnapshotBase,
     has_keyed_messages: bool,
+    /// The streams whose messages in the log get chunks of their own.
+    streams: Vec<QueueId>,
     steps: VecDeque<Step>,
     ready: VecDeque<Record>,
     next_chunk: u64,
@@ -56,6 +63,8 @@ enum Step {
     Chunk(Arc<ChunkSummary>),
     /// Packs the messages in the log into chunks. The entries are listed when the step starts.
     Log(Option<ExtentsByEntry>),
+    /// Sends one of those chunks.
+    Packed(ChunkBuilder),
 }
 
 impl SnapshotReader {
@@ -83,6 +92,7 @@ impl SnapshotReader {
             level,
             chunk_bytes: uses_chunks.then(|| limits.chunk_bytes()),
             ready: first_records(&state),
+            streams: separable_streams(&state, limits),
             state,
             steps,
             base: SnapshotBase::default(),
@@ -134,27 +144,32 @@ impl SnapshotReader {
                 chunk.copy_to(&mut builder, &self.generation, &messages)?;
             }
             Step::Log(entries) => {
-                let mut entries =
-                    entries.unwrap_or_else(|| extents_by_entry(&self.state, u64::MAX));
-                while let Some((entry, mut extents)) = entries.pop_first() {
-                    // Entries move to chunks whole, so the receiver has all of an extent or none.
-                    extents.retain(|(queue, extent)| self.base.lacks(*queue, extent.first));
-                    add_entry(
-                        &mut builder,
-                        &read_entry(&self.generation, &self.log, entry)?,
-                        &extents,
-                    );
-                    if Some(builder.bytes()) >= self.chunk_bytes {
-                        self.steps.push_front(Step::Log(Some(entries)));
-                        break;
-                    }
-                }
+                self.pack_log(entries.unwrap_or_else(|| extents_by_entry(&self.state, u64::MAX)))?;
             }
+            Step::Packed(packed) => builder = packed,
         }
         if let Some((_, chunk)) = builder.finish(self.next_chunk) {
             self.ready
                 .push_back(record(state_keys::CHUNK, &[self.next_chunk], chunk));
             self.next_chunk += 1;
+        }
+        Ok(())
+    }
+
+    /// Packs about one chunk's worth of the oldest entries, and schedules the rest.
+    fn pack_log(&mut self, mut entries: ExtentsByEntry) -> Result<(), StorageError> {
+        let (mut packer, mut bytes) = (ChunkPacker::new(self.streams.iter().copied()), 0);
+        while let Some((entry, mut extents)) = entries.pop_first() {
+            // Entries move to chunks whole, so the receiver has all of an extent or none.
+            extents.retain(|(queue, extent)| self.base.lacks(*queue, extent.first));
+            bytes += packer.add_entry(&read_entry(&self.generation, &self.log, entry)?, &extents);
+            if Some(bytes) >= self.chunk_bytes {
+                self.steps.push_front(Step::Log(Some(entries)));
+                break;
+            }
+        }
+        for builder in packer.into_builders() {
+            self.steps.push_front(Step::Packed(builder));
         }
         Ok(())
     }
@@ -228,6 +243,22 @@ impl Iterator for SnapshotReader {
     }
 }
 
+/// Returns the shard's streams, or none if they share so many messages in the log that a copy for
+/// each could fill the receiver's disk.
+fn separable_streams(state: &ShardState, limits: ShardLogLimits) -> Vec<QueueId> {
+    let streams = || state.queues().filter(|(_, index)| index.stream().is_some());
+    let extents = streams().flat_map(|(_, index)| index.in_log(u64::MAX));
+    let copies: u64 = extents.map(|(_, extent)| extent.live_bytes()).sum();
+    if copies
+        > limits
+            .log_bytes_max
+            .saturating_mul(STREAM_COPIES_FACTOR_MAX)
+    {
+        return Vec::new();
+    }
+    streams().map(|(id, _)| id).collect()
+}
+
 fn first_records(state: &ShardState) -> VecDeque<Record> {
     let mut sessions = state_keys::encode_sessions(state.sessions());
     if mutant!(DedupLostInView) {
@@ -268,14 +299,17 @@ pub(crate) fn discard_staged(staged: &Generation) -> Result<(), StorageError> {
         number,
     } = staged;
     store.write_spaces(state_keys::delete_generation(*shard, *number))?;
-    let chunks = store.list_chunks(shard.0)?.into_iter();
-    remove_chunks(&**store, chunks.filter(|chunk| chunk.generation == *number));
-    Ok(())
+    let chunks = list_chunks(&**store, *shard)?.into_iter();
+    remove_chunks(&**store, chunks.filter(|chunk| chunk.generation == *number))
 }
 
 /// Writes records of a received snapshot to a generation that is not current. Staging a record
 /// again has no effect.
-pub(crate) fn stage(staged: &Generation, records: Vec<Record>) -> Result<(), StorageError> {
+pub(crate) fn stage(
+    staged: &Generation,
+    records: Vec<Record>,
+    limits: ShardLogLimits,
+) -> Result<(), StorageError> {
     let Generation {
         store,
         shard,
@@ -292,7 +326,7 @@ pub(crate) fn stage(staged: &Generation, records: Vec<Record>) -> Result<(), Sto
                     .and_then(|order| ChunkSummary::decode(order, &value))
                     .filter(|summary| summary.bytes == value.len() as u64)
                     .ok_or_else(|| invalid_record(&key))?;
-                store.put_chunk(staged.chunk_id(summary.number), value)?;
+                staged.put_chunk(summary.number, value, limits)?;
                 let write = state_keys::set_chunk(*shard, *number, summary.number, Some(&summary));
                 (Space::Queue, write)
             }

@@ -12,6 +12,14 @@
 //! shard (2) 'g' generation (4) 'k' order (8) -> chunk number (8) chunk summary (from feature level 7)
 //! ```
 //!
+//! Inline chunks are in the same space. Like files, they can outlive their generation. Each has two
+//! keys, so that listing them reads no contents:
+//!
+//! ```text
+//! shard (2) 'n' generation (4) number (8) -> nothing
+//! shard (2) 'v' generation (4) number (8) -> chunk
+//! ```
+//!
 //! Keys in [`Space::Message`], for messages that left the log before feature level 7:
 //!
 //! ```text
@@ -27,17 +35,20 @@
 
 use super::chunk::ChunkSummary;
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use warren_model::mutant;
 use warren_model::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 use warren_queue::index::QueueIndex;
 use warren_queue::refusals::Refusals;
 use warren_queue::shard::ShardState;
-use warren_storage::{Space, StateStore, StorageError, StorageLocation, Write};
+use warren_storage::{ChunkId, Space, StateStore, StorageError, StorageLocation, Write};
 
 const VERSION: u8 = 1;
 const CURRENT: u8 = b'c';
 const GENERATION: u8 = b'g';
 const POSITION: u8 = b'p';
+const INLINE_NAME: u8 = b'n';
+const INLINE_VALUE: u8 = b'v';
 /// Key tag for the last batch number of each session. Also used in snapshots.
 pub(crate) const SESSIONS: u8 = b's';
 /// Key tag for publishes that full queues refused. Also used in snapshots.
@@ -197,6 +208,38 @@ fn decode_chunk(order: &[u8], value: &[u8]) -> Option<(u64, ChunkSummary)> {
     let (number, summary) = value.split_first_chunk()?;
     let summary = ChunkSummary::decode(u64::from_be_bytes(*number), summary)?;
     Some((u64::from_be_bytes(order.try_into().ok()?), summary))
+}
+
+/// Returns the key that lists an inline chunk, and the key of its contents.
+pub(super) fn inline_chunk_keys(id: ChunkId) -> [Bytes; 2] {
+    [INLINE_NAME, INLINE_VALUE].map(|kind| {
+        let mut key = shard_key(ShardId(id.shard), kind);
+        key.extend_from_slice(&id.generation.to_be_bytes());
+        key.extend_from_slice(&id.number.to_be_bytes());
+        key.into()
+    })
+}
+
+/// Returns the inline chunks of all generations of a shard.
+pub(super) fn inline_chunks(
+    store: &dyn StateStore,
+    shard: ShardId,
+) -> Result<BTreeSet<ChunkId>, StorageError> {
+    let prefix = shard_key(shard, INLINE_NAME);
+    let decode = |name: &[u8]| {
+        let (generation, number) = name.split_first_chunk()?;
+        Some(ChunkId {
+            shard: shard.0,
+            generation: u32::from_be_bytes(*generation),
+            number: u64::from_be_bytes(number.try_into().ok()?),
+        })
+    };
+    let records = store.scan_range(Space::Queue, &prefix, Some(&prefix_end(prefix.clone())))?;
+    let chunks = records.map(|record| {
+        let (key, _) = record?;
+        decode(&key[prefix.len()..]).ok_or_else(|| corrupt_record(&key, "invalid chunk name"))
+    });
+    chunks.collect()
 }
 
 /// Returns the queues that have keys in [`Space::Message`]. Seeks once per queue.

@@ -1,11 +1,15 @@
 //! A seeded model test of the store. It interleaves entries, jobs, checkpoints, purges, snapshots
 //! and crashes at random, and compares every message with a plain map.
 
+mod streams;
+
 use super::base::{KeptChunks, SnapshotBase};
 use super::checkpoint::{self, Checkpoint};
+use super::chunk_io::list_chunks;
 use super::jobs::{StoreJob, records_of, value_of};
 use super::snapshot::{self, SnapshotReader};
 use super::{Generation, JobResult, LogReader, log_group, state_keys};
+use crate::alarms::disk::Growth;
 use crate::config::ShardLogLimits;
 use crate::worker::ShardReplica;
 use bytes::Bytes;
@@ -49,6 +53,7 @@ struct Harness {
     replica: ShardReplica,
     level: FeatureLevel,
     has_room: bool,
+    has_room_for_streams: bool,
     tasks: VecDeque<Task>,
     completed: Option<JobResult>,
     released: Option<u64>,
@@ -69,6 +74,7 @@ impl Harness {
             replica: ShardReplica::default(),
             level,
             has_room: true,
+            has_room_for_streams: true,
             tasks: VecDeque::new(),
             completed: None,
             released: None,
@@ -180,7 +186,10 @@ impl Harness {
     }
 
     fn execute_plan(&mut self) {
-        let job = (self.replica).next_job(self.level, |_| self.has_room.then_some(()));
+        let job = (self.replica).next_job(LIMITS, self.level, |space| {
+            let may_grow = self.has_room_for_streams || space.growth != Growth::Streams;
+            (self.has_room && may_grow).then_some(())
+        });
         self.tasks.extend(job.map(|(job, ())| Task::Job(job)));
         self.released = self
             .released
@@ -293,7 +302,7 @@ impl Harness {
         let staged = self.generation().next();
         snapshot::discard_staged(&staged).unwrap();
         for part in records.chunks(7).chain(records.chunks(50).take(1)) {
-            snapshot::stage(&staged, part.to_vec()).unwrap();
+            snapshot::stage(&staged, part.to_vec(), LIMITS).unwrap();
         }
         if self.below(4) == 0 {
             return self.crash();
@@ -334,7 +343,7 @@ impl Harness {
         for part in records.chunks(2) {
             self.random_work();
             let kept = KeptChunks::pin(&mut self.replica, part)?;
-            snapshot::stage(&staged, part.to_vec()).unwrap();
+            snapshot::stage(&staged, part.to_vec(), LIMITS).unwrap();
             kept.stage(&staged).unwrap();
         }
         if self.below(5) == 0 {
@@ -390,7 +399,7 @@ impl Harness {
 
     fn check_store_is_empty(&self) {
         let store = self.storage.state();
-        assert_eq!(store.list_chunks(SHARD.0).unwrap(), []);
+        assert_eq!(list_chunks(&*store, SHARD).unwrap(), BTreeSet::new());
         assert_eq!(store.scan(Space::Message).unwrap().count(), 0);
         assert!(self.disk.used_bytes() < LIMITS.checkpoint_bytes / 4);
     }
@@ -407,6 +416,10 @@ impl Harness {
                     .map(|_| 8 + self.below(size_max))
                     .collect();
                 self.publish(&queues, &sizes);
+            }
+            25..35 if self.replica.state.stream(queue).is_some() => {
+                let messages = self.below(8);
+                self.trim(queue, messages);
             }
             25..31 => {
                 let first = self
@@ -550,7 +563,7 @@ fn scattered_survivors_do_not_pin_chunks_or_log() {
     harness.remove_where(|_, position| position % 40 != 1);
     harness.settle();
     harness.check();
-    assert!(harness.storage.state().list_chunks(SHARD.0).unwrap().len() <= 4);
+    assert!(list_chunks(&*harness.storage.state(), SHARD).unwrap().len() <= 4);
 }
 
 #[test]

@@ -1,0 +1,78 @@
+//! Writes, reads and removes chunks. A large chunk is a file. A small one is *inline*: a value in
+//! the state store, which becomes durable with the next checkpoint. A thousand quiet streams
+//! therefore share one sync.
+//!
+//! An inline chunk takes precedence over a file with its id. Such a file can only be an unused one
+//! that has reappeared after a power loss.
+
+use super::Generation;
+use super::state_keys::{inline_chunk_keys, inline_chunks};
+use crate::config::ShardLogLimits;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use std::ops::Range;
+use warren_model::ShardId;
+use warren_storage::{ChunkId, Space, StateStore, StorageError, Write};
+
+impl Generation {
+    /// Writes a chunk. It is durable no later than the next write to the state store.
+    pub(super) fn put_chunk(
+        &self,
+        number: u64,
+        contents: Bytes,
+        limits: ShardLogLimits,
+    ) -> Result<(), StorageError> {
+        let id = self.chunk_id(number);
+        if contents.len() as u64 > limits.inline_chunk_bytes_max() {
+            return self.store.put_chunk(id, contents);
+        }
+        let [name, value] = inline_chunk_keys(id);
+        let writes = vec![Write::Put(name, Bytes::new()), Write::Put(value, contents)];
+        self.store.write(Space::Queue, writes)
+    }
+
+    /// Reads a range of a chunk, or returns `None` if the chunk does not exist.
+    pub(super) fn read_chunk(
+        &self,
+        number: u64,
+        range: Range<u64>,
+    ) -> Result<Option<Bytes>, StorageError> {
+        let id = self.chunk_id(number);
+        let [_, value] = inline_chunk_keys(id);
+        let Some(contents) = self.store.get(Space::Queue, &value)? else {
+            return self.store.read_chunk(id, range);
+        };
+        let part = contents.get(range.start as usize..range.end as usize);
+        let part = part.ok_or_else(|| self.malformed_chunk(number))?;
+        Ok(Some(contents.slice_ref(part)))
+    }
+}
+
+/// Returns the chunks of all generations of a shard.
+pub(super) fn list_chunks(
+    store: &dyn StateStore,
+    shard: ShardId,
+) -> Result<BTreeSet<ChunkId>, StorageError> {
+    let mut chunks = inline_chunks(store, shard)?;
+    chunks.extend(store.list_chunks(shard.0)?);
+    Ok(chunks)
+}
+
+/// Removes chunks. A file that cannot be removed only wastes space until the shard is next loaded.
+pub(super) fn remove_chunks(
+    store: &dyn StateStore,
+    chunks: impl IntoIterator<Item = ChunkId>,
+) -> Result<(), StorageError> {
+    let mut deletes = Vec::new();
+    for chunk in chunks {
+        match store.remove_chunk(chunk) {
+            Ok(()) | Err(StorageError::Closed) => {}
+            Err(error) => tracing::warn!(%chunk, %error, "failed to remove an unused chunk"),
+        }
+        deletes.extend(inline_chunk_keys(chunk).map(Write::Delete));
+    }
+    if deletes.is_empty() {
+        return Ok(());
+    }
+    store.write(Space::Queue, deletes)
+}

@@ -1,0 +1,131 @@
+//! The segment files of streams, in the model test's harness.
+
+use super::*;
+use warren_queue::stream::{StreamChange, StreamLayout};
+
+impl Harness {
+    /// Returns a replica whose first `streams` queues are streams.
+    fn with_streams(seed: u64, queues: u64, streams: u64) -> Self {
+        let mut harness = Self::new(seed, FeatureLevel::STREAMS, queues);
+        // Each message opens a block, so that the index grows quickly.
+        let layout = StreamChange::Layout(StreamLayout::default());
+        let mut entry = EntryBuilder::default();
+        (1..=streams).for_each(|id| entry.stream(QueueId(id), &layout));
+        harness.commit(entry);
+        harness
+    }
+
+    /// Removes a stream's oldest messages.
+    pub(super) fn trim(&mut self, stream: QueueId, messages: u64) {
+        let offset = self.replica.state.stream(stream).unwrap().first_offset() + messages;
+        let mut entry = EntryBuilder::default();
+        entry.stream(stream, &StreamChange::Trim(offset));
+        self.commit(entry);
+        (self.expected).retain(|(queue, position), _| *queue != stream || *position > offset);
+    }
+
+    /// Publishes one message to each queue, `rounds` times.
+    fn publish_to_each(&mut self, rounds: u64, size: u64) {
+        for queue in self.queues.repeat(rounds as usize) {
+            self.publish(&[queue], &[size]);
+            self.finish_work();
+        }
+    }
+
+    /// Returns each set of queues that share a chunk.
+    fn chunk_owners(&self) -> BTreeSet<Vec<u64>> {
+        let catalog = self.replica.store.catalog.read();
+        let sections = catalog.summaries().map(|chunk| chunk.sections.iter());
+        sections
+            .map(|all| all.map(|section| section.queue.0).collect())
+            .collect()
+    }
+
+    fn files(&self) -> BTreeSet<warren_storage::ChunkId> {
+        BTreeSet::from_iter(self.storage.state().list_chunks(SHARD.0).unwrap())
+    }
+}
+
+#[test]
+fn streams_survive_random_crashes_and_incremental_snapshots() {
+    for seed in 0..20 {
+        println!("seed {seed}");
+        let mut leader = Harness::with_streams(seed, 5, 4);
+        let mut follower = Harness::new(seed + 100, FeatureLevel::STREAMS, 5);
+        for round in 0..4 {
+            leader.has_room_for_streams = round % 2 == 0;
+            (0..120).for_each(|_| leader.random_step());
+            follower.follow(&leader);
+            follower.crash();
+            for id in &leader.queues {
+                assert_eq!(
+                    leader.replica.state.stream(*id),
+                    follower.replica.state.stream(*id)
+                );
+            }
+            (0..60).for_each(|_| leader.random_step());
+            while follower.catch_up(&mut leader).is_none() {}
+            follower.check();
+        }
+        leader.settle();
+        leader.check();
+        (0..5).for_each(|at| leader.delete_queue(at));
+        follower.follow(&leader);
+        for mut replica in [leader, follower] {
+            replica.settle();
+            replica.check_store_is_empty();
+        }
+    }
+}
+
+#[test]
+fn stream_has_its_own_files_and_deleting_it_rewrites_no_other() {
+    let mut harness = Harness::with_streams(1, 3, 2);
+    harness.publish_to_each(40, 1200);
+    let separate = BTreeSet::from([vec![1], vec![2], vec![3]]);
+    assert_eq!(harness.chunk_owners(), separate);
+    while harness.replica.generation == 0 {
+        harness.begin_snapshot();
+        harness.finish_snapshot();
+    }
+    harness.settle();
+    assert_eq!(harness.chunk_owners(), separate);
+    let before = harness.files();
+    harness.delete_queue(0);
+    harness.settle();
+    harness.check();
+    assert!(harness.files().is_subset(&before));
+    assert!(harness.files().len() <= before.len() * 3 / 4);
+}
+
+#[test]
+fn quiet_streams_get_files_only_once_their_tails_have_grown() {
+    let mut harness = Harness::with_streams(1, 40, 40);
+    harness.publish_to_each(4, 100);
+    harness.settle();
+    harness.crash();
+    harness.check();
+    assert_eq!(
+        (harness.chunk_owners().len(), harness.files().len()),
+        (40, 0)
+    );
+    harness.publish_to_each(16, 100);
+    harness.settle();
+    harness.check();
+    assert!(harness.files().len() >= 40);
+    assert!(harness.replica.store.catalog.read().chunks().count() <= 40 * 5);
+}
+
+#[test]
+fn fanout_to_streams_is_stored_once_if_the_disk_has_no_room_for_copies() {
+    for (has_room, owners) in [(true, 10), (false, 1)] {
+        let mut harness = Harness::with_streams(1, 10, 10);
+        harness.has_room_for_streams = has_room;
+        for _ in 0..30 {
+            harness.publish(&harness.queues.clone(), &[4000]);
+            harness.finish_work();
+        }
+        harness.check();
+        assert_eq!(harness.chunk_owners().len(), owners);
+    }
+}
