@@ -23,13 +23,16 @@ const OFFSET_STORED: u8 = 3;
 const OFFSET_DELETED: u8 = 4;
 
 impl StreamIndex {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    /// Omits the marks that are in pages, which end at the position `paged_through`.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>, paged_through: u64) {
         self.layout.encode(out);
         put_all(out, [self.first_offset, self.last_chunk]);
         put_all(out, [self.segment_start, self.block_started_ms]);
         self.end.encode(out);
-        put_u32(out, self.marks.len() as u32);
-        self.marks.iter().for_each(|mark| mark.encode(out));
+        let newest = self.marks.range(self.first_unpaged(paged_through)..);
+        put_u32(out, 1 + newest.len() as u32);
+        self.marks[0].encode(out);
+        newest.for_each(|mark| mark.encode(out));
         put_u32(out, self.tracking.publishers.len() as u32);
         for (name, (id, offset)) in &self.tracking.publishers {
             put_name(out, name);
@@ -59,13 +62,17 @@ impl StreamIndex {
         if mutant!(PublishersForgotten) {
             index.tracking.publishers.clear();
         }
-        let marks = || index.marks.iter().chain([&index.end]);
-        let offsets = index.marks.front()?.at.offset..=index.end.at.offset;
-        let is_valid = offsets.contains(&index.first_offset)
-            && index.segment_start <= index.end.bytes
+        index.is_valid().then_some(index)
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        let marks = || self.marks.iter().chain([&self.end]);
+        let holds_first =
+            |mark: &Mark| (mark.at.offset..=self.end.at.offset).contains(&self.first_offset);
+        self.marks.front().is_some_and(holds_first)
+            && self.segment_start <= self.end.bytes
             && marks().is_sorted_by_key(|mark| mark.bytes)
-            && marks().is_sorted_by_key(|mark| mark.segment);
-        is_valid.then_some(index)
+            && marks().is_sorted_by_key(|mark| mark.segment)
     }
 }
 
@@ -113,12 +120,12 @@ impl StreamLayout {
 }
 
 impl Mark {
-    fn encode(&self, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_all(out, [self.at.position, self.at.offset, self.at.time_ms]);
         put_all(out, [self.bytes, self.segment]);
     }
 
-    fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
+    pub(super) fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
         Some(Self {
             at: StreamCursor {
                 position: read.u64()?,

@@ -125,7 +125,7 @@ impl StreamIndex {
     }
 
     /// Returns the position of the oldest entry that must be kept.
-    pub(crate) fn first_position(&self) -> u64 {
+    pub fn first_position(&self) -> u64 {
         self.marks[0].at.position
     }
 

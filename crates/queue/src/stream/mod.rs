@@ -14,6 +14,7 @@
 mod batch;
 mod format;
 mod index;
+mod pages;
 mod protocol;
 pub(crate) mod read;
 mod tracking;

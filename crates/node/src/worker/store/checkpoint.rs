@@ -47,6 +47,7 @@ impl Checkpoint {
         drop(catalog);
         for id in replica.state.take_dropped() {
             state.push(state_keys::delete_queue(shard, number, id));
+            replica.store.pages.delete(&generation, id, &mut state);
         }
         for (id, index) in replica.state.queues_mut() {
             let is_dirty = index.take_dirty();
@@ -54,12 +55,14 @@ impl Checkpoint {
                 continue;
             }
             if is_dirty {
-                state.push(state_keys::put_queue(
-                    shard,
-                    number,
-                    id,
-                    index.encode(level).into(),
-                ));
+                let update = |stream| {
+                    replica
+                        .store
+                        .pages
+                        .update(&generation, (id, stream), &mut state)
+                };
+                let encoded = index.encode_without_pages(level, index.stream().map_or(0, update));
+                state.push(state_keys::put_queue(shard, number, id, encoded.into()));
             }
         }
         let sessions = state_keys::encode_sessions(replica.state.sessions());
@@ -115,6 +118,7 @@ pub(crate) fn load(
         replica.store.next_chunk = numbers.max().map_or(0, |last| last + 1);
         replica.store.catalog = Arc::new(RwLock::new(Catalog::restore(stored.chunks)));
         (replica.state, replica.generation) = (stored.state, stored.generation);
+        replica.store.pages = stored.pages;
         position = Some(stored.position);
     }
     let generation = Generation {

@@ -18,6 +18,7 @@ mod catalog;
 pub(crate) mod checkpoint;
 mod chunk;
 mod chunk_io;
+mod index_pages;
 mod jobs;
 mod keyed;
 mod merge;
@@ -35,6 +36,7 @@ pub(crate) use reader::MessageReader;
 
 use bytes::Bytes;
 use catalog::Catalog;
+use index_pages::IndexPages;
 use keyed::StoredRanges;
 use parking_lot::RwLock;
 use reclaim::ReclaimPlan;
@@ -58,6 +60,7 @@ pub(crate) struct ShardStore {
     /// Shared with readers on blocking threads.
     catalog: Arc<RwLock<Catalog>>,
     next_chunk: u64,
+    pages: IndexPages,
     /// The queues that have messages under keys of their own.
     keyed: BTreeMap<QueueId, StoredRanges>,
     /// The keyed messages that the next checkpoint deletes.

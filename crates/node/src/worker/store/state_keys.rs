@@ -9,6 +9,7 @@
 //! shard (2) 'g' generation (4) 's' -> version (1) { node (8) incarnation (8) number (8) batch (8) }*
 //! shard (2) 'g' generation (4) 'r' -> refusals, if any (from feature level 3)
 //! shard (2) 'g' generation (4) 'q' queue (8) -> queue index
+//! shard (2) 'g' generation (4) 'i' queue (8) position (8) -> page of a stream's offset index
 //! shard (2) 'g' generation (4) 'k' order (8) -> chunk number (8) chunk summary (from feature level 7)
 //! ```
 //!
@@ -34,8 +35,9 @@
 //! an interrupted transfer is never read.
 
 use super::chunk::ChunkSummary;
+use super::index_pages::IndexPages;
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use warren_model::mutant;
 use warren_model::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 use warren_queue::index::QueueIndex;
@@ -47,6 +49,8 @@ const VERSION: u8 = 1;
 const CURRENT: u8 = b'c';
 const GENERATION: u8 = b'g';
 const POSITION: u8 = b'p';
+/// Sorts before [`QUEUE`], so a scan finds a stream's pages before its index.
+const PAGE: u8 = b'i';
 const INLINE_NAME: u8 = b'n';
 const INLINE_VALUE: u8 = b'v';
 /// Key tag for the last batch number of each session. Also used in snapshots.
@@ -97,6 +101,13 @@ fn record_key(shard: ShardId, generation: u32, kind: u8) -> Vec<u8> {
 fn queue_key(shard: ShardId, generation: u32, queue: QueueId) -> Bytes {
     let mut key = record_key(shard, generation, QUEUE);
     key.extend_from_slice(&queue.0.to_be_bytes());
+    key.into()
+}
+
+/// Returns the key of the page of a stream's offset index that ends at the position `last`.
+pub(super) fn page_key(shard: ShardId, generation: u32, stream: QueueId, last: u64) -> Bytes {
+    let mut key = record_key(shard, generation, PAGE);
+    key.extend_from_slice([stream.0, last].map(u64::to_be_bytes).as_flattened());
     key.into()
 }
 
@@ -369,6 +380,7 @@ pub(super) struct StoredCheckpoint {
     pub(super) state: ShardState,
     /// The catalog's records, each with its order.
     pub(super) chunks: Vec<(u64, ChunkSummary)>,
+    pub(super) pages: IndexPages,
     pub(super) position: Bytes,
 }
 
@@ -387,17 +399,27 @@ pub(super) fn read_checkpoint(
         .map_err(|_| corrupt_record(&key, "invalid generation"))?;
     let (mut queues, mut sessions, mut position) = (Vec::new(), Vec::new(), None);
     let (mut refusals, mut chunks) = (Refusals::default(), Vec::new());
+    let (mut pages, mut paged_marks) = (IndexPages::default(), BTreeMap::<u64, Vec<u8>>::new());
     let prefix = generation_key(shard, generation);
     let until = prefix_end(prefix.clone());
     for record in store.scan_range(Space::Queue, &prefix, Some(&until))? {
         let (key, value) = record?;
         match key[prefix.len()..].split_first() {
+            Some((&PAGE, name)) => {
+                let (&[id, last], []) = name.as_chunks() else {
+                    return Err(corrupt_record(&key, "invalid index page key"));
+                };
+                let [id, last] = [id, last].map(u64::from_be_bytes);
+                pages.restore(QueueId(id), last);
+                paged_marks.entry(id).or_default().extend_from_slice(&value);
+            }
             Some((&QUEUE, id)) => {
                 let id = id
                     .try_into()
                     .map(u64::from_be_bytes)
                     .map_err(|_| corrupt_record(&key, "invalid queue id"))?;
-                let index = QueueIndex::decode(&value)
+                let marks = paged_marks.remove(&id).unwrap_or_default();
+                let index = QueueIndex::decode_with_pages(&value, &marks)
                     .ok_or_else(|| corrupt_record(&key, "invalid queue index"))?;
                 queues.push((QueueId(id), index));
             }
@@ -432,6 +454,7 @@ pub(super) fn read_checkpoint(
         generation,
         state: ShardState::restore(queues, sessions, refusals, applied),
         chunks,
+        pages,
         position,
     }))
 }

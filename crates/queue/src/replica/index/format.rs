@@ -41,13 +41,19 @@ const WITH_KEYS: u8 = 6;
 impl QueueIndex {
     /// Encodes the index in a format that a cluster at `level` can read.
     pub fn encode(&self, level: FeatureLevel) -> Vec<u8> {
+        self.encode_without_pages(level, 0)
+    }
+
+    /// Like [`Self::encode`], but omits the [pages](StreamIndex::pages_after) of a stream's index,
+    /// which end at the position `paged_through`.
+    pub fn encode_without_pages(&self, level: FeatureLevel, paged_through: u64) -> Vec<u8> {
         let is_paged = level >= FeatureLevel::PAGED_DELIVERY_STATES
             && self.needs_v2
             && !self.states.is_empty();
         let mut out = Vec::new();
         if let Some(stream) = &self.stream {
             out.push(WITH_STREAM);
-            stream.encode(&mut out);
+            stream.encode(&mut out, paged_through);
         }
         if let Some(keys) = &self.keys {
             out.push(WITH_KEYS);
@@ -83,6 +89,15 @@ impl QueueIndex {
             }
         }
         out
+    }
+
+    /// Decodes the output of [`Self::encode_without_pages`] together with the concatenated pages.
+    pub fn decode_with_pages(bytes: &[u8], pages: &[u8]) -> Option<Self> {
+        let mut index = Self::decode(bytes)?;
+        if !pages.is_empty() {
+            index.stream.as_mut()?.restore_pages(pages)?;
+        }
+        Some(index)
     }
 
     /// Decodes the output of [`QueueIndex::encode`]. Returns `None` if it is corrupt.

@@ -129,3 +129,33 @@ fn fanout_to_streams_is_stored_once_if_the_disk_has_no_room_for_copies() {
         assert_eq!(harness.chunk_owners().len(), owners);
     }
 }
+
+#[test]
+fn checkpoint_does_not_rewrite_the_index_of_a_long_stream() {
+    let (mut harness, stream) = (Harness::with_streams(1, 1, 1), QueueId(1));
+    let checkpoint = |harness: &mut Harness| -> BTreeSet<(Bytes, Bytes)> {
+        harness.settle();
+        harness.released = Some(0);
+        harness.finish_work();
+        let index = harness.replica.state.stream(stream).cloned();
+        harness.crash();
+        assert_eq!(harness.replica.state.stream(stream), index.as_ref());
+        let records = harness.storage.state().scan(Space::Queue).unwrap();
+        records.map(Result::unwrap).collect()
+    };
+    (0..20).for_each(|_| harness.publish(&[stream], &[8; 100]));
+    let before = checkpoint(&mut harness);
+    harness.trim(stream, 45);
+    harness.publish(&[stream], &[8; 40]);
+    let after = checkpoint(&mut harness);
+    let written: usize = after
+        .difference(&before)
+        .map(|(_, value)| value.len())
+        .sum();
+    assert!(
+        written < 6000,
+        "{written} bytes for 2,000 marks of 40 bytes"
+    );
+    harness.trim(stream, 2000);
+    assert!(checkpoint(&mut harness).len() < 8);
+}
