@@ -135,3 +135,23 @@ def test_backups_restore_the_definition_and_the_offsets(tmp_path):
         cluster.start(1)
         publish(cluster, 1, range(10, 12))
         replay(cluster, 1, range(12))
+
+
+def test_replay_is_served_by_the_local_replica(tmp_path):
+    numbers = range(16 * MIB // SIZE)
+    with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES) as cluster:
+        cluster.settle()
+        cluster.api(1).put("queues", "/", "s", body=STREAM)
+        node = cluster.number_of(eventually(lambda: leader(cluster, 1), 30, "the stream has a leader"))
+        follower = node % 3 + 1
+        publish(cluster, node, numbers)
+        applied = "rabbitmq_raft_log_last_applied_index"
+        eventually(lambda: metric(cluster, follower, applied) >= metric(cluster, node, applied), 60, "the follower has caught up")
+
+        def received_bytes():
+            links = re.findall(r"^warren_link_datagrams_received_bytes_total\S* (\d+)", cluster.nodes[follower - 1].metrics(), re.MULTILINE)
+            return sum(map(int, links))
+
+        before = received_bytes()
+        replay(cluster, follower, numbers)
+        assert 0 < received_bytes() - before < 4 * MIB

@@ -1,6 +1,6 @@
 //! [`StreamSession`], the handle through which callers send operations to a session's task.
 
-use super::task::Command;
+use super::task::{Command, Target};
 use super::{NAMES_MAX, StreamError, StreamStats, StreamSubscription, StreamTracking, Streams};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -208,8 +208,17 @@ impl StreamSession {
         stream: QueueRef,
         request: StreamRequest,
     ) -> impl Future<Output = Result<StreamResponse, StreamError>> + Send + use<> {
+        self.request_at(Target::Leader, stream, request)
+    }
+
+    pub(super) fn request_at(
+        &self,
+        target: Target,
+        stream: QueueRef,
+        request: StreamRequest,
+    ) -> impl Future<Output = Result<StreamResponse, StreamError>> + Send + use<> {
         let (reply, response) = oneshot::channel();
-        self.send(Command::Request(stream, request, reply));
+        self.send(Command::Request(stream, request, target, reply));
         async move { response.await.unwrap_or(Err(StreamError::Closed)) }
     }
 

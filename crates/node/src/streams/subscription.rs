@@ -1,6 +1,9 @@
 //! A reader of one stream. It requests one batch at a time, so a slow client holds no more.
+//!
+//! A reader that is behind reads from this node's replica if there is one, so a replay causes no
+//! traffic between nodes. At the end of the stream it waits at the leader, which applies entries first.
 
-use super::task::Command;
+use super::task::{Command, Target};
 use super::{StreamBatch, StreamError, StreamSession};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -14,16 +17,20 @@ use warren_queue::stream::{
     ReadRequest, ReaderLabel, ReaderProgress, StreamCursor, StreamRequest, StreamResponse,
 };
 
+type PendingRead = BoxFuture<'static, Result<StreamResponse, StreamError>>;
+
 /// A place in a stream, which counts as one of its consumers until it is dropped.
 pub struct StreamSubscription {
     session: StreamSession,
     stream: QueueRef,
     offset: u64,
+    /// The highest end of the stream that a batch has reported.
+    known_end: u64,
     cursor: Option<StreamCursor>,
     filter: Option<StreamFilter>,
     progress: StreamProgress,
     /// The read in flight. The mutex only makes the subscription `Sync`.
-    read: Mutex<Option<BoxFuture<'static, Result<StreamResponse, StreamError>>>>,
+    read: Mutex<Option<PendingRead>>,
     deletion: watch::Receiver<()>,
 }
 
@@ -94,6 +101,7 @@ impl StreamSubscription {
             session,
             stream,
             offset,
+            known_end: 0,
             cursor: None,
             filter,
             progress,
@@ -132,16 +140,12 @@ impl StreamSubscription {
     /// the next offset, the reader continues at the oldest. This method is cancel safe.
     pub async fn next(&mut self, bytes_max: usize) -> Result<StreamBatch, StreamError> {
         loop {
-            let read = self.read.get_mut().get_or_insert_with(|| {
-                let request = StreamRequest::Read(ReadRequest {
-                    reader: self.progress.reader,
-                    offset: self.offset,
-                    cursor: self.cursor,
-                    bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
-                    filter: self.filter.clone(),
-                });
-                self.session.request(self.stream, request).boxed()
-            });
+            let read = self
+                .read
+                .get_mut()
+                .take()
+                .unwrap_or_else(|| self.start_read(bytes_max));
+            let read = self.read.get_mut().insert(read);
             let response = tokio::select! {
                 biased;
                 _ = self.deletion.changed() => return Err(StreamError::NotFound),
@@ -152,12 +156,44 @@ impl StreamSubscription {
                 return Err(StreamError::Unavailable);
             };
             (self.offset, self.cursor) = (self.offset.max(batch.next.offset), Some(batch.next));
+            self.known_end = self.known_end.max(batch.end_offset);
             if !batch.is_empty() {
                 return Ok(batch);
             }
             // Entries that the filter skips do not count as lag.
             self.progress.delivered(self.offset, 0);
         }
+    }
+
+    /// Starts reading the batch that [`Self::next`] will return, if the stream is known to have it.
+    /// Returns whether it is.
+    pub fn read_ahead(&mut self, bytes_max: usize) -> bool {
+        if self.is_behind() && self.read.get_mut().is_none() {
+            *self.read.get_mut() = Some(self.start_read(bytes_max));
+        }
+        self.is_behind()
+    }
+
+    fn is_behind(&self) -> bool {
+        self.offset < self.known_end
+    }
+
+    fn start_read(&self, bytes_max: usize) -> PendingRead {
+        let request = StreamRequest::Read(ReadRequest {
+            reader: self.progress.reader,
+            offset: self.offset,
+            cursor: self.cursor,
+            bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
+            filter: self.filter.clone(),
+        });
+        let target = if self.is_behind() {
+            Target::LocalReplica
+        } else {
+            Target::Leader
+        };
+        self.session
+            .request_at(target, self.stream, request)
+            .boxed()
     }
 
     /// Ends the subscription, and waits briefly until the leader no longer counts it.

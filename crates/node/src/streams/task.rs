@@ -34,9 +34,17 @@ const UNAWAITED: u64 = 0;
 
 type Reply = oneshot::Sender<Result<StreamResponse, StreamError>>;
 
+/// The replica to which a request is sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Target {
+    Leader,
+    /// This node's replica, and then the leader if that cannot serve the request.
+    LocalReplica,
+}
+
 pub(super) enum Command {
     Append(QueueRef, StreamAppend, oneshot::Sender<Vec<u32>>),
-    Request(QueueRef, StreamRequest, Reply),
+    Request(QueueRef, StreamRequest, Target, Reply),
     /// Attach this reader to each new leader, until it is detached.
     AddReader(u32, QueueRef, StreamProgress),
     /// The reader has progress to report.
@@ -53,6 +61,7 @@ struct PendingAppend {
 struct PendingRequest {
     stream: QueueRef,
     request: StreamRequest,
+    target: Target,
     /// `None` for a read, which waits for as long as the stream exists.
     deadline: Option<Instant>,
     reply: Reply,
@@ -164,7 +173,9 @@ impl SessionTask {
                 };
                 self.appends.insert(first, append);
             }
-            Command::Request(stream, request, reply) => self.start_request(stream, request, reply),
+            Command::Request(stream, request, target, reply) => {
+                self.start_request(stream, request, target, reply)
+            }
             Command::AddReader(reader, stream, progress) => {
                 self.readers.insert(reader, (stream, progress));
             }
@@ -198,7 +209,13 @@ impl SessionTask {
         ControlFlow::Continue(())
     }
 
-    fn start_request(&mut self, stream: QueueRef, request: StreamRequest, reply: Reply) {
+    fn start_request(
+        &mut self,
+        stream: QueueRef,
+        request: StreamRequest,
+        target: Target,
+        reply: Reply,
+    ) {
         let QueueLocation::Shard(shard) = stream.location else {
             return drop(reply.send(Err(StreamError::NotFound)));
         };
@@ -229,6 +246,7 @@ impl SessionTask {
         let pending = PendingRequest {
             stream,
             request,
+            target,
             deadline: timeout.map(|timeout| Instant::now() + timeout),
             reply,
         };
@@ -245,17 +263,20 @@ impl SessionTask {
     }
 
     fn handle_response(&mut self, id: u64, response: QueueResponse) {
-        let Some(stream) = self.requests.get(&id).map(|pending| pending.stream) else {
+        let Some(pending) = self.requests.get_mut(&id) else {
             return;
         };
         if let QueueResponse::Stream(response) = response {
             return self.complete(id, Ok(*response));
         }
-        // The node no longer leads, or its routing table is behind this one. If the stream is
-        // deleted, the tick will notice.
-        if let QueueLocation::Shard(shard) = stream.location {
+        if let QueueLocation::Shard(shard) = pending.stream.location {
             self.unsent.entry(shard).or_default().insert(id);
-            self.schedule_tick();
+            match std::mem::replace(&mut pending.target, Target::Leader) {
+                Target::LocalReplica => self.send_unsent(shard),
+                // The node no longer leads, or its routing table is behind this one. If the stream
+                // is deleted, the tick will notice.
+                Target::Leader => self.schedule_tick(),
+            }
         }
     }
 
@@ -375,9 +396,16 @@ impl SessionTask {
     fn send(&mut self, stream: QueueRef, id: u64, request: StreamRequest) -> bool {
         self.publisher.flush();
         let handles = &self.streams.handles;
-        let Some(address) = handles.cluster.worker_for_queue(stream) else {
+        let Some(mut address) = handles.cluster.worker_for_queue(stream) else {
             return false;
         };
+        if self
+            .requests
+            .get(&id)
+            .is_some_and(|pending| pending.target == Target::LocalReplica)
+        {
+            address.node = handles.cluster.id();
+        }
         self.publisher.add_contacted_worker(address);
         let request = ToQueueLeader::Request(QueueRequest {
             session: self.id,

@@ -264,6 +264,9 @@ impl Worker {
                             leader.handle_request(request, context)
                         });
                     }
+                    Err(QueueAbsence::Elsewhere) if self.read_stream_on_follower(&request) => {
+                        return;
+                    }
                     Err(QueueAbsence::Elsewhere) => QueueResponse::NotLeader,
                     Err(QueueAbsence::Deleted) => request.kind.response_for_deleted_queue(),
                 };
@@ -367,8 +370,10 @@ impl Worker {
         for deletion in std::mem::take(&mut self.out.deletions) {
             self.propose_deletion(group, term, deletion);
         }
-        for read in std::mem::take(&mut self.out.stream_reads) {
-            self.read_stream(group, read);
+        if let Some(shard) = group.shard() {
+            for read in std::mem::take(&mut self.out.stream_reads) {
+                self.read_stream(shard, read);
+            }
         }
         if !self.out.unreadable.is_empty() {
             let (shard, lost) = (group.shard(), std::mem::take(&mut self.out.unreadable));

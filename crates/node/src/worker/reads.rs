@@ -1,65 +1,125 @@
-//! Reads message records for leaders on blocking threads, so that disk I/O does not stall the
-//! worker.
+//! Reads message records on blocking threads, so that disk I/O does not stall the worker.
 
+use super::environment::WorkerEnvironment;
 use super::persistence::generation_of;
 use super::store::MessageReader;
 use super::{QueueGroup, ShardMessage, Worker};
-use crate::cluster::wire::ToSession;
+use crate::cluster::wire::{QueueRequest, ToSession};
 use crate::worker::WorkerHandles;
 use bytes::Bytes;
-use warren_model::ShardId;
+use std::ops::Range;
+use std::sync::Arc;
+use warren_model::{QueueId, ShardId};
 use warren_queue::leader::{DiskRead, RecordSource};
-use warren_queue::stream::StreamRead;
+use warren_queue::stream::{StoredValues, StreamRead, StreamStorage};
+use warren_storage::StorageError;
 
 impl Worker {
     /// Starts a background read. The leader of `term` receives the result in a later iteration.
     pub(super) fn begin_read(&self, shard: ShardId, term: u64, read: DiskRead) {
-        let replica = self.replicas.get(&shard).unwrap_or(&self.no_replica);
-        let mut stored = replica
-            .store
-            .reader(generation_of(&self.handles, shard, replica));
-        let handles = self.handles.clone();
+        let mut reader = self.shard_reader(shard);
         self.handles.cluster.local.spawn_blocking(move || {
-            let contents =
-                read.perform(|source| read_from_disk(&handles, shard, &mut stored, source));
-            handles
-                .workers
+            let contents = read.perform(|source| reader.read(source));
+            (reader.handles.workers)
                 .send_to_shard(shard, ShardMessage::ReadCompleted { term, contents });
         });
     }
 
+    /// Serves a request from a replica that does not lead, if it reads a part of a stream that the
+    /// replica has. Returns whether it did.
+    pub(super) fn read_stream_on_follower(&mut self, request: &QueueRequest) -> bool {
+        let handles = &*self.handles;
+        let mut replicas = self.replicas.iter().filter(|(_, replica)| !replica.failed);
+        let planned = replicas.find_map(|(&shard, replica)| {
+            let (group, term) = (
+                QueueGroup::Shard(shard),
+                handles.cluster.leaders().get(shard)?.term,
+            );
+            let env = WorkerEnvironment {
+                handles,
+                group,
+                replica,
+            };
+            Some((
+                shard,
+                StreamRead::on_follower(request, &replica.state, &env, term)?,
+            ))
+        });
+        planned
+            .map(|(shard, read)| self.read_stream(shard, read))
+            .is_some()
+    }
+
     /// Performs a read of a stream and responds to its session.
-    pub(super) fn read_stream(&mut self, group: QueueGroup, read: StreamRead) {
-        let (session, id) = (read.session, read.id);
-        let Some(shard) = group.shard().filter(|_| read.needs_disk()) else {
-            return self.out.outbox.respond(session, id, read.perform(|_| None));
-        };
-        let replica = self.replicas.get(&shard).unwrap_or(&self.no_replica);
-        let mut stored = (replica.store).reader(generation_of(&self.handles, shard, replica));
-        let handles = self.handles.clone();
+    pub(super) fn read_stream(&mut self, shard: ShardId, read: StreamRead) {
+        let (session, id, mut reader) = (read.session, read.id, self.shard_reader(shard));
+        if !read.needs_disk() {
+            return self
+                .out
+                .outbox
+                .respond(session, id, read.perform(&mut reader));
+        }
         self.run_stream_read(shard, move || {
-            let response =
-                read.perform(|source| read_from_disk(&handles, shard, &mut stored, source));
-            (handles.messenger)
+            let response = read.perform(&mut reader);
+            (reader.handles.messenger)
                 .send_to_session(session, vec![ToSession::Response { id, response }]);
         });
     }
+
+    fn shard_reader(&self, shard: ShardId) -> ShardReader {
+        let replica = self.replicas.get(&shard).unwrap_or(&self.no_replica);
+        ShardReader {
+            handles: self.handles.clone(),
+            shard,
+            stored: replica
+                .store
+                .reader(generation_of(&self.handles, shard, replica)),
+        }
+    }
 }
 
-/// Reads a log entry or a stored message. A missing source may have been removed along with its
-/// messages in the meantime; the leader decides whether that is an error.
-fn read_from_disk(
-    handles: &WorkerHandles,
+/// Reads a shard's log entries and stored messages. A missing source may have been removed along
+/// with its messages in the meantime; the caller decides whether that is an error.
+struct ShardReader {
+    handles: Arc<WorkerHandles>,
     shard: ShardId,
-    stored: &mut MessageReader,
-    source: RecordSource,
-) -> Option<Bytes> {
-    let read = match source {
-        RecordSource::Entry(index) => handles.shards.read(shard, index),
-        RecordSource::Stored(queue, position) => stored.get(queue, position),
-    };
-    read.unwrap_or_else(|error| {
-        tracing::error!(shard = shard.0, ?source, %error, "failed to read messages from disk");
-        None
-    })
+    stored: MessageReader,
+}
+
+impl ShardReader {
+    fn read(&mut self, source: RecordSource) -> Option<Bytes> {
+        let read = match source {
+            RecordSource::Entry(index) => self.handles.shards.read(self.shard, index),
+            RecordSource::Stored(queue, position) => self.stored.get(queue, position),
+        };
+        self.log_failure(source, read)
+    }
+
+    fn log_failure<T>(
+        &self,
+        source: RecordSource,
+        read: Result<Option<T>, StorageError>,
+    ) -> Option<T> {
+        read.unwrap_or_else(|error| {
+            tracing::error!(shard = self.shard.0, ?source, %error, "failed to read messages from disk");
+            None
+        })
+    }
+}
+
+impl StreamStorage for ShardReader {
+    fn entry(&mut self, index: u64) -> Option<Bytes> {
+        self.read(RecordSource::Entry(index))
+    }
+
+    fn values(
+        &mut self,
+        queue: QueueId,
+        positions: Range<u64>,
+        bytes_max: usize,
+    ) -> Option<StoredValues> {
+        let source = RecordSource::Stored(queue, positions.start);
+        let read = self.stored.get_run(queue, positions, bytes_max as u64);
+        self.log_failure(source, read)
+    }
 }

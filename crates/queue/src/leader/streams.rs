@@ -150,7 +150,7 @@ impl QueueLeader {
             }
             StreamRequest::Read(read) => {
                 let source = self.read_source(queue, step);
-                match source.filter(|source| has_reached(source.stream, &read)) {
+                match source.filter(|source| source.has_reached(&read)) {
                     Some(source) => step.out.stream_reads.push(source.read(to, read)),
                     None => {
                         if let Some(stream) = self.stream_mut(queue) {
@@ -257,7 +257,7 @@ impl QueueLeader {
         let (served, stream) = (self.stream_mut(id)?, source.stream);
         if served.reads_checked_at != stream.next_offset() {
             served.reads_checked_at = stream.next_offset();
-            let due = (served.reads).extract_if(.., |_, (_, read)| has_reached(stream, read));
+            let due = (served.reads).extract_if(.., |_, (_, read)| source.has_reached(read));
             let reads = due.map(|(reader, (id, read))| source.read((reader.session, id), read));
             step.out.stream_reads.extend(reads);
         }
@@ -279,19 +279,8 @@ impl QueueLeader {
     }
 
     fn read_source<'a>(&self, queue: QueueId, step: &StepContext<'a>) -> Option<ReadSource<'a>> {
-        let index = step.state.queue(queue)?;
-        Some(ReadSource {
-            queue,
-            index,
-            stream: index.stream()?,
-            env: step.env,
-            term: self.term(),
-        })
+        ReadSource::new(queue, step.state, step.env, self.term())
     }
-}
-
-fn has_reached(stream: &StreamIndex, read: &ReadRequest) -> bool {
-    read.offset.max(stream.first_offset()) < stream.next_offset()
 }
 
 fn respond((session, id): (SessionId, u64), response: StreamResponse, step: &mut StepContext<'_>) {

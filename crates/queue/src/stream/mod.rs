@@ -6,7 +6,7 @@
 //!
 //! Readers pull. Each [`StreamRequest::Read`] carries the reader's place, so a new leader needs
 //! nothing from its predecessor. The leader turns the request into a [`StreamRead`], which the
-//! queue worker performs.
+//! queue worker performs. A follower can do the same for the offsets that it has applied.
 //!
 //! Invariant: offsets are assigned when an entry is applied. They start at 0, have no gaps and
 //! never change, and only applied entries can be read.
@@ -25,5 +25,5 @@ pub use protocol::{
     ReadRequest, ReaderLabel, ReaderProgress, ReaderStats, StreamQuery, StreamRequest,
     StreamResponse, StreamStats, StreamTracking,
 };
-pub use read::StreamRead;
+pub use read::{StoredValues, StreamRead, StreamStorage};
 pub use tracking::NAMES_MAX;

@@ -1,17 +1,18 @@
 //! One scan of a stream's entries, for a read or to find a timestamp.
 //!
-//! The leader plans a [`StreamRead`] from the index, and the queue worker performs it, on a
+//! A replica plans a [`StreamRead`] from the index, and the queue worker performs it, on a
 //! blocking thread unless all its entries are in memory. Entries may move or be removed in between.
 //! The scan then ends early, and the reader's next request is planned from the new index.
 //!
 //! Cost: a read scans a few MiB at most, however few entries match its filter.
 
-use super::{ReadRequest, StreamBatch, StreamCursor, StreamIndex, StreamResponse};
+use super::{ReadRequest, StreamBatch, StreamCursor, StreamIndex, StreamRequest, StreamResponse};
 use crate::format::entry::record_at;
 use crate::format::stored;
-use crate::leader::{LeaderEnv, RecordSource};
-use crate::protocol::QueueResponse;
+use crate::leader::LeaderEnv;
+use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
 use crate::replica::index::{ExtentLocation, QueueIndex};
+use crate::replica::shard::ShardState;
 use bytes::Bytes;
 use std::ops::Range;
 use warren_model::stream::{StreamFilter, StreamPayload};
@@ -26,6 +27,42 @@ const EXTENTS_MAX: usize = 1024;
 /// Maximum bytes of log entries per read. They may consist mostly of other queues' messages.
 const LOG_BYTES_MAX: usize = 16 << 20;
 
+/// The bounds of one read of stored values. The upper one keeps them in the CPU's cache.
+const PIECE_BYTES_MIN: usize = 16 << 10;
+const PIECE_BYTES_MAX: usize = 256 << 10;
+
+/// The data of a shard on disk. The methods may block, and return `None` if the data cannot be read.
+pub trait StreamStorage {
+    /// Reads the payload of a log entry.
+    fn entry(&mut self, index: u64) -> Option<Bytes>;
+
+    /// Reads the values at the start of `positions`: at least one, and about `bytes_max` at most.
+    fn values(
+        &mut self,
+        queue: QueueId,
+        positions: Range<u64>,
+        bytes_max: usize,
+    ) -> Option<StoredValues>;
+}
+
+/// The stored values of consecutive positions.
+#[derive(Debug)]
+pub struct StoredValues {
+    /// The concatenated values.
+    pub bytes: Bytes,
+    /// The size of each value.
+    pub sizes: Vec<u32>,
+}
+
+impl From<Bytes> for StoredValues {
+    fn from(value: Bytes) -> Self {
+        Self {
+            sizes: vec![value.len() as u32],
+            bytes: value,
+        }
+    }
+}
+
 /// A planned scan, whose result is the response to a session's request.
 #[derive(Debug)]
 pub struct StreamRead {
@@ -38,6 +75,8 @@ pub struct StreamRead {
     /// Entries that end at or before this offset are skipped.
     offset: u64,
     goal: Goal,
+    /// The size that the batch will probably reach, or 0 if that is unknown.
+    expected_bytes: usize,
     /// The result so far. Its `next` is the place of the scan.
     batch: StreamBatch,
 }
@@ -66,14 +105,36 @@ struct Part {
 
 /// The state from which a scan is planned.
 pub(crate) struct ReadSource<'a> {
-    pub(crate) queue: QueueId,
-    pub(crate) index: &'a QueueIndex,
+    queue: QueueId,
+    index: &'a QueueIndex,
     pub(crate) stream: &'a StreamIndex,
-    pub(crate) env: &'a dyn LeaderEnv,
+    env: &'a dyn LeaderEnv,
     pub(crate) term: u64,
 }
 
-impl ReadSource<'_> {
+impl<'a> ReadSource<'a> {
+    /// Returns `None` if the queue is not a stream.
+    pub(crate) fn new(
+        queue: QueueId,
+        state: &'a ShardState,
+        env: &'a dyn LeaderEnv,
+        term: u64,
+    ) -> Option<Self> {
+        let index = state.queue(queue)?;
+        Some(Self {
+            queue,
+            index,
+            stream: index.stream()?,
+            env,
+            term,
+        })
+    }
+
+    /// Whether the stream has a message for the read.
+    pub(crate) fn has_reached(&self, read: &ReadRequest) -> bool {
+        read.offset.max(self.stream.first_offset()) < self.stream.next_offset()
+    }
+
     /// Plans a read of an offset that the stream has reached.
     pub(crate) fn read(&self, to: (SessionId, u64), request: ReadRequest) -> StreamRead {
         let (stream, marks) = (self.stream, &self.stream.marks);
@@ -82,12 +143,18 @@ impl ReadSource<'_> {
         let is_closer = |at: &StreamCursor| (mark.at.offset..=offset).contains(&at.offset);
         let start = request.cursor.filter(is_closer).unwrap_or(mark.at);
         let end = marks.partition_point(|later| later.bytes < mark.bytes + SCAN_BYTES);
+        let bytes_max = BATCH_BYTES_MAX.min(request.bytes_max as usize);
+        let will_fill = request.filter.is_none() && end < marks.len();
         let goal = Goal::Entries {
-            bytes_max: BATCH_BYTES_MAX.min(request.bytes_max as usize),
+            bytes_max,
             filter: request.filter,
         };
         let until = marks.get(end).unwrap_or(&stream.end).at.position;
-        self.plan(to, (start, until, EXTENTS_MAX), offset, goal)
+        StreamRead {
+            // The last entry exceeds the limit.
+            expected_bytes: usize::from(will_fill) * (bytes_max + bytes_max / 16),
+            ..self.plan(to, (start, until, EXTENTS_MAX), offset, goal)
+        }
     }
 
     /// Plans the search for a timestamp that the stream has reached. One block holds the result.
@@ -128,12 +195,31 @@ impl ReadSource<'_> {
             parts: parts.collect(),
             offset,
             goal,
+            expected_bytes: 0,
             batch,
         }
     }
 }
 
 impl StreamRead {
+    /// Plans a read on a replica that does not lead. Returns `None` unless the request reads an
+    /// offset that the replica has applied.
+    pub fn on_follower(
+        request: &QueueRequest,
+        state: &ShardState,
+        env: &dyn LeaderEnv,
+        term: u64,
+    ) -> Option<Self> {
+        let QueueRequestKind::Stream(operation) = &request.kind else {
+            return None;
+        };
+        let StreamRequest::Read(read) = &**operation else {
+            return None;
+        };
+        let source = ReadSource::new(request.queue, state, env, term)?;
+        (source.has_reached(read)).then(|| source.read((request.session, request.id), read.clone()))
+    }
+
     /// Whether [`Self::perform`] may read from the disk.
     pub fn needs_disk(&self) -> bool {
         self.parts.iter().any(|part| part.cached.is_none())
@@ -141,8 +227,9 @@ impl StreamRead {
 
     /// Performs the scan by calling `disk`, which may block. If it makes no progress, the response
     /// tells the session to retry.
-    pub fn perform(mut self, disk: impl FnMut(RecordSource) -> Option<Bytes>) -> QueueResponse {
+    pub fn perform(mut self, disk: &mut dyn StreamStorage) -> QueueResponse {
         let start = self.batch.next;
+        self.batch.reserve(self.expected_bytes);
         let response = match (self.scan(disk), &self.goal) {
             (Some(offset), Goal::Timestamp(_)) => StreamResponse::Number(Some(offset)),
             (_, Goal::Entries { .. }) if self.batch.next != start => {
@@ -155,7 +242,7 @@ impl StreamRead {
 
     /// Visits entries until the goal is reached, and returns the offset at which it was. Returns
     /// `None` at the end of the plan, or at an entry that cannot be read.
-    fn scan(&mut self, mut disk: impl FnMut(RecordSource) -> Option<Bytes>) -> Option<u64> {
+    fn scan(&mut self, disk: &mut dyn StreamStorage) -> Option<u64> {
         // Several extents can share a log entry.
         let (mut last_read, mut log_bytes) = (None::<(u64, Bytes)>, 0);
         for part in std::mem::take(&mut self.parts) {
@@ -165,11 +252,16 @@ impl StreamRead {
                 block_at,
             } = part.location
             else {
-                for position in part.positions {
-                    let value = disk(RecordSource::Stored(self.queue, position))?;
-                    let (record, arrived_ms) = stored::split(&value);
-                    if let Some(offset) = self.visit(record, arrived_ms) {
-                        return Some(offset);
+                let mut positions = part.positions;
+                while !positions.is_empty() {
+                    let values = disk.values(self.queue, positions.clone(), self.piece_bytes())?;
+                    positions.start += values.sizes.len() as u64;
+                    let mut rest = &values.bytes[..];
+                    for size in values.sizes {
+                        let (record, arrived_ms) = stored::split(rest.split_off(..size as usize)?);
+                        if let Some(offset) = self.visit(record, arrived_ms) {
+                            return Some(offset);
+                        }
                     }
                 }
                 continue;
@@ -180,7 +272,7 @@ impl StreamRead {
                 None if log_bytes >= LOG_BYTES_MAX && matches!(self.goal, Goal::Entries { .. }) => {
                     return None;
                 }
-                None => disk(RecordSource::Entry(index)).inspect(|read| log_bytes += read.len())?,
+                None => disk.entry(index).inspect(|read| log_bytes += read.len())?,
             };
             for position in part.positions {
                 let n = (position - part.first) as u32;
@@ -193,6 +285,18 @@ impl StreamRead {
             last_read = Some((index, entry));
         }
         None
+    }
+
+    /// Returns how many stored bytes to read next.
+    fn piece_bytes(&self) -> usize {
+        let missing = match self.goal {
+            Goal::Entries {
+                bytes_max,
+                filter: None,
+            } => bytes_max.saturating_sub(self.batch.bytes()),
+            Goal::Entries { .. } | Goal::Timestamp(_) => usize::MAX,
+        };
+        missing.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX)
     }
 
     /// Moves past one entry. Returns its offset if it completes the goal.

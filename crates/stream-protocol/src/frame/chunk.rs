@@ -120,6 +120,7 @@ pub(crate) fn write_deliver<'a>(
 }
 
 /// Appends an entry and returns its number of messages.
+#[inline]
 fn write_entry(frame: &mut FrameWriter<'_>, payload: StoredPayload<'_>) -> u32 {
     match payload {
         StoredPayload::Encoded(data) => {

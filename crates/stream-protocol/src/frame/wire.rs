@@ -124,10 +124,12 @@ impl<'o> FrameWriter<'o> {
         self.raw(&value.to_be_bytes())
     }
 
+    #[inline]
     pub(crate) fn u32(&mut self, value: u32) -> &mut Self {
         self.raw(&value.to_be_bytes())
     }
 
+    #[inline]
     pub(crate) fn u64(&mut self, value: u64) -> &mut Self {
         self.raw(&value.to_be_bytes())
     }
@@ -159,6 +161,7 @@ impl<'o> FrameWriter<'o> {
         });
     }
 
+    #[inline]
     pub(crate) fn raw(&mut self, bytes: &[u8]) -> &mut Self {
         self.out.extend_from_slice(bytes);
         self

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - Memory is bounded: the session limits unconfirmed bytes and pending requests, each
-//!   subscription holds one batch, and deliveries pause while the client is not reading.
+//!   subscription holds two batches, and deliveries pause while the client is not reading.
 //! - A member of a consumer group receives messages only while this node holds its lease. The
 //!   cluster passes on the turn of an unreachable node's member only after that lease has expired.
 

@@ -1,7 +1,7 @@
 //! Fetches entries for a connection's subscriptions, and turns them into chunks.
 //!
-//! A reader has either one fetch in flight or one batch to deliver, so a slow client holds at most
-//! one batch for each subscription. Readers take turns, one chunk at a time.
+//! A reader delivers one batch while it reads the next, so a slow client holds at most two batches
+//! for each subscription. Readers take turns, one chunk at a time.
 
 use crate::streams::{StreamBatch, StreamError, StreamSubscription};
 use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
@@ -17,7 +17,7 @@ use warren_stream_protocol::{
 /// A connection's readers share this many bytes of batches, within the bounds below.
 const BUDGET_BYTES: usize = 4 << 20;
 const BATCH_BYTES_MIN: usize = 16 << 10;
-const BATCH_BYTES_MAX: usize = 1 << 20;
+const BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// The result of a fetch. The first fetch of a reader only subscribes, and has no batch.
 pub(super) struct Fetched {
@@ -46,6 +46,8 @@ struct ReadyReader {
     key: SubscriptionKey,
     subscription: StreamSubscription,
     batch: StreamBatch,
+    /// The size that was requested for the next batch, or 0.
+    ahead_bytes: usize,
 }
 
 impl Readers {
@@ -89,8 +91,13 @@ impl Readers {
         } = fetched;
         handle.filter(|handle| !handle.is_aborted())?;
         match result {
-            Ok((subscription, Some(batch))) => {
+            Ok((mut subscription, Some(batch))) => {
+                // Reading ahead would double the memory that oversized entries take.
+                let bytes_max = self.batch_bytes_max();
+                let reads_ahead =
+                    batch.bytes() < 2 * bytes_max && subscription.read_ahead(bytes_max);
                 self.ready.push_back(ReadyReader {
+                    ahead_bytes: usize::from(reads_ahead) * bytes_max,
                     key,
                     subscription,
                     batch,
@@ -130,9 +137,7 @@ impl Readers {
                 continue;
             };
             (messages, skipped) = (messages + u64::from(chunk.messages), 0);
-            for _ in 0..chunk.entries {
-                ready.batch.pop();
-            }
+            ready.batch.skip(chunk.entries.into());
             let progress = ready.subscription.progress();
             if ready.batch.is_empty() {
                 // Entries that a filter has skipped do not count as lag.
@@ -155,12 +160,19 @@ impl Readers {
 
     /// Returns the size of the batches that wait for delivery.
     pub(super) fn bytes(&self) -> usize {
-        self.ready.iter().map(|ready| ready.batch.bytes()).sum()
+        self.ready
+            .iter()
+            .map(|ready| ready.batch.bytes() + ready.ahead_bytes)
+            .sum()
+    }
+
+    fn batch_bytes_max(&self) -> usize {
+        let share = BUDGET_BYTES / self.by_key.len().max(1);
+        (share / 2).clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX)
     }
 
     fn fetch_batch(&mut self, key: SubscriptionKey, mut subscription: StreamSubscription) {
-        let share = BUDGET_BYTES / self.by_key.len().max(1);
-        let bytes_max = share.clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX);
+        let bytes_max = self.batch_bytes_max();
         self.begin_fetch(key, Some(subscription.next_offset()), async move {
             let batch = subscription.next(bytes_max).await?;
             Ok((subscription, Some(batch)))
@@ -184,6 +196,7 @@ impl Readers {
     }
 }
 
+#[inline]
 fn stored_entry(entry: StreamEntry<'_>) -> StoredEntry<'_> {
     let payload = match entry.payload {
         StreamPayload::Amqp091(message) => StoredPayload::Amqp091(message),

@@ -164,9 +164,15 @@ impl Run {
 
     /// Returns the number of the value at `position` in a section's runs.
     pub(super) fn find(runs: &[Self], position: u64) -> Option<u32> {
+        Self::values_from(runs, position).map(|values| values.start)
+    }
+
+    /// Returns the numbers of the values from `position` to the end of its run.
+    pub(super) fn values_from(runs: &[Self], position: u64) -> Option<Range<u32>> {
         let run = runs[..runs.partition_point(|run| run.position <= position)].last()?;
         let n = u32::try_from(position - run.position).ok()?;
-        run.value.checked_add(n).filter(|_| n < run.count)
+        let end = run.value.checked_add(run.count)?;
+        (n < run.count).then(|| run.value + n..end)
     }
 }
 

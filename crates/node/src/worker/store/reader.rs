@@ -4,13 +4,14 @@
 //! sequential, so draining a queue takes few reads and random lookups read little.
 
 use super::catalog::Catalog;
-use super::chunk::{ChunkSummary, Run};
+use super::chunk::{ChunkSummary, OFFSET_BYTES, Run};
 use super::{Generation, state_keys};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use std::ops::Range;
 use std::sync::Arc;
 use warren_model::QueueId;
+use warren_queue::stream::StoredValues;
 use warren_storage::{Space, StorageError};
 
 /// The most that is read beyond the requested bytes.
@@ -74,17 +75,76 @@ impl MessageReader {
         }
     }
 
+    /// Returns the values at the start of `positions`, which must not be empty: at least one, and
+    /// about `bytes_max` at most. Returns `None` if the first has been deleted.
+    pub(crate) fn get_run(
+        &mut self,
+        queue: QueueId,
+        positions: Range<u64>,
+        bytes_max: u64,
+    ) -> Result<Option<StoredValues>, StorageError> {
+        let chunk = self.catalog.read().find(queue, positions.start).cloned();
+        if let Some(chunk) = chunk
+            && let Some(values) = self.find_values(&chunk, queue, positions.start)?
+        {
+            let fitting = 1 + bytes_max * u64::from(chunk.values) / chunk.bytes;
+            let count = (positions.end - positions.start)
+                .min(fitting)
+                .min(values.len() as u64);
+            if let Some(run) =
+                self.read_run(&chunk, values.start..values.start + count as u32, bytes_max)?
+            {
+                return Ok(Some(run));
+            }
+        }
+        Ok(self.get(queue, positions.start)?.map(StoredValues::from))
+    }
+
+    /// Reads consecutive values, until they reach `bytes_max`.
+    fn read_run(
+        &mut self,
+        chunk: &ChunkSummary,
+        values: Range<u32>,
+        bytes_max: u64,
+    ) -> Result<Option<StoredValues>, StorageError> {
+        let malformed = || self.generation.malformed_chunk(chunk.number);
+        let bounds = chunk
+            .offsets_of(values.start)
+            .zip(chunk.offsets_of(values.end - 1));
+        let (first, last) = bounds.ok_or_else(malformed)?;
+        let Some(offsets) = self
+            .offsets
+            .read(&self.generation, chunk, first.start..last.end)?
+        else {
+            return Ok(None);
+        };
+        let mut range = chunk.value_range(&offsets).ok_or_else(malformed)?;
+        let mut sizes = Vec::with_capacity(values.len());
+        for n in 0..values.len() {
+            let value = chunk
+                .value_range(&offsets[n * OFFSET_BYTES as usize..])
+                .ok_or_else(malformed)?;
+            sizes.push((value.end - value.start) as u32);
+            range.end = value.end;
+            if range.end - range.start >= bytes_max {
+                break;
+            }
+        }
+        let bytes = self.generation.read_chunk(chunk.number, range)?;
+        Ok(bytes.map(|bytes| StoredValues { bytes, sizes }))
+    }
+
     fn read_value(
         &mut self,
         chunk: &ChunkSummary,
         queue: QueueId,
         position: u64,
     ) -> Result<Option<Bytes>, StorageError> {
-        let Some(value) = self.find_value(chunk, queue, position)? else {
+        let Some(values) = self.find_values(chunk, queue, position)? else {
             return Ok(None);
         };
         let malformed = || self.generation.malformed_chunk(chunk.number);
-        let offsets = chunk.offsets_of(value).ok_or_else(malformed)?;
+        let offsets = chunk.offsets_of(values.start).ok_or_else(malformed)?;
         let Some(offsets) = self.offsets.read(&self.generation, chunk, offsets)? else {
             return Ok(None);
         };
@@ -92,12 +152,13 @@ impl MessageReader {
         self.values.read(&self.generation, chunk, value)
     }
 
-    fn find_value(
+    /// Returns the numbers of the consecutive values from a position on.
+    fn find_values(
         &mut self,
         chunk: &ChunkSummary,
         queue: QueueId,
         position: u64,
-    ) -> Result<Option<u32>, StorageError> {
+    ) -> Result<Option<Range<u32>>, StorageError> {
         let key = (chunk.number, queue);
         if self.runs.as_ref().is_none_or(|(cached, _)| *cached != key) {
             let Some(section) = chunk.section(queue) else {
@@ -108,7 +169,7 @@ impl MessageReader {
                 .read_chunk(chunk.number, chunk.runs_of(section))?;
             self.runs = runs.map(|runs| (key, Run::decode_all(&runs)));
         }
-        Ok((self.runs.as_ref()).and_then(|(_, runs)| Run::find(runs, position)))
+        Ok((self.runs.as_ref()).and_then(|(_, runs)| Run::values_from(runs, position)))
     }
 }
 

@@ -1,15 +1,19 @@
 //! Streams: offsets, seeks, deduplication, stored offsets and retention, across leader changes.
 
-use super::harness::{QUEUE, Rig};
+use super::harness::{QUEUE, Rig, TestEnv};
+use crate::leader::RecordSource;
 use crate::protocol::{PublishItem, QueueRequestKind, QueueResponse};
 use crate::stream::{
-    NAMES_MAX, ReadRequest, StreamBatch, StreamQuery, StreamRequest, StreamResponse, StreamStats,
+    NAMES_MAX, ReadRequest, StoredValues, StreamBatch, StreamQuery, StreamRequest, StreamResponse,
+    StreamStats, StreamStorage,
 };
+use bytes::Bytes;
 use std::num::NonZeroU64;
-use warren_model::QueueSettings;
+use std::ops::Range;
 use warren_model::stream::{
     Amqp10Entry, StreamFilter, StreamPayload, StreamSettings, StreamStart, SubBatch,
 };
+use warren_model::{QueueId, QueueSettings};
 
 const UNLIMITED: StreamSettings = StreamSettings {
     bytes_max: None,
@@ -40,6 +44,21 @@ fn named<'a>(reference: &'a [u8], id: u64, data: &'a [u8]) -> Amqp10Entry<'a> {
     }
 }
 
+impl StreamStorage for TestEnv {
+    fn entry(&mut self, index: u64) -> Option<Bytes> {
+        self.read(RecordSource::Entry(index))
+    }
+
+    fn values(&mut self, queue: QueueId, positions: Range<u64>, _: usize) -> Option<StoredValues> {
+        let values = (positions.take(3)).map(|at| self.read(RecordSource::Stored(queue, at)));
+        let values: Vec<Bytes> = values.collect::<Option<_>>()?;
+        Some(StoredValues {
+            bytes: values.concat().into(),
+            sizes: values.iter().map(|value| value.len() as u32).collect(),
+        })
+    }
+}
+
 impl Rig {
     fn append(&mut self, entries: &[Amqp10Entry<'_>]) {
         let (mut block, mut items) = (Vec::new(), Vec::new());
@@ -66,7 +85,7 @@ impl Rig {
 
     fn perform_stream_read(&mut self) -> Option<QueueResponse> {
         let read = self.out.stream_reads.pop()?;
-        Some(read.perform(|source| self.env.read(source)))
+        Some(read.perform(&mut self.env))
     }
 
     fn number(&mut self, request: StreamRequest) -> Option<u64> {

@@ -159,3 +159,33 @@ fn checkpoint_does_not_rewrite_the_index_of_a_long_stream() {
     harness.trim(stream, 2000);
     assert!(checkpoint(&mut harness).len() < 8);
 }
+
+#[test]
+fn runs_of_values_match_single_lookups_and_respect_their_limits() {
+    let (mut harness, stream) = (Harness::with_streams(1, 1, 1), QueueId(1));
+    for _ in 0..60 {
+        harness.publish(&[stream], &[8, 900, 20, 8, 300]);
+        harness.finish_work();
+    }
+    let mut reader = harness.replica.store.reader(harness.generation());
+    let (mut position, mut reads) = (1, 0);
+    while position < 103 {
+        let mut run = reader
+            .get_run(stream, position..103, 1500)
+            .unwrap()
+            .unwrap();
+        assert!(run.bytes.len() < 2500);
+        for size in run.sizes {
+            assert_eq!(
+                run.bytes.split_to(size as usize),
+                harness.expected[&(stream, position)]
+            );
+            position += 1;
+        }
+        reads += 1;
+    }
+    assert!(
+        position == 103 && reads < 40,
+        "{position} after {reads} reads"
+    );
+}
