@@ -13,11 +13,13 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::VoteRequest;
 use tokio::time::Instant;
 use warren_model::NodeId;
 
 use super::config::ChangeError;
 use super::group::{Metrics, ShardGroup};
+use crate::raft::{LeaderId, LogId, Vote};
 
 /// How long to wait for the successor to receive all entries before transferring leadership anyway.
 const FINAL_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -26,6 +28,11 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of entries by which the successor may lag when the term is fenced. A busy shard allows
 /// more: as many as were appended since the `LogHistory` sample.
 const SUCCESSOR_LAG_MAX: u64 = 64;
+/// Failed transfers after which a leader steps down without a successor.
+const TRANSFER_ATTEMPTS_MAX: u32 = 3;
+/// The candidate of the vote with which a leader steps down. openraft orders the votes of a term by
+/// node id, so this one never replaces a real vote or deposes a real leader.
+const NO_CANDIDATE: NodeId = NodeId(0);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Remembers where the leader's log ended a moment ago. A distant replica of a busy shard always
@@ -111,14 +118,15 @@ impl ShardGroup {
     }
 
     /// Fences `term` and transfers leadership until this node no longer leads in it. Tries `to`
-    /// first, then the voter with the longest log.
+    /// first, then the voter with the longest log, and steps down if no voter takes over.
     async fn hand_over(&self, term: u64, mut to: Option<NodeId>) {
         self.feed.fence(term);
         let timeout = self.config.lease * 3;
-        while self.with_metrics(|metrics| elected(metrics, self.me())) == Some(term) {
+        let leads = || self.with_metrics(|metrics| elected(metrics, self.me())) == Some(term);
+        for _ in (0..TRANSFER_ATTEMPTS_MAX).take_while(|_| leads()) {
             let Some(next) = to.take().or_else(|| self.most_advanced()) else {
                 // There is no other voter to take over.
-                return;
+                break;
             };
             let has_all = self.wait_for_metrics(FINAL_CATCH_UP_TIMEOUT, |metrics| {
                 let lost_leadership = elected(metrics, self.me()) != Some(term);
@@ -138,6 +146,29 @@ impl ShardGroup {
                 self.resign_if_removed().await;
             }
         }
+        if leads() {
+            self.step_down(term).await;
+        }
+    }
+
+    /// Ends the fenced `term` by moving to the next one, so that this node can stand for election.
+    ///
+    /// openraft cannot cancel a transfer, and sends no heartbeats during one. It would never notice
+    /// that the only other voter has lost entries and can therefore not be elected.
+    async fn step_down(&self, term: u64) {
+        tracing::debug!(
+            shard = self.shard.0,
+            term,
+            "no replica took over; stepping down"
+        );
+        let node_id = self.me();
+        let request = VoteRequest {
+            vote: Vote::new(term + 1, NO_CANDIDATE),
+            last_log_id: Some(LogId::new(LeaderId { term, node_id }, u64::MAX)),
+            leadership_transfer: true,
+        };
+        // Fails only if openraft has stopped.
+        let _ = self.raft.vote(request).await;
     }
 
     /// Steps down if this node was removed. With `StepDownPolicy::Never`, openraft keeps a removed

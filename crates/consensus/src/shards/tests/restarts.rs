@@ -179,3 +179,22 @@ async fn halted_replica_keeps_data_and_is_inactive_until_restart() {
         "the log was kept, so no snapshot was needed"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn fenced_leader_is_elected_again_if_its_only_follower_has_lost_entries() {
+    let mut world = ShardCluster::bootstrapped(&[1, 2]).await;
+    world.propose("old").await;
+    let (leader, term) = world.leader().await;
+    let follower = 3 - leader;
+    let backup = world.nodes[&follower].disk.copy();
+    world.propose("new").await;
+    world.kill(follower).await;
+    world.at(leader).group(SHARD).unwrap().feed.fence(term);
+    world.nodes.get_mut(&follower).unwrap().disk = backup;
+    world.start(follower, None).await;
+    world.propose("after").await;
+    assert_eq!(
+        texts(&world.converged(&[1, 2]).await),
+        ["old", "new", "after"]
+    );
+}
