@@ -122,3 +122,12 @@ def test_replica_counts_by_default_argument_and_policy(tmp_path):
             settled_ring(cluster, 5)
             assert members("by-argument") != [holder]
             assert [channel.bodies(queue) for queue in queues] == [[b"m"]] * 3
+
+
+def test_leader_transfer_waits_for_the_first_placement(tmp_path):
+    # A new cluster is healthy a moment before it has placed its shards.
+    with configured_cluster(tmp_path, 3) as cluster:
+        api = cluster.api(1)
+        api.put("queues", "/", "q", body={"durable": True})
+        status, response = api.request("PUT", "queues", "quorum", "/", "q", "leader", body={"node": "node2"}, timeout=TIMEOUT_S)
+        assert (status, response.get("leader")) == (200, "node2"), response

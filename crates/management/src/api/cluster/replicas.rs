@@ -114,9 +114,10 @@ pub(crate) async fn transfer_leader(
         table.node(id).is_some_and(|member| member.name == to)
     };
     let is_responsive = membership::wait_for_failure_detection_of(&node, is_target).await;
-    let (shard, id) = {
+    let shard = shard_of(&node.metadata().table().read(), &vhost, &name)?;
+    wait_for_placement(&node, shard, deadline).await?;
+    let id = {
         let table = node.metadata().table().read();
-        let shard = shard_of(&table, &vhost, &name)?;
         let replicas = table.placement(shard).map(|placed| &placed.replicas[..]);
         let has_target_name =
             |id: &&NodeId| table.node(**id).is_some_and(|member| member.name == to);
@@ -134,7 +135,7 @@ pub(crate) async fn transfer_leader(
                 "node '{to}' is drained and cannot become leader; revive it first"
             )));
         }
-        (shard, id)
+        id
     };
     if !is_responsive {
         return Err(Error::unavailable(format!(
@@ -153,6 +154,20 @@ pub(crate) async fn transfer_leader(
         .map_err(|cause| Error::unavailable(format!("node '{to}' {cause}")))?;
     let table = node.metadata().table().read();
     Ok(Json(shard_status_json(&node, &table, shard)))
+}
+
+/// Waits until a shard has replicas. A new shard accepts queues a moment before that.
+async fn wait_for_placement(node: &Node, shard: ShardId, deadline: Instant) -> Result<(), Error> {
+    while node.metadata().table().read().placement(shard).is_none() {
+        if Instant::now() >= deadline {
+            return Err(Error::unavailable(format!(
+                "shard {} has no replicas yet; retry later",
+                shard.0
+            )));
+        }
+        tokio::time::sleep(membership::POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Waits until node `to` leads the shard. The error describes the outcome and is meant to follow
