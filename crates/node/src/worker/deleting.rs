@@ -100,19 +100,31 @@ impl Worker {
         }
     }
 
-    /// Responds to a fence once all deletions triggered by the session's releases have finished.
-    pub(super) fn fence(&mut self, session: SessionId, id: u64) {
-        let (handles, response) = (self.handles.clone(), QueueResponse::Done);
-        let Some(tasks) = self.deletions.remove(&session) else {
-            return self.out.outbox.respond(session, id, response);
+    /// Passes a fence once all deletions triggered by the session's releases have finished. Of the
+    /// workers that received the fence, the one for which `is_last` returns true responds.
+    pub(super) fn fence(
+        &mut self,
+        session: SessionId,
+        id: u64,
+        is_last: impl FnOnce() -> bool + Send + 'static,
+    ) {
+        // The response must not overtake this worker's earlier events.
+        self.send_events();
+        let messenger = self.handles.messenger.clone();
+        let pass = move || {
+            if is_last() {
+                let response = QueueResponse::Done;
+                messenger.send_to_session(session, vec![ToSession::Response { id, response }]);
+            }
         };
-        tokio::spawn(async move {
-            // Each task reports its own failure.
-            futures::future::join_all(tasks).await;
-            handles
-                .messenger
-                .send_to_session(session, vec![ToSession::Response { id, response }]);
-        });
+        match self.deletions.remove(&session) {
+            None => pass(),
+            Some(tasks) => drop(tokio::spawn(async move {
+                // Each task reports its own failure.
+                futures::future::join_all(tasks).await;
+                pass();
+            })),
+        }
     }
 }
 

@@ -9,9 +9,7 @@ use super::{Worker, WorkerInboxes, WorkerMessage};
 use crate::cluster::Cluster;
 use crate::cluster::directory::assignment::{SLOT_COUNT, slot_of_queue};
 use crate::cluster::messaging::{LocalWorkers, Unreachable};
-use crate::cluster::wire::{
-    QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader, ToSession,
-};
+use crate::cluster::wire::{QueueRequest, QueueRequestKind, ToQueueLeader};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use warren_model::command::QueueLocation;
@@ -117,7 +115,9 @@ impl LocalWorkers for WorkerInboxes {
 impl Worker {
     pub(super) fn handle_shared(&mut self, shared: Arc<SharedMessage>) {
         let message = match &shared.kind {
-            SharedKind::Fence(id) => return self.pass_shared_fence(*id, shared),
+            &SharedKind::Fence(id) => {
+                return self.fence(shared.session, id, || Arc::into_inner(shared).is_some());
+            }
             SharedKind::ForQueue(queue, message) if self.group_of(*queue).is_ok() => {
                 message.lock().take()
             }
@@ -128,26 +128,6 @@ impl Worker {
         };
         if let Some(message) = message {
             self.handle_session_message(message);
-        }
-    }
-
-    fn pass_shared_fence(&mut self, id: u64, shared: Arc<SharedMessage>) {
-        // Another worker's response must not overtake this worker's earlier events.
-        self.send_events();
-        let (session, messenger) = (shared.session, self.handles.messenger.clone());
-        let pass = move || {
-            if Arc::into_inner(shared).is_some() {
-                let response = QueueResponse::Done;
-                messenger.send_to_session(session, vec![ToSession::Response { id, response }]);
-            }
-        };
-        match self.deletions.remove(&session) {
-            None => pass(),
-            Some(tasks) => drop(tokio::spawn(async move {
-                // Each task reports its own failure.
-                futures::future::join_all(tasks).await;
-                pass();
-            })),
         }
     }
 }

@@ -256,7 +256,7 @@ impl Worker {
                 id,
                 kind: QueueRequestKind::Fence,
                 ..
-            }) => self.fence(session, id),
+            }) => self.fence(session, id, || true),
             ToQueueLeader::Request(request) => {
                 let response = match self.group_of(request.queue) {
                     Ok(group) => {
