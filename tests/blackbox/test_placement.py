@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import shutil
 from collections import Counter
 
+import pytest
+
 from amqp import Connection
-from configured import TIMEOUT_S, add_keys, configured_cluster, warrenctl
+from configured import TIMEOUT_S, add_keys, configured_cluster, logged, warrenctl
 from own import OwnCluster
 from targets import eventually
 
@@ -131,3 +134,36 @@ def test_leader_transfer_waits_for_the_first_placement(tmp_path):
         api.put("queues", "/", "q", body={"durable": True})
         status, response = api.request("PUT", "queues", "quorum", "/", "q", "leader", body={"node": "node2"}, timeout=TIMEOUT_S)
         assert (status, response.get("leader")) == (200, "node2"), response
+
+
+@pytest.mark.parametrize("disk", ["lost", "returns"])
+def test_retiring_a_lost_shard_restores_health_and_keeps_other_queues(tmp_path, disk):
+    with configured_cluster(tmp_path, 3, shards=3, cluster="replicas = 1") as cluster:
+        shard = str(settled_ring(cluster, 3)["owners"].index("node3"))
+        queues, first = [f"q{number}" for number in range(20)], cluster.nodes[0]
+        with Connection(cluster.amqp(1), timeout=TIMEOUT_S) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            for queue in queues:
+                channel.queue_declare(queue)
+                assert channel.routed("", queue, b"old")
+            lost = [queue for queue in queues if cluster.api(1).get("queues", "/", queue)["members"] == ["node3"]]
+            assert 0 < len(lost) < len(queues)
+            assert "has a leader" in warrenctl(first, "ring", "retire", shard, "--yes").stderr
+
+            cluster.kill(3)
+            if disk == "lost":
+                shutil.rmtree(cluster.nodes[2].folder / "data")
+                cluster.start(3)
+            assert warrenctl(first, "cluster", "health").returncode != 0
+            succeeds(warrenctl(first, "definitions", "export", str(tmp_path / "definitions.json")))
+            succeeds(warrenctl(first, "ring", "retire", shard, "--yes"))
+            if disk == "returns":
+                cluster.start(3)
+                logged(cluster.nodes[2], "shard was retired")
+            assert {each["shard"] for each in settled_ring(cluster, 3)["placements"]} == {0, 1, 2, 3} - {int(shard)}
+            succeeds(warrenctl(first, "definitions", "import", str(tmp_path / "definitions.json")))
+            eventually(lambda: warrenctl(first, "cluster", "health").returncode == 0, TIMEOUT_S, "the cluster is healthy")
+            for queue in queues:
+                assert channel.routed("", queue, b"new")
+                assert channel.bodies(queue) == ([b"new"] if queue in lost else [b"old", b"new"])

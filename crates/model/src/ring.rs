@@ -46,6 +46,8 @@ pub enum RingCommand {
         /// The node that leads whenever it is up and not drained, or `None` to unpin.
         node: Option<NodeId>,
     },
+    /// Deletes a shard's queues, takes the shard out of use, and adds a new one to its pool.
+    Retire(ShardId),
 }
 
 /// The cluster-wide settings of shard placement.
@@ -87,14 +89,19 @@ pub enum Pool {
     General,
     /// The shards of queues that request this number of replicas, which is below the default.
     Reduced(u8),
+    /// The shards that are out of use. Their numbers are never reused, because a lost node could
+    /// return with their data.
+    Retired,
 }
 
 impl Pool {
-    /// Returns the pool's stored form: its replica count, or 0 for the general pool.
+    /// Returns the pool's stored form: its replica count, 0 for the general pool, or 255 for
+    /// retired shards.
     pub fn code(self) -> u8 {
         match self {
             Self::General => 0,
             Self::Reduced(replicas) => replicas,
+            Self::Retired => u8::MAX,
         }
     }
 
@@ -102,6 +109,7 @@ impl Pool {
     pub fn from_code(code: u8) -> Self {
         match code {
             0 => Self::General,
+            u8::MAX => Self::Retired,
             replicas => Self::Reduced(replicas),
         }
     }

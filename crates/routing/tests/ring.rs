@@ -4,7 +4,7 @@
 
 mod world;
 
-use warren_model::command::{ApplyTo, DeclareQueue, Policy, QueueLocation};
+use warren_model::command::{ApplyTo, DeclareQueue, Placement, Policy, QueueLocation};
 use warren_model::ring::{NodeProfile, Pool, RingCommand, RingSettings};
 use warren_model::{Command, CommandOutcome, Definition, NodeId, ShardId};
 use warren_protocol::OwnedValue;
@@ -175,5 +175,34 @@ fn pin_survives_restart_and_replacement_but_not_removal() {
     world.run_ok(Command::NodeForgotten { node: NodeId(9) });
     world.run_ok(Command::NodeUp(replacement));
     assert_eq!(pinned(&world), None);
+    world.assert_consistent();
+}
+
+#[test]
+fn retired_shard_loses_its_queues_and_is_never_used_again() {
+    let (mut world, shard) = (balanced(3), ShardId(0));
+    let place = || Command::PlaceShards {
+        placements: vec![Placement {
+            shard,
+            replicas: vec![NodeId(2)],
+        }],
+    };
+    world.run_ok(place());
+    assert_eq!(declare(&mut world, "lost", None), (0, 3));
+    assert_eq!(declare(&mut world, "kept", Some(1)), (8, 1));
+    world.run_ok(ring(RingCommand::Retire(shard)));
+    assert!(world.table.queue("/", "lost").is_none() && world.table.queue("/", "kept").is_some());
+    assert_eq!(
+        world.table.pools()[&Pool::General],
+        [1, 2, 3, 4, 5, 6, 7, 10].map(ShardId)
+    );
+    assert_eq!(declare(&mut world, "lost", None), (1, 3));
+    world.run_ok(place());
+    assert_eq!(world.table.placement(shard), None);
+    world.run_refused(ring(RingCommand::Retire(shard)));
+    world.run_refused(ring(RingCommand::Pin {
+        shard,
+        node: Some(NodeId(2)),
+    }));
     world.assert_consistent();
 }

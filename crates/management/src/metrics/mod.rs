@@ -486,7 +486,11 @@ fn write_routing_table(out: &mut Exposition, node: &Node) {
         "Placement ring members that are up",
         members,
     );
-    out.gauge("warren_shards", "Shards in the cluster", ownership.shards());
+    out.gauge(
+        "warren_shards",
+        "Shards in the cluster",
+        table.active_shards().count(),
+    );
     out.gauge("warren_shards_owned", "Shards led by this node", owned);
 }
 

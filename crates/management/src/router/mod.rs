@@ -560,6 +560,7 @@ fn metadata_routes() -> Router<Arc<Node>> {
                 .merge(delete(permissions::delete)),
         )
         .route("/api/rebalance/queues", post(replicas::rebalance))
+        .route("/api/ring/shards/{shard}", delete(ring_settings::retire))
         .route("/api/ring/settings/{name}", put(ring_settings::set))
         .route(
             "/api/ring/pins/{shard}",

@@ -113,7 +113,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         put topic-permissions/{vhost}/{user}, delete topic-permissions/{vhost}/{user}, delete topic-permissions/{vhost}/{user}/{exchange},
         put operator-policies/{vhost}/{name}, delete operator-policies/{vhost}/{name}, put vhost-limits/{vhost}/{name},
         delete vhost-limits/{vhost}/{name}, put user-limits/{user}/{name}, delete user-limits/{user}/{name},
-        put ring/settings/{name}, put ring/pins/{shard}, delete ring/pins/{shard},
+        put ring/settings/{name}, put ring/pins/{shard}, delete ring/pins/{shard}, delete ring/shards/{shard},
         post cluster/drain/{node}, post cluster/revive/{node}, post cluster/forget/{node}",
     ),
     // Public routes that need no authentication.

@@ -254,6 +254,9 @@ impl AuditAction {
             RingCommand::SetReplicas(replicas) => set("replicas", replicas.into()),
             RingCommand::SetShardsPerNode(shards) => set("shards-per-node", shards),
             RingCommand::Grow { shards, .. } => set("shards", shards),
+            RingCommand::Retire(shard) => {
+                Self::new("shard.retire", "", &shard.0.to_string(), String::new())
+            }
             RingCommand::Pin { shard, node } => {
                 let action = node.map_or("shard.unpin", |_| "shard.pin");
                 let node = node.map(|node| node.to_string()).unwrap_or_default();

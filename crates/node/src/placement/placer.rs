@@ -10,7 +10,7 @@
 //!
 //! Invariants:
 //! - A shard is bootstrapped once, by the nodes of its first placement.
-//! - A replica is deleted only after the shard leader confirms its removal.
+//! - A replica is deleted only after the shard leader confirms its removal, or the shard is retired.
 //! - A node runs one membership change at a time, which paces replica moves.
 
 use crate::cluster::directory::assignment::preferred_leader;
@@ -107,19 +107,22 @@ impl Placer {
         {
             let table = self.placement.cluster.metadata().table().read();
             for shard in (0..shards).map(ShardId) {
-                let Some(placed) = table.placement(shard) else {
+                let placed = table.placement(shard);
+                // A left-over replica of a retired shard is opened too, because closing deletes it.
+                if placed.is_none() && !table.is_retired(shard) {
                     continue;
-                };
+                }
                 let is_open = self.placement.shards.is_open(shard);
-                let wanted = placed.replicas.contains(&me);
-                let bootstraps =
-                    placed.bootstrap_members.contains(&me) && !self.moved_away.contains(&shard);
-                let is_needed = wanted || bootstraps || left_over.contains(&shard);
+                let wanted = placed.is_some_and(|placed| placed.replicas.contains(&me));
+                let founders = placed
+                    .map(|placed| &placed.bootstrap_members)
+                    .filter(|founders| founders.contains(&me) && !self.moved_away.contains(&shard));
+                let is_needed = wanted || founders.is_some() || left_over.contains(&shard);
                 if is_open || !is_needed {
                     self.placement.inbox.open_failures.clear(shard);
                 }
                 if !is_open && is_needed && !self.is_backing_off(shard) {
-                    to_open.push((shard, bootstraps.then(|| placed.bootstrap_members.clone())));
+                    to_open.push((shard, founders.cloned()));
                 } else if is_open && !wanted {
                     to_close.push(shard);
                 }
@@ -164,11 +167,21 @@ impl Placer {
         };
         // The confirmation is valid only if the log has not grown since the query. A replica that
         // receives entries again has been re-added.
-        if removal == Some(LastLogIndex(status.last_log)) && status.leading.is_none() {
-            tracing::info!(
-                shard = shard.0,
-                "shard replica moved to another node; closing the local replica"
-            );
+        let is_removed = removal == Some(LastLogIndex(status.last_log)) && status.leading.is_none();
+        let is_retired = self
+            .placement
+            .cluster
+            .metadata()
+            .table()
+            .read()
+            .is_retired(shard);
+        if is_removed || is_retired {
+            let cause = if is_retired {
+                "shard was retired"
+            } else {
+                "shard replica moved to another node"
+            };
+            tracing::info!(shard = shard.0, "{cause}; closing the local replica");
             self.placement.shards.close(shard).await;
             self.placement
                 .workers

@@ -85,9 +85,9 @@ impl Planner {
         }
         let grow = || add_shards(&table).map(ring_command);
         // A new cluster has no queues to hand over, so it is planned once, at its full size.
-        match table.placement(ShardId(0)) {
-            None => grow().or_else(|| self.place_shards(&table)),
-            Some(_) => self.place_shards(&table).or_else(grow),
+        match is_unplaced(&table) {
+            true => grow().or_else(|| self.place_shards(&table)),
+            false => self.place_shards(&table).or_else(grow),
         }
     }
 
@@ -121,7 +121,7 @@ impl Planner {
         let config = &self.cluster.local.config;
         let mut others = config.peers.iter().filter(|peer| peer.name != config.name);
         let expected_level = (config.max_feature_level).min(FeatureLevel::BALANCED_PLACEMENT);
-        table.placement(ShardId(0)).is_none()
+        is_unplaced(table)
             && since.elapsed() < BOOTSTRAP_WAIT
             && (table.level() < expected_level
                 || !others.all(|peer| table.nodes().any(|node| node.name == peer.name)))
@@ -150,6 +150,11 @@ impl Planner {
     }
 }
 
+/// Returns whether the cluster has yet to make its first placement.
+fn is_unplaced(table: &Table) -> bool {
+    table.placement(ShardId(0)).is_none() && !table.is_retired(ShardId(0))
+}
+
 /// Returns the command that grows a pool with too few shards for the nodes. It waits until all
 /// nodes are up, because a new shard on a node that is down might not elect a leader.
 fn add_shards(table: &Table) -> Option<RingCommand> {
@@ -164,6 +169,7 @@ fn add_shards(table: &Table) -> Option<RingCommand> {
         let per_node = match pool {
             Pool::General => settings.shards_per_node,
             Pool::Reduced(_) => 1,
+            Pool::Retired => 0,
         };
         let size = members.len() as u16;
         let shards = nodes.saturating_mul(per_node).min(size + room);

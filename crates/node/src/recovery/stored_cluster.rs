@@ -108,7 +108,12 @@ impl StoredCluster {
             cluster.survivors.push((id, other));
         }
         for shard in cluster.metadata.shards() {
-            cluster.read_shard(shard);
+            let is_retired = cluster.table().read().is_retired(shard);
+            if is_retired {
+                cluster.replicas.push(None);
+            } else {
+                cluster.read_shard(shard);
+            }
         }
         Ok(cluster)
     }
@@ -123,7 +128,7 @@ impl StoredCluster {
         &self.survivors[self.metadata_source].1.name
     }
 
-    /// Returns the state of each shard, in order.
+    /// Returns the state of each shard that is not retired, in order.
     pub fn shards(&self) -> &[ShardReport] {
         &self.reports
     }

@@ -89,6 +89,10 @@ impl Table {
         }
         let mut changed = false;
         for Placement { shard, replicas } in placements {
+            // The plan may predate the retirement.
+            if self.is_retired(*shard) {
+                continue;
+            }
             let before = self.placements.get(shard).cloned();
             let bootstrap_members = before.as_ref().map_or_else(
                 || replicas.clone(),

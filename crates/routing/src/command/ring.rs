@@ -1,7 +1,7 @@
 //! Applies the commands that change the inputs of shard placement. Each change advances the ring
 //! epoch, and the metadata leader then plans a new placement.
 //!
-//! Shards are only ever added, and a queue never changes its shard.
+//! A pool never shrinks, and a queue never changes its shard.
 
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::record::{self, ring::RingRecord};
@@ -13,7 +13,7 @@ use warren_model::ring::{
     NodeProfile, Pool, REPLICA_COUNTS, RingCommand, RingSettings, SHARDS_MAX, SHARDS_PER_NODE_MAX,
     WEIGHT_MAX,
 };
-use warren_model::{NodeId, Refusal, ShardId};
+use warren_model::{NodeId, QueueId, Refusal, ShardId};
 
 /// The state before an import, which may create the first shards of a pool.
 pub(crate) struct SavedShards {
@@ -60,6 +60,7 @@ impl Table {
             }
             RingCommand::Grow { pool, shards } => self.grow_pool(pool, shards, applied)?,
             RingCommand::Pin { shard, node } => self.pin(shard, node, applied)?,
+            RingCommand::Retire(shard) => self.retire(shard, applied)?,
         }
         if applied.changes.len() > changes {
             self.ring_changed(applied);
@@ -84,7 +85,7 @@ impl Table {
         }
         let nodes = self.nodes().filter(|n| n.up && !self.is_draining(n.id));
         let nodes = u16::try_from(nodes.count().max(1)).unwrap_or(SHARDS_MAX);
-        // At the shard limit, the queue gets the replicas of the proposed shard.
+        // At the shard limit, the queue goes to the proposed shard or the next active one.
         if !self.pools().contains_key(&pool) && self.grow_pool(pool, nodes, applied).is_ok() {
             self.ring_changed(applied);
         }
@@ -92,7 +93,8 @@ impl Table {
         let emptiest = shards
             .into_iter()
             .min_by_key(|shard| self.queues_in(*shard));
-        QueueLocation::Shard(emptiest.unwrap_or(proposed))
+        let fallback = || self.active_shards().find(|shard| *shard >= proposed);
+        QueueLocation::Shard(emptiest.or_else(fallback).unwrap_or(proposed))
     }
 
     pub(crate) fn save_shards(&self) -> SavedShards {
@@ -113,6 +115,12 @@ impl Table {
     }
 
     pub(crate) fn check_shard_exists(&self, shard: ShardId) -> Result<(), Refusal> {
+        if self.is_retired(shard) {
+            return Err(Refusal::precondition_failed(format!(
+                "shard {} is retired",
+                shard.0
+            )));
+        }
         let shards = self.shard_count();
         if shard.0 < shards {
             return Ok(());
@@ -160,14 +168,49 @@ impl Table {
     ) -> Result<(), Refusal> {
         self.check_shard_exists(shard)?;
         let name = node.map(|node| self.member_name(node)).transpose()?;
-        if name.is_some()
-            && let Some(transferred_to) = self.shard_overrides.remove(&shard)
-        {
-            let value = record::shard_value(transferred_to);
-            self.erase(applied, record::shard_key(shard), &value);
+        if name.is_some() {
+            self.erase_override(shard, applied);
         }
         self.set_shard_options(shard, self.pool_of(shard), name, applied);
         Ok(())
+    }
+
+    fn erase_override(&mut self, shard: ShardId, applied: &mut ApplyOutput) {
+        if let Some(transferred_to) = self.shard_overrides.remove(&shard) {
+            let value = record::shard_value(transferred_to);
+            self.erase(applied, record::shard_key(shard), &value);
+        }
+    }
+
+    /// Deletes the queues in the same command, because clients may declare more at any time.
+    fn retire(&mut self, shard: ShardId, applied: &mut ApplyOutput) -> Result<(), Refusal> {
+        self.check_shard_exists(shard)?;
+        let mut queues: Vec<QueueId> = self.queues_at(QueueLocation::Shard(shard)).collect();
+        queues.sort_unstable();
+        let history = queues.iter().find(|id| self.is_history(**id));
+        if let Some(history) = history.and_then(|id| self.queue_by_id(*id)) {
+            return Err(Refusal::precondition_failed(format!(
+                "shard {} holds the history of exchange '{}' in vhost '{}'; delete that exchange first",
+                shard.0, history.name, history.vhost
+            )));
+        }
+        let pool = self.pool_of(shard);
+        self.grow_pool(pool, self.pool_size(pool) + 1, applied)?;
+        self.delete_queues(&queues, applied);
+        self.erase_override(shard, applied);
+        if let Some(placed) = self.placements.remove(&shard) {
+            self.erase(
+                applied,
+                record::placement_key(shard),
+                &record::placement_value(&placed),
+            );
+        }
+        self.set_shard_options(shard, Pool::Retired, None, applied);
+        Ok(())
+    }
+
+    fn pool_size(&self, pool: Pool) -> u16 {
+        self.pools().get(&pool).map_or(0, Vec::len) as u16
     }
 
     fn grow_pool(
@@ -177,7 +220,7 @@ impl Table {
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         self.initialized_settings()?;
-        let size = self.pools().get(&pool).map_or(0, Vec::len) as u16;
+        let size = self.pool_size(pool);
         let Some((cluster, before)) = self.cluster.filter(|_| size < wanted) else {
             return Ok(());
         };

@@ -38,7 +38,8 @@ impl RingState {
 }
 
 impl Table {
-    /// Returns the number of shards in all pools, which is 0 before the cluster is bootstrapped.
+    /// Returns the number of shards, including retired ones. It is 0 before the cluster is
+    /// bootstrapped.
     pub fn shard_count(&self) -> u16 {
         self.cluster.map_or(0, |(_, shards)| shards)
     }
@@ -65,10 +66,22 @@ impl Table {
         options.map_or(Pool::General, |options| options.pool)
     }
 
-    /// Returns the shards of each pool that has any, in ascending order.
+    /// Returns whether an operator has taken the shard out of use.
+    pub fn is_retired(&self, shard: ShardId) -> bool {
+        self.pool_of(shard) == Pool::Retired
+    }
+
+    /// Returns the shards that are not retired, in ascending order.
+    pub fn active_shards(&self) -> impl Iterator<Item = ShardId> + '_ {
+        (0..self.shard_count())
+            .map(ShardId)
+            .filter(|shard| !self.is_retired(*shard))
+    }
+
+    /// Returns the active shards of each pool that has any, in ascending order.
     pub fn pools(&self) -> BTreeMap<Pool, Vec<ShardId>> {
         let mut pools: BTreeMap<Pool, Vec<ShardId>> = BTreeMap::new();
-        for shard in (0..self.shard_count()).map(ShardId) {
+        for shard in self.active_shards() {
             pools.entry(self.pool_of(shard)).or_default().push(shard);
         }
         pools
@@ -107,6 +120,7 @@ impl Table {
                 replicas
             }
             Pool::Reduced(_) | Pool::General => self.default_replicas(),
+            Pool::Retired => 0,
         };
         self.group_size(shard).max(least.into())
     }

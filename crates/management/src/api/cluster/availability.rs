@@ -23,7 +23,7 @@ pub(crate) struct Availability {
     pub(crate) has_quorum: bool,
     /// The metadata leader.
     pub(crate) leader: Option<NodeId>,
-    /// All shards, indexed by their number.
+    /// The shards that are not retired, in ascending order.
     pub(crate) shards: Vec<ShardAvailability>,
 }
 
@@ -113,6 +113,7 @@ impl Availability {
         let directory = node.queue_leaders(&table);
         let announced = directory.shard_leaders().zip(directory.preferred());
         let shards = (0..).map(ShardId).zip(announced);
+        let shards = shards.filter(|(id, _)| !table.is_retired(*id));
         let shards = shards.map(|(id, (leader, preferred))| {
             let replicas = table.placement(id).map(|placed| placed.replicas.clone());
             let replicas = replicas.unwrap_or_default();

@@ -77,7 +77,8 @@ fn check_shards(cluster: &Availability, findings: &mut Findings) {
              up, but they have not elected a leader."
         );
         let remedy = "An election takes about a second. If this persists, find the shards with \
-             `warrenctl ring show` and read the logs of their nodes.";
+             `warrenctl ring show` and read the logs of their nodes. If their disks are lost, \
+             see `warrenctl ring retire --help`.";
         findings.add(Finding::error(Check::ShardsUnavailable, summary, remedy));
     }
 }

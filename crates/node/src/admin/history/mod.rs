@@ -215,9 +215,10 @@ impl Admin {
             .copied()
             .collect();
         led.sort_unstable();
-        let cluster = self.cluster.metadata().table().read().cluster();
-        let shards = cluster.map_or(0, |(_, shards)| shards);
-        let partial = !collected.unresponsive.is_empty() || !led.into_iter().eq(0..shards);
+        let is_complete = (self.cluster.metadata().table().read().active_shards())
+            .map(|shard| shard.0)
+            .eq(led);
+        let partial = !collected.unresponsive.is_empty() || !is_complete;
         let mut sample = HistorySample::empty(at, partial);
         for (node, reading) in collected.responses {
             reading.add_to(node, &mut sample);

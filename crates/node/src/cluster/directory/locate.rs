@@ -69,7 +69,8 @@ impl Cluster {
     pub(crate) fn queue_leaders(&self, table: &Table) -> LeaderDirectory {
         let assignment = self.assignment(table);
         let leaders = (0..assignment.shards())
-            .map(|shard| self.leaders().get(ShardId(shard)).map(|l| l.node))
+            .map(ShardId)
+            .map(|shard| Some(self.leaders().get(shard)?.node).filter(|_| !table.is_retired(shard)))
             .collect();
         LeaderDirectory {
             assignment,

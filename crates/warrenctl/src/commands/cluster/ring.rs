@@ -72,6 +72,15 @@ pub enum Verb {
         /// Number of the shard.
         shard: u16,
     },
+    /// Replace a shard that has lost its replicas for good, and delete its queues.
+    ///
+    /// The shard must have no leader. Export the definitions first, and import them afterwards to
+    /// restore the queues and their bindings. Their messages are lost.
+    #[command(after_help = "Example: warrenctl ring retire 7 --yes")]
+    Retire {
+        /// Number of the shard.
+        shard: u16,
+    },
     /// Change the default number of replicas, or add shards.
     #[command(after_help = "Example: warrenctl ring set replicas 5 --yes")]
     Set {
@@ -122,6 +131,15 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             None,
             &format!("unpinned shard {shard}"),
         ),
+        Verb::Retire { shard } => {
+            context.confirm(&format!("Retire shard {shard} and delete its queues"))?;
+            context.send_change(
+                Method::Delete,
+                &format!("/api/ring/shards/{shard}"),
+                None,
+                &format!("retired shard {shard}"),
+            )
+        }
         Verb::Set { setting, value } => set(context, *setting, *value),
     }
 }
