@@ -1,0 +1,81 @@
+//! Faults and settings that are added to a fraction of the runs of most families. Each has its own
+//! generator, so that it changes no other draw.
+
+use super::{Options, QUEUE_SEEDS};
+use crate::faults::FaultKind;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+/// This many seeds at the start of each family omit the fault kinds that were added later, so that
+/// they keep their meaning.
+const LEGACY_SEED_COUNT: u64 = 100;
+
+impl Options {
+    /// Adds log corruption, clock jumps and a restored backup, each to a fraction of the runs.
+    pub(super) fn with_newer_faults(mut self) -> Self {
+        if self.seed % QUEUE_SEEDS < LEGACY_SEED_COUNT {
+            return self;
+        }
+        let mut rng = StdRng::seed_from_u64(self.seed ^ 0x1a7e57);
+        let (corrupts, jumps) = (rng.random_bool(0.25), rng.random_bool(0.25));
+        // A run may destroy the data of at most one node.
+        let loses_data =
+            self.kinds.contains(&FaultKind::Wipe) || self.kinds.contains(&FaultKind::Leave);
+        let corruptions =
+            usize::from(corrupts && !loses_data && FaultKind::Corruption.fits(self.nodes));
+        let jumps = if jumps { rng.random_range(1..=8) } else { 0 };
+        for (kind, times) in [
+            (FaultKind::Corruption, corruptions),
+            (FaultKind::Jump, jumps),
+        ] {
+            for _ in 0..times {
+                let (faults, nodes) = (&mut self.faults, self.nodes);
+                if crate::faults::plan_one(&mut rng, faults, kind, nodes, self.work)
+                    && !self.kinds.contains(&kind)
+                {
+                    self.kinds.push(kind);
+                }
+            }
+        }
+        self.with_older_disk()
+    }
+
+    /// Restores an older backup of one node's disk in a fraction of the runs.
+    fn with_older_disk(mut self) -> Self {
+        let mut rng = StdRng::seed_from_u64(self.seed ^ 0x01dd15c);
+        let loses_data = [FaultKind::Wipe, FaultKind::Leave, FaultKind::Corruption]
+            .iter()
+            .any(|kind| self.kinds.contains(kind));
+        let (kind, nodes) = (FaultKind::OlderDisk, self.nodes);
+        if rng.random_bool(0.25)
+            && !loses_data
+            && kind.fits(nodes)
+            && crate::faults::plan_one(&mut rng, &mut self.faults, kind, nodes, self.work)
+        {
+            self.kinds.push(kind);
+        }
+        self
+    }
+
+    /// Gives half of the five-node clusters five replicas per queue. An entry that is on two of
+    /// them may then be either lost or committed.
+    pub(super) fn with_more_replicas(mut self) -> Self {
+        let mut rng = StdRng::seed_from_u64(self.seed ^ 0x5e7);
+        if self.nodes == 5 && self.seed % QUEUE_SEEDS >= LEGACY_SEED_COUNT && rng.random_bool(0.5) {
+            self.replicas = Some(5);
+        }
+        self
+    }
+
+    /// Makes all disks very slow for a while in a fraction of the runs.
+    pub(super) fn with_slow_disks(mut self) -> Self {
+        let mut rng = StdRng::seed_from_u64(self.seed ^ 0x510d);
+        if self.seed % QUEUE_SEEDS >= LEGACY_SEED_COUNT && rng.random_bool(0.2) {
+            let (kind, faults) = (FaultKind::SlowDisks, &mut self.faults);
+            if crate::faults::plan_one(&mut rng, faults, kind, self.nodes, self.work) {
+                self.kinds.push(kind);
+            }
+        }
+        self
+    }
+}

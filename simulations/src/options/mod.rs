@@ -1,0 +1,189 @@
+//! Derives the options of a run from its seed: cluster, network, disks, workloads and faults.
+//!
+//! The seed's range selects a *family* of runs that targets one area, such as metadata or upgrades.
+//! Within a family the simulator uses swarm testing: each run disables some workloads and fault
+//! kinds, because a feature that is always on can hide bugs that appear only without it.
+//!
+//! Existing seeds must keep their meaning. Do not change the order or number of random draws; give
+//! a new option its own generator.
+
+mod draws;
+mod extra_faults;
+mod families;
+mod seeds;
+
+pub(crate) use draws::pick;
+pub use seeds::*;
+
+use crate::faults::{Fault, FaultKind};
+use crate::placement::PLACEMENT_SEEDS;
+use crate::workloads::{ConsumeMode, Workload};
+use std::fmt;
+use std::time::Duration;
+use warren_node::{Settings, ShardLogLimits};
+use warren_transport::RoundTripMax;
+
+/// All parameters of a run, fixed before it starts.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The seed.
+    pub seed: u64,
+    /// Initial number of nodes.
+    pub nodes: usize,
+    /// Number of shards that the cluster is bootstrapped with.
+    pub shards: u16,
+    /// Replicas per queue, or `None` for the default.
+    pub replicas: Option<u32>,
+    /// Minimum and maximum packet latency.
+    pub latency: (Duration, Duration),
+    /// How long a disk takes to sync.
+    pub sync_delay: Duration,
+    /// One workload per client.
+    pub workloads: Vec<Workload>,
+    /// Maximum think time between two operations of a client.
+    pub think: Duration,
+    /// AMQP heartbeat interval in seconds; 0 disables heartbeats.
+    pub heartbeat_s: u16,
+    /// Size limits of the shard logs.
+    pub logs: ShardLogLimits,
+    /// The fraction by which each node's clock runs faster than simulated time.
+    pub drifts: Vec<f64>,
+    /// Probability, per write, that a client drops its connection partway through the write.
+    pub disconnect_probability: f64,
+    /// The modes from which a consumer picks for each connection.
+    pub consume_modes: Vec<ConsumeMode>,
+    /// The per-message processing times, in milliseconds, from which a consumer picks. Slow
+    /// consumers let queues fill up.
+    pub processing_times_ms: Vec<u64>,
+    /// Whether all clients publish to and consume from a single queue.
+    pub one_queue: bool,
+    /// The fault kinds enabled in this run.
+    pub kinds: Vec<FaultKind>,
+    /// The fault schedule, ordered by start time.
+    pub faults: Vec<Fault>,
+    /// Duration of the load and fault phase, measured from when the cluster has formed.
+    pub work: Duration,
+    /// Whether to give the oracle a false fact, to test that it reports a violation.
+    pub sabotage: bool,
+}
+
+impl Options {
+    /// Returns the weight of the `x-consumer-disconnected-timeout` scenario relative to the others.
+    /// It is high because most attempts see no kill, and zero for lower seeds so that they keep
+    /// their meaning.
+    pub(crate) fn lost_node_weight(&self) -> usize {
+        match self.seed {
+            seed if LONG_KILL_SEEDS.contains(&seed) => 100,
+            LOST_NODE_SEEDS.. => 3,
+            ..LOST_NODE_SEEDS => 0,
+        }
+    }
+
+    /// Returns how long a short run continues once the cluster has recovered, or `None` for a
+    /// full-length run. Queue settings need longer, because some of their guarantees hold only in
+    /// steady state.
+    pub(crate) fn time_after_recovery(&self) -> Option<Duration> {
+        match self.seed {
+            SETTINGS_SEEDS..VOTER_SEEDS => Some(Duration::from_secs(9)),
+            SHORT_SEEDS.. => Some(Duration::from_secs(3)),
+            ..SHORT_SEEDS => None,
+        }
+    }
+
+    /// Returns whether nodes treat every start as a possible restore from backup, and so wait for
+    /// all peers.
+    pub(crate) fn awaits_all(&self) -> bool {
+        (BACKUP_SEEDS..CATCH_UP_SEEDS).contains(&self.seed)
+    }
+
+    /// Returns whether the run is a forced recovery, which has its own phases and clients.
+    pub(crate) fn is_disaster(&self) -> bool {
+        DISASTER_SEEDS.contains(&self.seed)
+    }
+
+    /// Returns the rate limit for snapshots. A low one makes a small backlog take many parts and
+    /// several seconds.
+    pub(crate) fn snapshot_bytes_per_second(&self) -> u64 {
+        match self.seed {
+            _ if self.is_disaster() => Settings::default().snapshot_bytes_per_second,
+            seed if MESSAGE_KEY_SEEDS.contains(&seed) => 16 << 20,
+            seed if PLACEMENT_SEEDS.contains(&seed) => {
+                Settings::default().snapshot_bytes_per_second
+            }
+            seed if STREAM_SEEDS.contains(&seed) => 16 << 20,
+            CATCH_UP_SEEDS.. => 256 << 10,
+            ..CATCH_UP_SEEDS => Settings::default().snapshot_bytes_per_second,
+        }
+    }
+
+    /// Returns the smallest round-trip setting that covers the run's latency.
+    pub(crate) fn round_trip_max(&self) -> RoundTripMax {
+        RoundTripMax::from_millis(2 * self.latency.0.as_millis() as u64).unwrap_or_default()
+    }
+
+    /// Returns a node's number of shard threads. They differ within a cluster.
+    pub(crate) fn threads(&self, node: usize) -> usize {
+        [1, 2, 3, 8][(self.seed as usize + node) % 4]
+    }
+
+    /// Returns the number of node hosts: the initial nodes, plus one if a node may join.
+    #[must_use]
+    pub fn hosts(&self) -> usize {
+        self.nodes + usize::from(self.kinds.contains(&FaultKind::Join))
+    }
+}
+
+/// Returns the name of a node, which is also its host name.
+#[must_use]
+pub fn node_name(node: usize) -> String {
+    format!("n{}", node + 1)
+}
+
+impl fmt::Display for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = |names: &mut dyn Iterator<Item = String>| names.collect::<Vec<_>>().join("+");
+        let workloads = names(&mut self.workloads.iter().map(|w| w.name().to_owned()));
+        let kinds = match self.kinds.len() {
+            0 if self.is_disaster() => "a forced recovery".to_owned(),
+            0 => "no faults".to_owned(),
+            _ => format!(
+                "{} faults of {}",
+                self.faults.len(),
+                names(&mut self.kinds.iter().map(|k| k.name().to_owned()))
+            ),
+        };
+        write!(
+            f,
+            "{} node{}, {} shards of {} and {} KiB, packets {:?} to {:?}, syncs {:?}",
+            self.nodes,
+            if self.nodes == 1 { "" } else { "s" },
+            self.shards,
+            self.logs.checkpoint_bytes >> 10,
+            self.logs.log_bytes_max >> 10,
+            self.latency.0,
+            self.latency.1,
+            self.sync_delay
+        )?;
+        if let Some(replicas) = self.replicas {
+            write!(f, ", {replicas} replicas")?;
+        }
+        let drift = self.drifts.iter().copied().fold(0.0, f64::max);
+        if drift > 0.0 {
+            write!(f, ", clock drift up to {:.2} %", drift * 100.0)?;
+        }
+        if self.disconnect_probability > 0.0 {
+            write!(
+                f,
+                ", disconnect probability {}",
+                self.disconnect_probability
+            )?;
+        }
+        if self.consume_modes.contains(&ConsumeMode::NoAck) {
+            write!(f, ", with no-ack consumers")?;
+        }
+        if self.consume_modes.contains(&ConsumeMode::Get) {
+            write!(f, ", with basic.get")?;
+        }
+        write!(f, ", {workloads}, {kinds}")
+    }
+}

@@ -1,0 +1,46 @@
+//! The range of seeds that selects each family of runs.
+
+use std::ops::Range;
+
+/// First seed of the family that targets replicated queues.
+pub const QUEUE_SEEDS: u64 = 1_000_000;
+/// First seed of the family that targets cluster metadata.
+pub const METADATA_SEEDS: u64 = 2_000_000;
+/// First seed of the family that isolates leaders until they are replaced.
+pub const LEADER_SEEDS: u64 = 3_000_000;
+/// First seed of the family that performs rolling upgrades.
+pub const UPGRADE_SEEDS: u64 = 4_000_000;
+/// First seed of the family that counts, purges and deletes queues while they are in use.
+pub const INSPECTION_SEEDS: u64 = 5_000_000;
+/// First seed of the family of short general runs. Several of them fit into the time of one
+/// ordinary run.
+pub const SHORT_SEEDS: u64 = 6_000_000;
+/// First seed of the family of short runs that target queue settings.
+pub const SETTINGS_SEEDS: u64 = 7_000_000;
+/// Seeds of that family from this one on also test `x-consumer-disconnected-timeout`.
+pub(super) const LOST_NODE_SEEDS: u64 = 7_500_000;
+/// Seeds of that family that keep killed nodes down until they are marked down.
+pub(super) const LONG_KILL_SEEDS: Range<u64> = 7_600_000..7_700_000;
+/// First seed of the family of short runs with five voters per shard.
+pub const VOTER_SEEDS: u64 = 8_000_000;
+/// First seed of the family in which log reads miss committed entries. Fresh seeds never come from
+/// this or a later family.
+pub(super) const MISSED_READ_SEEDS: u64 = 9_000_000;
+/// First seed of the family with hundreds of shards. These runs are expensive.
+pub(super) const MANY_SHARD_SEEDS: u64 = 10_000_000;
+/// First seed of the family in which nodes treat every start as a possible restore from backup.
+pub(super) const BACKUP_SEEDS: u64 = 11_000_000;
+/// First seed of the family in which a node catches up on a backlog through a slow snapshot.
+pub(super) const CATCH_UP_SEEDS: u64 = 12_000_000;
+/// The family in which a cluster loses its majority and a new one is forced.
+pub(super) const DISASTER_SEEDS: Range<u64> = 14_000_000..15_000_000;
+/// The family of short runs that target deduplication and history replay.
+pub(super) const MESSAGE_KEY_SEEDS: Range<u64> = 15_000_000..16_000_000;
+/// The family of short runs that target streams.
+pub(super) const STREAM_SEEDS: Range<u64> = 17_000_000..17_500_000;
+/// The seeds of the family whose clients form a consumer group over the stream protocol.
+pub(super) const CONSUMER_GROUP_SEEDS: Range<u64> = 17_500_000..18_000_000;
+/// First seed of the family with round-trip times of 2, 50 and 200 ms.
+pub(super) const SLOW_NETWORK_SEEDS: u64 = 18_000_000;
+/// The seeds of the family in which the nodes that run shovels fail.
+pub(super) const SHOVEL_SEEDS: Range<u64> = 16_000_000..17_000_000;
