@@ -7,13 +7,7 @@ use crate::processes::{self, SeedBatch};
 use anyhow::bail;
 use std::process::Command;
 use std::time::Duration;
-use warren_simulations::options::{
-    INSPECTION_SEEDS, LEADER_SEEDS, METADATA_SEEDS, QUEUE_SEEDS, SETTINGS_SEEDS, SHORT_SEEDS,
-    UPGRADE_SEEDS, VOTER_SEEDS,
-};
-
-/// Width of the seed range for each family of short runs, equal to that of the other families.
-const FAMILY_SIZE: u64 = 1_000_000;
+use warren_simulations::options::FRESH_FAMILIES;
 
 /// The revision of the checked-out commit.
 pub(crate) const HEAD: &str = "HEAD";
@@ -65,22 +59,11 @@ impl Iterator for CommitRng {
     }
 }
 
-/// Returns an endless sequence of seeds for a commit. It cycles through the seed families: general,
-/// queues, metadata, leaders, upgrades, inspections, short, queue settings and five voters.
+/// Returns an endless sequence of seeds for a commit. It cycles through the seed families.
 pub(crate) fn seeds(id: &str) -> impl Iterator<Item = u64> + Send + use<> {
     CommitRng::new(id)
-        .enumerate()
-        .map(|(position, number)| match position % 9 {
-            0 => number % QUEUE_SEEDS,
-            1 => QUEUE_SEEDS + number % (METADATA_SEEDS - QUEUE_SEEDS),
-            2 => METADATA_SEEDS + number % (LEADER_SEEDS - METADATA_SEEDS),
-            3 => LEADER_SEEDS + number % (UPGRADE_SEEDS - LEADER_SEEDS),
-            4 => UPGRADE_SEEDS + number % (INSPECTION_SEEDS - UPGRADE_SEEDS),
-            5 => INSPECTION_SEEDS + number % (SHORT_SEEDS - INSPECTION_SEEDS),
-            6 => SHORT_SEEDS + number % FAMILY_SIZE,
-            7 => SETTINGS_SEEDS + number % FAMILY_SIZE,
-            _ => VOTER_SEEDS + number % FAMILY_SIZE,
-        })
+        .zip(FRESH_FAMILIES.into_iter().cycle())
+        .map(|(number, family)| family.start + number % (family.end - family.start))
 }
 
 /// Runs a commit's seeds until `limit` of wall-clock time has passed or `count` seeds have run.
@@ -109,21 +92,17 @@ mod tests {
 
     #[test]
     fn seeds_depend_only_on_commit_and_cover_all_families() {
-        let of = |id: &str| seeds(id).take(18).collect::<Vec<_>>();
+        let of = |id: &str| seeds(id).take(38).collect::<Vec<_>>();
         let one = of("f639f76");
         assert_eq!(one, of("f639f76"));
         assert_ne!(one, of("f639f77"));
-        for position in [0, 9] {
-            assert!(one[position] < QUEUE_SEEDS);
-            assert!((QUEUE_SEEDS..METADATA_SEEDS).contains(&one[position + 1]));
-            assert!((METADATA_SEEDS..LEADER_SEEDS).contains(&one[position + 2]));
-            assert!((LEADER_SEEDS..UPGRADE_SEEDS).contains(&one[position + 3]));
-            assert!((UPGRADE_SEEDS..INSPECTION_SEEDS).contains(&one[position + 4]));
-            assert!((INSPECTION_SEEDS..SHORT_SEEDS).contains(&one[position + 5]));
-            assert!((SHORT_SEEDS..SHORT_SEEDS + FAMILY_SIZE).contains(&one[position + 6]));
-            assert!((SETTINGS_SEEDS..VOTER_SEEDS).contains(&one[position + 7]));
-            assert!(one[position + 8] >= VOTER_SEEDS);
+        for round in one.chunks(19) {
+            let millions: Vec<u64> = round.iter().map(|seed| seed / 1_000_000).collect();
+            assert_eq!(
+                millions,
+                Vec::from_iter((0..=8).chain(11..=17).chain(17..=19))
+            );
         }
-        assert_ne!(one[0], one[9]);
+        assert_ne!(one[0], one[19]);
     }
 }

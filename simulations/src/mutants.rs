@@ -143,6 +143,15 @@ fn select_mutants(
     if mutants.is_empty() {
         bail!("unknown mutant '{}'", only.unwrap_or_default());
     }
+    if only.is_none() {
+        let has_no_seed = |mutant: &mut Mutant| known.get(mutant.name()).is_some_and(Vec::is_empty);
+        for mutant in mutants.extract_if(.., has_no_seed) {
+            println!(
+                "{:<26} not simulated; see mutants.txt for its unit test",
+                mutant.name()
+            );
+        }
+    }
     if let Some((few, revision)) = &search.few {
         let id = fresh::resolve_commit(revision)?;
         println!("testing {few} mutants chosen from commit {id}");

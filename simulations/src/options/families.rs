@@ -54,6 +54,7 @@ impl Options {
         let options = match seed {
             _ if DISASTER_SEEDS.contains(&seed) => return Self::disaster_run(seed, work),
             seed if STREAM_SEEDS.contains(&seed) => Self::stream_run(seed, work),
+            _ if POWER_LOSS_SEEDS.contains(&seed) => return Self::power_loss_run(seed, work),
             SLOW_NETWORK_SEEDS.. => return Self::slow_network_run(seed, work),
             seed if MESSAGE_KEY_SEEDS.contains(&seed) => Self::message_key_run(seed, work),
             seed if SHOVEL_SEEDS.contains(&seed) => return Self::shovel_run(seed, work),
@@ -398,6 +399,22 @@ impl Options {
             ..Self::bench(seed, work.unwrap_or(Duration::from_secs(20)))
         };
         options.use_sequential_faults(FaultKind::Kill);
+        options
+    }
+
+    /// A run in which the only node loses power while it syncs. No replica can hide a confirm that
+    /// was sent too early.
+    fn power_loss_run(seed: u64, work: Option<Duration>) -> Self {
+        let mut options = Self {
+            nodes: 1,
+            sync_delay: Duration::from_millis(40),
+            workloads: vec![Workload::Publish, Workload::Consume],
+            think: Duration::from_millis(20),
+            consume_modes: vec![ConsumeMode::ManualAck],
+            processing_times_ms: vec![50],
+            ..Self::queue_run(seed, Some(work.unwrap_or(Duration::from_secs(16))))
+        };
+        options.use_sequential_faults(FaultKind::PowerLoss);
         options
     }
 

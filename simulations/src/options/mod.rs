@@ -116,6 +116,11 @@ impl Options {
         }
     }
 
+    /// Returns the length at which a shovel's destination refuses messages, if it does.
+    pub(crate) fn shovel_destination_length(&self) -> Option<i64> {
+        FULL_DESTINATION_SEEDS.contains(&self.seed).then_some(150)
+    }
+
     /// Returns the smallest round-trip setting that covers the run's latency.
     pub(crate) fn round_trip_max(&self) -> RoundTripMax {
         RoundTripMax::from_millis(2 * self.latency.0.as_millis() as u64).unwrap_or_default()

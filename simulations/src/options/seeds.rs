@@ -1,5 +1,6 @@
 //! The range of seeds that selects each family of runs.
 
+use crate::placement::PLACEMENT_SEEDS;
 use std::ops::Range;
 
 /// First seed of the family that targets replicated queues.
@@ -23,8 +24,7 @@ pub(super) const LOST_NODE_SEEDS: u64 = 7_500_000;
 pub(super) const LONG_KILL_SEEDS: Range<u64> = 7_600_000..7_700_000;
 /// First seed of the family of short runs with five voters per shard.
 pub const VOTER_SEEDS: u64 = 8_000_000;
-/// First seed of the family in which log reads miss committed entries. Fresh seeds never come from
-/// this or a later family.
+/// First seed of the family in which log reads miss committed entries.
 pub(super) const MISSED_READ_SEEDS: u64 = 9_000_000;
 /// First seed of the family with hundreds of shards. These runs are expensive.
 pub(super) const MANY_SHARD_SEEDS: u64 = 10_000_000;
@@ -44,3 +44,31 @@ pub(super) const CONSUMER_GROUP_SEEDS: Range<u64> = 17_500_000..18_000_000;
 pub(super) const SLOW_NETWORK_SEEDS: u64 = 18_000_000;
 /// The seeds of the family in which the nodes that run shovels fail.
 pub(super) const SHOVEL_SEEDS: Range<u64> = 16_000_000..17_000_000;
+/// Seeds of that family in which a shovel's destination is full and refuses messages.
+pub(super) const FULL_DESTINATION_SEEDS: Range<u64> = 16_500_000..17_000_000;
+/// The family in which a single node with a slow disk loses power.
+pub(super) const POWER_LOSS_SEEDS: Range<u64> = 19_000_000..20_000_000;
+
+/// The families from which fresh seeds come, in turn. The two others each reproduce one scenario,
+/// which their pinned seeds cover.
+pub const FRESH_FAMILIES: [Range<u64>; 19] = [
+    0..QUEUE_SEEDS,
+    QUEUE_SEEDS..METADATA_SEEDS,
+    METADATA_SEEDS..LEADER_SEEDS,
+    LEADER_SEEDS..UPGRADE_SEEDS,
+    UPGRADE_SEEDS..INSPECTION_SEEDS,
+    INSPECTION_SEEDS..SHORT_SEEDS,
+    SHORT_SEEDS..SETTINGS_SEEDS,
+    SETTINGS_SEEDS..VOTER_SEEDS,
+    VOTER_SEEDS..MISSED_READ_SEEDS,
+    BACKUP_SEEDS..CATCH_UP_SEEDS,
+    CATCH_UP_SEEDS..PLACEMENT_SEEDS.start,
+    PLACEMENT_SEEDS,
+    DISASTER_SEEDS,
+    MESSAGE_KEY_SEEDS,
+    SHOVEL_SEEDS,
+    STREAM_SEEDS,
+    CONSUMER_GROUP_SEEDS,
+    SLOW_NETWORK_SEEDS..POWER_LOSS_SEEDS.start,
+    POWER_LOSS_SEEDS,
+];

@@ -81,8 +81,13 @@ async fn start(
     source: &str,
 ) -> Result<(), ClientError> {
     client.declare_with(source, &OwnedTable::new()).await?;
+    let mut arguments = OwnedTable::new();
+    if let Some(length) = ctx.shovel_destination_length {
+        arguments.put("x-max-length", length);
+        arguments.put("x-overflow", "reject-publish");
+    }
     client
-        .declare_with(&destination_of(source), &OwnedTable::new())
+        .declare_with(&destination_of(source), &arguments)
         .await?;
     operate(
         &ctx.cluster,
