@@ -12,7 +12,7 @@
 use crate::identity::CertificateIdentity;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{
-    RootCertStore,
+    CipherSuite, RootCertStore,
     client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier},
     crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
@@ -124,7 +124,13 @@ impl Tls {
     }
 
     fn build(certificate: &Pem, key: &Pem, ca: &Pem) -> Result<Tls, TlsError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut provider = rustls::crypto::ring::default_provider();
+        // Every replicated byte is encrypted once per follower. AES-128 is faster than AES-256, and
+        // as strong as the key exchange.
+        provider
+            .cipher_suites
+            .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+        let provider = Arc::new(provider);
         let chain = certificate.certificates("a node's certificate, with its intermediates")?;
         let private = PrivateKeyDer::from_pem_slice(&key.bytes)
             .map_err(|e| key.content_error("a private key", e))?;
