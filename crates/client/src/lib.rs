@@ -4,7 +4,7 @@
 //! [`request`] module builds methods, and [`Assembler`] turns incoming frames into [`Event`]s.
 //! These parts use no I/O, clock or randomness, so the simulator and the crash test can drive them
 //! over their own sockets. [`Connection`] drives them over a blocking TCP socket.
-//! [`stream`] has the frames of the stream protocol.
+//! [`stream`] has the same for the stream protocol.
 //!
 //! This crate may depend only on `warren-protocol`. It shares that codec with the server, so only
 //! the black-box tests can detect encoding bugs.

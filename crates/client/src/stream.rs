@@ -1,6 +1,10 @@
 //! The frames that a minimal client of the stream protocol sends and receives. The client has one
 //! publisher and one subscription, and one request in flight.
 
+mod connection;
+
+pub use connection::{StreamConnection, StreamError};
+
 /// The response code for success.
 pub const OK: u16 = 1;
 /// The response code for a stream that exists.
@@ -45,6 +49,7 @@ pub struct Messages<'a>(&'a [u8]);
 impl<'a> Iterator for Messages<'a> {
     type Item = &'a [u8];
 
+    #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         let len = u32::from_be_bytes(take(&mut self.0).ok()?);
         self.0.split_off(..len as usize)?.get(8..)
@@ -126,7 +131,12 @@ pub fn create_super_stream(name: &str, partitions: &[&str]) -> Vec<u8> {
 
 /// Returns the request that declares the publisher, without deduplication.
 pub fn declare_publisher(stream: &str) -> Vec<u8> {
-    request(1, &[&[0], &text(""), &text(stream)])
+    declare_named_publisher(stream, "")
+}
+
+/// Returns the request that declares the publisher, whose messages are deduplicated under `name`.
+pub fn declare_named_publisher(stream: &str, name: &str) -> Vec<u8> {
+    request(1, &[&[0], &text(name), &text(stream)])
 }
 
 /// Appends a frame with one message for each publishing id. A body has `size` bytes, at least 8,
@@ -145,6 +155,12 @@ pub fn publish(out: &mut Vec<u8>, ids: std::ops::Range<u64>, size: usize) {
         out.extend(id.to_be_bytes());
         out.resize(out.len() + size - 8, 0);
     }
+}
+
+/// Returns the publishing id in a body that [`publish`] has encoded.
+#[inline]
+pub fn id_of(body: &[u8]) -> Option<u64> {
+    body.first_chunk().copied().map(u64::from_be_bytes)
 }
 
 /// Returns the request that subscribes at the first message.

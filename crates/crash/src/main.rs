@@ -6,12 +6,12 @@
 //! [`publisher`]s and [`consumer`]s connect to every node, with one thread and one connection each,
 //! while the [`scheduler`] module injects the [`faults`] derived from the seed. After the cluster
 //! has recovered and the queues are drained, the [`checker`] analyses the recorded [`history`], and
-//! [`report`] prints the result. Each node also has a [`stream`] client.
+//! [`report`] prints the result. The [`stream`] clients run beside the others.
 //!
 //! Invariants:
 //!
 //! - The checker is pure. It sees only the recorded history and never queries the broker.
-//! - Clients never publish a message twice, so every duplicate was created by the broker.
+//! - Only a deduplicated publisher sends a message twice, so every duplicate is the broker's fault.
 //! - One node is faulted at a time, except for overlapping faults (see [`faults`]). A majority is
 //!   therefore always available or recovering.
 //! - Every wait has a timeout, and exceeding it is a finding. No process outlives the test (see

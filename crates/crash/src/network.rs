@@ -28,6 +28,8 @@ pub const NODES: usize = 3;
 pub struct Addresses {
     /// AMQP listener.
     pub amqp: SocketAddr,
+    /// Stream protocol listener.
+    pub stream: SocketAddr,
     /// HTTP API listener.
     pub http: SocketAddr,
     /// Listener for peer links.
@@ -86,12 +88,13 @@ impl Network {
                 tcp.push(listener);
                 Ok(address)
             };
-            let (amqp, http) = (listener()?, listener()?);
+            let (amqp, stream, http) = (listener()?, listener()?, listener()?);
             let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
             let cluster = socket.local_addr()?;
             udp.push(socket);
             nodes.push(Addresses {
                 amqp,
+                stream,
                 http,
                 cluster,
             });
@@ -109,6 +112,7 @@ impl Network {
                 };
                 Addresses {
                     amqp: at(1, 5672),
+                    stream: at(1, 5552),
                     http: at(1, 15672),
                     cluster: at(0, 7671),
                 }

@@ -72,10 +72,12 @@ impl Nodes {
         };
         Ok(format!(
             "[node]\nname = \"{own}\"\n\n[amqp]\nlisten = \"{}\"\n\n[http]\nlisten = \"{}\"\n\n\
+             [stream]\nlisten = \"{}\"\n\n\
              [cluster]\nname = \"crash\"\nlisten = \"{}\"\npeers = [{}]\n\n\
              [limits]\nloopback_users = []\n\n[tls]\nca = {}\ncertificate = {}\nkey = {}\n",
             at.amqp,
             at.http,
+            at.stream,
             at.cluster,
             peers.join(", "),
             file("ca.pem")?,

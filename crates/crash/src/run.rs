@@ -23,7 +23,7 @@ use crate::publisher::Publisher;
 use crate::report::Report;
 use crate::scheduler::FaultScheduler;
 use crate::shared::{Phase, RoundState, micros};
-use crate::stream::StreamClient;
+use crate::stream;
 use warren_test_support::Interrupt;
 
 /// Maximum duration of a round.
@@ -175,15 +175,9 @@ impl Round<'_> {
                 let publisher = Publisher::new(shared, number as u16, node, address, seed);
                 publishers.push(scope.spawn(|| publisher.run()));
             }
-            let streams = (0..NODES).map(|number| {
-                let (node, address) = address(scheduler, number);
-                let (client, hang_limit) = (
-                    StreamClient::new(shared, node, address),
-                    self.cli.hang_limit,
-                );
-                scope.spawn(move || client.run(hang_limit))
-            });
-            let streams: Vec<_> = streams.collect();
+            let nodes = std::array::from_fn(|node| scheduler.nodes.network().addresses(node));
+            let hang_limit = self.cli.hang_limit;
+            let streams = scope.spawn(move || stream::run(shared, nodes, hang_limit));
             let result = scheduler.round(shared, until);
             if result.is_err() {
                 scheduler.kill_all();
@@ -198,10 +192,7 @@ impl Round<'_> {
                 .into_iter()
                 .map(|client| client.join().map_err(failed))
                 .collect::<Result<_>>()?;
-            let mut findings = Findings::default();
-            for client in streams {
-                findings.merge(client.join().map_err(failed)?);
-            }
+            let findings = streams.join().map_err(failed)?;
             result.map(|()| (publishers, consumers, findings))
         })
     }

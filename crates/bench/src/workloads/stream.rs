@@ -1,14 +1,13 @@
 //! `warren-bench stream`: fills a stream over the stream protocol, and optionally replays it over
 //! that protocol or over AMQP. A replay checks that every message arrives once and in order.
 
-use std::io::Write as _;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
-use warren_client::stream::{self, Frame};
-use warren_client::{ReceiveBuffer, request};
+use warren_client::request;
+use warren_client::stream::{self, StreamConnection};
 use warren_protocol::{BasicConsume, FrameKind, Method, OwnedTable, Table, parse_frame};
 
 use crate::cli::StreamOptions;
@@ -41,13 +40,13 @@ pub enum StreamPhase {
 
 /// Runs the benchmark and returns the messages per second of the measured phase.
 pub fn run(options: &StreamOptions) -> Result<f64> {
-    let mut admin = StreamConnection::open(options)?;
+    let mut admin = connect(options)?;
     // An interrupted run may have left the stream behind.
     admin.request(&stream::delete(STREAM))?;
     admin.require(&stream::create(STREAM), "create the stream")?;
     let rate = measure(options);
     let deleted = admin.require(&stream::delete(STREAM), "delete the stream");
-    rate.and_then(|rate| deleted.map(|()| rate))
+    rate.and_then(|rate| Ok(deleted.map(|()| rate)?))
 }
 
 fn measure(options: &StreamOptions) -> Result<f64> {
@@ -63,7 +62,7 @@ fn measure(options: &StreamOptions) -> Result<f64> {
 /// Publishes until a limit is reached. Returns the number of messages, and the time until the last
 /// was confirmed.
 fn publish(options: &StreamOptions) -> Result<(u64, Duration)> {
-    let mut producer = StreamConnection::open(options)?;
+    let mut producer = connect(options)?;
     producer.require(&stream::declare_publisher(STREAM), "declare a publisher")?;
     let size = u64::from(options.size);
     let batch = u64::from(options.batch).min(FRAME_BYTES_MAX / (size + 20));
@@ -74,16 +73,11 @@ fn publish(options: &StreamOptions) -> Result<(u64, Duration)> {
         while sent < total && sent - confirmed < u64::from(options.window) {
             let end = total.min(sent + batch);
             stream::publish(&mut out, sent..end, size as usize);
-            producer.socket.write_all(&out)?;
+            producer.send(&out)?;
             out.clear();
             sent = end;
         }
-        producer.receive(|frame| {
-            if let Frame::Confirmed(entries) = frame {
-                confirmed += u64::from(entries);
-            }
-            Ok(())
-        })?;
+        confirmed += producer.receive_confirms()?;
         if started.elapsed().as_secs() >= options.seconds.into() {
             total = sent;
         }
@@ -92,19 +86,17 @@ fn publish(options: &StreamOptions) -> Result<(u64, Duration)> {
 }
 
 fn replay(options: &StreamOptions, messages: u64) -> Result<Duration> {
-    let mut consumer = StreamConnection::open(options)?;
+    let mut consumer = connect(options)?;
     let (started, mut next) = (Instant::now(), 0);
     consumer.require(&stream::subscribe(STREAM, CREDIT, &[]), "subscribe")?;
     while next < messages {
-        let mut chunks = 0;
-        consumer.receive(|frame| {
-            let Frame::Chunk(mut bodies) = frame else {
-                return Ok(());
-            };
-            chunks += 1;
-            bodies.try_for_each(|body| check_order(body, &mut next))
+        let mut order = Ok(());
+        consumer.receive_messages(|body| {
+            if order.is_ok() {
+                order = check_order(body, &mut next);
+            }
         })?;
-        consumer.socket.write_all(&stream::credit(chunks))?;
+        order?;
     }
     Ok(started.elapsed())
 }
@@ -149,7 +141,7 @@ fn replay_over_amqp(target: &Target, messages: u64) -> Result<Duration> {
 }
 
 fn check_order(body: &[u8], next: &mut u64) -> Result<()> {
-    let id = body.first_chunk().map(|id| u64::from_be_bytes(*id));
+    let id = stream::id_of(body);
     ensure!(
         id == Some(*next),
         "expected message {next}, but received {id:?}"
@@ -158,77 +150,14 @@ fn check_order(body: &[u8], next: &mut u64) -> Result<()> {
     Ok(())
 }
 
-/// A blocking connection of the stream protocol.
-struct StreamConnection {
-    socket: TcpStream,
-    input: ReceiveBuffer,
-}
-
-impl StreamConnection {
-    fn open(options: &StreamOptions) -> Result<Self> {
-        let target = &options.urls.url[0];
-        let by_convention = target.address.port().saturating_sub(PORT_DISTANCE);
-        let port = options.stream_port.unwrap_or(by_convention);
-        let address = SocketAddr::new(target.address.ip(), port);
-        let socket = TcpStream::connect_timeout(&address, TIMEOUT)
-            .with_context(|| format!("failed to connect to the stream listener at {address}"))?;
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(TIMEOUT))?;
-        socket.set_write_timeout(Some(TIMEOUT))?;
-        let input = ReceiveBuffer::default();
-        let mut connection = Self { socket, input };
-        for request in stream::handshake(&target.user, &target.password, &target.vhost) {
-            connection.require(&request, "open a connection")?;
-        }
-        Ok(connection)
-    }
-
-    fn require(&mut self, request: &[u8], action: &str) -> Result<()> {
-        let code = self.request(request)?;
-        ensure!(
-            code == stream::OK,
-            "failed to {action}: response code {code}"
-        );
-        Ok(())
-    }
-
-    /// Sends a request and returns the code of its response. Later frames stay in the buffer.
-    fn request(&mut self, request: &[u8]) -> Result<u16> {
-        self.socket.write_all(request)?;
-        loop {
-            let Some((frame, size)) = stream::parse(self.input.unread())? else {
-                self.fill()?;
-                continue;
-            };
-            let code = if let Frame::Response(code) = frame {
-                Some(code)
-            } else {
-                None
-            };
-            self.input.consume(size);
-            if let Some(code) = code {
-                return Ok(code);
-            }
-        }
-    }
-
-    /// Waits for a frame, and passes all complete frames to `handle`.
-    fn receive(&mut self, mut handle: impl FnMut(Frame<'_>) -> Result<()>) -> Result<()> {
-        while stream::parse(self.input.unread())?.is_none() {
-            self.fill()?;
-        }
-        while let Some((frame, size)) = stream::parse(self.input.unread())? {
-            if matches!(frame, Frame::Refused | Frame::Ended) {
-                bail!("the broker refused a message or withdrew the stream");
-            }
-            handle(frame)?;
-            self.input.consume(size);
-        }
-        Ok(())
-    }
-
-    fn fill(&mut self) -> Result<()> {
-        let read = self.input.fill(&mut self.socket)?;
-        read.map(drop).context("the broker did not respond in time")
-    }
+fn connect(options: &StreamOptions) -> Result<StreamConnection> {
+    let target = &options.urls.url[0];
+    let by_convention = target.address.port().saturating_sub(PORT_DISTANCE);
+    let address = SocketAddr::new(
+        target.address.ip(),
+        options.stream_port.unwrap_or(by_convention),
+    );
+    let handshake = stream::handshake(&target.user, &target.password, &target.vhost);
+    StreamConnection::open(address, &handshake, TIMEOUT)
+        .with_context(|| format!("failed to connect to the stream listener at {address}"))
 }

@@ -14,6 +14,7 @@
 
 mod connections;
 mod finding;
+mod group;
 mod messages;
 mod order;
 mod stalls;
@@ -24,6 +25,7 @@ mod testing;
 mod tests;
 
 pub use finding::{FindingClass, Findings};
+pub use group::GroupTurns;
 pub use stalls::{Stall, percentile};
 pub use stream::StreamLedger;
 

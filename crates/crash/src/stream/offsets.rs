@@ -1,5 +1,5 @@
-//! The crash test's stream client. It publishes to a stream of its own and reads along, through one
-//! node. At the end of the round, it replays the whole stream.
+//! An AMQP client that publishes to a stream of its own and reads along, through one node. At the
+//! end of the round, it replays the whole stream.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use warren_client::{Delivery, Event, request};
 use warren_protocol::{BasicConsume, Properties, TableBuilder, Value};
 
+use super::{PUBLISH_INTERVAL, RETRY_INTERVAL};
 use crate::body::Stamp;
 use crate::checker::{FindingClass, Findings, StreamLedger};
 use crate::connection::{AmqpConnection, ConnectionError};
@@ -17,10 +18,6 @@ const OFFSET: &str = "x-stream-offset";
 const BODY_LEN: usize = 1000;
 /// Maximum unconfirmed publishes, and the prefetch count.
 const WINDOW: u16 = 256;
-/// Time between publishes.
-const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
-/// Delay between connection attempts.
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A client that stays with one node and reconnects after failures.
 pub struct StreamClient<'a> {
