@@ -5,7 +5,7 @@
 //! the blocks that it touches, and detects a block that belongs elsewhere.
 
 use std::fs::{self, File};
-use std::io::{self, BufWriter, ErrorKind, Write as _};
+use std::io::{self, ErrorKind, IoSlice, Write as _};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,8 @@ const CHUNKS_DIR: &str = "chunks";
 const BLOCK_BYTES: usize = 4096;
 const CHECKSUM_BYTES: usize = 4;
 const CONTENTS_BYTES: usize = BLOCK_BYTES - CHECKSUM_BYTES;
-const WRITE_BUFFER_BYTES: usize = 256 << 10;
+/// Few enough to stay in the CPU's cache between their checksums and their write.
+const BLOCKS_PER_WRITE: usize = 64;
 
 impl ChunkStore for SharedEngine {
     fn put_chunk(&self, id: ChunkId, contents: Bytes) -> Result<(), StorageError> {
@@ -83,16 +84,36 @@ fn write(root: &Path, id: ChunkId, contents: &[u8]) -> io::Result<()> {
     let dir = shard_dir(root, id.shard);
     fs::create_dir_all(&dir)?;
     let file = File::create(file_path(root, id))?;
-    let mut out = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &file);
-    for (number, block) in (0..).zip(contents.chunks(CONTENTS_BYTES)) {
-        out.write_all(block)?;
-        out.write_all(&checksum(id, number, block))?;
+    let pieces = contents.chunks(BLOCKS_PER_WRITE * CONTENTS_BYTES);
+    for (first, piece) in (0..).step_by(BLOCKS_PER_WRITE).zip(pieces) {
+        write_blocks(&file, id, first, piece)?;
     }
-    out.flush()?;
     file.sync_data()?;
     // The parents may have been created by a process that ended before it synced them. Syncing an
     // unchanged directory is cheap.
     (dir.ancestors().take(3)).try_for_each(|dir| File::open(dir.join("."))?.sync_all())
+}
+
+/// Writes `contents` as blocks numbered from `first`, without copying it.
+fn write_blocks(mut file: &File, id: ChunkId, first: u64, contents: &[u8]) -> io::Result<()> {
+    let blocks = (first..).zip(contents.chunks(CONTENTS_BYTES));
+    let blocks: Vec<_> = blocks
+        .map(|(number, block)| (block, checksum(id, number, block)))
+        .collect();
+    let slices = blocks
+        .iter()
+        .flat_map(|(block, checksum)| [IoSlice::new(block), IoSlice::new(checksum)]);
+    let mut slices: Vec<_> = slices.collect();
+    let mut rest = &mut slices[..];
+    while !rest.is_empty() {
+        match file.write_vectored(rest) {
+            Ok(0) => return Err(ErrorKind::WriteZero.into()),
+            Ok(bytes) => IoSlice::advance_slices(&mut rest, bytes),
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 fn read(path: &Path, id: ChunkId, range: Range<u64>) -> io::Result<Bytes> {

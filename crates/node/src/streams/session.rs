@@ -9,6 +9,9 @@ use warren_model::stream::{Amqp10Entry, StreamFilter, StreamStart};
 use warren_model::{QueueRef, SessionId};
 use warren_queue::stream::{StreamQuery, StreamRequest, StreamResponse};
 
+/// The most that a record adds to the variable parts of its entry.
+const RECORD_OVERHEAD: usize = 30;
+
 /// Entries to append to a stream together.
 #[derive(Debug, Default)]
 pub struct StreamAppend {
@@ -18,6 +21,14 @@ pub struct StreamAppend {
 }
 
 impl StreamAppend {
+    /// Reserves room for `entries` entries whose data, filter values and references take `bytes`.
+    pub fn with_capacity(entries: usize, bytes: usize) -> Self {
+        Self {
+            block: Vec::with_capacity(bytes + entries * RECORD_OVERHEAD),
+            ends: Vec::with_capacity(entries),
+        }
+    }
+
     /// Adds an entry.
     #[inline]
     pub fn push(&mut self, entry: &Amqp10Entry<'_>) {

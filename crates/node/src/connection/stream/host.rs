@@ -518,7 +518,10 @@ impl Host for StreamHost {
         reference: &str,
         entries: &[PublishedEntry<'_>],
     ) {
-        let mut append = StreamAppend::default();
+        let sizes = entries
+            .iter()
+            .map(|entry| entry.data.len() + entry.filter_value.len() + reference.len());
+        let mut append = StreamAppend::with_capacity(entries.len(), sizes.sum());
         for entry in entries {
             append.push(&Amqp10Entry {
                 data: entry.data,
