@@ -97,10 +97,11 @@ def test_deletion_ends_publishers_and_subscriptions(connect, producer):
 
 
 def test_named_publisher_is_deduplicated_and_offsets_are_stored(connect, producer):
-    for node, ids in [(1, [0, 5]), (2, [5, 3, 6])]:
+    for node, ids, confirms in [(1, [0, 5], [0, 5]), (2, [5, 3, 6], [5, 6, 3])]:
         client = connect(node)
         assert client.declare_publisher("s", "orders") == OK
-        client.publish([b"%d" % id for id in ids], ids)
+        client.send_entries([sized(b"%d" % id) for id in ids], ids)
+        client.wait_for_confirms(confirms)
     consumer = connect(3)
     assert consumer.query(protocol.QUERY_SEQUENCE, "s", "orders") == (OK, 6)
     assert consumer.subscribe("s") == OK

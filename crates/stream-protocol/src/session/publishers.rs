@@ -172,12 +172,14 @@ impl Session {
         publisher.confirmed += confirmed.len() as u64;
         publisher.errored += refused.len() as u64;
         self.publishers.totals.1 += confirmed.len() as u64;
-        if !confirmed.is_empty() {
-            let mut frame = FrameWriter::new(&mut self.out, key::PUBLISH_CONFIRM);
-            frame.u8(batch.publisher).array(&confirmed, |frame, id| {
-                frame.u64(*id);
-            });
-        }
+        // Like RabbitMQ, confirm a frame's duplicates separately. The Rust client stops reading a
+        // frame at an id that occurs twice.
+        let repeated = match publisher.reference.is_empty() {
+            true => Vec::new(),
+            false => take_repeated(&mut confirmed),
+        };
+        write_confirms(&mut self.out, batch.publisher, &confirmed);
+        write_confirms(&mut self.out, batch.publisher, &repeated);
         let code = result.err().unwrap_or(ResponseCode::StreamUnavailable);
         write_errors(&mut self.out, batch.publisher, &refused, code);
     }
@@ -215,6 +217,26 @@ fn is_valid(entry: &PublishedEntry<'_>, message_max: u64, cost: &mut usize) -> b
 
 fn publishing_ids(entries: &[PublishedEntry<'_>]) -> Vec<u64> {
     entries.iter().map(|entry| entry.publishing_id).collect()
+}
+
+/// Removes and returns the ids that are not above all earlier ones.
+fn take_repeated(publishing_ids: &mut Vec<u64>) -> Vec<u64> {
+    let mut highest = None;
+    let is_repeated = |id: &mut u64| {
+        let before = highest;
+        highest = highest.max(Some(*id));
+        highest == before
+    };
+    publishing_ids.extract_if(.., is_repeated).collect()
+}
+
+fn write_confirms(out: &mut Vec<u8>, publisher: u8, publishing_ids: &[u64]) {
+    if !publishing_ids.is_empty() {
+        let mut frame = FrameWriter::new(out, key::PUBLISH_CONFIRM);
+        frame.u8(publisher).array(publishing_ids, |frame, id| {
+            frame.u64(*id);
+        });
+    }
 }
 
 fn write_errors(out: &mut Vec<u8>, publisher: u8, publishing_ids: &[u64], code: ResponseCode) {

@@ -36,6 +36,19 @@ fn each_entry_is_confirmed_or_refused() {
 }
 
 #[test]
+fn duplicates_within_a_frame_are_confirmed_separately() {
+    let mut peer = with_publisher();
+    peer.send(&publish(1, &[0, 0, 2, 1, 3], b"m"));
+    let ticket = peer.ticket();
+    peer.session.confirm(ticket, Ok(&[]));
+    let expected = [
+        Frame::new(3).u8(1).u32(3).u64(0).u64(2).u64(3),
+        Frame::new(3).u8(1).u32(2).u64(0).u64(1),
+    ];
+    assert_eq!(peer.frames(), expected);
+}
+
+#[test]
 fn late_confirm_does_not_reach_a_new_publisher() {
     let mut peer = with_publisher();
     peer.send(&publish(1, &[10], b"m"));
