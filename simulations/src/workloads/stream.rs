@@ -38,22 +38,27 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
             1..3 => store_offset(ctx, &name, &mut model).await,
             _ => {
                 let from = model.confirmed - below(ctx, model.confirmed.min(READ_BACK_MAX) + 1);
-                append_and_read(ctx, &name, &mut model, from).await;
+                append_and_read(ctx, &name, &mut model, None, from).await;
             }
         }
         ctx.think().await;
     }
-    // All faults have ended. If the whole stream cannot be read, the run reports a hang.
-    while !append_and_read(ctx, &name, &mut model, 0).await {
-        ctx.think().await;
+    // All faults have ended. If the whole stream cannot be read, the run reports a hang. Each node
+    // reads from its own replica, so one intact replica must not be enough.
+    for node in 0..ctx.nodes {
+        while !append_and_read(ctx, &name, &mut model, Some(node), 0).await {
+            ctx.think().await;
+        }
     }
 }
 
-/// Appends a few entries while a reader waits for them. Returns whether the reader got them.
+/// Appends a few entries while a reader waits for them, on a random node unless `reader` names one.
+/// Returns whether the reader got them.
 async fn append_and_read(
     ctx: &mut WorkloadContext,
     name: &Arc<str>,
     model: &mut StreamModel,
+    reader: Option<usize>,
     from: u64,
 ) -> bool {
     let confirmed = model.confirmed;
@@ -62,7 +67,10 @@ async fn append_and_read(
         confirmed + 1 + below(ctx, 8),
     );
     model.sent = model.sent.max(end);
-    let (writer, reader) = (running_node(ctx), running_node(ctx));
+    let (writer, reader) = (
+        running_node(ctx),
+        reader.unwrap_or_else(|| running_node(ctx)),
+    );
     let (to_write, to_read) = (name.clone(), name.clone());
     let (appended, reading) = futures::join!(
         run_on(&ctx.cluster, writer, move |node| append(
