@@ -166,6 +166,9 @@ def lost(was: dict[str, Any], now: dict[str, Any]) -> list[str]:
         gone += [f"{kind}: {row}" for row in rows if not any(row.items() <= other.items() for other in map(dict, there))]
     for name, queue in was["queues"].items():
         other = now["queues"].get(name, {"messages": 0, "redelivered": 0, "sha256": ""})
+        if "state" in queue and queue["state"]["paused"] is None:
+            # Release 9c3758c can neither delay, park nor pause, and does not report these fields.
+            queue = queue | {"state": queue["state"] | {"messages_delayed": 0, "messages_parked": 0, "paused": False}}
         same = all(queue[part] == other.get(part) for part in ("messages", "sha256", "state") if part in queue)
         if not same or other["redelivered"] < queue["redelivered"]:
             gone.append(f"messages of {name}: {queue} became {other}")
