@@ -27,6 +27,7 @@
 //!    log entries and queue indexes; incremental shard snapshots; [`Command::Ring`];
 //!    [`Command::ChangeLink`] and `x-federation-upstream`; the event exchange and the firehose;
 //!    [`Command::ChangeConsumerGroup`].
+//! 9. Checks that nodes run on each other; see the constants of [`FeatureLevel`].
 //!
 //! A new command or request gets the next level, in the release that introduces it. Released
 //! formats are immutable, which the golden tests enforce.
@@ -42,7 +43,7 @@ impl FeatureLevel {
     /// The level that every release supports.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// The highest level that this release supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(8);
+    pub const NEWEST: FeatureLevel = FeatureLevel(9);
     /// Enables [`Command::Import`].
     pub const IMPORTS: FeatureLevel = FeatureLevel(2);
     /// Enables the check, before a node comes up, of whether the cluster has run without
