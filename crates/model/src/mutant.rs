@@ -37,6 +37,7 @@ macro_rules! mutants {
 mutants! {
     ConfirmBeforeCommit "confirm-before-commit" "a shard leader confirms a publish before a quorum has stored it",
     ConfirmBeforeSync "confirm-before-sync" "an entry counts as durable before it is synced",
+    StandsOnOldMembership "stands-on-old-membership" "a replica stands for election although its log lacks entries that it once held",
     VoteNotPersisted "vote-not-persisted" "a vote is not persisted",
     TruncationForgotten "truncation-forgotten" "a follower keeps conflicting entries instead of truncating its log",
     BindingSkipped "binding-skipped" "one node skips some bindings when it applies them",

@@ -1,5 +1,5 @@
-//! Pauses openraft's timer on a follower whose leader is responsive. No election can be due then,
-//! and the timer would wake an idle node five times per heartbeat.
+//! Pauses elections on a follower whose leader is responsive. openraft may be waiting for the disk,
+//! and would then see the heartbeats too late.
 
 use std::sync::Arc;
 
@@ -13,19 +13,16 @@ impl MetadataCore {
         // The timer resumes within two periods of the last heartbeat, long before an election is due.
         let period = self.config.heartbeat * 3 / 2;
         let mut leaders = self.leader.subscribe();
-        let mut is_paused = false;
         loop {
             let before = self.heartbeat_acker.acknowledgements();
             let has_new_leader = tokio::select! {
                 biased;
-                // A new leader needs the timer for its heartbeats. The sender lives as long as `self`.
+                // The sender lives as long as `self`.
                 _ = leaders.changed() => true,
                 () = sleep(period) => false,
             };
             let may_pause = !has_new_leader && self.heartbeat_acker.acknowledgements() != before;
-            if std::mem::replace(&mut is_paused, may_pause) != may_pause {
-                self.raft.runtime_config().tick(!may_pause);
-            }
+            self.elections.set_paused(may_pause);
         }
     }
 }

@@ -33,6 +33,7 @@ use crate::metadata::proposer::{Proposed, Proposer};
 use crate::metadata::shared_table::SharedTable;
 use crate::metadata::snapshots::IncomingSnapshot;
 use crate::metadata::status::Status;
+use crate::raft::election_gate::ElectionGate;
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order;
 use crate::raft::log::{METADATA, RaftLog};
@@ -65,6 +66,7 @@ pub(crate) struct MetadataCore {
     pub(crate) generations: DataGenerations,
     pub(crate) vote_policy: Mutex<VotePolicy>,
     pub(crate) raft: Raft,
+    pub(crate) elections: ElectionGate,
     pub(crate) heartbeat_acker: Arc<HeartbeatAcker>,
     pub(crate) machine: MetadataMachine,
     pub(crate) lease: Arc<Lease>,
@@ -129,7 +131,7 @@ impl Metadata {
     }
 
     async fn unboxed_open(
-        config: Config,
+        mut config: Config,
         generations: DataGenerations,
         hooks: Arc<dyn MetadataHooks>,
     ) -> Result<Metadata, OpenError> {
@@ -156,6 +158,10 @@ impl Metadata {
             if members.is_empty() {
                 members.extend(config.names().into_iter().map(|name| (name, false)));
             }
+            for witness in generations.witnesses()? {
+                config.may_be_restored = true;
+                members.entry(witness).or_insert(true);
+            }
             generations.open(&config, members, machine.applied())?;
         }
         // This equals the length of openraft's leader lease.
@@ -171,6 +177,7 @@ impl Metadata {
             throttle: Arc::default(),
             acks: None,
         };
+        let last_id = log.last_id();
         let spawner = Spawner::new(config.seed ^ config.node.0);
         let raft = spawner
             .scope(Raft::build(
@@ -183,6 +190,9 @@ impl Metadata {
             .await;
         let raft = raft.map_err(|error| OpenError::Raft(error.to_string()))?;
         generations.add_group(METADATA, raft.metrics());
+        // The metadata log is never cleared: a node that loses it gets a new id.
+        let elections =
+            ElectionGate::new(raft.clone(), METADATA, generations.clone(), last_id, None);
         let batcher = ProposalBatcher::new(Arc::clone(&lease_table));
         let core = MetadataCore {
             proposer: Proposer::new(config.node, config.incarnation),
@@ -191,6 +201,7 @@ impl Metadata {
             generations,
             vote_policy: Mutex::new(VotePolicy::Metadata),
             raft,
+            elections,
             heartbeat_acker,
             machine,
             lease,
@@ -236,10 +247,9 @@ impl Metadata {
         // Report generations on links that came up before the transport was set.
         core.broadcast_generations();
         core.start_task(|core| async move {
-            core.raft.runtime_config().elect(false);
             core.raft.run();
             if core.generations.wait_participating().await {
-                core.raft.runtime_config().elect(true);
+                core.elections.start();
                 core.wake_all_tasks();
                 core.renew_lease().await;
             }
@@ -714,6 +724,8 @@ fn raft_config(config: &Config) -> Result<openraft::Config, OpenError> {
         heartbeat_interval: millis(config.heartbeat),
         election_timeout_min: millis(config.election_timeout.0),
         election_timeout_max: millis(config.election_timeout.1),
+        // `ElectionGate` enables elections.
+        enable_elect: false,
         enable_pre_vote: Some(true),
         max_payload_entries: 1024,
         broadcast_submitted_on_append: Some(true),
@@ -728,7 +740,7 @@ fn raft_config(config: &Config) -> Result<openraft::Config, OpenError> {
         // A node that lags beyond the retained log gets a snapshot instead of entries.
         replication_lag_threshold: config.snapshot_every + config.log_kept,
         purge_batch_size: 256,
-        backoff: "50ms 100ms 200ms ...500ms".into(),
+        backoff: Some("50ms 100ms 200ms ...500ms".into()),
         ..openraft::Config::default()
     };
     raft.validate()

@@ -561,17 +561,7 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
 
     async fn get_current_snapshot(
         &mut self,
-    ) -> Result<
-        Option<
-            Snapshot<
-                openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>,
-                NodeId,
-                crate::raft::Member,
-                SnapshotData,
-            >,
-        >,
-        io::Error,
-    > {
+    ) -> Result<Option<crate::raft::Snapshot<SnapshotData>>, io::Error> {
         // The scan matches `meta`, because openraft applies no entry during this call.
         let meta = self.position.lock().meta();
         if meta.last_log_id.is_none() {
@@ -596,17 +586,7 @@ pub(crate) struct SnapshotBuilder {
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
-    async fn build_snapshot(
-        &mut self,
-    ) -> Result<
-        Snapshot<
-            openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>,
-            NodeId,
-            crate::raft::Member,
-            SnapshotData,
-        >,
-        io::Error,
-    > {
+    async fn build_snapshot(&mut self) -> Result<crate::raft::Snapshot<SnapshotData>, io::Error> {
         self.machine
             .with_current_store(|store| store.sync())
             .await?;

@@ -139,6 +139,7 @@ impl MetadataCore {
             } => match unpack_entries(bulk) {
                 Ok(entries) => {
                     let rpc = serve::append_request(vote, previous, committed, entries);
+                    self.elections.observe_commit(rpc.leader_commit);
                     self.reply_in_order(serve::append(raft, acker, rpc), reply_to);
                 }
                 Err(error) => reply_to.send(&Reply::Failed(error.to_string())),

@@ -14,6 +14,7 @@ use crate::SharedTable;
 use crate::metadata::machine::offline;
 use crate::raft::log::{METADATA, RaftLog};
 use crate::raft::{LogId, Member};
+use crate::recovery::generations::WITNESSES;
 
 /// The log indexes that a new cluster skips. Queue ids derive from log indexes, and a shard may hold
 /// messages of queues whose declarations no survivor received. Those ids must not be reused.
@@ -97,6 +98,8 @@ impl StoredMetadata {
             table.replace_cluster_id(successor_cluster(self.cluster, id_tail), &mut output);
             offline::replace(&*storage.state(), table, &membership, id)
         })?;
+        // The new cluster must not wait for members of the old one.
+        log.put_number(WITNESSES, None).await?;
         // With the log purged, joining nodes get the rewritten state as a snapshot.
         log.align_with(Some(id)).await.map(drop)
     }

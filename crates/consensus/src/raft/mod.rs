@@ -2,6 +2,7 @@
 //! shard groups share it.
 
 pub(crate) mod blocking;
+pub(crate) mod election_gate;
 pub(crate) mod entry;
 pub(crate) mod flow_control;
 pub(crate) mod follower_acks;

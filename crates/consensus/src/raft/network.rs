@@ -23,11 +23,9 @@ use futures::{Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::storage::Snapshot;
-use openraft::type_config::alias::CommittedLeaderIdOf;
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::Instant;
 use warren_model::NodeId;
@@ -42,7 +40,7 @@ use crate::raft::vote_policy::{VoteKind, VotePolicy};
 use crate::raft::wire::{
     BulkFormat, Candidacy, GroupId, Reply, Request, WireSlot, pack_entries, single_entry,
 };
-use crate::raft::{Entry, EntryPayload, LogId, Member, TypeConfig, Vote};
+use crate::raft::{Entry, EntryPayload, LogId, Member, Snapshot, TypeConfig, Vote};
 use crate::recovery::DataGenerations;
 
 /// Timeout for a vote request. The voter persists its vote before it replies.
@@ -238,9 +236,7 @@ impl GroupConnection {
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
         first: bool,
-    ) -> impl Future<Output = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>>
-    + Send
-    + use<> {
+    ) -> impl Future<Output = AppendResult> + Send + use<> {
         let config = self.network.config;
         let (class, timeout) = match (rpc.entries.is_empty(), first) {
             (true, true) => (config.heartbeats, config.timeout),
@@ -270,30 +266,31 @@ impl GroupConnection {
         let is_redundant = first
             && rpc.entries.is_empty()
             && (acks.as_ref()).is_some_and(|acks| acks.is_settled(to, term, rpc.prev_log_id));
+        let previous = rpc.prev_log_id;
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         let send = || bulk.map(|bulk| self.send_request(class, &request, bulk, timeout));
         let response = (!is_redundant).then(send);
         async move {
             let Some(response) = response else {
-                return Ok(AppendEntriesResponse::Success);
+                return Ok(Ok(last));
             };
             let reply = response.map_err(RaftRpcError::from)?.await?;
             if let Some(acks) = acks.filter(|_| reply.accepts_leader()) {
                 acks.record(to, term, sent_at);
             }
-            match reply {
-                Reply::Appended => Ok(AppendEntriesResponse::Success),
-                Reply::AppendedUpTo(id) => {
-                    Ok(AppendEntriesResponse::PartialSuccess(id.map(Into::into)))
+            match (reply, previous) {
+                (Reply::Appended, _) => Ok(Ok(last)),
+                (Reply::Conflict, Some(log_id)) => {
+                    Ok(Err(AppendError::Conflict { log_id, hint: None }))
                 }
-                Reply::Conflict => Ok(AppendEntriesResponse::Conflict),
-                Reply::HigherVote(vote) => Ok(AppendEntriesResponse::HigherVote(vote.into())),
+                (Reply::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote.into()))),
                 _ => Err(RaftRpcError::UnexpectedReply.into()),
             }
         }
     }
 }
 
-type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendResult = Result<openraft::raft::AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// A pipelined stream of appends: openraft's requests and those in flight.
 struct AppendStream<S> {
@@ -367,20 +364,13 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + Send> AppendSt
     }
 
     fn send(&mut self, request: AppendEntriesRequest<TypeConfig>, reservation: Reservation) {
-        let previous = request.prev_log_id;
-        let last = request
-            .entries
-            .last()
-            .map(|entry| entry.log_id)
-            .or(previous);
         let bytes = payload_bytes(&request.entries);
         self.in_flight_bytes += bytes;
         let first = std::mem::take(&mut self.first);
         let append = self.connection.append(request, first);
         self.in_flight.push_back(Box::pin(async move {
-            let appended = append.await;
+            let result = append.await;
             drop(reservation);
-            let result = appended.map(|appended| appended.into_stream_result(previous, last));
             (result, bytes)
         }));
     }
@@ -410,7 +400,7 @@ impl RaftNetworkV2<TypeConfig> for GroupConnection {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> AppendResult {
         self.append(rpc, true).await
     }
 
@@ -457,7 +447,7 @@ impl RaftNetworkV2<TypeConfig> for GroupConnection {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<CommittedLeaderIdOf<TypeConfig>, NodeId, Member, SnapshotData>,
+        snapshot: Snapshot<SnapshotData>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
@@ -528,6 +518,6 @@ fn candidacy(rpc: &VoteRequest<TypeConfig>) -> Candidacy {
     Candidacy {
         vote: rpc.vote.into(),
         last: rpc.last_log_id.map(Into::into),
-        transfer: rpc.leadership_transfer,
+        transfer: rpc.leadership_transfer_from.is_some(),
     }
 }

@@ -12,8 +12,8 @@ use futures::future::BoxFuture;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use openraft::storage::RaftStateMachine;
 use parking_lot::Mutex;
@@ -65,22 +65,17 @@ pub(crate) async fn append<M: RaftStateMachine<TypeConfig>>(
 ) -> Reply {
     let (leader, previous) = (request.vote.leader_id, request.prev_log_id);
     let is_heartbeat = request.entries.is_empty();
-    let last = request.entries.last().map(|entry| entry.log_id);
     tokio::select! {
         // Poll openraft first so that it always receives the request. Its response may wait for the
         // disk, and is not needed if the heartbeat is acknowledged below.
         biased;
         appended = raft.append_entries(request) => match appended {
-            Ok(AppendEntriesResponse::Success) => {
-                acker.record_append_ack(leader, last.or(previous));
+            Ok(Ok(last)) => {
+                acker.record_append_ack(leader, last);
                 Reply::Appended
             }
-            Ok(AppendEntriesResponse::PartialSuccess(last)) => {
-                acker.record_append_ack(leader, last);
-                Reply::AppendedUpTo(last.map(Into::into))
-            }
-            Ok(AppendEntriesResponse::Conflict) => Reply::Conflict,
-            Ok(AppendEntriesResponse::HigherVote(vote)) => Reply::HigherVote(vote.into()),
+            Ok(Err(AppendError::Conflict { .. })) => Reply::Conflict,
+            Ok(Err(AppendError::HigherVote(vote))) => Reply::HigherVote(vote.into()),
             Err(error) => Reply::Failed(error.to_string()),
         },
         () = acker.ack_heartbeat(leader, previous), if is_heartbeat => Reply::Appended,
@@ -132,10 +127,14 @@ async fn submit_vote<M: RaftStateMachine<TypeConfig>>(
     if candidacy.transfer {
         acker.release(candidacy.vote.term.saturating_sub(1));
     }
+    // The request does not name the leader that authorized a transfer, but that leader's term
+    // precedes the candidate's. A leader of a later term keeps its lease.
+    let followed = raft.metrics().borrow_watched().vote;
+    let is_authorized = candidacy.transfer && followed.leader_id.term < candidacy.vote.term;
     let request = VoteRequest {
         vote: candidacy.vote.into(),
         last_log_id: candidacy.last.map(LogId::from),
-        leadership_transfer: candidacy.transfer,
+        leadership_transfer_from: is_authorized.then_some(followed),
     };
     let response = match kind {
         VoteKind::PreVote => raft.pre_vote(request).await,

@@ -24,10 +24,11 @@ pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, NodeId>
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type Vote = openraft::impls::Vote<LeaderId>;
 pub(crate) type Entry = openraft::Entry<LeaderId, EntryPayload>;
-pub(crate) type EntryPayload = openraft::EntryPayload<Payload, NodeId, Member>;
+pub(crate) type EntryPayload = openraft::EntryPayload<Payload, Membership>;
 pub(crate) type Membership = openraft::Membership<NodeId, Member>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
+pub(crate) type Snapshot<D> = openraft::type_config::alias::SnapshotOf<TypeConfig, D>;
 pub(crate) type MetricsReceiver =
     openraft::type_config::alias::WatchReceiverOf<TypeConfig, openraft::RaftMetrics<TypeConfig>>;
 pub(crate) type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;
@@ -44,6 +45,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, Member>;
     type Payload = EntryPayload;
     type Entry = Entry;
     type AsyncRuntime = Runtime;

@@ -347,7 +347,7 @@ pub(crate) enum Reply {
     Failed(String),
     /// All entries are stored.
     Appended,
-    /// Entries up to this one are stored.
+    /// Never sent. It keeps the numbering of the later variants.
     AppendedUpTo(Option<LogIdRecord>),
     /// The receiver's log does not match the entry before the first appended one.
     Conflict,
@@ -406,10 +406,7 @@ pub(crate) enum Reply {
 impl Reply {
     /// Whether this reply to an append accepts its sender as the current leader.
     pub(crate) fn accepts_leader(&self) -> bool {
-        matches!(
-            self,
-            Self::Appended | Self::AppendedUpTo(_) | Self::Conflict
-        )
+        matches!(self, Self::Appended | Self::Conflict)
     }
 }
 

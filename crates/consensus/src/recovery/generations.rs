@@ -32,6 +32,9 @@ use crate::raft::{LogId, MetricsReceiver};
 
 /// Name of the record in the metadata group's log that holds the known generations of all nodes.
 const RECORD: &str = "editions";
+/// Name of the record that lists, one per line, the peers that were connected when this node
+/// detected a rollback. It is emptied once the node has caught up with them.
+pub(crate) const WITNESSES: &str = "witnesses";
 /// Minimum interval between two generations.
 const GENERATION_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -118,7 +121,8 @@ impl DataGenerations {
     /// the incarnation that wrote the lost data, or `None` if no rollback was detected.
     ///
     /// After its next start, which must use a higher incarnation than that, the node participates
-    /// with the data it has.
+    /// with the data it has. It treats that data as a restored backup, because an old membership in
+    /// it may name this node as the only voter.
     ///
     /// # Errors
     /// Fails if the generation cannot be persisted.
@@ -126,7 +130,8 @@ impl DataGenerations {
         let Some((incarnation, record)) = self.inner.state.lock().accept_loss() else {
             return Ok(None);
         };
-        self.put(record).await?;
+        self.record_witnesses().await?;
+        self.put(RECORD, record).await?;
         Ok(Some(incarnation))
     }
 
@@ -141,9 +146,24 @@ impl DataGenerations {
     pub async fn revert(&self) -> Result<(), StorageError> {
         let written = {
             let state = self.inner.state.lock();
-            self.put(state.encode_reverted())
+            self.put(RECORD, state.encode_reverted())
         };
-        written.await
+        written.await?;
+        self.record_witnesses().await
+    }
+
+    /// Persists the names of the connected peers, so that the next start waits for them. The
+    /// rolled-back data may date from before they joined.
+    async fn record_witnesses(&self) -> Result<(), StorageError> {
+        let names = self.inner.state.lock().linked_names().join("\n");
+        self.put(WITNESSES, names.into()).await
+    }
+
+    /// Returns the peers that witnessed a rollback from which this node has not caught up.
+    pub(crate) fn witnesses(&self) -> Result<Vec<String>, StorageError> {
+        let record = self.inner.raw.log().get_record(METADATA, WITNESSES)?;
+        let names = String::from_utf8_lossy(record.as_deref().unwrap_or_default());
+        Ok(names.lines().map(str::to_owned).collect())
     }
 
     pub(crate) fn disable_check(&self) {
@@ -282,7 +302,10 @@ impl DataGenerations {
     }
 
     /// Removes the lower bounds, once this node has reached them.
-    pub(super) fn clear_lower_bounds(&self) {
+    pub(super) async fn clear_lower_bounds(&self) {
+        if let Err(error) = self.put(WITNESSES, Bytes::new()).await {
+            tracing::debug!(%error, "failed to record that this node has caught up");
+        }
         self.input(RecoveryState::handle_caught_up);
     }
 
@@ -351,7 +374,7 @@ impl DataGenerations {
                 let Some(next) = state.next_generation(has_raft_writes, &should_retain) else {
                     return;
                 };
-                (next, self.put(state.encode(next)))
+                (next, self.put(RECORD, state.encode(next)))
             };
             if let Err(error) = written.await {
                 // The storage has failed, so this node cannot vote or acknowledge entries either.
@@ -366,13 +389,17 @@ impl DataGenerations {
     }
 
     /// Submits the write immediately. The future resolves when it is durable.
-    fn put(&self, record: Bytes) -> impl Future<Output = Result<(), StorageError>> + use<> {
+    fn put(
+        &self,
+        name: &'static str,
+        record: Bytes,
+    ) -> impl Future<Output = Result<(), StorageError>> + use<> {
         let (done, durable) = oneshot::channel();
         let done = Box::new(move |result| drop(done.send(result)));
         self.inner
             .raw
             .log()
-            .put_record(METADATA, RECORD, record, done);
+            .put_record(METADATA, name, record, done);
         async { durable.await.unwrap_or(Err(StorageError::Closed)) }
     }
 }

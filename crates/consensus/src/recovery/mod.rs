@@ -30,7 +30,7 @@
 //! absent.
 
 mod gate;
-mod generations;
+pub(crate) mod generations;
 mod peer_reports;
 mod restored_backup;
 mod state;

@@ -49,7 +49,7 @@ impl MetadataCore {
                 RollbackStatus::RolledBack { .. } => return,
                 RollbackStatus::Pending => tokio::time::sleep(WAITING_POLL_INTERVAL).await,
                 RollbackStatus::Participating => match self.has_reached_lower_bounds().await {
-                    Ok(true) => return self.generations.clear_lower_bounds(),
+                    Ok(true) => return self.generations.clear_lower_bounds().await,
                     Ok(false) => tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await,
                     Err(error) => {
                         tracing::debug!(%error, "failed to read this node's Raft positions");

@@ -151,6 +151,14 @@ impl RecoveryState {
             .map(|(node, _)| *node)
     }
 
+    /// Returns the names of the connected peers.
+    pub(super) fn linked_names(&self) -> Vec<&str> {
+        self.linked
+            .values()
+            .map(|peer| peer.name.as_str())
+            .collect()
+    }
+
     /// Returns the report to send to each connected peer.
     pub(super) fn outgoing_reports(&self) -> Vec<(NodeId, Notification)> {
         let report = |node: &NodeId| Some((*node, self.report_for(*node)?));

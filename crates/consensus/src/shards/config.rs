@@ -77,6 +77,9 @@ impl ShardsConfig {
             // idle cluster's cost. The interval plus one such tick must be shorter than the minimum
             // election timeout.
             enable_heartbeat: false,
+            enable_tick: false,
+            // `ElectionGate` enables elections.
+            enable_elect: false,
             heartbeat_interval: millis(self.lease * 2 / 5),
             // The timeout starts when the leader lease ends, and openraft's lease equals the
             // maximum timeout.
@@ -98,7 +101,7 @@ impl ShardsConfig {
             replication_lag_threshold: u64::MAX,
             // A removed leader transfers leadership like any other, in `ShardGroup::hand_over`.
             removed_leader_step_down: openraft::StepDownPolicy::Never,
-            backoff: "20ms 50ms 100ms ...200ms".into(),
+            backoff: Some("20ms 50ms 100ms ...200ms".into()),
             ..openraft::Config::default()
         };
         raft.validate().map_err(|error| invalid(error.to_string()))

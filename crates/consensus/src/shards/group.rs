@@ -31,6 +31,7 @@ use super::replica::Replica;
 use super::replica_feed::{ReplicaFeed, ShardPosition};
 use super::snapshots::SnapshotTransfer;
 use super::status::{ReplicaStatus, ShardStatus};
+use crate::raft::election_gate::ElectionGate;
 use crate::raft::entry::proposed_payload;
 use crate::raft::flow_control::Throttle;
 use crate::raft::follower_acks::FollowerAcks;
@@ -93,8 +94,7 @@ pub(crate) struct ShardGroup {
     pub(super) vote_policy: Mutex<VotePolicy>,
     /// Counts heartbeat intervals without a message from the leader.
     pub(super) leader_monitor: LeaderMonitor,
-    /// Whether openraft's election timer is enabled.
-    pub(super) runs_timer: AtomicBool,
+    pub(super) elections: ElectionGate,
     /// Consecutive heartbeat intervals in which this leader had slow links and no lease.
     pub(super) stalled_ticks: AtomicU32,
     spawner: Spawner,
@@ -204,7 +204,13 @@ impl ShardGroup {
             })?;
         running.store(true, Ordering::Release);
         generations.add_group(log::group_of(shard), raft.metrics());
-        raft.runtime_config().elect(false);
+        let elections = ElectionGate::new(
+            raft.clone(),
+            log::group_of(shard),
+            generations.clone(),
+            log.last_id(),
+            last_cleared,
+        );
         let votes_from = Instant::now()
             + if pristine {
                 Duration::ZERO
@@ -234,7 +240,7 @@ impl ShardGroup {
             ended: AtomicBool::new(false),
             votes_from,
             vote_policy: Mutex::new(VotePolicy::for_shard(votes_from, last_cleared)),
-            runs_timer: AtomicBool::new(true),
+            elections,
             stalled_ticks: AtomicU32::new(0),
             spawner,
             runtime,
@@ -261,18 +267,11 @@ impl ShardGroup {
             // A sole voter need not wait: there is no other leader that an earlier process of this
             // node could have acknowledged.
             let wait = group.votes_from.saturating_duration_since(Instant::now());
-            let is_alone = group
-                .wait_for_metrics(wait, ShardGroup::is_only_voter)
-                .await;
-            let elected = match is_alone {
-                Some(true) => group.raft.trigger().elect(false).await,
-                Some(false) | None => Ok(()),
-            };
-            if let Err(error) = elected {
-                tracing::debug!(shard = group.shard.0, %error, "failed to start an election");
+            let is_alone = |metrics: &Metrics| Self::is_only_voter(metrics).filter(|only| *only);
+            if group.wait_for_metrics(wait, is_alone).await.is_none() {
+                tokio::time::sleep_until(group.votes_from).await;
             }
-            tokio::time::sleep_until(group.votes_from).await;
-            group.raft.runtime_config().elect(true);
+            group.elections.start();
         }));
         let group = Arc::clone(self);
         tasks.push(self.spawn(async move { group.purge_released().await }));
@@ -433,7 +432,7 @@ impl ShardGroup {
             learners: metrics
                 .membership_config
                 .membership()
-                .learner_ids()
+                .non_write_voter_ids()
                 .collect(),
             changing: metrics
                 .membership_config

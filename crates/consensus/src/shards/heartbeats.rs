@@ -115,11 +115,8 @@ impl ShardGroup {
             let leads = metrics.state == ServerState::Leader;
             leads.then(|| self.add_heartbeats(metrics, wire, batches))
         });
-        let runs_timer = self.leader_monitor.tick() && needs_raft.is_none();
-        // Setting the flag wakes openraft's timer task, even if the value stays the same.
-        if self.runs_timer.swap(runs_timer, Ordering::Relaxed) != runs_timer {
-            self.raft.runtime_config().tick(runs_timer);
-        }
+        let suspects_leader = self.leader_monitor.tick() && needs_raft.is_none();
+        self.elections.set_paused(!suspects_leader);
         if needs_raft == Some(true) {
             self.send_raft_heartbeat();
         }

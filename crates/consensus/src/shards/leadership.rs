@@ -165,7 +165,7 @@ impl ShardGroup {
         let request = VoteRequest {
             vote: Vote::new(term + 1, NO_CANDIDATE),
             last_log_id: Some(LogId::new(LeaderId { term, node_id }, u64::MAX)),
-            leadership_transfer: true,
+            leadership_transfer_from: Some(Vote::new_committed(term, node_id)),
         };
         // Fails only if openraft has stopped.
         let _ = self.raft.vote(request).await;

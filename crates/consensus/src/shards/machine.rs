@@ -15,10 +15,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
-use openraft::type_config::alias::CommittedLeaderIdOf;
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
-use warren_model::{NodeId, mutant};
+use warren_model::mutant;
 use warren_storage::StorageError;
 
 use super::replica::Committed;
@@ -26,13 +25,13 @@ use super::replica_feed::ReplicaFeed;
 use crate::metadata::machine::SnapshotData;
 use crate::raft::entry::{EntryResults, Malformed};
 use crate::raft::log::RaftLog;
-use crate::raft::{EntryPayload, LogId, Member, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::raft::{EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// Entries are passed to the replica once they reach this size or the input ends, so that a replay
 /// does not accumulate the log in memory.
 const FLUSH_BYTES: usize = 4 << 20;
 
-type TypedSnapshot = Snapshot<CommittedLeaderIdOf<TypeConfig>, NodeId, Member, SnapshotData>;
+type TypedSnapshot = crate::raft::Snapshot<SnapshotData>;
 
 /// The state machine of one shard.
 #[derive(Clone)]

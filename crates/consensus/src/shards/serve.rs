@@ -74,6 +74,7 @@ impl ShardGroup {
             } => match decode_entries(previous, format, bulk) {
                 Ok(entries) => {
                     let rpc = serve::append_request(vote, previous, committed, entries);
+                    self.elections.observe_commit(rpc.leader_commit);
                     let group = Arc::clone(self);
                     let append = async move {
                         let reply = serve::append(raft, acker, rpc).await;

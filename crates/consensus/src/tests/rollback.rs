@@ -155,6 +155,30 @@ async fn late_detected_rollback_persists_across_restart() {
     assert_eq!(log_of_c(&world), newer);
 }
 
+/// A backup from before the other nodes joined names its node as the only voter, so the node has no
+/// member to wait for. It must remember the peers that exposed the rollback.
+#[tokio::test(start_paused = true)]
+async fn backup_of_sole_voter_does_not_lead_again_once_exposed() {
+    let mut world = MetadataCluster::cluster(&["a"]).await;
+    tokio::time::sleep(GENERATION_REPORTED).await;
+    let copy = world.copy("a");
+    for (id, name) in [(2, "b"), (3, "c")] {
+        world.create(name, id, &seeds(&NAMES));
+        world.start(name).await;
+    }
+    world.all_routable().await;
+    declare_ok(world.at("a"), "after").await;
+    tokio::time::sleep(GENERATION_REPORTED).await;
+    world.restore("a", copy).await;
+    world.wait_rolled_back("a", true).await;
+    world.at("a").revert_generations().await.unwrap();
+    world.power_off("a").await;
+    tokio::time::sleep(LINK_LOSS_NOTICED).await;
+    world.start("a").await;
+    world.wait_rolled_back("a", false).await;
+    assert!(!world.at("a").wait_routable(TIMEOUT).await);
+}
+
 /// After all three nodes lose power at once, two need not wait for the third, because they were
 /// connected until the end.
 #[tokio::test(start_paused = true)]

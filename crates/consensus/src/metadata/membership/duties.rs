@@ -260,7 +260,7 @@ impl MetadataCore {
                 index + CAUGHT_UP_LAG_MAX >= metrics.last_log_index.unwrap_or(0)
             })
         };
-        for learner in membership.learner_ids() {
+        for learner in membership.non_write_voter_ids() {
             if voters.len() < VOTERS_MAX
                 && table.node(learner).is_some_and(|record| record.up)
                 && has_caught_up(learner)

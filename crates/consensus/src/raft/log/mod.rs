@@ -30,6 +30,7 @@ use warren_model::{NodeId, ShardId};
 use warren_storage::{LogEntry, LogStore, StorageError, StorageLocation};
 
 use crate::raft::blocking::BlockingPool;
+use crate::raft::election_gate::LastLogId;
 use crate::raft::entry::{LogIdRecord, Malformed, decode_entry, decode_log_id, encode_entry};
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Membership};
@@ -81,6 +82,7 @@ pub(crate) struct RaftLog {
     blocking: BlockingPool,
     /// The store's entries up to this index are known to be durable.
     synced: Arc<AtomicU64>,
+    last_id: LastLogId,
 }
 
 impl RaftLog {
@@ -99,6 +101,7 @@ impl RaftLog {
             acker,
             blocking,
             synced: Arc::default(),
+            last_id: LastLogId::default(),
         }
     }
 
@@ -120,6 +123,7 @@ impl RaftLog {
             acker,
             blocking,
             synced: Arc::default(),
+            last_id: LastLogId::default(),
         };
         if let Some(through) = log.number(CLEARED)? {
             log.finish_clearing(through).await?;
@@ -140,6 +144,12 @@ impl RaftLog {
         log.group = group;
         log.base = log.number(BASE)?.unwrap_or(0);
         Ok(log)
+    }
+
+    /// Returns a handle to the id of the last entry, which is current once openraft has opened the
+    /// log.
+    pub(crate) fn last_id(&self) -> LastLogId {
+        Arc::clone(&self.last_id)
     }
 
     /// Returns the vote and the last log id. Entries that are being cleared do not count.

@@ -32,7 +32,8 @@ impl RaftLog {
             .transpose()
     }
 
-    pub(super) async fn put_number(
+    /// Writes a numeric record, or empties a record of any kind.
+    pub(crate) async fn put_number(
         &self,
         name: &'static str,
         number: Option<u64>,

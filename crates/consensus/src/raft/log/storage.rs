@@ -186,9 +186,11 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         }
         let log = self.clone();
         let last = self.blocking.run(move || log.last(purged)).await;
+        let last_log_id = last.map_err(io::Error::other)??;
+        *self.last_id.lock() = last_log_id;
         Ok(LogState {
             last_purged_log_id: purged,
-            last_log_id: last.map_err(io::Error::other)??,
+            last_log_id,
         })
     }
 
@@ -219,6 +221,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     {
         let entries: Vec<LogEntry> = entries
             .into_iter()
+            .inspect(|entry| *self.last_id.lock() = Some(entry.log_id))
             .map(|entry| self.encode_for_storage(entry))
             .collect::<Result<_, Malformed>>()
             .map_err(Malformed::io)?;
@@ -242,6 +245,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         if mutant!(TruncationForgotten) && self.gate.is_none() {
             return Ok(());
         }
+        *self.last_id.lock() = last_kept;
         let last_kept = self.base + last_kept.map_or(0, |id| id.index + 1);
         self.durable(|done| self.store.truncate_after(self.group, last_kept, done))
             .await?;
@@ -251,6 +255,11 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
         let record = LogIdRecord::from(through).bytes().map_err(Malformed::io)?;
+        {
+            // An installed snapshot may reach beyond the log.
+            let mut last_id = self.last_id.lock();
+            *last_id = Some(through).max(*last_id);
+        }
         // The store keeps writes in order, so the purge is not durable before its record. Neither
         // is awaited, because openraft would do nothing else in the meantime, not even heartbeats.
         // Entries left by a crash are purged when the log is opened, and a failed store reports its

@@ -1,5 +1,7 @@
 //! Tests of adding, replacing and removing replicas.
 
+use std::time::Duration;
+
 use warren_model::NodeId;
 
 use super::cluster::{SHARD, ShardCluster, eventually, ids, texts};
@@ -121,7 +123,7 @@ async fn replace_node_2(world: &mut ShardCluster) {
 /// Asserts that nodes 1 and 2, a majority of the old replica set, elect no leader while the others
 /// are off, and that no entry is lost when the others return.
 async fn assert_old_majority_cannot_lead(mut world: ShardCluster) {
-    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!((world.leading(1), world.leading(2)), (None, None));
     for node in [3, 4] {
         world.start(node, None).await;
@@ -222,7 +224,7 @@ async fn interrupted_removal_leaves_no_replica() {
         })
         .await;
         replace_node_2(&mut world).await;
-        let until = std::time::Duration::from_millis(round);
+        let until = Duration::from_millis(round);
         let closed = tokio::time::timeout(until, world.at(2).close(SHARD)).await;
         interrupted += u32::from(closed.is_err());
         for node in [2, 3, 4] {
@@ -234,4 +236,45 @@ async fn interrupted_removal_leaves_no_replica() {
         assert_old_majority_cannot_lead(world).await;
     }
     assert!((3..12).contains(&interrupted), "{interrupted}");
+}
+
+/// The start of the log names node 1 as the only voter. A replica that has received only that part
+/// needs nobody's vote, so only its own check keeps it from overwriting its peers.
+#[tokio::test(start_paused = true)]
+async fn refilled_replica_does_not_lead_on_old_membership() {
+    for restarts in [false, true] {
+        let mut world = ShardCluster::bootstrapped(&[1]).await;
+        for n in 0..40 {
+            world
+                .propose(&format!("{n}{}", " ".repeat(256 << 10)))
+                .await;
+        }
+        for node in [2, 3] {
+            world.start(node, None).await;
+        }
+        world.at(1).set_replicas(SHARD, ids(&[2, 3])).await.unwrap();
+        let (leader, _) = world.leader_among(&[2, 3]).await;
+        world.at(1).close(SHARD).await;
+        world.reopen(1).await;
+        world.nodes[&1]
+            .disk
+            .set_sync_delay(Duration::from_millis(20));
+        let shards = world.at(leader).clone();
+        drop(tokio::spawn(async move {
+            shards.set_replicas(SHARD, ids(&[1, 2, 3])).await
+        }));
+        wait_for_voters(&world, 1, &[1]).await;
+        world.isolate(1);
+        if restarts {
+            world.kill(1).await;
+            world.start(1, None).await;
+            world.isolate(1);
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(world.at(1).status(SHARD).unwrap().voters, ids(&[1]));
+        assert_eq!(world.leading(1), None);
+        world.net.heal();
+        world.propose("after").await;
+        assert_eq!(world.converged(&[1, 2, 3]).await.len(), 41);
+    }
 }

@@ -1,0 +1,102 @@
+//! [`ElectionGate`], which decides when a replica may stand for election. It is the only code that
+//! enables openraft's elections, in both kinds of group.
+//!
+//! A candidate counts its own vote, and a sole voter sends no request at all, so `VotePolicy` never
+//! sees that vote. A replica therefore stands only if it would vote for another candidate with the
+//! same log. Without this rule, a replica that is being refilled could stop at an old membership in
+//! which it is the only voter, elect itself and overwrite its peers.
+//!
+//! # Invariant
+//! Elections are disabled while the log ends before any of these entries:
+//! - The last entry that the replica held before its log was cleared.
+//! - The last entry of its lower bound, while its data may be a restored backup.
+//! - The last entry that a leader has reported as committed. This covers the membership under which
+//!   the replica was added. It costs no availability, because Raft never elects such a candidate.
+//!
+//! A leadership transfer needs no check, because its target has the leader's whole log.
+
+use std::sync::Arc;
+
+use openraft::storage::RaftStateMachine;
+use parking_lot::Mutex;
+use warren_model::mutant;
+
+use crate::raft::{LogId, TypeConfig};
+use crate::recovery::DataGenerations;
+
+/// The id of a log's last entry, which `RaftLog` keeps current.
+pub(crate) type LastLogId = Arc<Mutex<Option<LogId>>>;
+
+/// Enables and disables the elections of one replica.
+pub(crate) struct ElectionGate {
+    group: u64,
+    generations: DataGenerations,
+    last: LastLogId,
+    enable: Box<dyn Fn(bool) + Send + Sync>,
+    state: Mutex<GateState>,
+}
+
+#[derive(Default)]
+struct GateState {
+    /// The highest entry that was cleared here or reported as committed.
+    required: Option<LogId>,
+    /// Whether the checks at startup have passed.
+    is_started: bool,
+    is_paused: bool,
+    /// openraft's setting. Writing it wakes openraft, even if the value stays the same.
+    is_enabled: bool,
+}
+
+impl ElectionGate {
+    /// Creates the gate of a group that was built with elections disabled. They stay so until
+    /// [`Self::start`].
+    pub(crate) fn new<M: RaftStateMachine<TypeConfig>>(
+        raft: openraft::Raft<TypeConfig, M>,
+        group: u64,
+        generations: DataGenerations,
+        last: LastLogId,
+        last_cleared: Option<LogId>,
+    ) -> Self {
+        Self {
+            group,
+            generations,
+            last,
+            enable: Box::new(move |is_enabled| raft.runtime_config().elect(is_enabled)),
+            state: Mutex::new(GateState {
+                required: last_cleared,
+                ..GateState::default()
+            }),
+        }
+    }
+
+    /// Allows elections, once the node has passed its checks at startup.
+    pub(crate) fn start(&self) {
+        self.update(|state| state.is_started = true);
+    }
+
+    /// Pauses or resumes elections. Call it periodically, because it also notices that the log has
+    /// caught up.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        self.update(|state| state.is_paused = is_paused);
+    }
+
+    /// Records a leader's commit index. Call it before openraft receives the leader's entries.
+    pub(crate) fn observe_commit(&self, committed: Option<LogId>) {
+        self.update(|state| state.required = state.required.max(committed));
+    }
+
+    fn reaches(&self, required: Option<LogId>) -> bool {
+        let bound = self.generations.enforced_bound(self.group);
+        let required = required.max(bound.and_then(|bound| bound.last()));
+        *self.last.lock() >= required || mutant!(StandsOnOldMembership)
+    }
+
+    fn update(&self, change: impl FnOnce(&mut GateState)) {
+        let mut state = self.state.lock();
+        change(&mut state);
+        let is_enabled = state.is_started && !state.is_paused && self.reaches(state.required);
+        if std::mem::replace(&mut state.is_enabled, is_enabled) != is_enabled {
+            (self.enable)(is_enabled);
+        }
+    }
+}
