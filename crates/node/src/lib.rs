@@ -69,6 +69,9 @@ pub use admin::certificates::{Certificate, CertificateUse};
 pub use admin::counts::QueueCounts;
 pub use admin::history::{HistorySample, HistorySeries, NodeLoad, QueueMetrics, TopObjects};
 pub use admin::log_level::SetLogLevelError;
+pub use admin::membership::{
+    Forgotten, MembershipError, ReplicaCounts, shards_without_quorum, takeover_nodes,
+};
 pub use admin::process::{LinkStatus, LinkTraffic, NodeInfo};
 pub use admin::stored::StoredMessages;
 pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};

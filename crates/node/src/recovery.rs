@@ -124,12 +124,14 @@ impl PlacementView {
 
     fn dependence_from(&self, reports: &NodeResponses<QuorumReport>) -> Dependence {
         let all_reports = || reports.responses.iter().map(|(_, report)| report);
-        if all_reports().any(|report| report.may_route) && self.critical_shards(reports).is_empty()
-        {
+        let peer_routes = all_reports().any(|report| report.may_route);
+        // A sole voter that does not route is this node. It would be elected with its older log, and
+        // overwrite committed entries on the learners.
+        let has_voting_peer =
+            |report: &QuorumReport| report.voters == 2 || report.voters == 1 && peer_routes;
+        if peer_routes && self.critical_shards(reports).is_empty() {
             Dependence::None
-        } else if all_reports().next().is_some()
-            && all_reports().all(|report| matches!(report.voters, 1 | 2))
-        {
+        } else if all_reports().next().is_some() && all_reports().all(has_voting_peer) {
             Dependence::Permanent
         } else {
             Dependence::Temporary

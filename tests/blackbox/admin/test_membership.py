@@ -179,16 +179,26 @@ def test_a_dead_node_that_alone_holds_something_is_forgotten_by_force_only(own, 
     assert (silent.stdout, silent.stderr) == ("", "")
     health = own.run("cluster", "health")
     assert "durable queues have only one replica because node1 and node2 are drained" in health.stdout
+    assert [m["name"] for m in node.get("cluster").json["members"] if m["voter"]] == ["node3"]
+    for name in ("node1", "node2"):
+        own.run("cluster", "revive", name, "--wait", "--timeout", "50")
+    own.run("ring", "set", "replicas", "1", "--yes")
+
+    def has_single_replicas():
+        ring = node.get("ring").json
+        return not ring["moves"] and all(len(shard["replicas"]) == 1 for shard in ring["placements"])
+
+    eventually(has_single_replicas, "each shard has one replica", 60)
+    shards = member(node, "node3")["shards_placed"]
+    assert shards == 4
     own[3].kill()
     eventually(lambda: not member(node, "node3")["up"], "node3 is marked down")
     health = own.run("cluster", "health", check=False)
     first, *rest = health.stdout.splitlines()
-    assert health.returncode == UNAVAILABLE and first == "12 shards have no leader: their queues are not available", health
+    assert health.returncode == UNAVAILABLE and first == "4 shards have no leader: their queues are not available", health
     assert "node3: node is down" in rest
     refused = own.run("cluster", "forget", "node3", "--yes", check=False)
     assert refused.returncode == DATA and "force the removal (--force)" in refused.stderr, refused.stderr
-    shards = len(node.get("ring").json["placements"])
-    assert member(node, "node3")["shards_placed"] == shards
     forced = own.run("cluster", "forget", "node3", "--yes", "--force", "--output", "json")
     assert json.loads(forced.stdout)["shards_without_majority"] == shards
     eventually(lambda: len(node.get("cluster").json["members"]) == 2, "node3 has left")

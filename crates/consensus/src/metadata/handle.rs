@@ -8,7 +8,7 @@
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
@@ -29,6 +29,7 @@ use crate::metadata::config::{Config, OpenError, ProposeError};
 use crate::metadata::lease::holder::Lease;
 use crate::metadata::lease::table::LeaseTable;
 use crate::metadata::machine::{AppliedObserver, MetadataMachine};
+use crate::metadata::membership::logged::logged_membership;
 use crate::metadata::proposer::{Proposed, Proposer};
 use crate::metadata::shared_table::SharedTable;
 use crate::metadata::snapshots::IncomingSnapshot;
@@ -154,7 +155,8 @@ impl Metadata {
         if config.max_level < FeatureLevel::DATA_GENERATIONS {
             generations.disable_check();
         } else {
-            let mut members = machine.members(&config.name);
+            let logged = logged_membership(storage.log(), machine.applied());
+            let mut members = machine.members(&config.name, logged.as_ref());
             if members.is_empty() {
                 members.extend(config.names().into_iter().map(|name| (name, false)));
             }
@@ -436,6 +438,12 @@ impl Metadata {
     #[must_use]
     pub fn status(&self) -> Status {
         self.core.status()
+    }
+
+    /// Returns the group's voters, or `None` while they are changing. Does not lock the table.
+    #[must_use]
+    pub fn settled_voters(&self) -> Option<BTreeSet<NodeId>> {
+        self.core.settled_voters()
     }
 
     /// Whether the table lists this running node as down, which happens after a long partition. Its

@@ -243,13 +243,18 @@ impl MetadataMachine {
         }));
     }
 
-    /// Returns the members' names and whether each votes. Empty before bootstrap.
+    /// Returns the members' names and whether each votes, according to the `logged` membership or
+    /// else the applied one. Empty before bootstrap.
     ///
     /// This node is listed under its current name, `own`. Otherwise a renamed node would wait for a
     /// report from its former name.
-    pub(crate) fn members(&self, own: &str) -> BTreeMap<String, bool> {
+    pub(crate) fn members(
+        &self,
+        own: &str,
+        logged: Option<&crate::raft::Membership>,
+    ) -> BTreeMap<String, bool> {
         let position = self.position.lock();
-        let membership = position.membership.membership();
+        let membership = logged.unwrap_or(position.membership.membership());
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let mut members = BTreeMap::new();
         for (node, member) in membership.nodes() {

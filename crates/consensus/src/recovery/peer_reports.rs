@@ -149,7 +149,9 @@ impl PeerReports {
         if self.others.keys().all(|name| self.has_reported(name)) {
             return RollbackVerdict::Current;
         }
-        if self.reported.is_empty() {
+        // A sole voter must be able to start after its drained peers were stopped for good.
+        let is_sole_voter = self.votes && self.others.values().all(|votes| !votes);
+        if self.reported.is_empty() && !is_sole_voter {
             return RollbackVerdict::Undecided(None);
         }
         let first = *self.first.get_or_insert(now);

@@ -73,7 +73,7 @@ struct LinkedPeer {
 
 impl RecoveryState {
     /// Returns the state at startup, given the stored `record`. `members` maps each member's name
-    /// to whether it votes, as of the last applied entry, `applied`.
+    /// to whether it votes, as of the last applied entry, `applied`, or of a later one.
     pub(super) fn new(
         config: &Config,
         record: Option<&[u8]>,

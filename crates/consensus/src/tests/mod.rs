@@ -10,3 +10,4 @@ mod net;
 mod proposals;
 mod restarts;
 mod rollback;
+mod voters;

@@ -10,6 +10,7 @@ pub(crate) mod history;
 mod import;
 mod links;
 pub(crate) mod log_level;
+pub(crate) mod membership;
 pub(crate) mod observe;
 pub(crate) mod process;
 pub(crate) mod replay;

@@ -17,11 +17,10 @@ use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 use warren_model::{Command, FeatureLevel, Incarnation, NodeId, mutant};
 
+use crate::metadata::membership::voters::{Candidate, select_voters};
 use crate::metadata::{DUTIES, MetadataCore};
 use crate::raft::entry::Proposal;
 
-/// Maximum number of voters. More would slow every commit and add little fault tolerance.
-const VOTERS_MAX: usize = 5;
 /// A learner has caught up when it lags by at most this many entries.
 const CAUGHT_UP_LAG_MAX: u64 = 200;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -166,36 +165,25 @@ impl MetadataCore {
         }
     }
 
-    /// Promotes caught-up learners while there are fewer than `VOTERS_MAX` voters, and removes
+    /// Takes one step towards the voters that [`select_voters`] wants, and towards removing the
     /// members that were replaced or forgotten in the table.
     async fn reconcile_membership(&self) {
-        let Some(MembershipChange { voters, remove }) = self.next_membership_change() else {
-            return;
-        };
-        let removed: BTreeSet<NodeId> = remove.iter().copied().collect();
-        tracing::info!(
-            voters = voters.as_ref().map(tracing::field::debug),
-            ?removed,
-            "changing the metadata group's membership"
-        );
-        let result = match voters {
-            Some(voters) => {
-                tokio::time::timeout(
-                    COMMIT_TIMEOUT,
-                    self.raft
-                        .change_membership(ChangeMembers::ReplaceAllVoters(voters), false),
-                )
-                .await
+        let (change, keeps_learners) = match self.next_membership_change() {
+            None => return,
+            Some(MembershipChange::HandOver(to)) => {
+                return self.hand_over(|node| to.contains(&node)).await;
             }
-            None => {
-                tokio::time::timeout(
-                    COMMIT_TIMEOUT,
-                    self.raft
-                        .change_membership(ChangeMembers::RemoveNodes(removed), false),
-                )
-                .await
+            Some(MembershipChange::Voters(voters)) => {
+                tracing::info!(?voters, "changing the metadata group's membership");
+                (ChangeMembers::ReplaceAllVoters(voters), true)
+            }
+            Some(MembershipChange::Remove(removed)) => {
+                tracing::info!(?removed, "changing the metadata group's membership");
+                (ChangeMembers::RemoveNodes(removed), false)
             }
         };
+        let changed = self.raft.change_membership(change, keeps_learners);
+        let result = tokio::time::timeout(COMMIT_TIMEOUT, changed).await;
         match result {
             Ok(Ok(_)) => {}
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
@@ -220,10 +208,8 @@ impl MetadataCore {
         if membership.get_joint_config().len() > 1 {
             // An earlier leader left a joint configuration. Proposing its second voter set
             // completes the change.
-            return Some(MembershipChange {
-                voters: membership.get_joint_config().last().cloned(),
-                remove: Vec::new(),
-            });
+            let voters = membership.get_joint_config().last().cloned();
+            return voters.map(MembershipChange::Voters);
         }
         let now = Instant::now();
         let down_timeout = self.config.lease + self.config.node_down_after;
@@ -244,48 +230,68 @@ impl MetadataCore {
             .map(|(node, _)| *node);
         // Stop granting leases to a departing node, and remove it only after its last lease has
         // expired.
-        let remove: Vec<NodeId> = gone
+        let remove: BTreeSet<NodeId> = gone
             .filter(|node| self.lease_table.with(|ledger| ledger.revoke(*node, now)))
             .collect();
         let current: BTreeSet<NodeId> = membership.voter_ids().collect();
-        let mut voters: BTreeSet<NodeId> = current
-            .iter()
-            .copied()
-            .filter(|voter| !remove.contains(voter))
-            .collect();
         let replicated = metrics.replication.unwrap_or_default();
-        let has_caught_up = |node: NodeId| {
+        let is_ready = |node: NodeId| {
             let index = replicated.get(&node).copied().flatten().map(|id| id.index);
-            index.is_some_and(|index| {
-                index + CAUGHT_UP_LAG_MAX >= metrics.last_log_index.unwrap_or(0)
-            })
+            let last = metrics.last_log_index.unwrap_or(0);
+            let seen = self.lease_table.with(|ledger| ledger.last_seen(node));
+            node == self.me()
+                || index.is_some_and(|index| index + CAUGHT_UP_LAG_MAX >= last)
+                    && seen.is_some_and(|at| now.saturating_duration_since(at) < self.config.lease)
         };
-        for learner in membership.non_write_voter_ids() {
-            if voters.len() < VOTERS_MAX
-                && table.node(learner).is_some_and(|record| record.up)
-                && has_caught_up(learner)
-            {
-                voters.insert(learner);
+        let candidates: Vec<Candidate<'_>> = membership
+            .nodes()
+            .filter(|(node, _)| !remove.contains(node))
+            .map(|(&node, _)| Candidate {
+                node,
+                zone: (table.node_profile(node)).and_then(|profile| profile.zone.as_deref()),
+                is_draining: table.is_draining(node),
+                is_up: table.node(node).is_some_and(|record| record.up),
+                is_voter: current.contains(&node),
+                is_leader: node == self.me(),
+            })
+            .filter(|member| member.is_voter || member.is_up && is_ready(member.node))
+            .collect();
+        let mut voters = select_voters(&candidates);
+        // A change to voters that cannot form a quorum would never commit, and could not be undone.
+        if voters.iter().filter(|node| is_ready(**node)).count() * 2 <= voters.len() {
+            voters = &current - &remove;
+        }
+        // A leader that removed its own vote would leave the group without a leader until the next
+        // election, so its successor makes that change.
+        if !voters.contains(&self.me()) {
+            if (voters.intersection(&current)).any(|node| is_ready(*node)) {
+                return Some(MembershipChange::HandOver(voters));
             }
+            voters.insert(self.me());
         }
-        if voters != current && !voters.is_empty() {
-            Some(MembershipChange {
-                voters: Some(voters),
-                remove,
-            })
-        } else if remove.is_empty() {
-            None
-        } else {
-            Some(MembershipChange {
-                voters: None,
-                remove,
-            })
+        if voters != current {
+            return Some(MembershipChange::Voters(voters));
         }
+        (!remove.is_empty()).then_some(MembershipChange::Remove(remove))
+    }
+
+    /// Returns the voters, unless a membership change is in flight.
+    pub(crate) fn settled_voters(&self) -> Option<BTreeSet<NodeId>> {
+        let metrics = self.raft.metrics();
+        let latest = metrics.borrow_watched();
+        let effective = &latest.membership_config;
+        let is_settled = effective.log_id() == latest.committed_membership_config.log_id()
+            && effective.membership().get_joint_config().len() == 1;
+        is_settled.then(|| effective.voter_ids().collect())
     }
 }
 
-/// A membership change: either a new set of voters, or the removal of non-voting members.
-struct MembershipChange {
-    voters: Option<BTreeSet<NodeId>>,
-    remove: Vec<NodeId>,
+/// One step of a membership change.
+enum MembershipChange {
+    /// Replace the voters. Former voters become learners.
+    Voters(BTreeSet<NodeId>),
+    /// Remove these learners.
+    Remove(BTreeSet<NodeId>),
+    /// Transfer leadership to one of these nodes.
+    HandOver(BTreeSet<NodeId>),
 }

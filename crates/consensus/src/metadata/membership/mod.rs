@@ -4,4 +4,6 @@
 pub(super) mod bootstrap;
 pub(super) mod duties;
 pub(super) mod full_restart;
+pub(super) mod logged;
 pub(super) mod presence;
+mod voters;

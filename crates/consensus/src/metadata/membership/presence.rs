@@ -228,7 +228,7 @@ impl MetadataCore {
             self.propose(down, LEAVE_TIMEOUT).await;
         }
         if *self.leader.borrow() == Some(self.me()) {
-            self.hand_over().await;
+            self.hand_over(|_| true).await;
         }
         let leader = *self.leader.borrow();
         if let Some(leader) = leader.filter(|leader| *leader != self.me()) {
@@ -243,10 +243,12 @@ impl MetadataCore {
         }
     }
 
-    /// Transfers leadership to a voter with a complete log and waits for a new leader. If there is
-    /// no such voter, the others hold an ordinary election.
-    async fn hand_over(&self) {
-        let Some(to) = self.successor() else { return };
+    /// Transfers leadership to an eligible voter with a complete log and waits for a new leader.
+    /// Does nothing if there is no such voter.
+    pub(super) async fn hand_over(&self, is_eligible: impl Fn(NodeId) -> bool) {
+        let Some(to) = self.successor(is_eligible) else {
+            return;
+        };
         if self.raft.trigger().transfer_leader(to).await.is_err() {
             return;
         }
@@ -261,8 +263,8 @@ impl MetadataCore {
         }
     }
 
-    /// Returns a recently seen voter whose log is complete.
-    fn successor(&self) -> Option<NodeId> {
+    /// Returns an eligible, recently seen voter whose log is complete.
+    fn successor(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let metrics = self.raft.metrics();
         let latest = metrics.borrow_watched().clone();
         let replicated = latest.replication?;
@@ -274,7 +276,7 @@ impl MetadataCore {
         let candidates = latest
             .membership_config
             .voter_ids()
-            .filter(|voter| *voter != self.me() && seen_recently(*voter));
+            .filter(|voter| *voter != self.me() && is_eligible(*voter) && seen_recently(*voter));
         let with_log = candidates
             .filter_map(|voter| Some((replicated.get(&voter).copied().flatten()?.index, voter)));
         let (index, to) = with_log.max()?;

@@ -176,6 +176,10 @@ fn drain_node(context: &Context, options: &NodeMoveArgs, force: bool) -> Result<
                 options.node
             )));
         }
+        if is_zero("shards_held") && entry.get("voter") == Some(&Value::Bool(true)) {
+            let node = &options.node;
+            return Ok(Some(format!("draining '{node}': the node still votes")));
+        }
         let count = |name: &str| output::cell(entry.get(name).unwrap_or(&Value::Null));
         Ok(Some(format!(
             "draining '{}': the node still holds {} shards and leads {}",

@@ -1,0 +1,50 @@
+"""Shrinking a cluster, and nodes that return with another address, no data or new certificates."""
+
+from __future__ import annotations
+
+import pytest
+
+from amqp import Connection
+from configured import TIMEOUT_S, configured_cluster, warrenctl
+from own import OwnCluster, OwnNode
+from replicated import bodies, fill
+
+QUEUES = [f"q{number}" for number in range(6)]
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+
+def run(node: OwnNode, *arguments: str) -> None:
+    result = warrenctl(node, *arguments)
+    assert result.returncode == 0, result
+
+
+def publish(cluster: OwnCluster, number: int, first: int, last: int) -> None:
+    with Connection(cluster.amqp(number), timeout=TIMEOUT_S) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        for queue in QUEUES:
+            channel.queue_declare(queue)
+            fill(channel, queue, first, last)
+
+
+def assert_contents(cluster: OwnCluster, number: int, last: int) -> None:
+    with Connection(cluster.amqp(number), timeout=TIMEOUT_S) as connection:
+        channel = connection.channel()
+        assert {queue: channel.bodies(queue) for queue in QUEUES} == dict.fromkeys(QUEUES, bodies(1, last))
+
+
+def test_cluster_shrinks_to_one_node_without_outage(tmp_path):
+    with configured_cluster(tmp_path, 2) as cluster:
+        cluster.settle(2)
+        publish(cluster, 1, 1, 5)
+        leaving = cluster.leader(1)
+        staying = 3 - leaving
+        node, name = cluster.nodes[staying - 1], cluster.nodes[leaving - 1].name
+        run(node, "cluster", "drain", name, "--wait", "--yes", "--force")
+        cluster.kill(leaving)
+        publish(cluster, staying, 6, 10)
+        run(node, "cluster", "forget", name, "--yes")
+        cluster.kill(staying)
+        cluster.start(staying)
+        assert_contents(cluster, staying, 10)
