@@ -7,7 +7,9 @@ import pytest
 from amqp import Connection
 from configured import TIMEOUT_S, configured_cluster, warrenctl
 from own import OwnCluster, OwnNode
+from ports import free_ports
 from replicated import bodies, fill
+from targets import HOST, eventually
 
 QUEUES = [f"q{number}" for number in range(6)]
 
@@ -48,3 +50,16 @@ def test_cluster_shrinks_to_one_node_without_outage(tmp_path):
         cluster.kill(staying)
         cluster.start(staying)
         assert_contents(cluster, staying, 10)
+
+
+def test_lowest_named_node_rejoins_from_new_address(tmp_path):
+    with configured_cluster(tmp_path, 3) as cluster:
+        cluster.settle()
+        node = cluster.nodes[0]
+        node.stop()
+        (port,) = free_ports(1)
+        config = node.folder / "node.toml"
+        config.write_text(config.read_text().replace(f'{HOST}:{node.quic}"', f'{HOST}:{port}"'))
+        cluster.start(1)
+        eventually(lambda: f"{HOST}:{port}" in [m["address"] for m in cluster.view(3)["members"]], TIMEOUT_S, "the new address is recorded")
+        publish(cluster, 1, 1, 1)

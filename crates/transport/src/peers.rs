@@ -5,7 +5,8 @@
 //! unconfigured node also starts a task, which exits after repeated failures.
 //!
 //! A peer may have several addresses, which are tried in rotation. This lets nodes find each other
-//! through their configuration after all their addresses have changed.
+//! through their configuration after all their addresses have changed. The address in a dial-back
+//! request is tried too, because a node that has moved cannot announce that without a link.
 
 use crate::{
     Hello, PeerAddress,
@@ -13,6 +14,7 @@ use crate::{
     handshake::{self, Purpose},
     transport::TransportState,
 };
+use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::{
     sync::Notify,
@@ -36,8 +38,16 @@ struct PeerTask {
     addresses: Vec<String>,
     /// Whether the peer is configured, rather than known only from a dial-back request.
     listed: bool,
-    wake: Arc<Notify>,
+    dial_back: Arc<DialBack>,
     abort: AbortHandle,
+}
+
+/// A peer's latest dial-back request.
+#[derive(Default)]
+struct DialBack {
+    received: Notify,
+    /// The address that the peer announced, until it has been dialled.
+    address: Mutex<Option<String>>,
 }
 
 /// Replaces the list of configured peers. Established links stay up.
@@ -64,42 +74,18 @@ pub(crate) fn set(inner: &Arc<TransportState>, list: Vec<PeerAddress>) {
 pub(crate) fn handle_dial_back(inner: &Arc<TransportState>, peer: &Hello) {
     inner.close_if_restarted(peer);
     let mut peers = inner.peers.lock();
-    match peers.tasks.get(&peer.name) {
-        Some(task) if task.listed || task.addresses == [peer.address.as_str()] => {
-            task.wake.notify_one()
-        }
-        Some(_) => start(
-            inner,
-            &mut peers,
-            peer.name.clone(),
-            vec![peer.address.clone()],
-            false,
-        ),
-        None => {
-            let finished: Vec<String> = peers
-                .tasks
-                .iter()
-                .filter(|(_, t)| t.abort.is_finished())
-                .map(|(n, _)| n.clone())
-                .collect();
-            for name in finished {
-                peers.tasks.remove(&name);
-            }
-            if peers.tasks.values().filter(|t| !t.listed).count() < UNLISTED_PEERS_MAX {
-                start(
-                    inner,
-                    &mut peers,
-                    peer.name.clone(),
-                    vec![peer.address.clone()],
-                    false,
-                );
-            } else {
-                tracing::debug!(
-                    "ignoring dial-back request from node {:?}: too many requests from unknown nodes",
-                    peer.name
-                );
-            }
-        }
+    peers.tasks.retain(|_, task| !task.abort.is_finished());
+    if let Some(task) = peers.tasks.get(&peer.name) {
+        *task.dial_back.address.lock() = Some(peer.address.clone());
+        task.dial_back.received.notify_one();
+    } else if peers.tasks.values().filter(|t| !t.listed).count() < UNLISTED_PEERS_MAX {
+        let addresses = vec![peer.address.clone()];
+        start(inner, &mut peers, peer.name.clone(), addresses, false);
+    } else {
+        tracing::debug!(
+            "ignoring dial-back request from node {:?}: too many requests from unknown nodes",
+            peer.name
+        );
     }
 }
 
@@ -128,13 +114,13 @@ fn start(
         }
         task.abort.abort();
     }
-    let wake = Arc::new(Notify::new());
+    let dial_back = Arc::new(DialBack::default());
     let dial_task = maintain_link(
         inner.clone(),
         name.clone(),
         addresses.clone(),
         listed,
-        wake.clone(),
+        dial_back.clone(),
     );
     let abort = inner.runtime.spawn(dial_task).abort_handle();
     peers.tasks.insert(
@@ -142,7 +128,7 @@ fn start(
         PeerTask {
             addresses,
             listed,
-            wake,
+            dial_back,
             abort,
         },
     );
@@ -154,7 +140,7 @@ async fn maintain_link(
     name: String,
     addresses: Vec<String>,
     listed: bool,
-    wake: Arc<Notify>,
+    dial_back: Arc<DialBack>,
 ) {
     let mut rotation = addresses.iter().cycle().peekable();
     let purpose = if inner.name > name {
@@ -165,6 +151,7 @@ async fn maintain_link(
     let (backoff_min, backoff_max) = (inner.limits.redial_min, inner.limits.redial_max);
     let mut backoff = backoff_min;
     let mut failures = 0;
+    let mut has_announced_failed = false;
     loop {
         if inner.is_linked(&name) {
             let since = Instant::now();
@@ -179,10 +166,13 @@ async fn maintain_link(
         tokio::select! {
             biased;
             () = inner.wait_linked(&name) => continue,
-            () = wake.notified() => {}
+            () = dial_back.received.notified() => {}
             () = sleep(backoff) => {}
         }
-        let Some(address) = rotation.peek() else {
+        // An announced address may be unreachable from here, so it never gets two attempts in a row.
+        let may_use_announced = !std::mem::take(&mut has_announced_failed);
+        let announced = dial_back.address.lock().take_if(|_| may_use_announced);
+        let Some(address) = announced.as_ref().or(rotation.peek().copied()) else {
             return;
         };
         match handshake::dial(&inner, &name, address, purpose).await {
@@ -190,7 +180,10 @@ async fn maintain_link(
             Err(problem) => {
                 failures += 1;
                 report_dial_failure(&inner, &name, address, purpose, problem);
-                rotation.next();
+                has_announced_failed = announced.is_some();
+                if !has_announced_failed {
+                    rotation.next();
+                }
                 if !listed && failures >= UNLISTED_FAILURES_MAX {
                     return;
                 }
