@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 
 from amqp import Connection
-from configured import TIMEOUT_S, configured_cluster, warrenctl
+from configured import TIMEOUT_S, configured_cluster, logged, warrenctl
 from own import OwnCluster, OwnNode
 from ports import free_ports
 from replicated import bodies, fill
@@ -62,4 +64,43 @@ def test_lowest_named_node_rejoins_from_new_address(tmp_path):
         config.write_text(config.read_text().replace(f'{HOST}:{node.quic}"', f'{HOST}:{port}"'))
         cluster.start(1)
         eventually(lambda: f"{HOST}:{port}" in [m["address"] for m in cluster.view(3)["members"]], TIMEOUT_S, "the new address is recorded")
+        publish(cluster, 1, 1, 1)
+
+
+def test_replacement_that_forms_second_cluster_is_fenced(tmp_path):
+    with configured_cluster(tmp_path, 3) as cluster:
+        cluster.settle()
+        publish(cluster, 1, 1, 5)
+        node = cluster.nodes[0]
+        # The others are stopped, so that the replacement bootstraps before they can reach it.
+        cluster.kill(1, 2, 3)
+        shutil.rmtree(node.folder / "data")
+        cluster.configure(node, {})
+        cluster.start(1)
+        cluster.start(2, 3)
+        logged(node, "ERROR", "this node is fenced", "second cluster")
+        eventually(lambda: node.log.count("node started") == 3, TIMEOUT_S, "the node has restarted")
+        eventually(lambda: b"second cluster" in node.api().request("GET", "health")[1], TIMEOUT_S, "its health check gives the reason")
+        publish(cluster, 2, 6, 10)
+
+        node.stop()
+        shutil.rmtree(node.folder / "data")
+        cluster.configure(node)
+        cluster.start(1)
+        assert_contents(cluster, 1, 10)
+
+
+def test_cluster_that_had_several_members_is_not_fenced_by_former_cluster(tmp_path):
+    with configured_cluster(tmp_path, 3) as cluster:
+        cluster.settle()
+        cluster.kill(1, 2, 3)
+        first, second, remnant = cluster.nodes
+        for node in (first, second):
+            shutil.rmtree(node.folder / "data")
+            cluster.configure(node, {first.name: first.quic, second.name: second.quic})
+        cluster.start(1, 2)
+        remnant.start()
+        for node in (first, second):
+            logged(node, "refused link from", "node3", "belongs to cluster")
+            assert "fenced" not in node.log
         publish(cluster, 1, 1, 1)

@@ -56,6 +56,8 @@ impl FeatureLevel {
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
     /// Enables [`Command::Ring`], and with it bounded loads, zones, pins and shard growth.
     pub const BALANCED_PLACEMENT: FeatureLevel = FeatureLevel(8);
+    /// A node that supports this level names the member that it dials in its hello.
+    pub const MEMBER_CLAIMS: FeatureLevel = FeatureLevel(9);
     /// Enables [`Command::Barrier`].
     pub const BARRIERS: FeatureLevel = FeatureLevel(4);
     /// Enables admin requests for the management UI's history and for replica lag.

@@ -336,7 +336,7 @@ impl Node {
         self.recovery_action.get().copied()
     }
 
-    /// Returns why this node refuses all peers, if a forced recovery has fenced it.
+    /// Returns why this node refuses all peers, if it is fenced.
     pub fn fence_reason(&self) -> Option<&str> {
         self.fence.reason()
     }

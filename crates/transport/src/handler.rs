@@ -42,6 +42,18 @@ pub trait Handler: Send + Sync + 'static {
         let _ = peer;
     }
 
+    /// Returns the address that this node's cluster records for its member `name`, if it has one.
+    fn member_address(&self, name: &str) -> Option<String> {
+        let _ = name;
+        None
+    }
+
+    /// Called when the node named `peer` belongs to another cluster, which has a member with this
+    /// node's name and address. Called on every attempt of that node to link.
+    fn claimed(&self, peer: &str) {
+        let _ = peer;
+    }
+
     /// Called when an incoming connection from `address` is refused. `peer` describes the remote
     /// node as far as it is known. Called once per distinct reason, not on every attempt.
     fn incoming_refused(&self, peer: &str, address: &str, reason: &str) {

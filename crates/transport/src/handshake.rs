@@ -10,6 +10,7 @@
 
 use crate::{
     Hello, TrafficClass,
+    claim::{self, MemberClaim},
     close::{CloseCode, Disconnect},
     frame::CLASSES,
     handshake_slots::{HandshakeSlot, HandshakeSlots},
@@ -158,7 +159,10 @@ async fn dialler_handshake(
         .map_err(|e| Disconnect::from_error(&e))?;
     let own = inner.hello();
     let mut opening_bytes = vec![purpose.byte()];
-    opening_bytes.extend(own.encode(&inner.options));
+    opening_bytes.extend(own.encode(&LinkOptions {
+        claim: MemberClaim::for_dial(inner, &own, name),
+        ..inner.options.clone()
+    }));
     send.write_all(&opening_bytes).await.map_err(|e| lost(&e))?;
     let (hello, options) = match Hello::read(&mut recv, own.version).await {
         Ok(read) => read,
@@ -330,6 +334,7 @@ async fn acceptor_handshake(
     verify_peer_name(inner, &identity, &hello).map_err(|problem| refuse(connection, problem))?;
     *peer_label = Some(format!("node {:?}", hello.name));
     succession::check(inner, connection, &own, &hello)?;
+    claim::check(inner, &own, &hello, options.claim);
     validate_peer(inner, &own, &hello, &options).map_err(|problem| refuse(connection, problem))?;
     let requested = Purpose::from_byte(purpose[0]);
     if (requested == Some(Purpose::ThreadLink)) == (role == EndpointRole::Main) {

@@ -3,11 +3,13 @@
 //! The wire format is `u32 version`, `u16 len` (the number of bytes that follow), `u8 has_cluster`,
 //! `u128 cluster`, `u64 node`, `u64 incarnation`, the name and the address (each with a `u16`
 //! length), and `u8 level`. From feature level 8, the [`LinkOptions`] follow: `u16 round_trip_max_ms`,
-//! `u8 threads`, and a `u16` port per thread. Integers are little-endian.
+//! `u8 threads`, and a `u16` port per thread. From feature level 9, a dialler may append a
+//! [`MemberClaim`] of 16 bytes, after a `u8` that is 1. Integers are little-endian.
 //!
 //! The version comes first so that incompatible releases can still report the mismatch. Trailing
 //! bytes added by newer releases are ignored.
 
+use crate::claim::MemberClaim;
 use crate::{RoundTripMax, ShardThreads};
 use bytes::{Buf, BufMut};
 use quinn::RecvStream;
@@ -39,6 +41,8 @@ pub(crate) struct LinkOptions {
     pub round_trip_max: RoundTripMax,
     /// The UDP port of each shard thread, or none if peers cannot reach them.
     pub thread_ports: Vec<u16>,
+    /// Identifies the member that the sender is dialling.
+    pub claim: Option<MemberClaim>,
 }
 
 impl LinkOptions {
@@ -48,6 +52,10 @@ impl LinkOptions {
         body.put_u8(self.thread_ports.len() as u8);
         for port in &self.thread_ports {
             body.put_u16_le(*port);
+        }
+        if let Some(MemberClaim(digest)) = &self.claim {
+            body.put_u8(1);
+            body.put_slice(digest);
         }
     }
 
@@ -59,9 +67,14 @@ impl LinkOptions {
         let count = usize::from(bytes.try_get_u8().ok()?);
         let ports = (0..count).map(|_| bytes.try_get_u16_le().ok());
         let thread_ports = ports.collect::<Option<_>>()?;
+        let claim = match bytes {
+            [1, digest @ ..] => Some(MemberClaim(*digest.first_chunk()?)),
+            _ => None,
+        };
         (count <= ShardThreads::MAX).then_some(Self {
             round_trip_max,
             thread_ports,
+            claim,
         })
     }
 }
@@ -203,6 +216,7 @@ mod tests {
         LinkOptions {
             round_trip_max: RoundTripMax(200),
             thread_ports: vec![40_000, 7],
+            claim: None,
         }
     }
 
@@ -216,8 +230,11 @@ mod tests {
                 ..hello()
             },
         ] {
-            let bytes = sent.encode(&options());
-            assert_eq!(Hello::decode(9, &bytes[6..]), Some((sent, options())));
+            for claim in [None, Some(MemberClaim([7; 16]))] {
+                let options = LinkOptions { claim, ..options() };
+                let bytes = sent.encode(&options);
+                assert_eq!(Hello::decode(9, &bytes[6..]), Some((sent.clone(), options)));
+            }
         }
     }
 

@@ -44,6 +44,7 @@
 //! the [`ShardThreads`] of two nodes.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod claim;
 mod close;
 mod config;
 mod error;

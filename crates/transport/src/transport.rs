@@ -115,6 +115,7 @@ impl Transport {
         let options = LinkOptions {
             round_trip_max: config.round_trip_max,
             thread_ports: thread_links::announced_ports(&config, local, &threads),
+            claim: None,
         };
         let runtime = runtime::Handle::current();
         let inner = Arc::new(TransportState {

@@ -446,6 +446,12 @@ impl Metadata {
         self.core.settled_voters()
     }
 
+    /// Whether this node bootstrapped its cluster alone, and no other node has ever joined it.
+    #[must_use]
+    pub fn has_always_been_alone(&self) -> bool {
+        self.core.has_always_been_alone()
+    }
+
     /// Whether the table lists this running node as down, which happens after a long partition. Its
     /// non-durable queues have been deleted. The caller must close the node's sessions and then
     /// call [`Self::renew_incarnation`].

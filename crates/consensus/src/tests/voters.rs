@@ -120,3 +120,22 @@ async fn voters_follow_zones_and_survive_loss_of_any_zone() {
         declare_ok(world.at(&survivor), "q").await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_that_had_a_peer_has_not_always_been_alone() {
+    let mut world = MetadataCluster::cluster(&["a"]).await;
+    assert!(world.at("a").has_always_been_alone());
+    world.create("b", 2, &seeds(&["a", "b"]));
+    world.start("b").await;
+    wait_for_voters(&world, "a", |voters| voters == ["a", "b"]).await;
+    set_draining(&world, "b", true).await;
+    wait_for_voters(&world, "a", |voters| voters == ["a"]).await;
+    world.kill("b").await;
+    let node = world.id("b");
+    run(&world, "a", Command::NodeForgotten { node }).await;
+    eventually("b is removed", || {
+        (world.at("a").status().members.len() == 1).then_some(())
+    })
+    .await;
+    assert!(!world.at("a").has_always_been_alone());
+}

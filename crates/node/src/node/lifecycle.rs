@@ -6,6 +6,7 @@ use crate::cluster::messaging::CUT_OFF_REASON;
 use crate::events::Report;
 use crate::local::store_incarnation;
 use crate::placement::hand_over::transfer_all_shards;
+use crate::recovery::fence::FenceCause;
 use crate::recovery::{RecoveryAction, fence};
 use crate::worker::WorkerMessage;
 use futures::FutureExt;
@@ -53,10 +54,23 @@ impl Node {
         tracing::info!(node = %self.id(), "node stopped");
     }
 
-    /// Fences this node because a forced recovery has replaced its cluster by that of `peer`. The
-    /// restart closes its client connections and ends any lease.
+    /// Fences this node because a forced recovery has replaced its cluster by that of `peer`.
     pub(super) fn on_superseded(self: Arc<Self>, peer: &str) {
-        let Some(reason) = self.fence.supersede(peer) else {
+        self.raise_fence(FenceCause::Superseded { peer });
+    }
+
+    /// Fences this node if it bootstrapped a cluster by mistake, in the place of a member of the
+    /// cluster of `peer`. A cluster that has ever had another member was formed on purpose, and no
+    /// other cluster may stop it.
+    pub(super) fn on_claimed(self: Arc<Self>, peer: &str) {
+        if self.metadata().has_always_been_alone() {
+            self.raise_fence(FenceCause::SecondCluster { peer });
+        }
+    }
+
+    /// Sets and persists the fence. The restart closes the client connections and ends any lease.
+    fn raise_fence(self: Arc<Self>, cause: FenceCause<'_>) {
+        let Some(reason) = self.fence.raise(cause) else {
             return;
         };
         if let Some(transport) = self.cluster.transport() {

@@ -175,6 +175,20 @@ impl Handler for NodeCallbacks {
         }
     }
 
+    fn member_address(&self, name: &str) -> Option<String> {
+        // The cluster of a fenced node has no say any more.
+        let node = (self.0.upgrade()).filter(|node| node.fence_reason().is_none())?;
+        let table = node.cluster.metadata.get()?.table().read();
+        let member = table.nodes().find(|member| member.name == name);
+        member.map(|member| member.address.clone())
+    }
+
+    fn claimed(&self, peer: &str) {
+        if let Some(node) = self.0.upgrade() {
+            node.on_claimed(peer);
+        }
+    }
+
     fn incoming_refused(&self, who: &str, address: &str, reason: &str) {
         audit::member_refused(who, address, reason);
     }

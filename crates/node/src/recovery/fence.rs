@@ -3,7 +3,8 @@
 //! A node sets it when it learns that a forced recovery has replaced its cluster. The cluster id
 //! already keeps it out of the new cluster. The fence also keeps it from forming a quorum with other
 //! former members, even after a restart at which the new cluster is unreachable. A forced recovery
-//! sets it too, while it rewrites the data.
+//! sets it too, while it rewrites the data, and so does a replacement node that finds that it has
+//! bootstrapped a second cluster.
 
 use std::sync::OnceLock;
 use warren_model::mutant;
@@ -11,6 +12,15 @@ use warren_storage::{Space, Storage, StorageError, Write};
 
 /// The key in [`Space::Node`] whose value is the reason, as text.
 const KEY: &str = "fence";
+
+/// Why a running node fences itself.
+#[derive(Clone, Copy)]
+pub(crate) enum FenceCause<'a> {
+    /// A forced recovery has replaced this node's cluster by that of `peer`.
+    Superseded { peer: &'a str },
+    /// This node has bootstrapped a cluster in the place of a member of the cluster of `peer`.
+    SecondCluster { peer: &'a str },
+}
 
 /// Whether a running node is fenced, and why.
 pub(crate) struct Fence(OnceLock<String>);
@@ -30,12 +40,17 @@ impl Fence {
         self.0.get().map(String::as_str)
     }
 
-    /// Fences this process because the cluster of node `peer` has replaced its own. Returns the
-    /// reason to [`store`], or `None` if the node was already fenced.
-    pub(crate) fn supersede(&self, peer: &str) -> Option<String> {
-        let reason = format!(
-            "this node is fenced: `warren force-new-cluster` has replaced its cluster by that of node '{peer}'; save any messages with `warren export`, then empty the data directory to let the node join"
-        );
+    /// Fences this process. Returns the reason to [`store`], or `None` if the node was already
+    /// fenced.
+    pub(crate) fn raise(&self, cause: FenceCause<'_>) -> Option<String> {
+        let reason = match cause {
+            FenceCause::Superseded { peer } => format!(
+                "this node is fenced: `warren force-new-cluster` has replaced its cluster by that of node '{peer}'; save any messages with `warren export`, then empty the data directory to let the node join"
+            ),
+            FenceCause::SecondCluster { peer } => format!(
+                "this node is fenced: it has formed a second cluster, but has the name and address of a member of the cluster of node '{peer}'; save any messages with `warren export`, then list that cluster's nodes in cluster.peers and empty the data directory to let the node join"
+            ),
+        };
         self.0.set(reason.clone()).ok()?;
         tracing::error!("{reason}");
         Some(reason)

@@ -51,6 +51,15 @@ impl MetadataCore {
         latest.membership_config.nodes().next().is_none() && latest.last_log_index.is_none()
     }
 
+    /// Whether the membership is still the first entry of the log, and lists only this node. A forced
+    /// recovery writes a later entry.
+    pub(crate) fn has_always_been_alone(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let membership = &metrics.borrow_watched().membership_config;
+        membership.log_id().is_some_and(|id| id.index == 0)
+            && membership.nodes().all(|(node, _)| *node == self.me())
+    }
+
     /// Whether this node may bootstrap a cluster or be a bootstrap member.
     pub(crate) fn may_bootstrap(&self) -> bool {
         self.is_fresh() && !self.config.rejoins
