@@ -140,6 +140,21 @@ def test_one_survivor_of_three_founds_a_cluster_and_fences_the_others(tmp_path):
         assert contents(cluster, 1) == dict.fromkeys(QUEUES, bodies(1, 2 * COUNT))
 
 
+def test_forced_recovery_is_refused_until_the_majority_has_stopped(tmp_path):
+    with own_cluster(tmp_path / "cluster") as cluster:
+        cluster.settle()
+        stale = cluster.nodes[2]
+        stale.stop()
+        publish(cluster, 1, 1, 1)
+        assert "serves clients on node1, node2" in warren(stale, "force-new-cluster", "--yes", status=69)
+        cluster.start(3)
+        assert contents(cluster, 3) == dict.fromkeys(QUEUES, bodies(1, 1))
+
+        cluster.kill(2, 3)
+        eventually(lambda: not cluster.nodes[0].healthy(), 60, "node1 has lost its quorum")
+        assert "only member of a new cluster" in warren(stale, "force-new-cluster", "--yes")
+
+
 def test_two_survivors_of_five_combine_their_shards(tmp_path):
     with own_cluster(tmp_path / "cluster", 5) as cluster:
         cluster.settle()

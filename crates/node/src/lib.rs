@@ -102,6 +102,7 @@ pub use placement::quorum_critical::CriticalShards;
 pub use publish::OutgoingMessage;
 pub use publish::single::PublishError;
 pub use recovery::RecoveryAction;
+pub use recovery::force_guard::{ForceRefusal, PeerAccess};
 pub use recovery::stored_cluster::{
     OfflineError, QueueReport, ShardReport, StoredCluster, Survivor,
 };

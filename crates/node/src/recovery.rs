@@ -12,6 +12,7 @@
 
 pub(crate) mod fence;
 mod force;
+pub(crate) mod force_guard;
 pub(crate) mod stored_cluster;
 pub(crate) mod stored_shard;
 pub(crate) mod supervisor;

@@ -1,7 +1,7 @@
 //! The callbacks through which a transport reports events to the application, and the handle for
 //! replying to requests.
 
-use crate::{Frame, Hello, LinkId, RequestError, TrafficClass, link::Link};
+use crate::{Frame, Hello, LinkId, RequestError, ServiceState, TrafficClass, link::Link};
 use std::{fmt, sync::Arc};
 use tokio::sync::oneshot;
 use warren_model::NodeId;
@@ -40,6 +40,11 @@ pub trait Handler: Send + Sync + 'static {
     /// forced recovery. Called on every attempt to link with it.
     fn superseded(&self, peer: &str) {
         let _ = peer;
+    }
+
+    /// Returns the state to report to a probe.
+    fn service_state(&self) -> ServiceState {
+        ServiceState::Waiting
     }
 
     /// Returns the address that this node's cluster records for its member `name`, if it has one.

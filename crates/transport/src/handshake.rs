@@ -9,7 +9,7 @@
 //! dials the requester. A thread link has the same handshake, between the endpoints of two threads.
 
 use crate::{
-    Hello, TrafficClass,
+    Hello, Network, TrafficClass,
     claim::{self, MemberClaim},
     close::{CloseCode, Disconnect},
     frame::CLASSES,
@@ -17,7 +17,7 @@ use crate::{
     hello::{HelloError, LinkOptions},
     identity::CertificateIdentity,
     link::Streams,
-    peers,
+    peers, probe,
     quic::EndpointRole,
     succession, thread_links,
     tls::SERVER_NAME,
@@ -40,6 +40,8 @@ pub(crate) enum Purpose {
     DialBack,
     /// Establish a thread link. Sent by either node, to a port from the other's hello.
     ThreadLink,
+    /// Query the node's state without opening a link.
+    Probe,
 }
 
 /// A connection whose handshake is complete.
@@ -51,11 +53,12 @@ pub(crate) struct Established {
 }
 
 impl Purpose {
-    fn byte(self) -> u8 {
+    pub(crate) fn byte(self) -> u8 {
         match self {
             Purpose::Link => 1,
             Purpose::DialBack => 2,
             Purpose::ThreadLink => 3,
+            Purpose::Probe => 4,
         }
     }
 
@@ -64,6 +67,7 @@ impl Purpose {
             1 => Some(Purpose::Link),
             2 => Some(Purpose::DialBack),
             3 => Some(Purpose::ThreadLink),
+            4 => Some(Purpose::Probe),
             _ => None,
         }
     }
@@ -76,7 +80,7 @@ pub(crate) async fn dial(
     address: &str,
     purpose: Purpose,
 ) -> Result<(), Disconnect> {
-    let target = resolve(inner, address).await?;
+    let target = resolve(&*inner.network, inner.local, address).await?;
     let handshake = async {
         let established = connect(inner, &inner.endpoint, name, target, purpose).await?;
         inner.establish(established, true).await
@@ -107,15 +111,20 @@ async fn with_timeout<T>(
     timeout(limit, handshake).await.map_err(timed_out)?
 }
 
-async fn resolve(inner: &TransportState, address: &str) -> Result<SocketAddr, Disconnect> {
-    let resolved = timeout(RESOLVE_TIMEOUT, inner.network.resolve(address))
+/// Resolves `address`, preferring the address family of the `local` socket.
+pub(crate) async fn resolve(
+    network: &dyn Network,
+    local: SocketAddr,
+    address: &str,
+) -> Result<SocketAddr, Disconnect> {
+    let resolved = timeout(RESOLVE_TIMEOUT, network.resolve(address))
         .await
         .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
         .map_err(|e| Disconnect::Lost(format!("failed to resolve {address:?}: {e}")))?;
     resolved
         .iter()
         .copied()
-        .find(|a| a.is_ipv4() == inner.local.is_ipv4())
+        .find(|a| a.is_ipv4() == local.is_ipv4())
         .or(resolved.first().copied())
         .ok_or_else(|| {
             Disconnect::Lost(format!("failed to resolve {address:?}: no addresses found"))
@@ -333,10 +342,13 @@ async fn acceptor_handshake(
     };
     verify_peer_name(inner, &identity, &hello).map_err(|problem| refuse(connection, problem))?;
     *peer_label = Some(format!("node {:?}", hello.name));
+    let requested = Purpose::from_byte(purpose[0]);
+    if requested == Some(Purpose::Probe) {
+        return probe::reply(inner, connection, send).await.map(|()| None);
+    }
     succession::check(inner, connection, &own, &hello)?;
     claim::check(inner, &own, &hello, options.claim);
     validate_peer(inner, &own, &hello, &options).map_err(|problem| refuse(connection, problem))?;
-    let requested = Purpose::from_byte(purpose[0]);
     if (requested == Some(Purpose::ThreadLink)) == (role == EndpointRole::Main) {
         let problem = "the ports of shard threads accept thread links, and only those";
         return Err(refuse(connection, problem.into()));
@@ -360,7 +372,7 @@ async fn acceptor_handshake(
                 "only the node with the lesser name may request a dial-back".into(),
             ));
         }
-        (None, _) => {
+        (Some(Purpose::Probe) | None, _) => {
             return Err(refuse(
                 connection,
                 format!("unknown connection purpose {}", purpose[0]),

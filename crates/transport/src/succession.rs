@@ -18,6 +18,12 @@ pub fn successor_cluster(cluster: u128, tail: u32) -> u128 {
     lineage(cluster) << 64 | u128::from(next) << 32 | u128::from(tail)
 }
 
+/// Whether two clusters are one, or are related through forced recoveries.
+#[must_use]
+pub fn shares_lineage(one: u128, other: u128) -> bool {
+    lineage(one) == lineage(other)
+}
+
 /// Whether `newer` descends from `older` by one or more forced recoveries.
 fn supersedes(newer: u128, older: u128) -> bool {
     let distance = generation(newer).wrapping_sub(generation(older));

@@ -43,6 +43,7 @@ pub(crate) enum Command {
     ///
     /// Without --yes, reports which shards the node holds and which are lost, and changes nothing.
     /// Recently confirmed messages may be missing. Run this on one node only, as the node's user.
+    /// It refuses if it reaches a cluster that still has a quorum.
     /// The other nodes then join with empty data directories; with their old data they are fenced.
     #[command(
         after_help = "Example: sudo -u warren warren force-new-cluster --config /etc/warren/warren.toml --yes"

@@ -105,7 +105,7 @@ fn main() -> ExitCode {
         return written.map_or_else(|error| fail(EX_UNAVAILABLE, &error), |()| ExitCode::SUCCESS);
     }
     if let Some(Command::ForceNewCluster { survivors, yes }) = &arguments.command {
-        return exit_code(offline::force::run(&file, &survivors.dirs, *yes));
+        return exit_code(offline::force::run(&file, path, &survivors.dirs, *yes));
     }
     if let Some(Command::Export { survivors, dir }) = &arguments.command {
         return exit_code(offline::export::run(&file, &survivors.dirs, dir));

@@ -1,10 +1,11 @@
 //! The metadata group of a stopped node.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
 use warren_model::command::{NodeUp, Placement};
-use warren_model::{Command, CommandOutcome, ShardId};
+use warren_model::{Command, CommandOutcome, NodeId, ShardId};
 use warren_routing::{ApplyOutput, Table};
 use warren_storage::Storage;
 use warren_transport::successor_cluster;
@@ -23,6 +24,7 @@ const SKIPPED_INDEXES: u64 = 1 << 30;
 /// A stopped node's routing table, as of the end of its metadata log.
 pub struct StoredMetadata {
     table: Arc<SharedTable>,
+    voters: BTreeSet<NodeId>,
     cluster: u128,
     shards: u16,
     end: LogId,
@@ -35,10 +37,11 @@ impl StoredMetadata {
     /// Fails if the state or the log cannot be read.
     pub fn read(storage: &dyn Storage) -> io::Result<Option<Self>> {
         let log = RaftLog::open_offline(storage.log(), METADATA)?;
-        let (table, end) = offline::load(storage.state(), &log)?;
+        let (table, voters, end) = offline::load(storage.state(), &log)?;
         let cluster = table.read().cluster();
         Ok(cluster.zip(end).map(|((cluster, shards), end)| Self {
             table,
+            voters,
             cluster,
             shards,
             end,
@@ -49,6 +52,12 @@ impl StoredMetadata {
     #[must_use]
     pub fn table(&self) -> &SharedTable {
         &self.table
+    }
+
+    /// Returns the voters of the metadata group.
+    #[must_use]
+    pub fn voters(&self) -> &BTreeSet<NodeId> {
+        &self.voters
     }
 
     /// Returns the id of the cluster.

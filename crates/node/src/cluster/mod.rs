@@ -27,6 +27,8 @@ use warren_session::ServerIdentity;
 use warren_transport::{TrafficClass, Transport};
 use wire::{NodeMessage, encode_to_node};
 
+/// Version of the peer protocol.
+pub(crate) const LINK_VERSION: u32 = 2;
 /// The RabbitMQ version whose behaviour clients can rely on.
 pub const COMPATIBLE_VERSION: &str = "4.3.0";
 /// Name of the global parameter that holds the cluster name.

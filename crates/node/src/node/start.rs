@@ -12,10 +12,10 @@ use crate::auth::AccessControl;
 use crate::auth::limits::broadcast_usage;
 use crate::auth::proposals::Proposer;
 use crate::auth::roster::Roster;
-use crate::cluster::Cluster;
 use crate::cluster::directory::assignment::AssignmentCache;
 use crate::cluster::messaging::Messenger;
 use crate::cluster::round_trips::watch_round_trips;
+use crate::cluster::{Cluster, LINK_VERSION};
 use crate::config::{Config, Runtimes};
 use crate::connection::ConnectionHandles;
 use crate::connection::registry::Registry;
@@ -44,9 +44,6 @@ use warren_consensus::{BlockingPool, DataGenerations, Metadata, Shards, ShardsCo
 use warren_model::command::PasswordHashing;
 use warren_storage::{Space, Storage};
 use warren_transport::{Hello, Network, Transport};
-
-/// Version of the peer protocol.
-const LINK_VERSION: u32 = 2;
 
 impl Node {
     /// Starts a node.

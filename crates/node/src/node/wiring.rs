@@ -21,7 +21,7 @@ use warren_consensus::MetadataHooks;
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueId};
 use warren_routing::{RecordChange, TableEvent};
-use warren_transport::{Frame, Handler, Hello, LinkId, ReplyTo, TrafficClass};
+use warren_transport::{Frame, Handler, Hello, LinkId, ReplyTo, ServiceState, TrafficClass};
 
 /// Implements the callbacks of the metadata group and the transport. The reference is weak because
 /// the node owns both.
@@ -172,6 +172,14 @@ impl Handler for NodeCallbacks {
     fn superseded(&self, peer: &str) {
         if let Some(node) = self.0.upgrade() {
             node.on_superseded(peer);
+        }
+    }
+
+    fn service_state(&self) -> ServiceState {
+        match self.0.upgrade() {
+            Some(node) if node.fence_reason().is_some() => ServiceState::Fenced,
+            Some(node) if node.metadata().may_route() => ServiceState::Serving,
+            Some(_) | None => ServiceState::Waiting,
         }
     }
 

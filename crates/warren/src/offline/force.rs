@@ -2,13 +2,22 @@
 
 use super::{read_cluster, report};
 use crate::config::ConfigFile;
+use crate::setup::peer_tls;
 use anyhow::Context as _;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use warren_node::PeerAccess;
+use warren_transport::{PeerAddress, RoundTripMax, TokioNetwork};
 
-/// Prints the report, and rewrites the data if `is_confirmed`.
-pub(crate) fn run(file: &ConfigFile, others: &[PathBuf], is_confirmed: bool) -> anyhow::Result<()> {
+/// Prints the report, and rewrites the data if `is_confirmed` and the cluster is not running.
+/// `config` is the path of `file`.
+pub(crate) fn run(
+    file: &ConfigFile,
+    config: Option<&Path>,
+    others: &[PathBuf],
+    is_confirmed: bool,
+) -> anyhow::Result<()> {
     let cluster = read_cluster(file, others)?;
     let (name, mut out) = (&file.node.name, std::io::stdout());
     let mut print = |text: &str| writeln!(out, "{text}").context("failed to write the report");
@@ -21,9 +30,33 @@ pub(crate) fn run(file: &ConfigFile, others: &[PathBuf], is_confirmed: bool) -> 
     let listed = file.cluster.peers.iter().find(|peer| peer.name == *name);
     let address = listed.map_or(file.cluster.listen.to_string(), |peer| peer.address.clone());
     let random = RandomState::new().hash_one(name) as u32;
-    let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    // A node without certificates has no peers.
+    if file.tls.is_some() {
+        let (access, network) = (peer_access(file, config)?, TokioNetwork::default());
+        runtime.block_on(cluster.check_replaceable(access, &network))?;
+    }
     runtime.block_on(cluster.force_new_cluster(&address, random))?;
     print(&format!(
         "\nNode '{name}' is now the only member of a new cluster. Start it, then start the other nodes with\nempty data directories. A node that starts with its old data is fenced."
     ))
+}
+
+fn peer_access(file: &ConfigFile, config: Option<&Path>) -> anyhow::Result<PeerAccess> {
+    let peers = file.cluster.peers.iter().map(|peer| PeerAddress {
+        name: peer.name.clone(),
+        address: peer.address.clone(),
+    });
+    Ok(PeerAccess {
+        bind: file.cluster.listen,
+        tls: peer_tls(file, config)
+            .context("failed to check whether the other nodes are running")?,
+        peers: peers.collect(),
+        // The value was validated when the file was loaded.
+        round_trip_max: RoundTripMax::from_millis(file.cluster.round_trip_max_ms)
+            .unwrap_or_default(),
+        rng_seed: None,
+    })
 }

@@ -1,5 +1,6 @@
 //! Loads and replaces the metadata group's state on a stopped node, for [`crate::offline`].
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -22,11 +23,12 @@ impl MetadataHooks for NoHooks {
     fn applied(&self, _: u64, _: &[TableEvent]) {}
 }
 
-/// Returns the routing table after the last entry of `log`, and that entry's id. Writes nothing.
+/// Returns the routing table and the voters after the last entry of `log`, and that entry's id.
+/// Writes nothing.
 pub(crate) fn load(
     state: Arc<dyn StateStore>,
     log: &RaftLog,
-) -> io::Result<(Arc<SharedTable>, Option<LogId>)> {
+) -> io::Result<(Arc<SharedTable>, BTreeSet<NodeId>, Option<LogId>)> {
     let machine = MetadataMachine::open(
         NodeId::default(),
         Incarnation::default(),
@@ -41,7 +43,8 @@ pub(crate) fn load(
         machine.position.lock().outstanding.clear();
         applied.map(drop).map_err(Malformed::io)
     })?;
-    Ok((machine.table, end))
+    let voters = machine.position.lock().membership.voter_ids().collect();
+    Ok((machine.table, voters, end))
 }
 
 /// Atomically and durably replaces the stored state by `table` and `membership`, both as of `id`.

@@ -1,0 +1,142 @@
+//! Probes: one-time queries of a node's state that open no link. A command that works on the data of
+//! a stopped node uses them to find out whether its cluster is still running.
+//!
+//! The prober connects like a dialler, with [`Purpose::Probe`]. The node verifies its certificate,
+//! and replies with its own hello and one byte for its [`ServiceState`]. The node's state does not
+//! change. A release before feature level 9 refuses the connection, which shows that it is running.
+
+use crate::close::{CloseCode, Disconnect};
+use crate::handshake::{self, Purpose};
+use crate::hello::LinkOptions;
+use crate::quic::{self, EndpointRole};
+use crate::transport::TransportState;
+use crate::{Config, Hello, Network, SERVER_NAME, StartError};
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+use quinn::{Connection, Endpoint, SendStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use tokio::time::timeout;
+
+/// Whether a running node serves clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ServiceState {
+    /// The node is in contact with a quorum, and serves clients.
+    Serving,
+    /// The node is waiting for a quorum.
+    Waiting,
+    /// The node is fenced, and takes no part in its cluster.
+    Fenced,
+}
+
+impl ServiceState {
+    fn byte(self) -> u8 {
+        match self {
+            Self::Serving => 1,
+            Self::Waiting => 2,
+            Self::Fenced => 3,
+        }
+    }
+
+    fn from_byte(byte: u8) -> Option<Self> {
+        let mut all = [Self::Serving, Self::Waiting, Self::Fenced].into_iter();
+        all.find(|state| state.byte() == byte)
+    }
+}
+
+/// The result of probing one address.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ProbeResult {
+    /// A node reported its identity and state.
+    Reported(Hello, ServiceState),
+    /// A node is running there, but one side refused the other.
+    Refused,
+    /// No node responded in time.
+    Unreachable,
+}
+
+/// Probes all of `config.peers` at once, and returns the results in their order. The port of
+/// `config.bind` is not used.
+///
+/// # Errors
+/// Fails if no UDP socket can be bound.
+// Boxed so that crates that await this future do not compile QUIC again.
+pub fn probe_peers(
+    config: Config,
+    network: &dyn Network,
+) -> BoxFuture<'_, Result<Vec<ProbeResult>, StartError>> {
+    let probe_all = async move {
+        let bind = |ip| quic::bind(&config, network, SocketAddr::new(ip, 0), EndpointRole::Main);
+        let any: IpAddr = match config.bind {
+            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+        };
+        // Firewalls may admit only the node's own address, but the data may be on another machine.
+        let (endpoint, local) = match bind(config.bind.ip()).await {
+            Ok(bound) => bound,
+            Err(_) => bind(any).await?,
+        };
+        let mut probes = Vec::new();
+        for peer in &config.peers {
+            probes.push(async {
+                match handshake::resolve(network, local, &peer.address).await {
+                    Ok(target) => probe(&config, &endpoint, target).await,
+                    Err(_) => ProbeResult::Unreachable,
+                }
+            });
+        }
+        let results = join_all(probes).await;
+        endpoint.close(CloseCode::Requested.value(), b"");
+        Ok(results)
+    };
+    probe_all.boxed()
+}
+
+async fn probe(config: &Config, endpoint: &Endpoint, target: SocketAddr) -> ProbeResult {
+    let Ok(connecting) = endpoint.connect(target, SERVER_NAME) else {
+        return ProbeResult::Unreachable;
+    };
+    let limit = handshake::handshake_timeout(config.idle_timeout);
+    let connection = match timeout(limit, connecting).await {
+        Ok(Ok(connection)) => connection,
+        Ok(Err(error)) if matches!(Disconnect::from_error(&error), Disconnect::Refused(_)) => {
+            return ProbeResult::Refused;
+        }
+        Ok(Err(_)) | Err(_) => return ProbeResult::Unreachable,
+    };
+    let report = timeout(limit, request_report(&connection, &config.hello)).await;
+    report.ok().flatten().unwrap_or(ProbeResult::Refused)
+}
+
+async fn request_report(connection: &Connection, own: &Hello) -> Option<ProbeResult> {
+    // An older release compares cluster ids before it reads the purpose, and might fence itself.
+    let own = Hello {
+        cluster: None,
+        ..own.clone()
+    };
+    let (mut send, mut recv) = connection.open_bi().await.ok()?;
+    let mut request = vec![Purpose::Probe.byte()];
+    request.extend(own.encode(&LinkOptions::default()));
+    send.write_all(&request).await.ok()?;
+    let (hello, _) = Hello::read(&mut recv, own.version).await.ok()?;
+    let mut state = [0];
+    recv.read_exact(&mut state).await.ok()?;
+    connection.close(CloseCode::Requested.value(), b"");
+    Some(ProbeResult::Reported(
+        hello,
+        ServiceState::from_byte(state[0])?,
+    ))
+}
+
+/// Replies to a probe, and waits for the prober to close the connection.
+pub(crate) async fn reply(
+    inner: &TransportState,
+    connection: &Connection,
+    mut send: SendStream,
+) -> Result<(), Disconnect> {
+    let mut report = inner.hello().encode(&inner.options);
+    report.push(inner.handler.service_state().byte());
+    (send.write_all(&report).await).map_err(|error| Disconnect::Lost(error.to_string()))?;
+    // Dropping the connection now would discard the report.
+    connection.closed().await;
+    Ok(())
+}
