@@ -11,7 +11,7 @@ from configured import TIMEOUT_S, configured_cluster, logged, warrenctl
 from own import OwnCluster, OwnNode
 from ports import free_ports
 from replicated import bodies, fill
-from targets import HOST, eventually
+from targets import HOST, ApiError, eventually
 
 QUEUES = [f"q{number}" for number in range(6)]
 
@@ -36,6 +36,14 @@ def assert_contents(cluster: OwnCluster, number: int, last: int) -> None:
     with Connection(cluster.amqp(number), timeout=TIMEOUT_S) as connection:
         channel = connection.channel()
         assert {queue: channel.bodies(queue) for queue in QUEUES} == dict.fromkeys(QUEUES, bodies(1, last))
+
+
+def health_failure(node: OwnNode) -> bytes:
+    try:
+        node.api().get("health")
+    except ApiError as error:
+        return error.body
+    return b""
 
 
 def test_cluster_shrinks_to_one_node_without_outage(tmp_path):
@@ -80,7 +88,7 @@ def test_replacement_that_forms_second_cluster_is_fenced(tmp_path):
         cluster.start(2, 3)
         logged(node, "ERROR", "this node is fenced", "second cluster")
         eventually(lambda: node.log.count("node started") == 3, TIMEOUT_S, "the node has restarted")
-        eventually(lambda: b"second cluster" in node.api().request("GET", "health")[1], TIMEOUT_S, "its health check gives the reason")
+        eventually(lambda: b"second cluster" in health_failure(node), TIMEOUT_S, "its health check gives the reason")
         publish(cluster, 2, 6, 10)
 
         node.stop()
@@ -104,3 +112,20 @@ def test_cluster_that_had_several_members_is_not_fenced_by_former_cluster(tmp_pa
             logged(node, "refused link from", "node3", "belongs to cluster")
             assert "fenced" not in node.log
         publish(cluster, 1, 1, 1)
+
+
+def test_replicas_of_node_that_stays_down_are_restored_on_spare_node(tmp_path):
+    with configured_cluster(tmp_path, 4, shards=4, cluster="restore_replicas_after_s = 1") as cluster:
+        cluster.settle()
+        publish(cluster, 1, 1, 5)
+
+        def replicas_on_fourth() -> int:
+            return sum("node4" in shard["replicas"] for shard in cluster.api(1).get("ring")["placements"])
+
+        cluster.kill(4)
+        eventually(lambda: replicas_on_fourth() == 0, TIMEOUT_S, "no shard is placed on node4")
+        cluster.settle()
+        cluster.start(4)
+        eventually(lambda: replicas_on_fourth() == 3, TIMEOUT_S, "node4 has its share again")
+        cluster.settle()
+        assert_contents(cluster, 4, 5)

@@ -33,6 +33,7 @@
 //! formats are immutable, which the golden tests enforce.
 
 use crate::command::Command;
+use crate::ring::RingCommand;
 use crate::{QueueId, SessionId};
 
 /// A version of the cluster-wide formats and protocols.
@@ -58,6 +59,8 @@ impl FeatureLevel {
     pub const BALANCED_PLACEMENT: FeatureLevel = FeatureLevel(8);
     /// A node that supports this level names the member that it dials in its hello.
     pub const MEMBER_CLAIMS: FeatureLevel = FeatureLevel(9);
+    /// Enables [`RingCommand::MarkAbsent`] and its record.
+    pub const ABSENT_NODES: FeatureLevel = FeatureLevel(9);
     /// Enables [`Command::Barrier`].
     pub const BARRIERS: FeatureLevel = FeatureLevel(4);
     /// Enables admin requests for the management UI's history and for replica lag.
@@ -164,6 +167,9 @@ impl Command {
             | Command::DeleteParameter(_)
             | Command::SetVhostLimit { .. }
             | Command::SetUserLimit { .. } => FeatureLevel::FIRST,
+            Command::Ring(command) if matches!(**command, RingCommand::MarkAbsent { .. }) => {
+                FeatureLevel::ABSENT_NODES
+            }
             Command::Ring(_) => FeatureLevel::BALANCED_PLACEMENT,
             Command::Import { .. } => FeatureLevel::IMPORTS,
             Command::RaiseLevel { .. } => FeatureLevel(2),

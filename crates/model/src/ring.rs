@@ -1,7 +1,7 @@
 //! The inputs of shard placement that the routing table records, and the commands that change them.
 //! They are archived within a [`crate::Command`], so their rkyv layout is a stored format.
 
-use crate::ids::{NodeId, ShardId};
+use crate::ids::{Incarnation, NodeId, ShardId};
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The number of replicas per shard, unless the cluster or a queue asks for another.
@@ -48,6 +48,14 @@ pub enum RingCommand {
     },
     /// Deletes a shard's queues, takes the shard out of use, and adds a new one to its pool.
     Retire(ShardId),
+    /// Records that a member has been down for so long that its replicas move to other nodes. Has no
+    /// effect unless `incarnation` is its latest and is down. The mark ends when the node is up.
+    MarkAbsent {
+        /// The node.
+        node: NodeId,
+        /// The incarnation that was marked down.
+        incarnation: Incarnation,
+    },
 }
 
 /// The cluster-wide settings of shard placement.

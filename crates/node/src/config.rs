@@ -145,6 +145,9 @@ pub struct Settings {
     pub first_thread_port: u16,
     /// This node's input to shard placement.
     pub ring: RingConfig,
+    /// How long a node must be down until its replicas are restored on spare nodes. `None` disables
+    /// that. The metadata leader's value applies.
+    pub restore_replicas_after: Option<Duration>,
     /// Retention limits for shard logs.
     pub logs: ShardLogLimits,
     /// Returns milliseconds since the Unix epoch, for message expiry. Simulations replace the
@@ -249,6 +252,7 @@ impl Default for Settings {
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,
             ring: RingConfig::default(),
+            restore_replicas_after: Some(Duration::from_secs(600)),
             logs: ShardLogLimits::default(),
             wall_clock_ms: system_clock_ms,
         }

@@ -206,3 +206,27 @@ fn retired_shard_loses_its_queues_and_is_never_used_again() {
     }));
     world.assert_consistent();
 }
+
+#[test]
+fn node_is_absent_only_while_the_marked_incarnation_is_down() {
+    let (mut world, node) = (balanced(3), NodeId(2));
+    let mark = |incarnation| {
+        let incarnation = warren_model::Incarnation(incarnation);
+        ring(RingCommand::MarkAbsent { node, incarnation })
+    };
+    assert_eq!(mark(1).level(), warren_model::FeatureLevel::ABSENT_NODES);
+    for (command, is_absent) in [
+        (mark(1), false),
+        (node_down(2, 1), false),
+        (mark(1), true),
+        (node_up(2, 2), false),
+        (node_down(2, 2), false),
+        (mark(1), false),
+        (mark(2), true),
+        (Command::NodeForgotten { node }, false),
+    ] {
+        world.run_ok(command.clone());
+        assert_eq!(world.table.is_absent(node), is_absent, "after {command:?}");
+        world.assert_consistent();
+    }
+}

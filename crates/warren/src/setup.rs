@@ -166,6 +166,9 @@ pub(crate) fn node_config(
                 replicas: file.cluster.replicas,
                 shards_per_node: file.cluster.shards_per_node,
             },
+            restore_replicas_after: Some(file.cluster.restore_replicas_after_s)
+                .filter(|seconds| *seconds > 0)
+                .map(|seconds| Duration::from_secs(seconds.into())),
             logs: disk.map_or_else(ShardLogLimits::default, |bytes| {
                 ShardLogLimits::for_disk(bytes, file.cluster.shards)
             }),

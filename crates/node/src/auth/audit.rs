@@ -250,7 +250,9 @@ impl AuditAction {
     fn from_ring_command(command: &RingCommand) -> Option<Self> {
         let set = |name, value: u16| Self::new("ring.set", "", name, value.to_string());
         match *command {
-            RingCommand::Initialize(_) | RingCommand::DescribeNode { .. } => None,
+            RingCommand::Initialize(_)
+            | RingCommand::DescribeNode { .. }
+            | RingCommand::MarkAbsent { .. } => None,
             RingCommand::SetReplicas(replicas) => set("replicas", replicas.into()),
             RingCommand::SetShardsPerNode(shards) => set("shards-per-node", shards),
             RingCommand::Grow { shards, .. } => set("shards", shards),

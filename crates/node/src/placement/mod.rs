@@ -4,6 +4,7 @@
 //! groups, and receives requests from peers through its inbox ([`placer_inbox`]). The other modules
 //! report replication progress and whether a node can be stopped safely.
 
+mod absence;
 pub(crate) mod hand_over;
 mod health;
 pub(crate) mod lag;

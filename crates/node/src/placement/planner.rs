@@ -2,13 +2,14 @@
 //! [`Placer`](super::placer::Placer) of each node runs it, and then moves replicas accordingly.
 //!
 //! Every node reports its zone and weight. The metadata leader also records the cluster's first
-//! settings, places shards, and adds shards as the cluster grows.
+//! settings, places shards, adds shards as the cluster grows, and marks nodes absent that stay down.
 //!
 //! Existing shards are rebalanced before new ones are added. A joining node would otherwise get its
 //! share from the new, empty shards, and take over none of the existing queues.
 
 use crate::cluster::Cluster;
 use crate::config::Config;
+use crate::placement::absence::Downtimes;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -31,6 +32,7 @@ pub(super) struct Planner {
     cluster: Arc<Cluster>,
     /// When this node first had a cluster to place.
     first_run: Option<Instant>,
+    downtimes: Downtimes,
 }
 
 impl Planner {
@@ -38,6 +40,7 @@ impl Planner {
         Self {
             cluster,
             first_run: None,
+            downtimes: Downtimes::default(),
         }
     }
 
@@ -65,6 +68,7 @@ impl Planner {
         }
         let table = cluster.metadata().table().read();
         table.cluster()?;
+        self.downtimes.update(&table, Instant::now());
         let ring_command = |command| Command::Ring(Box::new(command));
         let is_balanced = table.level() >= FeatureLevel::BALANCED_PLACEMENT;
         if is_balanced && let Some(report) = self.report_profile(&table) {
@@ -82,6 +86,11 @@ impl Planner {
             || (is_balanced && running.any(|node| table.node_profile(node.id).is_none()))
         {
             return None;
+        }
+        if let Some(limit) = cluster.settings().restore_replicas_after
+            && let Some(absence) = self.downtimes.next_absence(&table, limit, Instant::now())
+        {
+            return Some(ring_command(absence));
         }
         let grow = || add_shards(&table).map(ring_command);
         // A new cluster has no queues to hand over, so it is planned once, at its full size.

@@ -209,6 +209,7 @@ impl Table {
         if !self.nodes.values().any(|node| node.up) {
             self.drop_transients(applied);
         }
+        self.set_absent(up.node, false, applied);
         self.write_node(record, applied);
         self.members_changed(applied);
         Ok(())
@@ -363,6 +364,7 @@ impl Table {
         self.mark_down(node, applied);
         self.erase_draining(node, applied);
         self.set_profile(node, None, applied);
+        self.set_absent(node, false, applied);
         if let Some(member) = self.nodes.remove(&node) {
             self.erase(
                 applied,

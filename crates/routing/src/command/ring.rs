@@ -61,6 +61,12 @@ impl Table {
             RingCommand::Grow { pool, shards } => self.grow_pool(pool, shards, applied)?,
             RingCommand::Pin { shard, node } => self.pin(shard, node, applied)?,
             RingCommand::Retire(shard) => self.retire(shard, applied)?,
+            RingCommand::MarkAbsent { node, incarnation } => {
+                let member = self.node(node);
+                if member.is_some_and(|member| !member.up && member.incarnation == incarnation) {
+                    self.set_absent(node, true, applied);
+                }
+            }
         }
         if applied.changes.len() > changes {
             self.ring_changed(applied);
@@ -143,6 +149,14 @@ impl Table {
             .extend(profile.clone().map(|profile| (node, profile)));
         let record = |profile| RingRecord::Profile(node, profile);
         self.write_ring_record(before.map(record), profile.map(record), applied);
+    }
+
+    pub(crate) fn set_absent(&mut self, node: NodeId, is_absent: bool, applied: &mut ApplyOutput) {
+        let was_absent = self.ring.absent.remove(&node);
+        self.ring.absent.extend(is_absent.then_some(node));
+        let [before, after] =
+            [was_absent, is_absent].map(|is| is.then_some(RingRecord::Absent(node)));
+        self.write_ring_record(before, after, applied);
     }
 
     /// Removes the pins to a node that leaves for good.

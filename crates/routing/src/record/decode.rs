@@ -85,6 +85,7 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
                 pinned_to: Some(v.sized_text()?).filter(|name| !name.is_empty()),
             },
         )),
+        kind::ABSENT_NODE => Record::Ring(RingRecord::Absent(NodeId(k.u64()?))),
         kind::DRAINING => Record::Draining(NodeId(k.u64()?)),
         kind::USER => Record::User(read_user(k.text()?.into_owned(), v)?),
         kind::VHOST => Record::Vhost(k.text()?.into_owned()),

@@ -55,6 +55,7 @@ pub(crate) mod kind {
     pub const NODE_PROFILE: u8 = 21;
     pub const RING_SETTINGS: u8 = 22;
     pub const SHARD_OPTIONS: u8 = 23;
+    pub const ABSENT_NODE: u8 = 24;
     pub const HISTORY: u8 = 26;
     pub const REPLAY: u8 = 27;
     pub const LINK: u8 = 30;

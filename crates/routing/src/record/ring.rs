@@ -11,6 +11,7 @@ pub(crate) enum RingRecord {
     Profile(NodeId, NodeProfile),
     Settings(RingSettings),
     Options(ShardId, ShardOptions),
+    Absent(NodeId),
 }
 
 impl RingRecord {
@@ -34,6 +35,7 @@ impl RingRecord {
                 put_sized(&mut value, pinned_to.as_deref().unwrap_or("").as_bytes());
                 [&[kind::SHARD_OPTIONS][..], &shard.0.to_be_bytes()].concat()
             }
+            Self::Absent(node) => [&[kind::ABSENT_NODE][..], &node.0.to_be_bytes()].concat(),
         };
         (key, value)
     }
@@ -57,6 +59,7 @@ impl RingRecord {
                     ("initial_shards", settings.initial_shards.to_string()),
                 ],
             ),
+            Self::Absent(node) => ("absent_node", vec![("node", node.to_string())]),
             Self::Options(shard, options) => (
                 "shard_options",
                 vec![
@@ -77,7 +80,10 @@ impl RingState {
         let options = self.options.iter();
         let options = options.map(|(shard, options)| RingRecord::Options(*shard, options.clone()));
         let all = profiles.chain(self.settings.map(RingRecord::Settings));
-        all.chain(options).map(|record| record.encode())
+        let absent = self.absent.iter().copied().map(RingRecord::Absent);
+        all.chain(options)
+            .chain(absent)
+            .map(|record| record.encode())
     }
 
     /// Adds a stored record. Returns whether it is a duplicate.
@@ -86,6 +92,7 @@ impl RingState {
             RingRecord::Profile(node, profile) => self.profiles.insert(node, profile).is_some(),
             RingRecord::Settings(settings) => self.settings.replace(settings).is_some(),
             RingRecord::Options(shard, options) => self.options.insert(shard, options).is_some(),
+            RingRecord::Absent(node) => !self.absent.insert(node),
         }
     }
 }

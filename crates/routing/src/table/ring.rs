@@ -6,7 +6,7 @@
 
 use crate::command::members::NodeRecord;
 use crate::table::Table;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::ring::{DEFAULT_REPLICAS, NodeProfile, Pool, RingSettings};
 use warren_model::{NodeId, ShardId};
@@ -17,6 +17,8 @@ pub(crate) struct RingState {
     pub profiles: BTreeMap<NodeId, NodeProfile>,
     /// Only options that differ from the default.
     pub options: BTreeMap<ShardId, ShardOptions>,
+    /// The members that have been down for too long to count as replicas.
+    pub absent: BTreeSet<NodeId>,
     /// The number of queues in each shard. Derived from the queue records.
     queue_counts: BTreeMap<ShardId, u32>,
 }
@@ -52,6 +54,11 @@ impl Table {
     /// Returns a member's zone and weight, once it has reported them.
     pub fn node_profile(&self, node: NodeId) -> Option<&NodeProfile> {
         self.ring.profiles.get(&node)
+    }
+
+    /// Returns whether a member has been down for so long that its replicas move to other nodes.
+    pub fn is_absent(&self, node: NodeId) -> bool {
+        self.ring.absent.contains(&node)
     }
 
     /// Returns the node that a shard's leadership is pinned to.

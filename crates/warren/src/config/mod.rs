@@ -257,6 +257,8 @@ pub struct ClusterSection {
     pub shards_per_node: Option<u16>,
     /// A new cluster's default number of replicas: 1, 3 or 5.
     pub replicas: Option<u8>,
+    /// How long a node must be down until its replicas are restored on spare nodes. 0 disables that.
+    pub restore_replicas_after_s: u32,
 }
 
 impl Default for ClusterSection {
@@ -272,6 +274,7 @@ impl Default for ClusterSection {
             shards: 12,
             shards_per_node: None,
             replicas: None,
+            restore_replicas_after_s: 600,
         }
     }
 }

@@ -11,4 +11,4 @@ pub(crate) mod leader_directory;
 pub(crate) mod leaders;
 mod locate;
 pub(crate) mod new_queues;
-mod plan;
+pub(crate) mod plan;
