@@ -89,14 +89,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Renew it; `warrenctl cert generate` renews the certificates that it created. The node reloads its client certificate when the file changes, and needs a restart for its peer certificate."
+          description: "Renew it; `warrenctl cert generate` renews the certificates that it created. The node reloads the certificate when its file changes."
 
       - alert: WarrenCertificateExpired
         expr: warren_certificate_expiry_timestamp_seconds <= time()
         labels: {severity: critical}
         annotations:
           summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} has expired"
-          description: "New TLS connections fail. Renew the certificate; `warrenctl cert generate` renews those that it created. The node reloads its client certificate when the file changes, and needs a restart for its peer certificate."
+          description: "New TLS connections fail. Renew the certificate; `warrenctl cert generate` renews those that it created. The node reloads the certificate when its file changes."
 
       - alert: WarrenFileDescriptorsScarce
         expr: rabbitmq_process_open_fds > 0.8 * rabbitmq_process_max_fds

@@ -288,7 +288,7 @@ def test_expired_certificates_are_named_with_remedy(tmp_path: Path) -> None:
             client_tls=f'certificate = "{server}.pem"\nkey = "{server}.key"',
         )
         third.start()
-        logged(third, "ERROR", "peer certificate has expired", "node3.pem", "restart this node")
+        logged(third, "ERROR", "peer certificate has expired", "node3.pem", "replace the file")
         logged(third, "ERROR", "client certificate has expired", "server.pem", "replace the file")
         # Existing links outlive the certificate.
         first.stop()

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import shutil
+import signal
 
 import pytest
 
 from amqp import Connection
-from configured import TIMEOUT_S, configured_cluster, logged, warrenctl
-from own import OwnCluster, OwnNode
+from configured import TIMEOUT_S, configured_cluster, lines_with, logged, warrenctl
+from own import Authority, OwnCluster, OwnNode
 from ports import free_ports
 from replicated import bodies, fill
 from targets import HOST, ApiError, eventually
@@ -129,3 +130,41 @@ def test_replicas_of_node_that_stays_down_are_restored_on_spare_node(tmp_path):
         eventually(lambda: replicas_on_fourth() == 3, TIMEOUT_S, "node4 has its share again")
         cluster.settle()
         assert_contents(cluster, 4, 5)
+
+
+def test_ca_is_rotated_without_restart(tmp_path):
+    with configured_cluster(tmp_path / "cluster", 3) as cluster:
+        cluster.settle()
+        publish(cluster, 1, 1, 5)
+        live, new = cluster.authority.folder, Authority(tmp_path / "new", "new CA")
+
+        def reload(node: OwnNode, outcome: str = "reloaded peer TLS") -> None:
+            before = len(lines_with(node, outcome))
+            node.process.send_signal(signal.SIGHUP)
+            eventually(lambda: len(lines_with(node, outcome)) > before, TIMEOUT_S, f"{node.name} logs {outcome}")
+
+        def reload_all() -> None:
+            for node in cluster.nodes:
+                reload(node)
+
+        old_ca, new_ca = ((folder / "ca.pem").read_text() for folder in (live, new.folder))
+        (live / "ca.pem").write_text(old_ca + new_ca)
+        reload_all()
+        assert len(cluster.view(1)["authorities"]) == 2
+        for node in cluster.nodes:
+            shutil.copy(new.issue(node.name).with_suffix(".pem"), live)
+            reload(node, "failed to reload peer TLS")
+            shutil.copy(new.folder / f"{node.name}.key", live)
+        reload_all()
+        assert not any(lines_with(node, "link with node", "is down") for node in cluster.nodes)
+
+        (live / "ca.pem").write_text(new_ca)
+        reload_all()
+        for node in cluster.nodes:
+            logged(node, "link with node", "is down")
+        publish(cluster, 2, 6, 10)
+        assert [node.log.count("node started") for node in cluster.nodes] == [1, 1, 1]
+        # A restarted node trusts only the new CA.
+        cluster.nodes[2].stop()
+        cluster.start(3)
+        assert_contents(cluster, 3, 10)

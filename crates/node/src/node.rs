@@ -14,7 +14,7 @@ mod start;
 mod wiring;
 
 use crate::admin::Admin;
-use crate::admin::certificates::Certificate;
+use crate::admin::certificates::{Certificate, CertificateUse};
 use crate::alarms::Alarms;
 use crate::auth::AccessControl;
 use crate::auth::audit::Actor;
@@ -52,7 +52,7 @@ use warren_model::{Command, NodeId, SessionId, ShardId};
 use warren_routing::Table;
 use warren_storage::Storage;
 use warren_storage::{StorageError, StorageStats};
-use warren_transport::StartError;
+use warren_transport::{StartError, Tls};
 
 /// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -297,9 +297,26 @@ impl Node {
         self.admin.certificates.read().clone()
     }
 
-    /// Records the certificates that this node presents, replacing the previous list.
-    pub fn set_certificates(&self, certificates: Vec<Certificate>) {
-        *self.admin.certificates.write() = certificates;
+    /// Records the certificates that this node presents for one `usage`, replacing the previous ones.
+    pub fn set_certificates(&self, usage: CertificateUse, certificates: Vec<Certificate>) {
+        let mut all = self.admin.certificates.write();
+        all.retain(|certificate| certificate.usage != usage);
+        all.extend(certificates);
+        all.sort_by_key(|certificate| certificate.usage);
+    }
+
+    /// Returns the certificate and the CAs that the peer links currently use.
+    pub fn peer_tls(&self) -> Tls {
+        let transport = self.cluster.transport();
+        transport.map_or_else(|| self.config().tls.clone(), |transport| transport.tls())
+    }
+
+    /// Replaces the certificate and the CAs of the peer links.
+    ///
+    /// # Errors
+    /// Fails if the transport cannot use them.
+    pub fn set_peer_tls(&self, tls: Tls) -> Result<(), StartError> {
+        (self.cluster.transport()).map_or(Ok(()), |transport| transport.set_tls(tls))
     }
 
     /// Returns the node's counters since startup.

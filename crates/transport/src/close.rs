@@ -115,7 +115,7 @@ fn tls_alert(code: quinn::TransportErrorCode) -> Option<String> {
     let alert = u8::try_from(u64::from(code).checked_sub(0x100)?).ok()?;
     Some(match alert {
         42 => "bad certificate".into(),
-        45 => "expired certificate; renew it and restart its node, or correct the clock".into(),
+        45 => "expired certificate; renew it, or correct the clock".into(),
         46 => "certificate not valid for this purpose".into(),
         48 => "certificate signed by an unknown CA".into(),
         51 => {

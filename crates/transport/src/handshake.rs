@@ -23,7 +23,7 @@ use crate::{
     tls::SERVER_NAME,
     transport::TransportState,
 };
-use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream};
+use quinn::{Connection, Incoming, RecvStream, SendStream};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
@@ -82,7 +82,7 @@ pub(crate) async fn dial(
 ) -> Result<(), Disconnect> {
     let target = resolve(&*inner.network, inner.local, address).await?;
     let handshake = async {
-        let established = connect(inner, &inner.endpoint, name, target, purpose).await?;
+        let established = connect(inner, EndpointRole::Main, name, target, purpose).await?;
         inner.establish(established, true).await
     };
     match with_timeout(inner, handshake).await {
@@ -91,14 +91,20 @@ pub(crate) async fn dial(
     }
 }
 
-/// Connects a thread's endpoint to a thread of the named peer.
+/// Connects the endpoint of the local `thread` to a thread of the named peer.
 pub(crate) async fn dial_thread(
     inner: &TransportState,
-    endpoint: &Endpoint,
+    thread: usize,
     name: &str,
     target: SocketAddr,
 ) -> Result<Established, Disconnect> {
-    let handshake = connect(inner, endpoint, name, target, Purpose::ThreadLink);
+    let handshake = connect(
+        inner,
+        EndpointRole::Thread(thread),
+        name,
+        target,
+        Purpose::ThreadLink,
+    );
     with_timeout(inner, handshake).await
 }
 
@@ -133,14 +139,20 @@ pub(crate) async fn resolve(
 
 async fn connect(
     inner: &TransportState,
-    endpoint: &Endpoint,
+    role: EndpointRole,
     name: &str,
     target: SocketAddr,
     purpose: Purpose,
 ) -> Result<Established, Disconnect> {
-    let connecting = endpoint
-        .connect(target, SERVER_NAME)
-        .map_err(|e| Disconnect::Lost(format!("failed to dial {target}: {e}")))?;
+    let failed =
+        |e: &dyn std::fmt::Display| Disconnect::Lost(format!("failed to dial {target}: {e}"));
+    let client = inner
+        .credentials
+        .client_config(role)
+        .map_err(|e| failed(&e))?;
+    let connecting = (inner.endpoint_for(role))
+        .connect_with(client, target, SERVER_NAME)
+        .map_err(|e| failed(&e))?;
     let connection = connecting.await.map_err(|e| Disconnect::from_error(&e))?;
     let result = dialler_handshake(inner, &connection, name, purpose).await;
     result.map_err(|problem| match connection.close_reason() {
@@ -224,10 +236,7 @@ pub(crate) fn refuse(connection: &Connection, problem: String) -> Disconnect {
 
 /// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept_loop(inner: Arc<TransportState>, role: EndpointRole) {
-    let endpoint = match role {
-        EndpointRole::Main => &inner.endpoint,
-        EndpointRole::Thread(index) => &inner.threads[index].endpoint,
-    };
+    let endpoint = inner.endpoint_for(role);
     let slots = HandshakeSlots::new(inner.limits.handshakes_max);
     while let Some(incoming) = endpoint.accept().await {
         if !incoming.remote_address_validated() {

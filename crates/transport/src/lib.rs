@@ -47,6 +47,7 @@
 mod claim;
 mod close;
 mod config;
+mod credentials;
 mod error;
 mod frame;
 mod handler;

@@ -1,7 +1,7 @@
 //! Creates QUIC endpoints, and holds their protocol parameters.
 
 use crate::thread_links::KEEP_ALIVE;
-use crate::{Config, Network, StartError, TrafficClass, restart};
+use crate::{Config, Network, StartError, Tls, TrafficClass, restart};
 use quinn::{
     ClientConfig, Endpoint, EndpointConfig, MtuDiscoveryConfig, ServerConfig, TransportConfig,
     VarInt,
@@ -26,12 +26,7 @@ pub(crate) async fn bind(
 ) -> Result<(Endpoint, SocketAddr), StartError> {
     let failed = |source| StartError::Bind { address, source };
     let socket = network.bind_udp(address).await.map_err(failed)?;
-    let quic = quic_config(config, role)?;
-    let address_key = restart::address_key(&config.tls);
-    let mut server = ServerConfig::new(config.tls.server.clone(), address_key);
-    server.transport_config(quic.clone()).migration(false);
-    let mut client = ClientConfig::new(config.tls.client.clone());
-    client.transport_config(quic);
+    let (server, client) = connection_configs(config, &config.tls, role)?;
     let mut endpoint = Endpoint::new_with_abstract_socket(
         endpoint_config(config, role)?,
         Some(server),
@@ -42,6 +37,22 @@ pub(crate) async fn bind(
     endpoint.set_default_client_config(client);
     let local = endpoint.local_addr().map_err(failed)?;
     Ok((endpoint, local))
+}
+
+/// Returns the settings for accepting and for dialling with `tls`, which may be newer than that of
+/// `config`.
+pub(crate) fn connection_configs(
+    config: &Config,
+    tls: &Tls,
+    role: EndpointRole,
+) -> Result<(ServerConfig, ClientConfig), StartError> {
+    let quic = quic_config(config, role)?;
+    // The key does not change with the certificate, so that tokens in flight stay valid.
+    let mut server = ServerConfig::new(tls.server.clone(), restart::address_key(&config.tls));
+    server.transport_config(quic.clone()).migration(false);
+    let mut client = ClientConfig::new(tls.client.clone());
+    client.transport_config(quic);
+    Ok((server, client))
 }
 
 /// The upper bound for MTU discovery.

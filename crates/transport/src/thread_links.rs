@@ -195,8 +195,7 @@ pub(crate) fn for_shard(
 async fn dial(inner: Arc<TransportState>, main: Arc<Link>, pair: ThreadPair, backoff: Duration) {
     let mut target = main.connection.remote_address();
     target.set_port(pair.1);
-    let endpoint = &inner.threads[pair.0].endpoint;
-    let dialled = handshake::dial_thread(&inner, endpoint, &main.hello.name, target).await;
+    let dialled = handshake::dial_thread(&inner, pair.0, &main.hello.name, target).await;
     let installed = dialled.and_then(|established| install(&inner, &main, established));
     let mut state = main.thread_links.0.lock();
     let outcome = match installed {

@@ -31,6 +31,7 @@ const ALPN: &[u8] = b"warren/1";
 pub struct Tls {
     pub(crate) server: Arc<QuicServerConfig>,
     pub(crate) client: Arc<QuicClientConfig>,
+    verifier: Arc<dyn ClientCertVerifier>,
     identity: CertificateIdentity,
     any_name: bool,
     authorities: Vec<String>,
@@ -167,13 +168,19 @@ impl Tls {
         }
         let identity = verify_own_certificate(&chain, &*verify_server, &*verify_client)
             .map_err(unacceptable)?;
-        let server = server_config(&provider, verify_client, chain.clone(), private.clone_key())
-            .map_err(|e| unacceptable(e.to_string()))?;
+        let server = server_config(
+            &provider,
+            verify_client.clone(),
+            chain.clone(),
+            private.clone_key(),
+        )
+        .map_err(|e| unacceptable(e.to_string()))?;
         let client = client_config(&provider, verify_server, chain, private)
             .map_err(|e| unacceptable(e.to_string()))?;
         Ok(Tls {
             server: Arc::new(server),
             client: Arc::new(client),
+            verifier: verify_client,
             identity,
             any_name: false,
             authorities,
@@ -184,6 +191,20 @@ impl Tls {
     /// Returns the hex-encoded SHA-256 fingerprints of the trusted CA certificates.
     pub fn authorities(&self) -> &[String] {
         &self.authorities
+    }
+
+    /// Returns whether the certificate that the peer of `connection` presented would be accepted now.
+    pub(crate) fn accepts_peer_of(&self, connection: &quinn::Connection) -> bool {
+        let presented = connection.peer_identity();
+        let chain = presented.and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
+        let Some((own, intermediates)) = chain.as_ref().and_then(|chain| chain.split_first())
+        else {
+            return false;
+        };
+        (self
+            .verifier
+            .verify_client_cert(own, intermediates, UnixTime::now()))
+        .is_ok()
     }
 
     /// Returns whether this node's certificate contains `name`.

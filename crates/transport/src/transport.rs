@@ -6,8 +6,9 @@
 
 use crate::{
     Config, Frame, Handler, Hello, LinkId, LinkInfo, Network, PeerAddress, RequestError,
-    SendFrameError, StartError, TrafficClass, TransportLimits,
+    SendFrameError, StartError, Tls, TrafficClass, TransportLimits,
     close::{CloseCode, Disconnect},
+    credentials::{self, Credentials},
     handshake::{self, Established},
     hello::LinkOptions,
     link::{Link, Streams},
@@ -68,6 +69,7 @@ pub(crate) struct TransportState {
     pub handshake_timeout: Duration,
     idle_timeout: Duration,
     pub options: LinkOptions,
+    pub credentials: Credentials,
     /// The endpoints of the shard threads, by thread index.
     pub threads: Vec<ThreadEndpoint>,
     pub handler: Arc<dyn Handler>,
@@ -119,6 +121,7 @@ impl Transport {
         };
         let runtime = runtime::Handle::current();
         let inner = Arc::new(TransportState {
+            credentials: Credentials::new(config.clone()),
             node_id: config.hello.node,
             name: config.hello.name.clone(),
             local,
@@ -172,6 +175,18 @@ impl Transport {
     /// [`Transport::close_link`].
     pub fn set_peers(&self, peers: Vec<PeerAddress>) {
         peers::set(&self.inner, peers);
+    }
+
+    /// Returns the certificates in use.
+    pub fn tls(&self) -> Tls {
+        self.inner.credentials.current()
+    }
+
+    /// Replaces this node's certificate and the trusted CAs. Established links stay up, unless they
+    /// relied on a CA that is no longer trusted. Whether names are checked does not change.
+    pub fn set_tls(&self, tls: Tls) -> Result<(), StartError> {
+        let links = || self.inner.links.read().values().cloned().collect();
+        credentials::replace(&self.inner, tls, links)
     }
 
     /// Queues a one-way message without waiting. Frames for one node and class arrive in order, or
@@ -336,6 +351,13 @@ impl Drop for RequestGuard<'_> {
 }
 
 impl TransportState {
+    pub(crate) fn endpoint_for(&self, role: EndpointRole) -> &Endpoint {
+        match role {
+            EndpointRole::Main => &self.endpoint,
+            EndpointRole::Thread(index) => &self.threads[index].endpoint,
+        }
+    }
+
     pub(crate) fn hello(&self) -> Hello {
         self.hello.lock().clone()
     }

@@ -62,8 +62,7 @@ fn check_peer_tls(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
 }
 
 fn check_client_tls(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
-    let error =
-        ClientTls::load(file.client_tls.clone()?, config_dir.to_owned(), Vec::new()).err()?;
+    let error = ClientTls::load(file.client_tls.clone()?, config_dir.to_owned()).err()?;
     let key = match &error {
         ClientTlsError::File { key, .. } => key,
         ClientTlsError::Pair(_) => "key",

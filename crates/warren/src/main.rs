@@ -17,10 +17,12 @@ mod data_dir;
 mod definitions;
 mod dialer;
 mod discovery;
+mod file_watch;
 mod listen;
 mod memory;
 mod offline;
 mod open_files;
+mod peer_tls;
 mod recover;
 mod run;
 mod setup;
@@ -31,8 +33,9 @@ mod threads;
 use clap::{CommandFactory as _, Parser as _};
 use cli::{Arguments, Command};
 use config::{ConfigError, ConfigFile};
+use peer_tls::PeerTls;
 use run::run;
-use setup::{client_tls, config_dir, files, link_certificates, peer_tls};
+use setup::{client_tls, config_dir, files};
 use std::path::Path;
 use std::process::ExitCode;
 use telemetry::logging;
@@ -145,12 +148,11 @@ fn main() -> ExitCode {
         let path = arguments.config.as_deref().unwrap_or(Path::new(""));
         tracing::warn!(config = %path.display(), "configuration file {EMPTY_CONFIG_WARNING}");
     }
-    let tls = match peer_tls(&file, arguments.config.as_deref()) {
+    let tls = match PeerTls::load(&file, arguments.config.as_deref()) {
         Ok(tls) => tls,
         Err(error) => return fail(EX_CONFIG, &error),
     };
-    let links = link_certificates(&file, arguments.config.as_deref());
-    let client_tls = match client_tls(&file, arguments.config.as_deref(), &links) {
+    let client_tls = match client_tls(&file, arguments.config.as_deref()) {
         Ok(client_tls) => client_tls,
         Err(error) => return fail(EX_CONFIG, &error),
     };
@@ -160,7 +162,7 @@ fn main() -> ExitCode {
         Err(error) => return fail(EX_SOFTWARE, &error),
     };
     let files = files(&file, arguments.config.as_deref());
-    let running = run(file, files, tls, client_tls, links, runtimes);
+    let running = run(file, files, tls, client_tls, runtimes);
     let result = threads.control.block_on(running);
     threads.shutdown();
     if let Some(traces) = traces {

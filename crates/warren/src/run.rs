@@ -8,6 +8,7 @@ use crate::listen::listener::{self, ListenerKind, Service};
 use crate::listen::local;
 use crate::listen::tls::ClientTls;
 use crate::open_files;
+use crate::peer_tls::PeerTls;
 use crate::setup::{free_disk, node_config, reserve_bytes};
 use crate::telemetry::certificate_expiry::log_certificate_expiry;
 use crate::telemetry::logging;
@@ -15,12 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use warren_node::{
-    Certificate, Node, NodeError, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes,
-    StreamListener,
+    Node, NodeError, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes, StreamListener,
 };
 use warren_storage::{Space, Storage as _, StorageError};
 use warren_storage_rocksdb::{RocksSettings, RocksStorage};
-use warren_transport::{Tls, TokioNetwork};
+use warren_transport::TokioNetwork;
 
 /// The free disk space that a restart after a storage failure needs. It is enough to open the
 /// storage.
@@ -32,9 +32,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) async fn run(
     mut file: ConfigFile,
     files: ProcessFiles,
-    tls: Tls,
+    peer_tls: PeerTls,
     client_tls: Option<Arc<ClientTls>>,
-    links: Vec<Certificate>,
     runtimes: Runtimes,
 ) -> anyhow::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
@@ -87,7 +86,13 @@ pub(crate) async fn run(
         };
     }
     let node = Node::start(
-        node_config(&file, files.clone(), tls, auth, &definitions),
+        node_config(
+            &file,
+            files.clone(),
+            peer_tls.tls.clone(),
+            auth,
+            &definitions,
+        ),
         storage.clone(),
         Arc::new(TokioNetwork::default()),
         runtimes.clone(),
@@ -147,37 +152,36 @@ pub(crate) async fn run(
         let serve = listener::serve_http(node.clone(), http, ListenerKind::Plain, http_proxies());
         api.spawn_on(serve, work);
     }
-    match client_tls {
-        None => node.set_certificates(links),
-        Some(tls) => {
-            tls.report_certificates(&node);
-            for amqps in amqps {
-                let kind = ListenerKind::Tls(tls.clone());
-                serving.spawn_on(
-                    listener::serve(node.clone(), amqps, Service::Amqp, kind, amqp_proxies()),
-                    work,
-                );
-            }
-            for socket in stream_tls {
-                let kind = ListenerKind::Tls(tls.clone());
-                let serve = serve_stream(socket, kind, file.stream.advertised_tls_port);
-                serving.spawn_on(serve, work);
-            }
-            for https in https {
-                let kind = ListenerKind::Tls(tls.clone());
-                let serve = listener::serve_http(node.clone(), https, kind, http_proxies());
-                api.spawn_on(serve, work);
-            }
-            let node = node.clone();
-            api.spawn_on(
-                async move {
-                    if let Err(error) = tls.watch(&node).await {
-                        tracing::error!(%error, "failed to watch for certificate changes");
-                    }
-                },
+    peer_tls.report_certificates(&node);
+    api.spawn_on(peer_tls.watch(node.clone()), work);
+    if let Some(tls) = client_tls {
+        tls.report_certificates(&node);
+        for amqps in amqps {
+            let kind = ListenerKind::Tls(tls.clone());
+            serving.spawn_on(
+                listener::serve(node.clone(), amqps, Service::Amqp, kind, amqp_proxies()),
                 work,
             );
         }
+        for socket in stream_tls {
+            let kind = ListenerKind::Tls(tls.clone());
+            let serve = serve_stream(socket, kind, file.stream.advertised_tls_port);
+            serving.spawn_on(serve, work);
+        }
+        for https in https {
+            let kind = ListenerKind::Tls(tls.clone());
+            let serve = listener::serve_http(node.clone(), https, kind, http_proxies());
+            api.spawn_on(serve, work);
+        }
+        let node = node.clone();
+        api.spawn_on(
+            async move {
+                if let Err(error) = tls.watch(&node).await {
+                    tracing::error!(%error, "failed to watch for certificate changes");
+                }
+            },
+            work,
+        );
     }
     serving.spawn_on(log_certificate_expiry(node.clone()), work);
     let data = files.data_dir.as_deref().unwrap_or_default();

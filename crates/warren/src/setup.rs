@@ -3,44 +3,28 @@
 use crate::config::{self, ConfigFile, ListenAddresses};
 use crate::data_dir::{copy_marker, quarantine};
 use crate::definitions::StartupDefinitions;
-use crate::listen::tls::{self, ClientTls};
+use crate::listen::tls::ClientTls;
 use crate::memory;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use warren_auth::AuthSettings;
 use warren_model::ring::NodeProfile;
 use warren_node::{
-    Certificate, CertificateUse, Config, FreeDiskProbe, Limits, PasswordHashing, ProcessFiles,
-    RingConfig, Settings, ShardLogLimits,
+    Config, FreeDiskProbe, Limits, PasswordHashing, ProcessFiles, RingConfig, Settings,
+    ShardLogLimits,
 };
 use warren_transport::{PeerAddress, RoundTripMax, Tls};
-
-/// Returns the peer link certificates, for expiry monitoring. The self-signed certificate of a
-/// standalone node is omitted, because no peer relies on it.
-pub(crate) fn link_certificates(file: &ConfigFile, config: Option<&Path>) -> Vec<Certificate> {
-    let Some(section) = &file.tls else {
-        return Vec::new();
-    };
-    let path = config_dir(config).join(&section.certificate);
-    let chain = CertificateDer::pem_file_iter(&path);
-    // Errors in the file were already reported when it was loaded.
-    let chain: Vec<_> = chain.into_iter().flatten().flatten().collect();
-    tls::describe(CertificateUse::Peer, &chain, &path)
-}
 
 /// Loads the TLS configuration for clients, if there is one.
 pub(crate) fn client_tls(
     file: &ConfigFile,
     config: Option<&Path>,
-    links: &[Certificate],
 ) -> anyhow::Result<Option<Arc<ClientTls>>> {
     let Some(section) = &file.client_tls else {
         return Ok(None);
     };
-    let tls = ClientTls::load(section.clone(), config_dir(config), links.to_vec())?;
+    let tls = ClientTls::load(section.clone(), config_dir(config))?;
     Ok(Some(Arc::new(tls)))
 }
 
@@ -177,50 +161,6 @@ pub(crate) fn node_config(
         first_user: file.default.first_user(definitions.has_users()),
         first_vhost: file.default.vhost.as_deref().unwrap_or("/").to_owned(),
     }
-}
-
-/// Loads the certificates for peer links. A standalone node without any generates its own.
-pub(crate) fn peer_tls(file: &ConfigFile, config: Option<&Path>) -> anyhow::Result<Tls> {
-    let Some(section) = &file.tls else {
-        return self_signed_tls(&file.node.name);
-    };
-    let config_dir = config_dir(config);
-    let tls = Tls::load(
-        config_dir.join(&section.certificate),
-        config_dir.join(&section.key),
-        config_dir.join(&section.ca),
-    )?;
-    Ok(if section.check_names {
-        tls
-    } else {
-        tls.with_any_name()
-    })
-}
-
-fn self_signed_tls(name: &str) -> anyhow::Result<Tls> {
-    use rcgen::{
-        BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-        PKCS_ED25519,
-    };
-    let ca_key = KeyPair::generate_for(&PKCS_ED25519)?;
-    let mut authority = CertificateParams::new(Vec::new())?;
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca = authority.self_signed(&ca_key)?;
-    let key = KeyPair::generate_for(&PKCS_ED25519)?;
-    let mut own = CertificateParams::new(vec![
-        warren_transport::SERVER_NAME.to_owned(),
-        name.to_owned(),
-    ])?;
-    own.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
-    let certificate = own.signed_by(&key, &Issuer::new(authority, ca_key))?;
-    Ok(Tls::from_pem(
-        certificate.pem().as_bytes(),
-        key.serialize_pem().as_bytes(),
-        ca.pem().as_bytes(),
-    )?)
 }
 
 /// Returns the size of the disk reserve. Without the disk alarm there is none, because publishers

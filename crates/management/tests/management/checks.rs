@@ -97,12 +97,15 @@ async fn missing_listener_fails_and_invalid_arguments_are_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn expiration_check_lists_expiring_certificates() {
     let api = ready().await;
-    api.node.set_certificates(vec![Certificate {
-        usage: CertificateUse::Client,
-        file: "server.pem".into(),
-        subject: "CN=localhost".into(),
-        not_after: SystemTime::now() + Duration::from_secs(10 * 24 * 60 * 60),
-    }]);
+    api.node.set_certificates(
+        CertificateUse::Client,
+        vec![Certificate {
+            usage: CertificateUse::Client,
+            file: "server.pem".into(),
+            subject: "CN=localhost".into(),
+            not_after: SystemTime::now() + Duration::from_secs(10 * 24 * 60 * 60),
+        }],
+    );
     for (within, expected) in [("9/days", 200), ("11/days", 503), ("1/month", 503)] {
         let path = format!("health/checks/certificate-expiration/{within}");
         let (status, body) = api.try_get(&path).await;

@@ -6,6 +6,7 @@
 //! is logged and the previous certificates stay in use.
 
 use crate::config::{ClientTlsSection, TlsVersion, VerifyMode};
+use crate::file_watch::FileWatch;
 use crate::listen::subject;
 use parking_lot::RwLock;
 use rustls::crypto::{CryptoProvider, ring};
@@ -19,7 +20,7 @@ use rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -27,8 +28,6 @@ use warren_node::{Certificate, CertificateUse, Node, TlsPeer};
 
 /// A client that does not complete the handshake within this time is disconnected.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the files are checked for changes.
-const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why the `[client_tls]` files cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +62,7 @@ pub struct ClientTls {
     /// The directory that the section's paths are relative to.
     config_dir: PathBuf,
     current: RwLock<LoadedTls>,
-    links: Vec<Certificate>,
+    files: FileWatch,
 }
 
 /// The result of the last successful load.
@@ -71,30 +70,25 @@ pub struct ClientTls {
 struct LoadedTls {
     config: Arc<ServerConfig>,
     certificates: Vec<Certificate>,
-    modified_times: Vec<Option<SystemTime>>,
 }
 
 impl ClientTls {
-    /// Loads the files named in `section`. `links` are the node's peer link certificates, which are
-    /// reported together with these.
-    pub fn load(
-        section: ClientTlsSection,
-        config_dir: PathBuf,
-        links: Vec<Certificate>,
-    ) -> Result<Self, ClientTlsError> {
+    /// Loads the files named in `section`.
+    pub fn load(section: ClientTlsSection, config_dir: PathBuf) -> Result<Self, ClientTlsError> {
+        let files = FileWatch::new(paths(&section, &config_dir));
         let current = read(&section, &config_dir)?;
         Ok(Self {
             section,
             config_dir,
             current: RwLock::new(current),
-            links,
+            files,
         })
     }
 
-    /// Passes all certificates to the node, for its expiry health checks.
+    /// Passes the certificates to the node, for its expiry health checks.
     pub fn report_certificates(&self, node: &Node) {
         let own = self.current.read().certificates.clone();
-        node.set_certificates(self.links.iter().cloned().chain(own).collect());
+        node.set_certificates(CertificateUse::Client, own);
     }
 
     /// Performs the TLS handshake on a new connection.
@@ -138,32 +132,17 @@ impl ClientTls {
 
     /// Reloads the files on SIGHUP and when they change, until the future is dropped.
     pub async fn watch(&self, node: &Node) -> io::Result<()> {
-        use tokio::signal::unix::{SignalKind, signal};
-        let mut hangup = signal(SignalKind::hangup())?;
-        loop {
-            let got_sighup = tokio::select! {
-                _ = hangup.recv() => true,
-                () = tokio::time::sleep(WATCH_INTERVAL) => false,
-            };
-            let before = self.current.read().modified_times.clone();
-            if !got_sighup && modified_times(&self.section, &self.config_dir) == before {
-                continue;
+        let reload = || match read(&self.section, &self.config_dir) {
+            Ok(loaded) => {
+                *self.current.write() = loaded;
+                self.report_certificates(node);
+                tracing::info!("reloaded client TLS certificates");
             }
-            match read(&self.section, &self.config_dir) {
-                Ok(loaded) => {
-                    *self.current.write() = loaded;
-                    self.report_certificates(node);
-                    tracing::info!("reloaded client TLS certificates");
-                }
-                Err(error) => {
-                    // Record the new modification times, so that the error is logged once per
-                    // change.
-                    self.current.write().modified_times =
-                        modified_times(&self.section, &self.config_dir);
-                    tracing::error!(%error, "failed to reload client TLS certificates; keeping the previous ones");
-                }
+            Err(error) => {
+                tracing::error!(%error, "failed to reload client TLS certificates; keeping the previous ones");
             }
-        }
+        };
+        self.files.clone().run(reload).await
     }
 }
 
@@ -179,14 +158,7 @@ fn paths(section: &ClientTlsSection, config_dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-fn modified_times(section: &ClientTlsSection, config_dir: &Path) -> Vec<Option<SystemTime>> {
-    let modified = |path: &PathBuf| std::fs::metadata(path).and_then(|m| m.modified()).ok();
-    paths(section, config_dir).iter().map(modified).collect()
-}
-
 fn read(section: &ClientTlsSection, config_dir: &Path) -> Result<LoadedTls, ClientTlsError> {
-    // Take the times before reading, so that a concurrent change triggers another reload.
-    let modified_times = modified_times(section, config_dir);
     let provider = Arc::new(ring::default_provider());
     let path = config_dir.join(&section.certificate);
     let chain = certificates("certificate", &path)?;
@@ -211,7 +183,6 @@ fn read(section: &ClientTlsSection, config_dir: &Path) -> Result<LoadedTls, Clie
     Ok(LoadedTls {
         config: Arc::new(config),
         certificates: described,
-        modified_times,
     })
 }
 

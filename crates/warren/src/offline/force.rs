@@ -2,7 +2,7 @@
 
 use super::{read_cluster, report};
 use crate::config::ConfigFile;
-use crate::setup::peer_tls;
+use crate::peer_tls::PeerTls;
 use anyhow::Context as _;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write as _;
@@ -51,8 +51,9 @@ fn peer_access(file: &ConfigFile, config: Option<&Path>) -> anyhow::Result<PeerA
     });
     Ok(PeerAccess {
         bind: file.cluster.listen,
-        tls: peer_tls(file, config)
-            .context("failed to check whether the other nodes are running")?,
+        tls: PeerTls::load(file, config)
+            .context("failed to check whether the other nodes are running")?
+            .tls,
         peers: peers.collect(),
         // The value was validated when the file was loaded.
         round_trip_max: RoundTripMax::from_millis(file.cluster.round_trip_max_ms)

@@ -48,7 +48,7 @@ fn log(certificate: &Certificate, days_left: Option<u64>) {
     let (effect, remedy) = match usage {
         CertificateUse::Peer => (
             "other nodes refuse new links with this node",
-            "renew it (`warrenctl cert generate`) and restart this node",
+            "renew it (`warrenctl cert generate`) and replace the file, which the node then reloads",
         ),
         CertificateUse::Client => (
             "clients refuse new TLS connections",

@@ -159,7 +159,7 @@ pub(crate) async fn cluster(
         "committed_index": status.committed_index,
         "level": status.level.0,
         "lease_held": status.has_lease,
-        "authorities": node.config().tls.authorities(),
+        "authorities": node.peer_tls().authorities(),
         "members": members.collect::<Vec<_>>(),
     })))
 }

@@ -1,0 +1,121 @@
+//! The certificates of the peer links, which can be replaced without a restart.
+//!
+//! [`PeerTls::watch`] reloads the files in `[tls]` on SIGHUP and when they change. If the new files are
+//! unusable, the error is logged and the previous certificates stay in use.
+
+use crate::config::{ConfigFile, TlsSection};
+use crate::file_watch::FileWatch;
+use crate::listen::tls::describe;
+use crate::setup::config_dir;
+use anyhow::ensure;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use std::path::Path;
+use std::sync::Arc;
+use warren_node::{CertificateUse, Node};
+use warren_transport::Tls;
+
+/// The certificates that were loaded at startup, and their source.
+pub(crate) struct PeerTls {
+    pub(crate) tls: Tls,
+    /// The files, with resolved paths. `None` for a certificate that the node generated.
+    source: Option<(TlsSection, FileWatch)>,
+}
+
+impl PeerTls {
+    /// Loads the certificates. A standalone node without any generates its own.
+    pub(crate) fn load(file: &ConfigFile, config: Option<&Path>) -> anyhow::Result<Self> {
+        let Some(mut section) = file.tls.clone() else {
+            let tls = self_signed_tls(&file.node.name)?;
+            return Ok(Self { tls, source: None });
+        };
+        let paths = [&mut section.certificate, &mut section.key, &mut section.ca].map(|path| {
+            *path = config_dir(config).join(&*path);
+            path.clone()
+        });
+        let watch = FileWatch::new(paths.into());
+        Ok(Self {
+            tls: read(&section)?,
+            source: Some((section, watch)),
+        })
+    }
+
+    /// Passes the certificate to the node, for its expiry checks. A generated one is omitted, because
+    /// no peer relies on it.
+    pub(crate) fn report_certificates(&self, node: &Node) {
+        if let Some((section, _)) = &self.source {
+            report(section, node);
+        }
+    }
+
+    /// Reloads the files on SIGHUP and when they change, until the future is dropped.
+    pub(crate) async fn watch(self, node: Arc<Node>) {
+        let Some((section, watch)) = self.source else {
+            return;
+        };
+        let watching = watch.run(|| match reload(&section, &node) {
+            Ok(()) => tracing::info!("reloaded peer TLS certificates"),
+            Err(error) => {
+                tracing::error!(%error, "failed to reload peer TLS certificates; keeping the previous ones");
+            }
+        });
+        if let Err(error) = watching.await {
+            tracing::error!(%error, "failed to watch for certificate changes");
+        }
+    }
+}
+
+fn reload(section: &TlsSection, node: &Node) -> anyhow::Result<()> {
+    let (tls, name) = (read(section)?, node.name());
+    ensure!(
+        !section.check_names || tls.has_name(name),
+        "the certificate in {} does not contain the node name {name:?}, so other nodes would refuse it",
+        section.certificate.display()
+    );
+    node.set_peer_tls(tls)?;
+    report(section, node);
+    Ok(())
+}
+
+fn read(section: &TlsSection) -> anyhow::Result<Tls> {
+    let tls = Tls::load(&section.certificate, &section.key, &section.ca)?;
+    Ok(if section.check_names {
+        tls
+    } else {
+        tls.with_any_name()
+    })
+}
+
+fn report(section: &TlsSection, node: &Node) {
+    let chain = CertificateDer::pem_file_iter(&section.certificate);
+    // Errors in the file were already reported when it was loaded.
+    let chain: Vec<_> = chain.into_iter().flatten().flatten().collect();
+    let usage = CertificateUse::Peer;
+    node.set_certificates(usage, describe(usage, &chain, &section.certificate));
+}
+
+fn self_signed_tls(name: &str) -> anyhow::Result<Tls> {
+    use rcgen::{
+        BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+        PKCS_ED25519,
+    };
+    let ca_key = KeyPair::generate_for(&PKCS_ED25519)?;
+    let mut authority = CertificateParams::new(Vec::new())?;
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca = authority.self_signed(&ca_key)?;
+    let key = KeyPair::generate_for(&PKCS_ED25519)?;
+    let mut own = CertificateParams::new(vec![
+        warren_transport::SERVER_NAME.to_owned(),
+        name.to_owned(),
+    ])?;
+    own.extended_key_usages = vec![
+        ExtendedKeyUsagePurpose::ServerAuth,
+        ExtendedKeyUsagePurpose::ClientAuth,
+    ];
+    let certificate = own.signed_by(&key, &Issuer::new(authority, ca_key))?;
+    Ok(Tls::from_pem(
+        certificate.pem().as_bytes(),
+        key.serialize_pem().as_bytes(),
+        ca.pem().as_bytes(),
+    )?)
+}
