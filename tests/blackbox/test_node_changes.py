@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import signal
+import time
 
 import pytest
 
@@ -99,7 +100,32 @@ def test_replacement_that_forms_second_cluster_is_fenced(tmp_path):
         assert_contents(cluster, 1, 10)
 
 
-def test_cluster_that_had_several_members_is_not_fenced_by_former_cluster(tmp_path):
+@pytest.mark.timed
+@pytest.mark.parametrize("joined", [[], ["node6"]], ids=["replacements only", "with another node"])
+def test_second_cluster_of_several_nodes_is_fenced_only_if_all_are_replacements(tmp_path, joined):
+    with configured_cluster(tmp_path, 5) as cluster:
+        cluster.settle()
+        cluster.kill(*cluster.all())
+        first, second = cluster.nodes[:2]
+        cluster.peers = {first.name: first.quic, second.name: second.quic}
+        for node in (first, second):
+            shutil.rmtree(node.folder / "data")
+            cluster.configure(node)
+        cluster.start(1, 2)
+        for name in joined:
+            cluster.add(name)
+        cluster.start(3, 4, 5)
+        if joined:
+            # The former cluster dials every second, so the nodes have been claimed many times by then.
+            time.sleep(5)
+            assert not any("fenced" in node.log for node in cluster.nodes)
+            publish(cluster, 1, 1, 1)
+        else:
+            for node in (first, second):
+                eventually(lambda node=node: b"second cluster" in health_failure(node), TIMEOUT_S, f"{node.name} is fenced")
+
+
+def test_rebuilt_cluster_is_not_fenced_by_remnant_of_former_cluster(tmp_path):
     with configured_cluster(tmp_path, 3) as cluster:
         cluster.settle()
         cluster.kill(1, 2, 3)

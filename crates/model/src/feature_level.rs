@@ -57,7 +57,7 @@ impl FeatureLevel {
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
     /// Enables [`Command::Ring`], and with it bounded loads, zones, pins and shard growth.
     pub const BALANCED_PLACEMENT: FeatureLevel = FeatureLevel(8);
-    /// A node that supports this level names the member that it dials in its hello.
+    /// A node that supports this level lists its missing members in its hello, and answers probes.
     pub const MEMBER_CLAIMS: FeatureLevel = FeatureLevel(9);
     /// Enables [`RingCommand::MarkAbsent`] and its record.
     pub const ABSENT_NODES: FeatureLevel = FeatureLevel(9);

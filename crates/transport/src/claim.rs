@@ -1,44 +1,83 @@
-//! Member claims, by which a cluster tells a node that it stands in the place of one of its members.
+//! Member claims, by which a cluster tells other nodes that they stand in the place of its members.
 //!
-//! An empty node whose configuration lists only itself bootstraps a cluster, even if it was meant to
-//! replace a member of another. The nodes of that other cluster keep dialling their member. Each
-//! dial carries a digest of the name and address that their routing table records for it. If those
-//! are the accepting node's own, and the clusters differ, [`crate::Handler::claimed`] is called.
+//! Empty nodes whose configuration lists only themselves bootstrap a cluster, even if they were meant
+//! to replace members of another. The nodes of that other cluster keep dialling their missing
+//! members, and each dial carries a [`MemberClaim`] that lists them. If it includes the accepting
+//! node, and the clusters differ, [`crate::Handler::claimed`] is called.
 //!
-//! A node that only lists the name in its configuration, or whose member has another address, makes
-//! no matching claim. A claim is read only from a peer whose certificate has been verified.
+//! A node that is only listed in a configuration, or has another address than the member, is not
+//! claimed. A claim is read only from a peer whose certificate has been verified.
 
-use crate::Hello;
 use crate::transport::TransportState;
+use crate::{Hello, PeerAddress, ServiceState};
+use bytes::{Buf, BufMut};
 use warren_model::FeatureLevel;
 
-/// A digest of a member's name and address. A hello has no room for a second address.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct MemberClaim(pub(crate) [u8; 16]);
+/// The most members in a claim. More would not fit in a hello.
+const MEMBERS_MAX: usize = 12;
+
+/// The members that a node of another cluster is missing.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MemberClaim {
+    /// Whether that node has a quorum, so that its list of members is current.
+    pub has_quorum: bool,
+    /// A digest of each member's name and address.
+    pub(crate) members: Vec<u64>,
+}
 
 impl MemberClaim {
-    /// Returns the claim to send when dialling `name`, if that is a member of this node's cluster.
-    pub(crate) fn for_dial(inner: &TransportState, own: &Hello, name: &str) -> Option<Self> {
-        let address = inner.handler.member_address(name)?;
-        (own.level >= FeatureLevel::MEMBER_CLAIMS).then(|| Self::new(name, &address))
+    /// Returns whether a member with this name and address is missing.
+    pub fn includes(&self, name: &str, address: &str) -> bool {
+        self.members.contains(&digest(name, address))
     }
 
-    fn new(name: &str, address: &str) -> Self {
-        let mut hasher = blake3::Hasher::new_derive_key("warren transport: member claim");
-        hasher.update(&(name.len() as u64).to_le_bytes());
-        hasher.update(name.as_bytes()).update(address.as_bytes());
-        let mut digest = [0; 16];
-        hasher.finalize_xof().fill(&mut digest);
-        Self(digest)
+    /// Returns the claim to send when dialling `name`, if that is a missing member.
+    pub(crate) fn for_dial(inner: &TransportState, own: &Hello, name: &str) -> Option<Self> {
+        let mut missing = inner.handler.missing_members();
+        let dialled = missing.iter().position(|member| member.name == name)?;
+        missing.swap(0, dialled);
+        let digest = |member: &PeerAddress| digest(&member.name, &member.address);
+        (own.level >= FeatureLevel::MEMBER_CLAIMS).then(|| Self {
+            has_quorum: inner.handler.service_state() == ServiceState::Serving,
+            members: missing.iter().take(MEMBERS_MAX).map(digest).collect(),
+        })
+    }
+
+    pub(crate) fn encode(&self, body: &mut Vec<u8>) {
+        body.put_u8(self.has_quorum.into());
+        // There are at most `MEMBERS_MAX`.
+        body.put_u8(self.members.len() as u8);
+        for member in &self.members {
+            body.put_u64_le(*member);
+        }
+    }
+
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let has_quorum = bytes.try_get_u8().ok()? != 0;
+        let count = bytes.try_get_u8().ok()?;
+        let members = (0..count).map(|_| bytes.try_get_u64_le().ok());
+        Some(Self {
+            has_quorum,
+            members: members.collect::<Option<_>>()?,
+        })
     }
 }
 
 /// On the accepting side, notifies the handler if another cluster claims this node as its member.
-pub(crate) fn check(inner: &TransportState, own: &Hello, peer: &Hello, claim: Option<MemberClaim>) {
+pub(crate) fn check(inner: &TransportState, own: &Hello, peer: &Hello, claim: &MemberClaim) {
     let clusters = own.cluster.zip(peer.cluster);
     if clusters.is_some_and(|(ours, theirs)| ours != theirs)
-        && claim == Some(MemberClaim::new(&own.name, &own.address))
+        && claim.includes(&own.name, &own.address)
     {
-        inner.handler.claimed(&peer.name);
+        inner.handler.claimed(&peer.name, claim);
     }
+}
+
+fn digest(name: &str, address: &str) -> u64 {
+    let mut hasher = blake3::Hasher::new_derive_key("warren transport: member claim");
+    hasher.update(&(name.len() as u64).to_le_bytes());
+    hasher.update(name.as_bytes()).update(address.as_bytes());
+    let mut digest = [0; 8];
+    hasher.finalize_xof().fill(&mut digest);
+    u64::from_le_bytes(digest)
 }

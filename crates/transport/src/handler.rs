@@ -1,7 +1,10 @@
 //! The callbacks through which a transport reports events to the application, and the handle for
 //! replying to requests.
 
-use crate::{Frame, Hello, LinkId, RequestError, ServiceState, TrafficClass, link::Link};
+use crate::{
+    Frame, Hello, LinkId, MemberClaim, PeerAddress, RequestError, ServiceState, TrafficClass,
+    link::Link,
+};
 use std::{fmt, sync::Arc};
 use tokio::sync::oneshot;
 use warren_model::NodeId;
@@ -47,16 +50,16 @@ pub trait Handler: Send + Sync + 'static {
         ServiceState::Waiting
     }
 
-    /// Returns the address that this node's cluster records for its member `name`, if it has one.
-    fn member_address(&self, name: &str) -> Option<String> {
-        let _ = name;
-        None
+    /// Returns the members of this node's cluster to which it has no link, with their recorded
+    /// addresses.
+    fn missing_members(&self) -> Vec<PeerAddress> {
+        Vec::new()
     }
 
     /// Called when the node named `peer` belongs to another cluster, which has a member with this
     /// node's name and address. Called on every attempt of that node to link.
-    fn claimed(&self, peer: &str) {
-        let _ = peer;
+    fn claimed(&self, peer: &str, claim: &MemberClaim) {
+        let _ = (peer, claim);
     }
 
     /// Called when an incoming connection from `address` is refused. `peer` describes the remote

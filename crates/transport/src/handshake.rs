@@ -356,7 +356,9 @@ async fn acceptor_handshake(
         return probe::reply(inner, connection, send).await.map(|()| None);
     }
     succession::check(inner, connection, &own, &hello)?;
-    claim::check(inner, &own, &hello, options.claim);
+    if let Some(claim) = &options.claim {
+        claim::check(inner, &own, &hello, claim);
+    }
     validate_peer(inner, &own, &hello, &options).map_err(|problem| refuse(connection, problem))?;
     if (requested == Some(Purpose::ThreadLink)) == (role == EndpointRole::Main) {
         let problem = "the ports of shard threads accept thread links, and only those";

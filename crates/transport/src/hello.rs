@@ -4,7 +4,8 @@
 //! `u128 cluster`, `u64 node`, `u64 incarnation`, the name and the address (each with a `u16`
 //! length), and `u8 level`. From feature level 8, the [`LinkOptions`] follow: `u16 round_trip_max_ms`,
 //! `u8 threads`, and a `u16` port per thread. From feature level 9, a dialler may append a
-//! [`MemberClaim`] of 16 bytes, after a `u8` that is 1. Integers are little-endian.
+//! [`MemberClaim`]: a `u8` that is 1, `u8 has_quorum`, `u8 members`, and a `u64` digest per member.
+//! Integers are little-endian.
 //!
 //! The version comes first so that incompatible releases can still report the mismatch. Trailing
 //! bytes added by newer releases are ignored.
@@ -41,7 +42,7 @@ pub(crate) struct LinkOptions {
     pub round_trip_max: RoundTripMax,
     /// The UDP port of each shard thread, or none if peers cannot reach them.
     pub thread_ports: Vec<u16>,
-    /// Identifies the member that the sender is dialling.
+    /// The members that the sender is missing, if it is dialling one of them.
     pub claim: Option<MemberClaim>,
 }
 
@@ -53,9 +54,9 @@ impl LinkOptions {
         for port in &self.thread_ports {
             body.put_u16_le(*port);
         }
-        if let Some(MemberClaim(digest)) = &self.claim {
+        if let Some(claim) = &self.claim {
             body.put_u8(1);
-            body.put_slice(digest);
+            claim.encode(body);
         }
     }
 
@@ -68,7 +69,7 @@ impl LinkOptions {
         let ports = (0..count).map(|_| bytes.try_get_u16_le().ok());
         let thread_ports = ports.collect::<Option<_>>()?;
         let claim = match bytes {
-            [1, digest @ ..] => Some(MemberClaim(*digest.first_chunk()?)),
+            [1, claim @ ..] => Some(MemberClaim::decode(claim)?),
             _ => None,
         };
         (count <= ShardThreads::MAX).then_some(Self {
@@ -230,7 +231,13 @@ mod tests {
                 ..hello()
             },
         ] {
-            for claim in [None, Some(MemberClaim([7; 16]))] {
+            for claim in [
+                None,
+                Some(MemberClaim {
+                    has_quorum: true,
+                    members: vec![7, u64::MAX],
+                }),
+            ] {
                 let options = LinkOptions { claim, ..options() };
                 let bytes = sent.encode(&options);
                 assert_eq!(Hello::decode(9, &bytes[6..]), Some((sent.clone(), options)));

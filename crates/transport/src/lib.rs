@@ -73,6 +73,7 @@ mod tls;
 mod traffic;
 mod transport;
 
+pub use claim::MemberClaim;
 pub use config::{Config, PeerAddress, TransportLimits};
 pub use error::{RequestError, SendFrameError, StartError};
 pub use frame::{Frame, TrafficClass};

@@ -17,6 +17,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{Command, Incarnation};
 use warren_routing::Table;
+use warren_transport::MemberClaim;
 
 /// How long a shutdown or reset waits for sessions to end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,11 +60,20 @@ impl Node {
         self.raise_fence(FenceCause::Superseded { peer });
     }
 
-    /// Fences this node if it bootstrapped a cluster by mistake, in the place of a member of the
-    /// cluster of `peer`. A cluster that has ever had another member was formed on purpose, and no
-    /// other cluster may stop it.
-    pub(super) fn on_claimed(self: Arc<Self>, peer: &str) {
-        if self.metadata().has_always_been_alone() {
+    /// Fences this node if its cluster was bootstrapped by mistake, by nodes that should have
+    /// replaced members of the cluster of `peer`.
+    ///
+    /// A peer without a quorum may be the remnant of a cluster that was rebuilt on purpose, so it can
+    /// stop only a node that no other has ever joined.
+    pub(super) fn on_claimed(self: Arc<Self>, peer: &str, claim: &MemberClaim) {
+        let members = self.metadata().status().members;
+        let are_all_claimed = {
+            let table = self.metadata().table().read();
+            let mut records = members.iter().map(|member| table.node(member.node));
+            !members.is_empty()
+                && records.all(|record| record.is_some_and(|r| claim.includes(&r.name, &r.address)))
+        };
+        if claim.has_quorum && are_all_claimed || self.metadata().has_always_been_alone() {
             self.raise_fence(FenceCause::SecondCluster { peer });
         }
     }

@@ -20,8 +20,10 @@ use std::sync::Weak;
 use warren_consensus::MetadataHooks;
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueId};
-use warren_routing::{RecordChange, TableEvent};
-use warren_transport::{Frame, Handler, Hello, LinkId, ReplyTo, ServiceState, TrafficClass};
+use warren_routing::{NodeRecord, RecordChange, TableEvent};
+use warren_transport::{
+    Frame, Handler, Hello, LinkId, MemberClaim, PeerAddress, ReplyTo, ServiceState, TrafficClass,
+};
 
 /// Implements the callbacks of the metadata group and the transport. The reference is weak because
 /// the node owns both.
@@ -183,17 +185,24 @@ impl Handler for NodeCallbacks {
         }
     }
 
-    fn member_address(&self, name: &str) -> Option<String> {
+    fn missing_members(&self) -> Vec<PeerAddress> {
         // The cluster of a fenced node has no say any more.
-        let node = (self.0.upgrade()).filter(|node| node.fence_reason().is_none())?;
-        let table = node.cluster.metadata.get()?.table().read();
-        let member = table.nodes().find(|member| member.name == name);
-        member.map(|member| member.address.clone())
+        let Some(node) = (self.0.upgrade()).filter(|node| node.fence_reason().is_none()) else {
+            return Vec::new();
+        };
+        let linked = node.cluster.linked_peers();
+        let table = node.metadata().table().read();
+        let missing = (table.nodes()).filter(|n| n.id != node.id() && !linked.contains(&n.id));
+        let address = |member: &NodeRecord| PeerAddress {
+            name: member.name.clone(),
+            address: member.address.clone(),
+        };
+        missing.map(address).collect()
     }
 
-    fn claimed(&self, peer: &str) {
+    fn claimed(&self, peer: &str, claim: &MemberClaim) {
         if let Some(node) = self.0.upgrade() {
-            node.on_claimed(peer);
+            node.on_claimed(peer, claim);
         }
     }
 

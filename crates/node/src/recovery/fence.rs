@@ -18,7 +18,7 @@ const KEY: &str = "fence";
 pub(crate) enum FenceCause<'a> {
     /// A forced recovery has replaced this node's cluster by that of `peer`.
     Superseded { peer: &'a str },
-    /// This node has bootstrapped a cluster in the place of a member of the cluster of `peer`.
+    /// This node's cluster consists of nodes in the place of members of the cluster of `peer`.
     SecondCluster { peer: &'a str },
 }
 
