@@ -34,6 +34,9 @@ pub struct Config {
     /// Whether the data may be a restored backup. The node then participates in Raft only after all
     /// other nodes have reported their Raft positions.
     pub may_be_restored: bool,
+    /// Whether this node is fenced. It then neither stands for election nor gets a lease, even as the
+    /// only voter.
+    pub is_fenced: bool,
     /// Number of shards, if this node bootstraps the cluster.
     pub shards: u16,
     /// The highest feature level that this node supports. Lower than [`FeatureLevel::NEWEST`] only to
@@ -84,6 +87,7 @@ impl Config {
             http: String::new(),
             rejoins: false,
             may_be_restored: false,
+            is_fenced: false,
             shards: 12,
             max_level: FeatureLevel::NEWEST,
             heartbeat: Duration::from_millis(100),

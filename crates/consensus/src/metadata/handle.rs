@@ -250,7 +250,7 @@ impl Metadata {
         core.broadcast_generations();
         core.start_task(|core| async move {
             core.raft.run();
-            if core.generations.wait_participating().await {
+            if !core.config.is_fenced && core.generations.wait_participating().await {
                 core.elections.start();
                 core.wake_all_tasks();
                 core.renew_lease().await;

@@ -132,6 +132,8 @@ impl Node {
         group.seeds = config.peers.clone();
         group.rejoins = config.rejoins;
         group.may_be_restored = config.may_be_restored;
+        let is_fenced = node.fence_reason().is_some();
+        group.is_fenced = is_fenced;
         group.blocking = blocking;
         group.shards = config.shards;
         group.max_level = config.max_feature_level;
@@ -184,7 +186,10 @@ impl Node {
         let _ = node.cluster.transport.set(transport.clone());
         node.shards.start(transport.clone());
         metadata.start(transport);
-        runtime.spawn(Placer::run(node.placement.clone()));
+        // A fenced node opens no replica. It could lead one as its only voter, and change its data.
+        if !is_fenced {
+            runtime.spawn(Placer::run(node.placement.clone()));
+        }
         runtime.spawn(log_quorum_changes(node.placement.clone()));
         runtime.spawn(watch_round_trips(Arc::downgrade(&node.cluster)));
         runtime.spawn(publish_events(node.publish.clone()));
