@@ -140,6 +140,7 @@ def test_one_survivor_of_three_founds_a_cluster_and_fences_the_others(tmp_path):
         assert contents(cluster, 1) == dict.fromkeys(QUEUES, bodies(1, 2 * COUNT))
 
 
+@pytest.mark.timed
 def test_forced_recovery_is_refused_until_the_majority_has_stopped(tmp_path):
     with own_cluster(tmp_path / "cluster") as cluster:
         cluster.settle()

@@ -125,6 +125,7 @@ def test_second_cluster_of_several_nodes_is_fenced_only_if_all_are_replacements(
                 eventually(lambda node=node: b"second cluster" in health_failure(node), TIMEOUT_S, f"{node.name} is fenced")
 
 
+@pytest.mark.timed
 def test_rebuilt_cluster_is_not_fenced_by_remnant_of_former_cluster(tmp_path):
     with configured_cluster(tmp_path, 3) as cluster:
         cluster.settle()
@@ -141,6 +142,7 @@ def test_rebuilt_cluster_is_not_fenced_by_remnant_of_former_cluster(tmp_path):
         publish(cluster, 1, 1, 1)
 
 
+@pytest.mark.timed
 def test_replicas_of_node_that_stays_down_are_restored_on_spare_node(tmp_path):
     with configured_cluster(tmp_path, 4, shards=4, cluster="restore_replicas_after_s = 1") as cluster:
         cluster.settle()
