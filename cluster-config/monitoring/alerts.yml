@@ -44,6 +44,13 @@ groups:
           summary: "{{ $value }} shards have stopped on {{ $labels.instance }}"
           description: "The node's storage has failed. Check its log and its disk. The other replicas keep serving."
 
+      - alert: WarrenDiskHung
+        expr: warren_disk_hung == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is not responding"
+          description: "Other nodes take over its shards if they have a majority. Check the node's volume and kernel log, and stop no other node."
+
       - alert: WarrenLinksMissing
         expr: warren_links < warren_ring_members - 1
         for: 2m

@@ -23,6 +23,7 @@ class Relay:
     def __init__(self, to_port: int, delay_s: float = 0.0) -> None:
         self.to, self.delay_s = (HOST, to_port), delay_s
         self.drops = False  # whether everything is lost, in both directions, without a word
+        self.dropped_ports: set[int] = set()  # the senders whose datagrams, and the replies to them, are lost
         self.carried = 0
         self.front = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.front.bind((HOST, 0))
@@ -58,7 +59,7 @@ class Relay:
         with contextlib.suppress(BlockingIOError, ConnectionRefusedError):
             while True:
                 datagram, source = sock.recvfrom(65536)
-                if self.drops:
+                if self.drops or (sender or source)[1] in self.dropped_ports:
                     continue
                 due = time.monotonic() + self.delay_s
                 if sender is not None:

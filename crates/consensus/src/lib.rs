@@ -38,6 +38,7 @@
 #![allow(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod health;
 mod metadata;
 pub mod offline;
 mod raft;
@@ -46,10 +47,12 @@ mod shards;
 #[cfg(test)]
 mod tests;
 
+pub use health::{DiskState, NodeHealth};
 pub use metadata::{
     Config, MemberStatus, Metadata, OpenError, ProposeError, Proposed, SharedTable, Status,
 };
 pub use raft::blocking::BlockingPool;
+pub use raft::election_log::ElectionLog;
 pub use raft::snapshot_sender::ShardSnapshot;
 pub use recovery::{DataGenerations, RollbackStatus};
 pub use shards::{

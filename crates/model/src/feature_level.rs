@@ -61,6 +61,9 @@ impl FeatureLevel {
     pub const MEMBER_CLAIMS: FeatureLevel = FeatureLevel(9);
     /// Enables [`RingCommand::MarkAbsent`] and its record.
     pub const ABSENT_NODES: FeatureLevel = FeatureLevel(9);
+    /// Enables the reports in which nodes describe their disks and links to each other, and the
+    /// record with which a node probes its idle disk.
+    pub const NODE_CONDITIONS: FeatureLevel = FeatureLevel(9);
     /// Enables [`Command::Barrier`].
     pub const BARRIERS: FeatureLevel = FeatureLevel(4);
     /// Enables admin requests for the management UI's history and for replica lag.

@@ -96,6 +96,8 @@ mutants! {
     LinksNotReassigned "links-not-reassigned" "no node takes over the shovels of a node that is down",
     RollbackIgnored "rollback-ignored" "rolled-back publishes are included in the next commit",
     RepliesDoubled "replies-doubled" "a direct reply from another node is delivered twice",
+    HungDiskIgnored "hung-disk-ignored" "a node does not notice that its disk hangs",
+    BrokenLinkIgnored "broken-link-ignored" "a node does not notice a broken link to a running node",
     FloorsIgnored "floors-ignored" "a node with restored data ignores the vote lower bound reported by its peers",
     FenceForgotten "fence-forgotten" "a member that a forced recovery left out participates again after a restart",
     StaleSurvivorChosen "stale-survivor-chosen" "a forced recovery takes the first survivor's replica although another is newer",

@@ -10,6 +10,7 @@
 
 mod first_start;
 mod lifecycle;
+mod readiness;
 mod start;
 mod wiring;
 
@@ -31,6 +32,7 @@ use crate::connection::registry::Registry;
 use crate::connection::sockets::SocketBudget;
 use crate::connection::stream::StreamListener;
 use crate::events::Events;
+use crate::health::Health;
 use crate::placement::PlacementView;
 use crate::publish::OutgoingMessage;
 use crate::publish::PublishHandles;
@@ -79,6 +81,7 @@ pub enum NodeError {
 /// A running node.
 pub struct Node {
     pub(crate) cluster: Arc<Cluster>,
+    pub(crate) health: Arc<Health>,
     pub(crate) messenger: Arc<Messenger>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) access: Arc<AccessControl>,
@@ -180,6 +183,11 @@ impl Node {
     /// Returns the handle for publishing to the event exchange.
     pub fn events(&self) -> &Events {
         &self.cluster.events
+    }
+
+    /// Returns the detector of hung disks and broken links.
+    pub fn health(&self) -> &Health {
+        &self.health
     }
 
     /// Returns the resource alarms.

@@ -62,3 +62,8 @@ def test_certificate_alerts_before_and_after_expiry(tmp_path: Path) -> None:
     }
     firing = {("WarrenCertificateExpiresSoon", "soon"), ("WarrenCertificateExpired", "past")}
     check(tmp_path, series, firing)
+
+
+def test_hung_disk_alerts(tmp_path: Path) -> None:
+    series = {'warren_disk_hung{job="mq", instance="a"}': "0x11", 'warren_disk_hung{job="mq", instance="b"}': "0x9 1x2"}
+    check(tmp_path, series, {("WarrenDiskHung", "b")})

@@ -1,13 +1,14 @@
 //! Configuration and error types of the metadata group.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
 use warren_storage::StorageError;
 use warren_transport::{PeerAddress, RoundTripMax};
 
-use crate::BlockingPool;
 use crate::raft::entry::Malformed;
+use crate::{BlockingPool, NodeHealth};
 
 /// Configuration of this node's member of the metadata group.
 #[derive(Clone, Debug)]
@@ -57,6 +58,8 @@ pub struct Config {
     pub log_kept: u64,
     /// Where reads and writes of the storage run.
     pub blocking: BlockingPool,
+    /// The partial failures that the node has detected.
+    pub health: Arc<NodeHealth>,
     /// Seed of all randomness. In production it is chosen at random at each start.
     pub seed: u64,
     /// Commands that the bootstrapping node proposes together with the cluster's identity.
@@ -100,6 +103,7 @@ impl Config {
             snapshot_every: 50_000,
             log_kept: 5_000,
             blocking: BlockingPool::Threads,
+            health: Arc::default(),
             seed,
             first_commands: Vec::new(),
         }

@@ -22,7 +22,8 @@ impl MetadataCore {
                 () = sleep(period) => false,
             };
             let may_pause = !has_new_leader && self.heartbeat_acker.acknowledgements() != before;
-            self.elections.set_paused(may_pause);
+            self.elections
+                .set_paused(may_pause || self.config.health.is_disk_hung());
         }
     }
 }

@@ -178,6 +178,7 @@ impl Metadata {
             // Not throttled: the table is small, and a node cannot route until it has it.
             throttle: Arc::default(),
             acks: None,
+            health: Arc::clone(&config.health),
         };
         let last_id = log.last_id();
         let spawner = Spawner::new(config.seed ^ config.node.0);
@@ -432,6 +433,20 @@ impl Metadata {
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         *self.core.leader.borrow()
+    }
+
+    /// Whether this node's disk hangs, and the group has a majority on working disks without it.
+    /// As a follower, the node then lets its lease expire.
+    #[must_use]
+    pub fn should_withdraw(&self) -> bool {
+        self.core.should_withdraw()
+    }
+
+    /// Starts a transfer of the leadership to an up-to-date voter among `candidates`, and returns
+    /// that voter. Returns `None` if there is none, or if this node does not lead.
+    #[must_use]
+    pub fn begin_transfer(&self, candidates: &[NodeId]) -> Option<NodeId> {
+        self.core.begin_transfer(candidates)
     }
 
     /// Returns the group's current status.

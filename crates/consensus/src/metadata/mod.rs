@@ -14,6 +14,7 @@ mod serve;
 mod shared_table;
 mod snapshots;
 mod status;
+mod withdrawal;
 
 pub use config::{Config, OpenError, ProposeError};
 pub use handle::Metadata;

@@ -206,6 +206,7 @@ mod tests {
             blocking: BlockingPool::Threads,
             throttle: Arc::default(),
             acks: None,
+            health: Arc::default(),
         };
         let mut connection = network.new_client(NodeId(2), &Member::default()).await;
         let leader = LeaderId {

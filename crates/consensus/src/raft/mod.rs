@@ -3,6 +3,7 @@
 
 pub(crate) mod blocking;
 pub(crate) mod election_gate;
+pub(crate) mod election_log;
 pub(crate) mod entry;
 pub(crate) mod flow_control;
 pub(crate) mod follower_acks;

@@ -31,6 +31,7 @@ use tokio::time::Instant;
 use warren_model::NodeId;
 use warren_transport::{Frame, RequestError, TrafficClass};
 
+use crate::NodeHealth;
 use crate::metadata::machine::SnapshotData;
 use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::Malformed;
@@ -107,6 +108,7 @@ pub(crate) struct GroupNetwork {
     pub(crate) throttle: Arc<Throttle>,
     /// The record of acknowledgements, in a group that uses node heartbeats.
     pub(crate) acks: Option<Arc<FollowerAcks>>,
+    pub(crate) health: Arc<NodeHealth>,
 }
 
 const NO_BULK: (BulkFormat, Bytes) = (BulkFormat::Packed, Bytes::new());
@@ -201,8 +203,16 @@ impl GroupConnection {
         let GroupNetwork {
             config,
             generations,
+            health,
             ..
         } = &self.network;
+        if kind == VoteKind::Vote && !candidacy.transfer {
+            let shard = match config.group {
+                GroupId::Shard(shard) => Some(shard),
+                GroupId::Metadata => None,
+            };
+            health.elections.note_candidacy(shard, candidacy.vote.term);
+        }
         // A candidate counts its own vote, so its own lower bound applies to its candidacy too.
         let bound = generations.enforced_bound(config.group.number());
         let reply = match VotePolicy::check_lower_bound(&candidacy, bound) {

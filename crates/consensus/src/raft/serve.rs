@@ -20,12 +20,13 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use warren_model::NodeId;
 
+use crate::NodeHealth;
 use crate::raft::entry::{LogIdRecord, VoteRecord};
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order;
 use crate::raft::vote_policy::{VoteKind, VotePolicy, Voter};
-use crate::raft::wire::{Candidacy, Reply, ReplySender};
-use crate::raft::{Entry, LogId, TypeConfig};
+use crate::raft::wire::{Candidacy, Reply, ReplySender, Request};
+use crate::raft::{Entry, LogId, TypeConfig, Vote};
 use crate::recovery::vote_bound::RaftPosition;
 
 type Raft<M> = openraft::Raft<TypeConfig, M>;
@@ -42,6 +43,27 @@ pub(crate) fn reply_in_order(
         Poll::Ready(reply) => reply_to.send(&reply),
         Poll::Pending => spawn(Box::pin(async move { reply_to.send(&reply.await) })),
     }
+}
+
+/// Returns the reply of a replica whose log hangs, if `request` needs the log. openraft would hold
+/// the request and its entries until the disk returns, however often the leader repeats it.
+/// Heartbeats are still acknowledged.
+pub(crate) fn reply_if_log_hangs(
+    health: &NodeHealth,
+    acker: &HeartbeatAcker,
+    request: &Request,
+    bulk: &[u8],
+) -> Option<Reply> {
+    if !health.is_log_hung() || !request.is_raft_request() {
+        return None;
+    }
+    if let Request::Append { vote, previous, .. } = request
+        && bulk.is_empty()
+        && acker.try_ack_heartbeat(Vote::from(*vote).leader_id, previous.map(LogId::from))
+    {
+        return Some(Reply::Appended);
+    }
+    Some(Reply::Failed("the disk is not responding".into()))
 }
 
 pub(crate) fn append_request(

@@ -71,6 +71,8 @@ pub(crate) struct Payload {
     stored: Option<Bytes>,
     /// Whether the payload has never been in any node's log.
     is_new: bool,
+    /// The number of a new payload among the proposals of a shard's leader, and otherwise 0.
+    sequence: u64,
 }
 
 impl Payload {
@@ -80,6 +82,7 @@ impl Payload {
             bytes,
             stored: None,
             is_new: true,
+            sequence: 0,
         }
     }
 
@@ -89,6 +92,7 @@ impl Payload {
             bytes: stored.slice(header..),
             stored: Some(stored),
             is_new: false,
+            sequence: 0,
         }
     }
 
@@ -103,6 +107,14 @@ impl Payload {
     /// Whether this node is proposing the payload as leader, so that no log has held it yet.
     pub(crate) fn is_new(&self) -> bool {
         self.is_new
+    }
+
+    pub(crate) fn with_sequence(self, sequence: u64) -> Self {
+        Self { sequence, ..self }
+    }
+
+    pub(crate) fn sequence(&self) -> u64 {
+        self.sequence
     }
 
     pub(crate) fn bytes(&self) -> &Bytes {

@@ -1,12 +1,13 @@
 //! Configuration and error types of the shard groups.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
 use warren_transport::{RoundTripMax, ShardThreads};
 
-use crate::BlockingPool;
+use crate::{BlockingPool, NodeHealth};
 
 /// Settings shared by all shard groups on a node.
 #[derive(Clone, Debug)]
@@ -29,6 +30,8 @@ pub struct ShardsConfig {
     pub threads: Option<ShardThreads>,
     /// Where disk reads and checksums run.
     pub blocking: BlockingPool,
+    /// The partial failures that the node has detected.
+    pub health: Arc<NodeHealth>,
     /// Seed of all randomness. In production it is chosen at random at each start.
     pub seed: u64,
 }
@@ -46,6 +49,7 @@ impl ShardsConfig {
             snapshot_bytes_per_second: 0,
             threads: None,
             blocking: BlockingPool::Threads,
+            health: Arc::default(),
             seed,
         }
     }

@@ -1,4 +1,4 @@
-//! One shard's Raft group on this node: opening, proposing, checkpointing and stopping. `Shards`
+//! One shard's Raft group on this node: opening, checkpointing and stopping. `Shards`
 //! owns one per open shard.
 //!
 //! Besides openraft's tasks, a group runs two long-lived tasks. `watch_leadership` reports
@@ -9,7 +9,6 @@
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,7 +31,6 @@ use super::replica_feed::{ReplicaFeed, ShardPosition};
 use super::snapshots::SnapshotTransfer;
 use super::status::{ReplicaStatus, ShardStatus};
 use crate::raft::election_gate::ElectionGate;
-use crate::raft::entry::proposed_payload;
 use crate::raft::flow_control::Throttle;
 use crate::raft::follower_acks::FollowerAcks;
 use crate::raft::heartbeat_ack::HeartbeatAcker;
@@ -41,9 +39,7 @@ use crate::raft::log::{self, RaftLog};
 use crate::raft::network::{GroupNetwork, NetworkConfig};
 use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::{GroupId, WireSlot};
-use crate::raft::{
-    CallbackResponder, LeaderId, LogId, Member, Membership, MetricsReceiver, Spawner, TypeConfig,
-};
+use crate::raft::{LogId, Member, Membership, MetricsReceiver, Spawner, TypeConfig};
 use crate::recovery::DataGenerations;
 
 pub(crate) type ShardRaft = openraft::Raft<TypeConfig, ShardMachine>;
@@ -70,7 +66,7 @@ pub(crate) struct ShardGroup {
     pub(super) heartbeat_acker: Arc<HeartbeatAcker>,
     pub(super) acks: Arc<FollowerAcks>,
     /// Keeps proposals in order on their way to openraft.
-    proposals: Arc<CallQueue>,
+    pub(super) proposals: Arc<CallQueue>,
     /// The last snapshot transfer to this node. Locked while a part is being processed.
     pub(super) incoming: Arc<tokio::sync::Mutex<Option<SnapshotTransfer>>>,
     /// Where the log ended a moment ago. Maintained while this node leads.
@@ -186,6 +182,7 @@ impl ShardGroup {
             blocking: config.blocking,
             throttle,
             acks: Some(Arc::clone(&acks)),
+            health: Arc::clone(&config.health),
         };
         let seed = config.seed ^ config.node.0 ^ (u64::from(shard.0) + 1).rotate_left(40);
         let spawner = Spawner::new(seed);
@@ -292,40 +289,6 @@ impl ShardGroup {
 
     pub(crate) fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Acquire)
-    }
-
-    /// Passes an entry to openraft within the call. If openraft's queue is full or its lease must be
-    /// renewed, a task waits for that, and later proposals queue behind it.
-    pub(crate) fn propose(self: &Arc<Self>, term: u64, payload: Bytes) -> bool {
-        if self.feed.leading() != Some(term) {
-            return false;
-        }
-        let leader = LeaderId {
-            term,
-            node_id: self.me(),
-        };
-        let payload = proposed_payload(&leader, payload);
-        let feed = Arc::clone(&self.feed);
-        let callback = CallbackResponder::new(move |result: crate::raft::WriteResult| {
-            if let Err(error) = result {
-                tracing::debug!(term, %error, "failed to append an entry; fencing the term");
-                feed.fence(term);
-            }
-        });
-        let group = Arc::clone(self);
-        let write = async move {
-            group.renew_raft_lease().await;
-            let write = group.raft.write(payload).with_leader(leader);
-            let sent = write.responder(callback).await;
-            if sent.is_err() {
-                group.feed.fence(term);
-            }
-            sent.is_ok()
-        };
-        match self.proposals.call(write, |rest| drop(self.spawn(rest))) {
-            Poll::Ready(sent) => sent,
-            Poll::Pending => true,
-        }
     }
 
     /// Whether this node is the only voter, or `None` while the voters are unknown.
@@ -449,7 +412,8 @@ impl ShardGroup {
                 .map(|(node, matched)| ReplicaStatus {
                     node: *node,
                     matched: matched.map(|id| id.index),
-                    acked_ago: self.acked_ago(metrics, *node),
+                    acked_ago: (self.acked_ago(metrics, *node))
+                        .filter(|_| !self.has_hung_disk(*node)),
                 })
                 .collect(),
             failure: metrics

@@ -111,12 +111,14 @@ impl ShardGroup {
             return;
         }
         self.resign_if_too_slow(wire);
+        self.resign_if_disk_hangs();
         let needs_raft = self.with_metrics(|metrics| {
             let leads = metrics.state == ServerState::Leader;
             leads.then(|| self.add_heartbeats(metrics, wire, batches))
         });
         let suspects_leader = self.leader_monitor.tick() && needs_raft.is_none();
-        self.elections.set_paused(!suspects_leader);
+        self.elections
+            .set_paused(!suspects_leader || self.config.health.is_disk_hung());
         if needs_raft == Some(true) {
             self.send_raft_heartbeat();
         }
@@ -143,6 +145,10 @@ impl ShardGroup {
         self.log_history.lock().sample(metrics.last_log_index);
         // During a leadership transfer, openraft decides when the heartbeats end.
         let is_fenced = self.feed.is_fenced(term);
+        if is_fenced && self.config.health.is_log_hung() {
+            // openraft may be waiting to persist the successor's term, and reads no requests.
+            return false;
+        }
         let mut needs_raft = false;
         let replicas = metrics.replication.iter().flatten();
         for (&node, &matched) in replicas.filter(|(node, _)| **node != self.me()) {

@@ -1,8 +1,9 @@
 //! Reports a shard's leadership from openraft to the replica, and transfers leadership.
 //!
-//! A leader transfers leadership in four cases:
+//! A leader transfers leadership in five cases:
 //! - The node requests it.
 //! - The leader is no longer a member.
+//! - Its disk hangs.
 //! - Its followers respond too slowly for it to hold a lease.
 //! - openraft rejected one of its entries, because no quorum had responded for a lease period,
 //!   although it still leads. The term is then fenced, and proposals can resume only in a new one.
@@ -96,10 +97,17 @@ impl ShardGroup {
                 )
             };
             self.feed.update_leadership(elected, term, leader);
+            let elections = &self.config.health.elections;
+            if let Some(term) = elected {
+                elections.note_leading(Some(self.shard), term);
+            }
             if let Some(term) = elected
                 && (self.feed.is_fenced(term) || !is_member)
                 && self.handover_term.fetch_max(term, Ordering::AcqRel) < term
             {
+                if is_member {
+                    elections.record_resignation(Some(self.shard));
+                }
                 let group = Arc::clone(&self);
                 drop(self.spawn(async move { group.hand_over(term, None).await }));
             }
@@ -192,18 +200,23 @@ impl ShardGroup {
         }
     }
 
-    /// Returns the other voter with the longest log.
+    /// Returns the other voter with the longest log, preferring those that respond. A voter with a
+    /// hung disk could not persist its election.
     fn most_advanced(&self) -> Option<NodeId> {
         self.with_metrics(|metrics| {
             let matched = |node: &NodeId| {
                 let known = metrics.replication.as_ref()?.get(node)?.as_ref();
                 known.map(|id| id.index)
             };
+            let is_responsive = |node| {
+                let age = self.acked_ago(metrics, node);
+                age.is_some_and(|age| age <= self.config.lease)
+            };
             metrics
                 .membership_config
                 .voter_ids()
-                .filter(|voter| *voter != self.me())
-                .max_by_key(|voter| matched(voter))
+                .filter(|voter| *voter != self.me() && !self.has_hung_disk(*voter))
+                .max_by_key(|voter| (is_responsive(*voter), matched(voter)))
         })
     }
 

@@ -42,6 +42,41 @@ impl ShardGroup {
         self.acks.age(node, metrics.current_term)
     }
 
+    /// Whether the disk of a replica, which may be this one, is known to hang.
+    pub(super) fn has_hung_disk(&self, node: NodeId) -> bool {
+        if node == self.me() {
+            return self.config.health.is_disk_hung();
+        }
+        self.config.health.is_peer_disk_hung(node)
+    }
+
+    /// Called once per heartbeat interval. Transfers leadership if this node's disk hangs and the
+    /// other voters can do without it. The followers commit entries, but the next checkpoint would
+    /// keep this leader from applying them.
+    pub(super) fn resign_if_disk_hangs(&self) {
+        if !self.config.health.is_disk_hung() {
+            return;
+        }
+        let term = self.with_metrics(|metrics| {
+            let is_responsive_peer = |node| {
+                let age = self.acks.age(node, metrics.current_term);
+                age.is_some_and(|age| age <= self.config.lease)
+            };
+            let sets = metrics.membership_config.membership().get_joint_config();
+            let resigns = metrics.state == ServerState::Leader
+                && self.config.health.should_withdraw(sets, is_responsive_peer);
+            resigns.then_some(metrics.current_term)
+        });
+        if let Some(term) = term.filter(|term| !self.feed.is_fenced(*term)) {
+            tracing::warn!(
+                shard = self.shard.0,
+                term,
+                "the disk is not responding; transferring shard leadership"
+            );
+            self.feed.fence(term);
+        }
+    }
+
     /// Called once per heartbeat interval. Transfers leadership if the followers' acknowledgements
     /// keep arriving too late. They still receive the heartbeats, so they would elect no successor,
     /// and this leader could never deliver.

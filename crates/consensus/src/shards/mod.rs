@@ -31,6 +31,7 @@ mod leadership;
 mod lease;
 mod machine;
 mod membership;
+mod proposals;
 mod replica;
 mod replica_feed;
 mod serve;

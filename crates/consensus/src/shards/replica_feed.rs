@@ -24,6 +24,7 @@ use tokio::sync::{Notify, watch};
 use warren_model::NodeId;
 use warren_storage::StorageError;
 
+use super::proposals::UnstoredProposals;
 use super::replica::{Committed, Leadership, Replica};
 use crate::raft::entry::{LogIdRecord, Malformed, MembershipRecord, VERSION, strip_version};
 use crate::raft::log::AppendGate;
@@ -41,6 +42,7 @@ pub(crate) struct ReplicaFeed {
     fenced: AtomicU64,
     /// Notified when a term is fenced in which openraft may still lead.
     pub(super) deposed: Notify,
+    pub(super) unstored: UnstoredProposals,
     /// The number of the last durable checkpoint, counting from 1 since the group was opened.
     durable_checkpoint: watch::Sender<u64>,
     state: Mutex<FeedState>,
@@ -116,6 +118,10 @@ impl AppendGate for ReplicaFeed {
     fn allows_term(&self, term: u64) -> bool {
         !self.is_fenced(term)
     }
+
+    fn take_if_next(&self, sequence: u64) -> bool {
+        self.unstored.take_if_next(sequence)
+    }
 }
 
 impl ReplicaFeed {
@@ -126,6 +132,7 @@ impl ReplicaFeed {
             leading: AtomicU64::new(0),
             fenced: AtomicU64::new(0),
             deposed: Notify::new(),
+            unstored: UnstoredProposals::default(),
             durable_checkpoint: watch::Sender::new(0),
             state: Mutex::new(FeedState {
                 checkpoints_started: 0,
@@ -203,6 +210,7 @@ impl ReplicaFeed {
         self.fenced.fetch_max(term, Ordering::AcqRel);
         self.notify_replica(&mut state);
         drop(state);
+        self.unstored.discard_through(term);
         self.deposed.notify_one();
     }
 

@@ -64,6 +64,12 @@ impl ShardGroup {
         if let Some(refusal) = bound.and_then(|bound| bound.refuse_deposed_leader(&request)) {
             return reply_to.send(&refusal);
         }
+        let health = &self.config.health;
+        if let Some(reply) =
+            serve::reply_if_log_hangs(health, &self.heartbeat_acker, &request, &bulk)
+        {
+            return reply_to.send(&reply);
+        }
         let spawn = |rest| drop(self.spawn(rest));
         let (raft, acker) = (self.raft.clone(), Arc::clone(&self.heartbeat_acker));
         match request {

@@ -53,6 +53,7 @@ pub struct ReplicaStatus {
     /// The last index known to be durable on that node.
     pub matched: Option<u64>,
     /// The age of the newest heartbeat or append that the replica has acknowledged. `matched` keeps
-    /// its value when a replica stops, so only this shows whether it is still running.
+    /// its value when a replica stops, so only this shows whether it is still running. It is `None`
+    /// while the replica's disk hangs, even for the leader itself.
     pub acked_ago: Option<Duration>,
 }

@@ -15,7 +15,7 @@ use warren_storage::memory::{Completion, Disk};
 use warren_transport::PeerAddress;
 
 use super::net::Net;
-use crate::{Config, DataGenerations, Metadata, MetadataHooks, Proposed};
+use crate::{Config, DataGenerations, Metadata, MetadataHooks, NodeHealth, Proposed};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -33,6 +33,7 @@ pub(crate) struct Node {
     pub(crate) may_be_restored: bool,
     seeds: Vec<PeerAddress>,
     pub(crate) disk: Disk,
+    pub(crate) health: Arc<NodeHealth>,
     pub(crate) running: Option<Metadata>,
     pub(crate) hooks: Arc<RecordingHooks>,
 }
@@ -121,6 +122,7 @@ impl MetadataCluster {
             may_be_restored: false,
             seeds: seeds.to_vec(),
             disk: disk(),
+            health: Arc::default(),
             running: None,
             hooks: Arc::default(),
         };
@@ -141,6 +143,7 @@ impl MetadataCluster {
         );
         config.seeds = node.seeds.clone();
         config.shards = 4;
+        config.health = Arc::clone(&node.health);
         config.blocking = crate::BlockingPool::Simulated(Duration::from_millis(1));
         config.max_level = node.max_level;
         config.may_be_restored = node.may_be_restored;

@@ -11,3 +11,4 @@ mod proposals;
 mod restarts;
 mod rollback;
 mod voters;
+mod withdrawal;

@@ -10,6 +10,7 @@
 //! in the data directory.
 
 mod certificates;
+mod health;
 mod links;
 mod shovels;
 mod storage;
@@ -145,6 +146,7 @@ pub(crate) async fn aggregated(State(node): NodeState) -> Response {
     write_metadata_group(&mut out, &node);
     write_commit_latency(&mut out, &node);
     write_shard_replicas(&mut out, &node);
+    health::write(&mut out, &node);
     storage::write(&mut out, &node).await;
     links::write(&mut out, &node);
     certificates::write(&mut out, &node);

@@ -3,6 +3,7 @@
 use crate::admin::Admin;
 use crate::admin::certificates::Certificate;
 use crate::config::{FreeDiskProbe, ProcessFiles};
+use crate::health::HealthReport;
 use crate::placement::lag::ReplicaLag;
 use crate::placement::moves::ReplicaMove;
 use crate::stats::meter::MessageStats;
@@ -53,8 +54,10 @@ pub struct NodeInfo {
     /// Whether the node can route and therefore serves clients.
     #[serde(rename = "serves")]
     pub is_serving: bool,
-    /// The storage failure, if one has occurred.
+    /// The storage failure, if one has occurred or the disk hangs.
     pub storage_failure: Option<String>,
+    /// The state of the disk, broken links and recent elections.
+    pub health: HealthReport,
     /// Describes a local replica that failed to open or has stopped, if there is one.
     pub replica_failure: Option<String>,
     /// Number of shards with a replica on this node; `None` until the stored replicas have been
@@ -173,6 +176,7 @@ impl Admin {
     pub fn process(&self) -> NodeInfo {
         let (received_bytes, sent_bytes) = self.registry.traffic();
         let unopened = *self.placement.inbox.unopened.lock();
+        let health = &self.placement.health;
         NodeInfo {
             uptime_ms: u64::try_from(self.cluster.local.started.elapsed().as_millis())
                 .unwrap_or(u64::MAX),
@@ -194,8 +198,11 @@ impl Admin {
             listeners: self.cluster.local.config.listeners.clone(),
             is_serving: self.cluster.metadata().may_route()
                 && !*self.cluster.local.importing_definitions.borrow()
-                && !self.cluster.local.is_stopping(),
-            storage_failure: self.storage.failure().map(|error| error.to_string()),
+                && !self.cluster.local.is_stopping()
+                && health.link_failure().is_none(),
+            storage_failure: (self.storage.failure().map(|error| error.to_string()))
+                .or_else(|| health.disk_failure()),
+            health: health.report(),
             replica_failure: self.placement.replica_failure(),
             replicas: unopened.map(|more| (self.shards.shards().len() + more) as u64),
             shards_led: self.cluster.leaders().led_by(self.cluster.id()).len() as u64,

@@ -18,7 +18,8 @@
 use bytes::Bytes;
 use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
-use warren_model::{FeatureLevel, Incarnation, SessionId, ShardId};
+use warren_consensus::DiskState;
+use warren_model::{FeatureLevel, Incarnation, NodeId, SessionId, ShardId};
 pub(crate) use warren_queue::protocol::*;
 use warren_transport::Frame;
 
@@ -52,6 +53,22 @@ pub(crate) enum NodeMessage {
     StreamSpace { is_short: bool },
     /// Changes to the open client objects, for the event exchange. Requires feature level 8.
     Presence(Vec<crate::events::PresenceUpdate>),
+    /// The state of the sender's disk and links. Requires feature level 9. It is boxed because a
+    /// larger variant would change the archived size of all others.
+    Condition(Box<NodeCondition>),
+}
+
+/// What a node reports to its peers so that they can work around partial failures.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct NodeCondition {
+    pub(crate) disk: DiskState,
+    /// The nodes to which the sender has a link.
+    pub(crate) linked: Vec<NodeId>,
+    /// Whether the sender lacks a link to a member that its peers reach.
+    pub(crate) has_broken_link: bool,
+    pub(crate) led_shards: Vec<ShardId>,
+    /// False if the sender is stopping, or if its data is corrupt or rolled back.
+    pub(crate) accepts_leadership: bool,
 }
 
 /// One node's connection and channel counts, for vhosts and users that have limits.
@@ -277,7 +294,7 @@ fn deliveries_of(event: &mut ToSession) -> Option<&mut Deliveries> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use warren_model::{NodeId, QueueId};
+    use warren_model::QueueId;
 
     fn session() -> SessionId {
         SessionId {

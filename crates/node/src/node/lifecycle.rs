@@ -14,9 +14,11 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_model::{Command, Incarnation};
 use warren_routing::Table;
+use warren_storage::StorageError;
 use warren_transport::MemberClaim;
 
 /// How long a shutdown or reset waits for sessions to end.
@@ -163,7 +165,11 @@ impl Node {
                 .0
                 + 1,
         );
-        match store_incarnation(&*self.storage, next) {
+        // The node may have been marked down because its disk hangs.
+        let ((done, stored), storage) = (oneshot::channel(), self.storage.clone());
+        let store = move || drop(done.send(store_incarnation(&*storage, next)));
+        self.cluster.local.spawn_blocking(store);
+        match stored.await.unwrap_or(Err(StorageError::Closed)) {
             Ok(()) => {
                 self.cluster.local.set_incarnation(next);
                 self.metadata().renew_incarnation(next);

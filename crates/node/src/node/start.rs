@@ -19,6 +19,7 @@ use crate::cluster::{Cluster, LINK_VERSION};
 use crate::config::{Config, Runtimes};
 use crate::connection::ConnectionHandles;
 use crate::connection::registry::Registry;
+use crate::health::{Health, HealthHandles};
 use crate::links::LinkHost;
 use crate::local::{LocalNode, random_bytes};
 use crate::placement::PlacementView;
@@ -72,7 +73,8 @@ impl Node {
             Some(seed) => StdRng::seed_from_u64(seed),
             None => StdRng::from_os_rng(),
         };
-        let generations = DataGenerations::new(storage);
+        let health = HealthHandles::new(storage);
+        let generations = DataGenerations::new(health.storage.clone());
         let storage = generations.storage();
         let (id, incarnation) = load_identity(&*storage, &mut random)?;
         let (runtime, threads) = (runtimes.work, runtimes.shards);
@@ -108,6 +110,7 @@ impl Node {
         let shards_config = ShardsConfig {
             snapshot_bytes_per_second: config.settings.snapshot_bytes_per_second,
             blocking,
+            health: health.shared.clone(),
             threads: Some(threads.clone()),
             ..ShardsConfig::new(id, shards_seed).with_round_trip_max(round_trip_max)
         };
@@ -116,7 +119,15 @@ impl Node {
         local.name_in_log(id, &local.config.name);
         let fence = Fence::load(&*storage)?;
         let node = Arc::new_cyclic(|node| {
-            Self::assemble(node, local, storage, shards, workers, login_key, fence)
+            Self::assemble(
+                node,
+                local,
+                (storage, health),
+                shards,
+                workers,
+                login_key,
+                fence,
+            )
         });
         let config = node.config();
         let mut group = warren_consensus::Config::new(
@@ -135,6 +146,7 @@ impl Node {
         let is_fenced = node.fence_reason().is_some();
         group.is_fenced = is_fenced;
         group.blocking = blocking;
+        group.health = node.health.shared.clone();
         group.shards = config.shards;
         group.max_level = config.max_feature_level;
         group.first_commands = first_commands;
@@ -189,6 +201,8 @@ impl Node {
         // A fenced node opens no replica. It could lead one as its only voter, and change its data.
         if !is_fenced {
             runtime.spawn(Placer::run(node.placement.clone()));
+            // On the calling runtime, because a hung disk may block the threads of the others.
+            tokio::spawn(Health::run(Arc::downgrade(&node.health)));
         }
         runtime.spawn(log_quorum_changes(node.placement.clone()));
         runtime.spawn(watch_round_trips(Arc::downgrade(&node.cluster)));
@@ -211,7 +225,7 @@ impl Node {
     fn assemble(
         node: &Weak<Self>,
         local: LocalNode,
-        storage: Arc<dyn Storage>,
+        (storage, health): (Arc<dyn Storage>, HealthHandles),
         shards: Shards,
         workers: WorkerInboxes,
         login_key: [u8; 32],
@@ -220,6 +234,7 @@ impl Node {
         let (shards, registry) = (Arc::new(shards), Arc::new(Registry::default()));
         let counters = Arc::new(Counters::new(Instant::now()));
         let cluster = Arc::new(Cluster::new(local, Box::new(NodeCallbacks(node.clone()))));
+        let health = Arc::new(Health::new(cluster.clone(), health));
         let messenger = Arc::new(Messenger::new(cluster.clone(), Box::new(workers.clone())));
         let proposer = Proposer {
             cluster: cluster.clone(),
@@ -258,6 +273,7 @@ impl Node {
         });
         let placement = Arc::new(PlacementView {
             cluster: cluster.clone(),
+            health: health.clone(),
             storage: storage.clone(),
             shards: shards.clone(),
             workers: workers.clone(),
@@ -283,6 +299,7 @@ impl Node {
         });
         Self {
             cluster,
+            health,
             messenger,
             counters,
             access,

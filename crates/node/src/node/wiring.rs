@@ -224,6 +224,7 @@ impl Handler for NodeCallbacks {
             }
             node.alarms.send_alarms_to(peer.node);
             node.access.send_usage_to(peer.node);
+            node.health.send_condition_to(peer.node);
             if node.events().is_wanted() {
                 node.events().report(Report::LinkUp(peer.node));
             }
@@ -238,6 +239,7 @@ impl Handler for NodeCallbacks {
         node.alarms.set_peer_alarms(peer.node, None);
         node.alarms.set_stream_space(peer.node, false);
         node.access.usage.set_peer_usage(peer.node, None);
+        node.health.set_peer_condition(peer.node, None);
         // In-flight requests to the peer will get no response, and its sessions' unacked messages
         // must be requeued.
         node.messenger
@@ -362,6 +364,9 @@ impl Node {
                 self.placement.inbox.record_removal(shard, last_log)
             }
             NodeMessage::StreamSpace { is_short } => self.alarms.set_stream_space(from, is_short),
+            NodeMessage::Condition(condition) => {
+                self.health.set_peer_condition(from, Some(*condition))
+            }
             NodeMessage::Usage(usage) => self.access.usage.set_peer_usage(from, Some(usage)),
             NodeMessage::Presence(updates) => self.events().report(Report::FromPeer(from, updates)),
         }

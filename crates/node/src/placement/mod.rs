@@ -16,6 +16,7 @@ pub(crate) mod quorum_critical;
 pub(crate) mod quorum_log;
 
 use crate::cluster::Cluster;
+use crate::health::Health;
 use crate::worker::WorkerInboxes;
 use placer_inbox::PlacerInbox;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use warren_storage::Storage;
 /// Queries about replica placement, and about which nodes the cluster can do without.
 pub struct PlacementView {
     pub(crate) cluster: Arc<Cluster>,
+    pub(crate) health: Arc<Health>,
     pub(crate) storage: Arc<dyn Storage>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) workers: WorkerInboxes,

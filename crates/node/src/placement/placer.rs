@@ -6,7 +6,8 @@
 //! - Every node runs the [`Planner`], which on the metadata leader updates the placements.
 //! - Every node opens the Raft groups of its replicas and closes those that have moved away.
 //! - A shard's leader changes the group's membership to match the placement, and transfers
-//!   leadership to the preferred leader once that has caught up.
+//!   leadership to the preferred leader once that has caught up. A leader with a broken link
+//!   transfers it to a replica that all nodes reach.
 //!
 //! Invariants:
 //! - A shard is bootstrapped once, by the nodes of its first placement.
@@ -255,8 +256,14 @@ impl Placer {
                     me.is_some_and(|record| record.up),
                 )
             };
+            if let Some(to) = self.reachable_successor(shard, &status, &placed) {
+                tracing::info!(shard = shard.0, %to, "a link is broken; transferring shard leadership to a node that all can reach");
+                self.transfer_leadership(shard, to).await;
+                continue;
+            }
             if !membership_matches(&status, &placed) {
-                if !self.has_majority(&placed) {
+                // Moving a shard to nodes without a working majority would stall it.
+                if !self.placement.health.could_commit(&placed) {
                     continue;
                 }
                 // If this node is being removed, let another replica make the change. A leader that
@@ -291,6 +298,7 @@ impl Placer {
     async fn transfer_if_caught_up(&mut self, shard: ShardId, status: &ShardStatus, to: NodeId) {
         let limit = round_trips::usable_max(self.placement.cluster.settings().round_trip_max);
         if to != self.placement.cluster.id()
+            && !self.placement.health.has_broken_link(to)
             && has_caught_up(status, to)
             && has_acked_within(status, to, limit)
             && let Err(error) = hand_over::transfer_shard(&self.placement, shard, to).await
@@ -300,13 +308,23 @@ impl Placer {
         }
     }
 
-    /// Returns whether a majority of `placed` is reachable. Moving a shard to unreachable nodes
-    /// would stall it.
-    fn has_majority(&self, placed: &[NodeId]) -> bool {
-        let linked = self.placement.cluster.linked_peers();
-        let is_reachable =
-            |node: &&NodeId| **node == self.placement.cluster.id() || linked.contains(node);
-        placed.iter().filter(is_reachable).count() > placed.len() / 2
+    /// If one of this node's links is broken, returns a replica that all nodes reach and that can
+    /// take over now. Different shards choose different ones.
+    fn reachable_successor(
+        &self,
+        shard: ShardId,
+        status: &ShardStatus,
+        placed: &[NodeId],
+    ) -> Option<NodeId> {
+        let limit = round_trips::usable_max(self.placement.cluster.settings().round_trip_max);
+        let mut eligible = self.placement.health.successors();
+        eligible.retain(|node| {
+            placed.contains(node)
+                && has_caught_up(status, *node)
+                && has_acked_within(status, *node, limit)
+        });
+        let chosen = usize::from(shard.0).checked_rem(eligible.len())?;
+        eligible.get(chosen).copied()
     }
 
     /// If this node is being removed from a shard, returns its successor: the preferred leader, or
@@ -321,7 +339,11 @@ impl Placer {
             return None;
         }
         let linked = self.placement.cluster.linked_peers();
-        let is_eligible = |node: &NodeId| linked.contains(node) && has_caught_up(status, *node);
+        let is_eligible = |node: &NodeId| {
+            linked.contains(node)
+                && has_caught_up(status, *node)
+                && !self.placement.health.has_broken_link(*node)
+        };
         let mut others = preferred.into_iter().chain(placed.iter().copied());
         others.find(is_eligible)
     }
@@ -373,16 +395,15 @@ impl Placer {
     }
 
     /// Collects the result of a finished membership change. Aborts a change that waits for an
-    /// unlinked node, so that other changes can proceed.
+    /// unlinked node or a hung disk, so that other changes can proceed.
     async fn poll_change(&mut self) {
         let Some(change) = &self.change else { return };
         if !change.task.is_finished() {
-            let (me, linked) = (
-                self.placement.cluster.id(),
-                self.placement.cluster.linked_peers(),
-            );
-            let is_reachable = |node: &NodeId| *node == me || linked.contains(node);
-            if !change.placed.iter().all(is_reachable) {
+            if !change
+                .placed
+                .iter()
+                .all(|node| self.placement.health.is_usable(*node))
+            {
                 self.placement.shards.cancel_change(change.shard);
             }
             return;
@@ -405,9 +426,10 @@ impl Placer {
     ///
     /// Waits until this node is linked to every node that is up, because otherwise it could not
     /// learn about all unacked messages. No request is made while local data is corrupt or may have
-    /// been rolled back.
+    /// been rolled back, nor soon after a disk stall or a broken link.
     fn request_preferred_shards(&self) {
         if self.placement.storage.corruption().is_some()
+            || !self.placement.health.may_request_leadership()
             || self.placement.cluster.metadata().rollback_status() != RollbackStatus::Participating
         {
             return;

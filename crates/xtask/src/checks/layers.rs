@@ -9,13 +9,14 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 
 /// The top-level modules, from first to last.
-const LAYERS: [&str; 17] = [
+const LAYERS: [&str; 18] = [
     "config",
     "spans",
     "local",
     "stats",
     "events",
     "cluster",
+    "health",
     "auth",
     "alarms",
     "publish",

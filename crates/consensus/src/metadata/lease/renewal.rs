@@ -97,6 +97,7 @@ impl MetadataCore {
     }
 
     fn begin_leading(&self, leader: LeaderId) {
+        (self.config.health.elections).note_leading(None, leader.term);
         let members: Vec<NodeId> = {
             let metrics = self.raft.metrics();
             let latest = metrics.borrow_watched();
@@ -141,7 +142,7 @@ impl MetadataCore {
 
     /// Whether this leader has lost contact with its quorum. An entry appended now could commit
     /// long after its proposer was refused.
-    fn has_lost_quorum(&self) -> bool {
+    pub(crate) fn has_lost_quorum(&self) -> bool {
         // A newly elected leader has no acknowledgement yet, which does not count as a loss.
         let ack = self.quorum_ack();
         ack.is_some_and(|ack| ack + self.config.lease < Instant::now())
@@ -159,6 +160,7 @@ impl MetadataCore {
                     self.renew_own_lease();
                     self.config.heartbeat / 2
                 }
+                Some(_) if self.should_withdraw() => period,
                 Some(leader) => {
                     let renewed = tokio::select! {
                         renewed = self.renew_with(leader) => renewed,

@@ -113,8 +113,9 @@ impl MetadataCore {
     /// through it.
     async fn probe_for_leader(&self) {
         // A join request counts as a sign of life, so a node whose Raft group has stopped on a
-        // storage error must not send one.
-        if self.raft.metrics().borrow_watched().running_state.is_err() {
+        // storage error, or whose disk hangs, must not send one.
+        let has_stopped = self.raft.metrics().borrow_watched().running_state.is_err();
+        if has_stopped || self.config.health.is_disk_hung() {
             return;
         }
         let own_cluster = self.machine.table().read().cluster().map(|(id, _)| id);

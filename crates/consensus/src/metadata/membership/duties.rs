@@ -74,6 +74,9 @@ impl MetadataCore {
     /// Marks down the nodes that are up in the table but whose lease expired more than
     /// `node_down_after` ago, and those known to have restarted.
     async fn mark_down(&self) {
+        if self.has_lost_quorum() {
+            return;
+        }
         let now = Instant::now();
         let down_timeout = self.config.lease + self.config.node_down_after;
         let unresponsive: Vec<(NodeId, Incarnation)> = {
@@ -82,6 +85,9 @@ impl MetadataCore {
                 .nodes()
                 .filter(|record| record.up && record.id != self.me());
             let is_unresponsive = |node| {
+                // A node that only this leader cannot reach gets time for the leadership to move.
+                let is_indirect = self.config.health.is_indirect_peer(node);
+                let down_timeout = down_timeout * if is_indirect { 2 } else { 1 };
                 self.lease_table
                     .with(|ledger| ledger.last_seen(node))
                     .is_some_and(|at| now.saturating_duration_since(at) > down_timeout)

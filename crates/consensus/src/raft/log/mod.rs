@@ -50,6 +50,10 @@ pub(crate) trait AppendGate: Send + Sync + 'static {
     /// Whether this node's proposals in `term` are stored in full. Once this is false, they are
     /// stored without their payloads.
     fn allows_term(&self, term: u64) -> bool;
+
+    /// Whether the proposal with this sequence number is the next to be stored. It then counts as
+    /// stored. Any other proposal is stored without its payload.
+    fn take_if_next(&self, sequence: u64) -> bool;
 }
 
 /// Returns the number of a shard's log in the log store.

@@ -63,7 +63,7 @@ impl RaftLog {
     }
 
     /// Encodes an entry for storage. A newly proposed entry loses its payload if the gate rejects
-    /// its term.
+    /// its term, or if it is out of sequence.
     fn encode_for_storage(&self, mut entry: Entry) -> Result<LogEntry, Malformed> {
         let term = entry.log_id.committed_leader_id().term;
         let is_rejected = || {
@@ -79,7 +79,8 @@ impl RaftLog {
         }
         if let EntryPayload::Normal(payload) = &entry.payload
             && payload.is_new()
-            && is_rejected()
+            && let Some(gate) = &self.gate
+            && (is_rejected() || !gate.take_if_next(payload.sequence()))
         {
             entry.payload = EntryPayload::Blank;
         }

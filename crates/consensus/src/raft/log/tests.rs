@@ -20,6 +20,10 @@ impl AppendGate for TermsAbove {
     fn allows_term(&self, term: u64) -> bool {
         term > self.0.load(Ordering::Relaxed)
     }
+
+    fn take_if_next(&self, _: u64) -> bool {
+        true
+    }
 }
 
 fn entry(term: u64, index: u64, payload: &'static str) -> Entry {

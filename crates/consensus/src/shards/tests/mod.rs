@@ -11,3 +11,4 @@ mod idle;
 mod list_replica;
 mod net;
 mod restarts;
+mod stalls;

@@ -19,8 +19,8 @@ use std::fmt::Write;
 use std::net::SocketAddr;
 use warren_model::Refusal;
 use warren_model::command::Destination;
+use warren_node::NodeInfo;
 use warren_node::Principal;
-use warren_node::{Node, NodeInfo, RollbackStatus};
 use warren_protocol::{OwnedTable, Properties, Table as FieldTable, reply_name};
 use warren_routing::{BindingExplanation, Publish, ReachedVia, RouteError, RouteStep};
 
@@ -28,69 +28,15 @@ use warren_routing::{BindingExplanation, Publish, ReachedVia, RouteError, RouteS
 /// no authentication. With `allow_drained=true`, a drained node passes if it is otherwise healthy.
 pub(crate) async fn health(State(node): NodeState, parameters: QueryParams) -> Response {
     let reason = if parameters.is_true("allow_drained") {
-        unhealthy_reason(&node)
+        node.unhealthy_reason()
     } else {
-        out_of_service_reason(&node)
+        node.out_of_service_reason()
     };
     let Some(reason) = reason else {
         return Json(json!({"status": "ok"})).into_response();
     };
     let body = json!({"status": "unavailable", "reason": reason});
     (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
-}
-
-/// Returns why a load balancer should send this node no new clients, if it should not.
-pub(crate) fn out_of_service_reason(node: &Node) -> Option<String> {
-    unhealthy_reason(node).or_else(|| {
-        let is_drained = node.metadata().table().read().is_draining(node.id());
-        is_drained.then(|| {
-            let name = node.name();
-            format!("this node is drained; `warrenctl cluster revive {name}` returns it to service")
-        })
-    })
-}
-
-/// Returns why this node is unhealthy, or `None` if it serves clients and runs all its replicas.
-pub(crate) fn unhealthy_reason(node: &Node) -> Option<String> {
-    if let Some(failure) = node.storage_failure() {
-        Some(format!(
-            "{failure}; the node restarts once enough disk space is free"
-        ))
-    } else if let Some(failure) = node.network_failure() {
-        Some(failure)
-    } else if !node.metadata().may_route() || node.is_stopping() {
-        Some(not_ready_reason(node))
-    } else if node.is_importing_definitions() {
-        Some("this node is importing definitions.file".into())
-    } else {
-        node.placement().replica_failure()
-    }
-}
-
-/// Explains why this node is not serving clients.
-pub(crate) fn not_ready_reason(node: &Node) -> String {
-    let (status, rollback_status) = (node.metadata().status(), node.metadata().rollback_status());
-    let awaited = node.metadata().awaited_peers().join(", ");
-    let reason = if node.is_stopping() {
-        "this node is stopping"
-    } else if let Some(reason) = node.fence_reason() {
-        reason
-    } else if let RollbackStatus::RolledBack { .. } = rollback_status {
-        "data rollback detected (restored backup?); this node is not voting and will resync once its peers are up to date"
-    } else if !awaited.is_empty() {
-        &format!(
-            "this node's data may be a restored backup, so it is waiting for all other nodes; start {awaited}"
-        )
-    } else if status.cluster.is_none() {
-        "this node has not bootstrapped or joined a cluster yet"
-    } else if status.leader.is_none() || rollback_status == RollbackStatus::Pending {
-        "the metadata group has no known leader: a majority of the nodes is unreachable"
-    } else if node.metadata().is_marked_down() {
-        "the cluster has marked this node down; it is rejoining under a new incarnation"
-    } else {
-        "this node has no lease: it is catching up with the cluster or is partitioned from it"
-    };
-    reason.to_owned()
 }
 
 /// Returns the routing table's digest and applied index. Nodes at equal indexes must have equal
@@ -138,7 +84,7 @@ pub(crate) async fn cluster(
         if let Some((process, critical)) = process.zip(critical.as_ref()) {
             entry["health"] = member_health_json(process, critical.contains(&member.node));
             if member.node == node.id() && !process.is_serving && process.storage_failure.is_none() {
-                entry["health"]["problem"] = json!(not_ready_reason(&node));
+                entry["health"]["problem"] = json!(node.not_serving_reason());
             }
         }
         let replicas = process.and_then(|process| process.replicas);

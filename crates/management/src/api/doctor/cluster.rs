@@ -3,7 +3,6 @@
 use super::finding::{Check, Finding, Findings};
 use super::text::{count, list, quote};
 use crate::api::cluster::availability::{Availability, Member, ShardState};
-use crate::api::cluster::status;
 use warren_node::{Node, NodeInfo};
 
 pub(super) fn check(node: &Node, cluster: &Availability, findings: &mut Findings) {
@@ -122,6 +121,10 @@ fn check_serving(
     findings: &mut Findings,
 ) {
     let name = &member.name;
+    if report.health.disk.hung_s.is_some() {
+        // `partial_failures` reports it.
+        return;
+    }
     if let Some(failure) = (report.storage_failure.as_ref()).or(report.replica_failure.as_ref()) {
         let cause = findings.for_monitor(format!(": {failure}"));
         let remedy = match report.storage_failure {
@@ -135,8 +138,8 @@ fn check_serving(
         findings.add(Finding::error(Check::StorageFailed, summary, remedy).on_node(name));
     } else if !report.is_serving && cluster.has_quorum {
         let reason = match member.id == node.id() {
-            true => status::not_ready_reason(node),
-            false => "it is starting, stopping or cut off from the metadata leader".to_owned(),
+            true => node.not_serving_reason(),
+            false => "it is starting, stopping or cut off from a leader".to_owned(),
         };
         let summary = format!("{name} is running but not serving clients: {reason}.");
         let remedy =

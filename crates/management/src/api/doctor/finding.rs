@@ -13,6 +13,7 @@ const LISTED_PER_CHECK_MAX: usize = 20;
 pub(super) enum Check {
     CertificateExpired,
     LinkRefused,
+    DiskHung,
     QuorumLost,
     StorageFailed,
     ShardsUnavailable,
@@ -21,6 +22,8 @@ pub(super) enum Check {
     NodeDown,
     NodeNotServing,
     LinkMissing,
+    DiskSlow,
+    FrequentElections,
     ReplicaLagging,
     DiskSpaceLow,
     FileLimitLow,

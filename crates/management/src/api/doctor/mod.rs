@@ -15,6 +15,7 @@
 mod cluster;
 mod credentials;
 mod finding;
+mod partial_failures;
 mod queues;
 mod resources;
 mod routing;
@@ -83,6 +84,7 @@ pub(crate) async fn get(
 
     let mut findings = Findings::new(access.is_monitor());
     cluster::check(&node, &cluster, &mut findings);
+    partial_failures::check(&cluster, &mut findings);
     resources::check(&cluster, SystemTime::now(), &mut findings);
     if access.is_administrator() {
         credentials::check(&node, &doctor.default_password, &mut findings).await;
@@ -118,6 +120,7 @@ async fn observe_after_handovers(node: &Node) -> Availability {
 pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Value {
     let mut findings = Findings::new(true);
     cluster::check(node, cluster, &mut findings);
+    partial_failures::check(cluster, &mut findings);
     resources::check(cluster, SystemTime::now(), &mut findings);
     let mut errors = findings.into_sorted();
     errors.retain(|finding| finding.severity == Severity::Error);

@@ -7,7 +7,6 @@
 
 use crate::api::cluster::nodes::find_node;
 use crate::api::cluster::overview::listeners;
-use crate::api::cluster::status;
 use crate::api::messages::amqp::LocalClient;
 use crate::auth::access::Access;
 use crate::error::Error;
@@ -281,7 +280,8 @@ pub(crate) async fn below_connection_limit(State(node): NodeState) -> Response {
 
 /// Fails unless this node is serving clients, runs all its replicas and is not drained.
 pub(crate) async fn ready(State(node): NodeState) -> Response {
-    status::out_of_service_reason(&node).map_or_else(ok, |reason| failed(&reason, Value::Null))
+    node.out_of_service_reason()
+        .map_or_else(ok, |reason| failed(&reason, Value::Null))
 }
 
 /// Fails unless this node belongs to a cluster.

@@ -1,0 +1,142 @@
+//! [`NodeHealth`]: what a node knows about its own and its peers' disks and links, shared with its
+//! Raft groups.
+//!
+//! Raft detects a node that stops responding, but not one whose heartbeats continue while its disk
+//! hangs. The node detects that and records it here, and the groups act on it:
+//!
+//! - A leader with a hung disk resigns, and a follower stops renewing its routing lease. Each does
+//!   so only if the other voters form a majority on working disks. Otherwise nothing would improve.
+//! - A replica with a hung disk does not stand for election, receives no leadership, and is
+//!   reported as not responding.
+//! - A replica whose log hangs refuses requests that need a write, which would only pile up.
+//!
+//! Such a replica still acknowledges heartbeats, so a leader keeps its lease when all disks stall.
+//! Nothing here affects safety. While the local disk works, each check costs one atomic load.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::RwLock;
+use rkyv::{Archive, Deserialize, Serialize};
+use warren_model::NodeId;
+
+use crate::raft::election_log::ElectionLog;
+
+/// Whether a node's disk completes its operations. Nodes send it to each other.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum DiskState {
+    /// No operation has stalled recently.
+    #[default]
+    Working,
+    /// An operation has stalled recently, or has just begun to.
+    Suspect,
+    /// An operation has been pending for so long that the disk counts as failed.
+    Hung,
+}
+
+/// The partial failures that a node has detected, and the elections that it has won.
+#[derive(Debug, Default)]
+pub struct NodeHealth {
+    is_disk_hung: AtomicBool,
+    is_log_hung: AtomicBool,
+    is_hang_lasting: AtomicBool,
+    /// The last report of each linked peer.
+    peer_disks: RwLock<BTreeMap<NodeId, DiskState>>,
+    indirect_peers: RwLock<BTreeSet<NodeId>>,
+    pub(crate) elections: ElectionLog,
+}
+
+impl NodeHealth {
+    /// Records whether an operation of the local log store hangs, and one of the state store.
+    pub fn set_hung(&self, is_log_hung: bool, is_state_hung: bool) {
+        self.is_log_hung.store(is_log_hung, Ordering::Relaxed);
+        (self.is_disk_hung).store(is_log_hung || is_state_hung, Ordering::Relaxed);
+    }
+
+    /// Records whether the local disk has hung for so long that even a suspect one is better.
+    pub fn set_hang_is_lasting(&self, is_lasting: bool) {
+        self.is_hang_lasting.store(is_lasting, Ordering::Relaxed);
+    }
+
+    /// Records a peer's report of its disk, or that there is none.
+    pub fn set_peer_disk(&self, peer: NodeId, state: Option<DiskState>) {
+        let mut disks = self.peer_disks.write();
+        match state {
+            Some(state) => disks.insert(peer, state),
+            None => disks.remove(&peer),
+        };
+    }
+
+    /// Records the members to which this node has no link, although one of its peers has.
+    pub fn set_indirect_peers(&self, peers: BTreeSet<NodeId>) {
+        *self.indirect_peers.write() = peers;
+    }
+
+    /// Returns the recent unplanned elections that this node has recorded.
+    #[must_use]
+    pub fn elections(&self) -> &ElectionLog {
+        &self.elections
+    }
+
+    pub(crate) fn is_disk_hung(&self) -> bool {
+        self.is_disk_hung.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_log_hung(&self) -> bool {
+        self.is_log_hung.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_peer_disk_hung(&self, peer: NodeId) -> bool {
+        self.peer_disks.read().get(&peer) == Some(&DiskState::Hung)
+    }
+
+    /// Whether a peer's disk is known to be fit to take over from this node's hung one. A peer that
+    /// has not reported, such as one of an older release, may share the stall.
+    #[must_use]
+    pub fn may_take_over(&self, peer: NodeId) -> bool {
+        match self.peer_disks.read().get(&peer) {
+            Some(DiskState::Working) => true,
+            Some(DiskState::Suspect) => self.is_hang_lasting.load(Ordering::Relaxed),
+            Some(DiskState::Hung) | None => false,
+        }
+    }
+
+    pub(crate) fn is_indirect_peer(&self, node: NodeId) -> bool {
+        self.indirect_peers.read().contains(&node)
+    }
+
+    /// Whether this node's disk hangs, and each of a group's voter sets has a majority of peers
+    /// that respond and have working disks.
+    pub(crate) fn should_withdraw(
+        &self,
+        voter_sets: &[BTreeSet<NodeId>],
+        is_responsive_peer: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let counts = |node: &&NodeId| is_responsive_peer(**node) && self.may_take_over(**node);
+        let has_majority =
+            |set: &BTreeSet<NodeId>| set.iter().filter(counts).count() * 2 > set.len();
+        self.is_disk_hung() && !voter_sets.is_empty() && voter_sets.iter().all(has_majority)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DiskState::{Hung, Suspect, Working};
+    use super::*;
+
+    #[test]
+    fn only_peers_that_report_a_better_disk_replace_a_hung_one() {
+        let (health, voters) = (NodeHealth::default(), [[1, 2, 3].map(NodeId).into()]);
+        health.set_peer_disk(NodeId(2), Some(Working));
+        let withdraws = |third| {
+            health.set_peer_disk(NodeId(3), third);
+            health.should_withdraw(&voters, |node| node != NodeId(1))
+        };
+        let reports = [Some(Working), Some(Suspect), Some(Hung), None];
+        assert_eq!(reports.map(withdraws), [false; 4]);
+        health.set_hung(false, true);
+        assert_eq!(reports.map(withdraws), [true, false, false, false]);
+        health.set_hang_is_lasting(true);
+        assert_eq!(reports.map(withdraws), [true, true, false, false]);
+    }
+}

@@ -1,0 +1,127 @@
+//! Tests with a stalled shard thread, which must only delay writes, and with hung disks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use warren_model::NodeId;
+
+use super::cluster::{SHARD, ShardCluster, bytes, eventually, texts};
+use crate::raft::Payload;
+use crate::{DiskState, NodeHealth};
+
+const HANG: Duration = Duration::from_secs(15);
+
+fn health(world: &ShardCluster, node: u64) -> Arc<NodeHealth> {
+    Arc::clone(&world.at(node).group(SHARD).unwrap().config.health)
+}
+
+/// Makes the syncs that begin from now on take [`HANG`], or ends that, and reports it as the nodes
+/// would.
+fn set_hung(world: &ShardCluster, node: u64, is_hung: bool) {
+    let (delay, state) = match is_hung {
+        true => (HANG, DiskState::Hung),
+        false => (Duration::ZERO, DiskState::Working),
+    };
+    world.nodes[&node].disk.set_sync_delay(delay);
+    health(world, node).set_hung(is_hung, false);
+    for peer in world.running().into_iter().filter(|peer| *peer != node) {
+        health(world, peer).set_peer_disk(NodeId(node), Some(state));
+    }
+}
+
+/// Starts a shard whose nodes have reported working disks to each other.
+async fn reporting_cluster(nodes: &[u64]) -> ShardCluster {
+    let world = ShardCluster::bootstrapped(nodes).await;
+    nodes.iter().for_each(|node| set_hung(&world, *node, false));
+    world.propose("before").await;
+    world
+}
+
+fn responding(world: &ShardCluster, leader: u64) -> Vec<u64> {
+    let replicas = world.at(leader).status(SHARD).unwrap().replicas.into_iter();
+    let responding = replicas.filter(|replica| replica.acked_ago.is_some());
+    responding.map(|replica| replica.node.0).collect()
+}
+
+/// A stall between renewing openraft's lease and writing has the same effect as not renewing it.
+#[tokio::test(start_paused = true)]
+async fn proposals_rejected_after_a_stall_are_applied_once_in_order() {
+    let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
+    let (leader, term) = world.leader().await;
+    let group = world.at(leader).group(SHARD).unwrap();
+    let mut proposed: Vec<String> = Vec::new();
+    // The rounds differ in how many writes precede the renewal, and in how many overtake them.
+    for stalled in 1..12 {
+        sleep(Duration::from_millis(300)).await;
+        for number in 0..12 {
+            if number == stalled {
+                group.send_raft_heartbeat();
+            }
+            proposed.push(format!("{stalled} {number}"));
+            let payload = Payload::new(bytes(proposed.last().unwrap()));
+            let payload = group.feed.unstored.push(term, payload);
+            assert!(group.submit(term, payload).await);
+            if number >= stalled {
+                tokio::task::yield_now().await;
+            }
+        }
+        proposed.push(format!("{stalled} last"));
+        let last = bytes(proposed.last().unwrap());
+        assert!(world.at(leader).propose(SHARD, term, last));
+    }
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(world.leader().await, (leader, term));
+    assert_eq!(texts(&world.converged(&[1, 2, 3]).await), proposed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_with_hung_disk_hands_over_and_catches_up_afterwards() {
+    let world = reporting_cluster(&[1, 2, 3]).await;
+    let (old, term) = world.leader().await;
+    let others: Vec<u64> = (1..=3).filter(|node| *node != old).collect();
+    let began = Instant::now();
+    set_hung(&world, old, true);
+    let (new, next_term) = world.leader_among(&others).await;
+    assert!(began.elapsed() < Duration::from_secs(1) && next_term > term);
+    assert!(world.at(new).propose(SHARD, next_term, bytes("during")));
+    sleep(HANG / 2).await;
+    assert_eq!(texts(&world.converged(&others).await), ["before", "during"]);
+    assert_eq!(responding(&world, new), others);
+
+    set_hung(&world, old, false);
+    assert_eq!(world.converged(&[1, 2, 3]).await.len(), 2);
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(world.leader().await, (new, next_term));
+    assert_eq!(responding(&world, new), [1, 2, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_follower_with_hung_disk_is_reported_as_not_responding() {
+    let world = reporting_cluster(&[1, 2, 3]).await;
+    let (leader, _) = world.leader().await;
+    let follower = leader % 3 + 1;
+    set_hung(&world, follower, true);
+    sleep(Duration::from_secs(1)).await;
+    let others: Vec<u64> = (1..=3).filter(|node| *node != follower).collect();
+    assert_eq!(responding(&world, leader), others);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_stays_without_a_majority_on_working_disks() {
+    for (nodes, hung_followers) in [(1, 0), (2, 0), (3, 1), (3, 2), (5, 2)] {
+        let nodes: Vec<u64> = (1..=nodes).collect();
+        let world = reporting_cluster(&nodes).await;
+        let (leader, term) = world.leader().await;
+        let followers = nodes.iter().copied().filter(|node| *node != leader);
+        let hung: Vec<u64> = followers.take(hung_followers).chain([leader]).collect();
+        hung.iter().for_each(|node| set_hung(&world, *node, true));
+        assert!(world.at(leader).propose(SHARD, term, bytes("during")));
+        sleep(HANG / 2).await;
+        assert!(world.at(leader).is_sole_leader(SHARD));
+        hung.iter().for_each(|node| set_hung(&world, *node, false));
+        let is_applied = || (world.seen(leader).entries.len() == 2).then_some(());
+        eventually("the entry is applied", is_applied).await;
+        assert_eq!(world.leader().await, (leader, term));
+    }
+}

@@ -1,0 +1,56 @@
+//! [`HoldDown`], which keeps a fault that comes and goes from moving leaders back and forth.
+
+use std::time::Duration;
+use tokio::time::Instant;
+
+const PERIOD_MIN: Duration = Duration::from_secs(2);
+const PERIOD_MAX: Duration = Duration::from_secs(16);
+/// A fault that returns within this time doubles the period.
+const RECURRENCE_WINDOW: Duration = Duration::from_secs(60);
+
+/// Keeps a fault in force for a period after it has ended.
+#[derive(Debug, Default)]
+pub(super) struct HoldDown {
+    last_seen: Option<Instant>,
+    is_present: bool,
+    period: Duration,
+}
+
+impl HoldDown {
+    /// Records whether the fault is present, and returns whether it is in force.
+    pub(super) fn update(&mut self, is_present: bool, now: Instant) -> bool {
+        let was_seen_within = |last: Option<Instant>, time| last.is_some_and(|at| now - at < time);
+        if is_present && !self.is_present {
+            self.period = if was_seen_within(self.last_seen, RECURRENCE_WINDOW) {
+                (self.period * 2).min(PERIOD_MAX)
+            } else {
+                PERIOD_MIN
+            };
+        }
+        self.is_present = is_present;
+        if is_present {
+            self.last_seen = Some(now);
+        }
+        was_seen_within(self.last_seen, self.period)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn period_doubles_with_each_recurrence_and_resets_after_a_quiet_minute() {
+        let (mut hold_down, mut now) = (HoldDown::default(), Instant::now());
+        assert!(!hold_down.update(false, now));
+        let periods = [0, 0, 0, 0, 0, 60].map(|quiet_s| {
+            now += Duration::from_secs(quiet_s);
+            let began = now;
+            while hold_down.update(now == began, now) {
+                now += Duration::from_secs(1);
+            }
+            (now - began).as_secs()
+        });
+        assert_eq!(periods, [2, 4, 8, 16, 16, 2]);
+    }
+}

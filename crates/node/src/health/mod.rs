@@ -1,0 +1,408 @@
+//! Detects partial failures, which leave a node running and in contact with a majority: a disk that
+//! hangs, and a broken link between two nodes.
+//!
+//! [`Health`] samples the disk ([`disk`]) and the links ([`links`]) on a timer, and sends the result
+//! to all peers when it changes. The Raft groups act on hung disks through [`NodeHealth`]. This
+//! module moves the metadata leadership, and the placer moves shards away from a broken link.
+//!
+//! Invariants:
+//! - Leadership moves only to a node without the fault, so it moves once however long that lasts.
+//! - A node asks for its shards back only after the fault has been absent for a [`HoldDown`].
+//!
+//! Cost: four wake-ups per second, and one small log write every two seconds while the log is idle.
+//! Nothing is sent while nothing changes.
+
+pub(crate) mod disk;
+mod hold_down;
+mod links;
+mod timed_storage;
+
+use crate::cluster::Cluster;
+use crate::cluster::broadcast::StateBroadcaster;
+use crate::cluster::wire::{NodeCondition, NodeMessage};
+use disk::{DiskMonitor, DiskReport};
+use hold_down::HoldDown;
+use links::LinkMonitor;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use timed_storage::TimedStorage;
+use tokio::time::Instant;
+use warren_consensus::{DiskState, NodeHealth, RollbackStatus};
+use warren_model::command::QueueLocation;
+use warren_model::{FeatureLevel, NodeId, ShardId, mutant};
+use warren_storage::Storage;
+
+const TICK: Duration = Duration::from_millis(250);
+/// Minimum interval between two transfers of the metadata leadership.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
+/// How long queues may be out of reach before the node stops being ready. Leaders move sooner.
+const UNREACHABLE_GRACE: Duration = Duration::from_secs(3);
+/// Interval between two searches for in-memory queues, each of which scans the routing table.
+const QUEUE_SCAN_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A node's partial failures and recent elections, for operators.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HealthReport {
+    /// The state of the node's disk.
+    pub disk: DiskReport,
+    /// The names of the peers that report a hung disk. Such a node is soon marked down, and is then
+    /// no longer asked for its own report.
+    pub hung_peers: Vec<String>,
+    /// The names of the members to which the node has no link, although other nodes reach them.
+    pub broken_links: Vec<String>,
+    /// The recent unplanned elections that the node has recorded, by shard. `None` stands for the
+    /// metadata group.
+    pub recent_elections: Vec<(Option<u16>, u64)>,
+    /// The unplanned elections that the node has recorded since it started.
+    pub elections: u64,
+}
+
+/// This node's partial failures, and those that its peers report.
+pub struct Health {
+    cluster: Arc<Cluster>,
+    /// The timed storage, below the data generations: a probe is no Raft write.
+    storage: Arc<dyn Storage>,
+    disk: Arc<DiskMonitor>,
+    /// The part that the Raft groups read.
+    pub(crate) shared: Arc<NodeHealth>,
+    /// The last report of each linked peer.
+    peers: Mutex<BTreeMap<NodeId, NodeCondition>>,
+    findings: Mutex<LinkFindings>,
+    broadcaster: StateBroadcaster<NodeCondition>,
+}
+
+/// The result of the last examination of the links.
+#[derive(Default)]
+struct LinkFindings {
+    /// The members to which the link is broken.
+    broken: BTreeSet<NodeId>,
+    /// The peers that may take over from this node because they reach all nodes. Empty unless a
+    /// link is broken.
+    successors: Vec<NodeId>,
+    /// Whether a link is broken or was recently.
+    is_held_down: bool,
+    /// Why this node is not ready, if a broken link keeps it from reaching queues.
+    unreachable_queues: Option<String>,
+}
+
+/// The state of the task that examines the node.
+struct Examiner {
+    links: LinkMonitor,
+    hold_down: HoldDown,
+    next_transfer: Instant,
+    unreachable_since: Option<Instant>,
+    /// When the table was last searched for in-memory queues out of reach, and whether it had any.
+    queue_scan: Option<(Instant, bool)>,
+}
+
+/// The parts of [`Health`] that the storage and the Raft groups need before the node exists.
+pub(crate) struct HealthHandles {
+    /// The node's storage, with its operations timed.
+    pub(crate) storage: Arc<dyn Storage>,
+    disk: Arc<DiskMonitor>,
+    pub(crate) shared: Arc<NodeHealth>,
+}
+
+impl HealthHandles {
+    pub(crate) fn new(engine: Arc<dyn Storage>) -> Self {
+        let disk = Arc::<DiskMonitor>::default();
+        Self {
+            storage: Arc::new(TimedStorage::new(engine, disk.clone())),
+            disk,
+            shared: Arc::default(),
+        }
+    }
+}
+
+impl Health {
+    pub(crate) fn new(cluster: Arc<Cluster>, handles: HealthHandles) -> Self {
+        let HealthHandles {
+            storage,
+            disk,
+            shared,
+        } = handles;
+        Self {
+            cluster,
+            storage,
+            disk,
+            shared,
+            peers: Mutex::default(),
+            findings: Mutex::default(),
+            broadcaster: StateBroadcaster::default(),
+        }
+    }
+
+    /// Returns this node's partial failures and recent elections.
+    pub fn report(&self) -> HealthReport {
+        let broken = self.findings.lock().broken.clone();
+        let mut hung: Vec<NodeId> = self.peers.lock().keys().copied().collect();
+        hung.retain(|peer| self.has_hung_disk(*peer));
+        let elections = self.shared.elections();
+        let recent = elections.recent().into_iter();
+        HealthReport {
+            disk: self.disk.report(),
+            hung_peers: self.names(&hung),
+            broken_links: self.names(&broken),
+            recent_elections: recent
+                .map(|(shard, count)| (shard.map(|shard| shard.0), count as u64))
+                .collect(),
+            elections: elections.total(),
+        }
+    }
+
+    /// Describes the disk's failure if it hangs.
+    pub(crate) fn disk_failure(&self) -> Option<String> {
+        let hung_s = self.disk.report().hung_s?;
+        Some(format!(
+            "the disk is not responding: an operation has been pending for {hung_s} s"
+        ))
+    }
+
+    /// Describes the queues that this node cannot reach because of a broken link, if there are any.
+    pub(crate) fn link_failure(&self) -> Option<String> {
+        self.findings.lock().unreachable_queues.clone()
+    }
+
+    /// Returns the peers to which this node should hand its leaderships because of a broken link.
+    pub(crate) fn successors(&self) -> Vec<NodeId> {
+        self.findings.lock().successors.clone()
+    }
+
+    /// Whether the disk and the links have worked for long enough that this node may ask for shards.
+    pub(crate) fn may_request_leadership(&self) -> bool {
+        !self.disk.is_held_down() && !self.findings.lock().is_held_down
+    }
+
+    /// Whether a peer reports a broken link, so that it would hand any leadership on.
+    pub(crate) fn has_broken_link(&self, peer: NodeId) -> bool {
+        let peers = self.peers.lock();
+        peers.get(&peer).is_some_and(|peer| peer.has_broken_link)
+    }
+
+    /// Whether a node, which may be this one, is reachable and not known to have a hung disk.
+    pub(crate) fn is_usable(&self, node: NodeId) -> bool {
+        let is_reachable = node == self.cluster.id() || self.cluster.linked_peers().contains(&node);
+        is_reachable && !self.has_hung_disk(node)
+    }
+
+    /// Whether `voters` could commit entries by themselves: one of the usable ones is linked to
+    /// enough others for a majority. A node that has not reported its links is assumed to have all.
+    pub(crate) fn could_commit(&self, voters: &[NodeId]) -> bool {
+        let usable = voters.iter().copied().filter(|node| self.is_usable(*node));
+        let usable: Vec<NodeId> = usable.collect();
+        let peers = self.peers.lock();
+        usable.iter().any(|leader| {
+            let report = peers.get(leader);
+            let is_linked = |node: &&NodeId| {
+                *node == leader || report.is_none_or(|report| report.linked.contains(*node))
+            };
+            usable.iter().filter(is_linked).count() * 2 > voters.len()
+        })
+    }
+
+    fn has_hung_disk(&self, node: NodeId) -> bool {
+        if node == self.cluster.id() {
+            return self.disk.state() == DiskState::Hung;
+        }
+        let peers = self.peers.lock();
+        (peers.get(&node)).is_some_and(|peer| peer.disk == DiskState::Hung)
+    }
+
+    /// Records a peer's report, or forgets it when the link is lost.
+    pub(crate) fn set_peer_condition(&self, peer: NodeId, condition: Option<NodeCondition>) {
+        let mut peers = self.peers.lock();
+        let disk = condition.as_ref().map(|condition| condition.disk);
+        self.shared.set_peer_disk(peer, disk);
+        match condition {
+            Some(condition) => peers.insert(peer, condition),
+            None => peers.remove(&peer),
+        };
+    }
+
+    /// Sends this node's last report to a peer that has just been linked.
+    pub(crate) fn send_condition_to(&self, peer: NodeId) {
+        self.broadcaster.resend(|condition| {
+            let message = NodeMessage::Condition(Box::new(condition.clone()));
+            self.cluster.send_to_node(peer, message);
+        });
+    }
+
+    /// Examines the node until it is dropped. Must run on a thread that never waits for the disk.
+    pub(crate) async fn run(health: Weak<Self>) {
+        let mut examiner = Examiner {
+            links: LinkMonitor::default(),
+            hold_down: HoldDown::default(),
+            next_transfer: Instant::now(),
+            unreachable_since: None,
+            queue_scan: None,
+        };
+        loop {
+            tokio::time::sleep(TICK).await;
+            let Some(health) = health.upgrade() else {
+                return;
+            };
+            let now = Instant::now();
+            if !mutant!(HungDiskIgnored) {
+                health.disk.examine(now, &health.shared);
+            }
+            if !mutant!(BrokenLinkIgnored) {
+                health.examine_links(&mut examiner, now);
+            }
+            if health.cluster.level() >= FeatureLevel::NODE_CONDITIONS {
+                health.broadcast();
+                if !health.cluster.local.is_stopping() {
+                    health.disk.probe_if_idle(&*health.storage, now);
+                }
+            }
+            if now >= examiner.next_transfer && health.transfer_metadata_leadership() {
+                examiner.next_transfer = now + TRANSFER_INTERVAL;
+            }
+        }
+    }
+
+    fn examine_links(&self, examiner: &mut Examiner, now: Instant) {
+        let linked = self.cluster.linked_peers();
+        let members: Vec<NodeId> = {
+            let table = self.cluster.metadata().table().read();
+            let ids = table.nodes().map(|record| record.id);
+            ids.filter(|id| *id != self.cluster.id()).collect()
+        };
+        let mut peers = self.peers.lock().clone();
+        peers.retain(|peer, _| members.contains(peer) && linked.contains(peer));
+        let round_trip_max = self.cluster.settings().round_trip_max;
+        let scale = |timer| round_trip_max.scale_node_timer(timer);
+        let view = (examiner.links).examine(&members, &linked, &peers, scale, now);
+
+        let is_unreachable = self.has_unreachable_queues(examiner, &view, &peers, now);
+        let since = is_unreachable.then(|| examiner.unreachable_since.unwrap_or(now));
+        examiner.unreachable_since = since;
+        let has_lasted = since.is_some_and(|since| now - since >= scale(UNREACHABLE_GRACE));
+        let is_broken = !view.broken.is_empty();
+        let findings = LinkFindings {
+            unreachable_queues: has_lasted.then(|| {
+                format!(
+                    "this node cannot reach some queues: it has no link to {}",
+                    self.names(&view.indirect).join(", ")
+                )
+            }),
+            is_held_down: examiner.hold_down.update(is_broken, now),
+            successors: if is_broken {
+                view.fully_linked
+            } else {
+                Vec::new()
+            },
+            broken: view.broken.clone(),
+        };
+        let before = std::mem::replace(&mut *self.findings.lock(), findings);
+        for peer in self.names(view.broken.difference(&before.broken)) {
+            tracing::warn!(
+                peer,
+                "the link to a running node is broken; moving leaders to a node that all can reach; allow UDP traffic in both directions between their cluster ports"
+            );
+        }
+        let ended = before.broken.difference(&view.broken);
+        for peer in self.names(ended.filter(|node| linked.contains(node))) {
+            tracing::info!(peer, "the broken link works again");
+        }
+        self.shared.set_indirect_peers(view.indirect);
+    }
+
+    /// Whether a node that runs, but has no link to this one, may be serving queues.
+    fn has_unreachable_queues(
+        &self,
+        examiner: &mut Examiner,
+        view: &links::LinkView,
+        peers: &BTreeMap<NodeId, NodeCondition>,
+        now: Instant,
+    ) -> bool {
+        if view.indirect.is_empty() {
+            examiner.queue_scan = None;
+            return false;
+        }
+        // The leader directory is of no use here: announcements do not cross a broken link.
+        let mut reachable: BTreeSet<ShardId> = self.led_shards().into_iter().collect();
+        reachable.extend(peers.values().flat_map(|peer| &peer.led_shards));
+        let table = self.cluster.metadata().table().read();
+        let mut shards = (0..table.cluster().map_or(0, |(_, shards)| shards)).map(ShardId);
+        if shards.any(|shard| table.placement(shard).is_some() && !reachable.contains(&shard)) {
+            return true;
+        }
+        // In-memory queues cannot move. Turning clients away for their sake helps only if another
+        // node reaches them all.
+        if view.fully_linked.is_empty() {
+            return false;
+        }
+        (examiner.queue_scan).take_if(|(at, _)| now - *at >= QUEUE_SCAN_INTERVAL);
+        let (_, has_queues) = examiner.queue_scan.get_or_insert_with(|| {
+            let records = view.indirect.iter().filter_map(|node| table.node(*node));
+            let mut locations = records.map(|node| QueueLocation::Node(node.id, node.incarnation));
+            (
+                now,
+                locations.any(|at| table.queues_at(at).next().is_some()),
+            )
+        });
+        *has_queues
+    }
+
+    fn broadcast(&self) {
+        let condition = NodeCondition {
+            disk: self.disk.state(),
+            linked: self.cluster.linked_peers(),
+            has_broken_link: !self.findings.lock().broken.is_empty(),
+            led_shards: self.led_shards(),
+            accepts_leadership: !self.cluster.local.is_stopping()
+                && self.storage.corruption().is_none()
+                && self.cluster.metadata().rollback_status() == RollbackStatus::Participating,
+        };
+        self.broadcaster.update(
+            || condition,
+            |condition| {
+                let message = NodeMessage::Condition(Box::new(condition.clone()));
+                self.cluster.send_to_linked(&message);
+            },
+        );
+    }
+
+    /// Starts a transfer of the metadata leadership if a fault calls for one, and returns whether it
+    /// did.
+    fn transfer_metadata_leadership(&self) -> bool {
+        let metadata = self.cluster.metadata();
+        if metadata.leader() != Some(self.cluster.id()) {
+            return false;
+        }
+        let (candidates, cause) = if metadata.should_withdraw() {
+            let mut linked = self.cluster.linked_peers();
+            let peers = self.peers.lock();
+            linked.retain(|node| {
+                let peer = peers.get(node);
+                peer.is_some_and(|peer| peer.accepts_leadership) && self.shared.may_take_over(*node)
+            });
+            (linked, "hung disk")
+        } else {
+            (self.successors(), "broken link")
+        };
+        if candidates.is_empty() {
+            return false;
+        }
+        let to = metadata.begin_transfer(&candidates);
+        if let Some(to) = to {
+            tracing::warn!(%to, cause, "transferring the metadata leadership");
+        }
+        to.is_some()
+    }
+
+    fn led_shards(&self) -> Vec<ShardId> {
+        let led = self.cluster.leaders().led_by(self.cluster.id());
+        led.into_iter().map(|(shard, _)| shard).collect()
+    }
+
+    fn names<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<String> {
+        let table = self.cluster.metadata().table().read();
+        let records = nodes.into_iter().filter_map(|node| table.node(*node));
+        records.map(|record| record.name.clone()).collect()
+    }
+}

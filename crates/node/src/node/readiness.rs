@@ -1,0 +1,71 @@
+//! Decides whether this node is ready for clients. The HTTP health checks and the simulator both
+//! ask here.
+
+use super::Node;
+use warren_consensus::RollbackStatus;
+
+impl Node {
+    /// Returns why a load balancer should send this node no new clients, if it should not: the node
+    /// is unhealthy or drained.
+    pub fn out_of_service_reason(&self) -> Option<String> {
+        self.unhealthy_reason().or_else(|| {
+            let is_drained = self.metadata().table().read().is_draining(self.id());
+            is_drained.then(|| {
+                let name = self.name();
+                format!(
+                    "this node is drained; `warrenctl cluster revive {name}` returns it to service"
+                )
+            })
+        })
+    }
+
+    /// Returns why this node is unhealthy, or `None` if it serves clients and runs all its replicas.
+    pub fn unhealthy_reason(&self) -> Option<String> {
+        if let Some(failure) = self.storage_failure() {
+            Some(format!(
+                "{failure}; the node restarts once enough disk space is free"
+            ))
+        } else if let Some(failure) = self
+            .health
+            .disk_failure()
+            .or_else(|| self.network_failure())
+        {
+            Some(failure)
+        } else if !self.metadata().may_route() || self.is_stopping() {
+            Some(self.not_serving_reason())
+        } else if self.is_importing_definitions() {
+            Some("this node is importing definitions.file".into())
+        } else {
+            (self.health.link_failure()).or_else(|| self.placement.replica_failure())
+        }
+    }
+
+    /// Explains why this node is not serving clients. Call it only if that is so.
+    pub fn not_serving_reason(&self) -> String {
+        let metadata = self.metadata();
+        let (status, rollback_status) = (metadata.status(), metadata.rollback_status());
+        let awaited = metadata.awaited_peers().join(", ");
+        let reason = if self.is_stopping() {
+            "this node is stopping"
+        } else if let Some(reason) = self.fence_reason() {
+            reason
+        } else if let RollbackStatus::RolledBack { .. } = rollback_status {
+            "data rollback detected (restored backup?); this node is not voting and will resync once its peers are up to date"
+        } else if !awaited.is_empty() {
+            &format!(
+                "this node's data may be a restored backup, so it is waiting for all other nodes; start {awaited}"
+            )
+        } else if status.cluster.is_none() {
+            "this node has not bootstrapped or joined a cluster yet"
+        } else if let Some(failure) = self.health.link_failure() {
+            return failure;
+        } else if status.leader.is_none() || rollback_status == RollbackStatus::Pending {
+            "the metadata group has no known leader: a majority of the nodes is unreachable"
+        } else if metadata.is_marked_down() {
+            "the cluster has marked this node down; it is rejoining under a new incarnation"
+        } else {
+            "this node has no lease: it is catching up with the cluster or is partitioned from it"
+        };
+        reason.to_owned()
+    }
+}

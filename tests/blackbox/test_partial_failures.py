@@ -1,0 +1,196 @@
+"""Faults that leave every node running: a disk that hangs or is slow, one broken link, and a node that keeps pausing."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from incidents import TIMEOUT, await_finding, connect, findings, warrenctl
+from own import OwnCluster, own_cluster
+from targets import ApiError, eventually
+
+pytestmark = [pytest.mark.slow, pytest.mark.timed("faults must be worked around within seconds"), pytest.mark.timeout(300)]
+
+QUEUES = [f"orders-{number}" for number in range(24)]
+#: Seconds within which the cluster must have worked around a fault.
+FAILOVER = 20
+#: Delays the syncs of files whose path has or lacks "raft-log", as long as the matching control file exists.
+SYNC_INTERPOSER = r"""
+#define _GNU_SOURCE
+#include <stdio.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+static int delayed(long call, int fd) {
+    char link[32], path[4096] = {0};
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    int is_log = readlink(link, path, sizeof path - 1) > 0 && strstr(path, "raft-log");
+    while (access(is_log ? "hang-log" : "hang-state", F_OK) == 0) usleep(20000);
+    if (access("slow", F_OK) == 0) usleep(200000);
+    return syscall(call, fd);
+}
+int fsync(int fd) { return delayed(SYS_fsync, fd); }
+int fdatasync(int fd) { return delayed(SYS_fdatasync, fd); }
+"""
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[OwnCluster]:
+    """Three nodes whose syncs obey the control files in their directories."""
+    library = tmp_path / "syncs.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=SYNC_INTERPOSER, text=True, check=True, timeout=60)
+    cluster = OwnCluster(tmp_path)
+    for node in cluster.nodes:
+        node.within = ["env", f"LD_PRELOAD={library}"]
+    try:
+        cluster.up()
+        prepare(cluster)
+        yield cluster
+    finally:
+        cluster.down()
+
+
+@contextlib.contextmanager
+def disk_fault(cluster: OwnCluster, fault: str, *nodes: int) -> Iterator[None]:
+    files = [cluster.nodes[node - 1].folder / fault for node in nodes]
+    for file in files:
+        file.touch()
+    try:
+        yield
+    finally:
+        for file in files:
+            file.unlink()
+
+
+def prepare(cluster: OwnCluster) -> None:
+    eventually(cluster.nodes[0].has_shards, TIMEOUT, "the shards are placed")
+    await_preferred_leaders(cluster)
+    with connect(cluster, "setup") as connection:
+        channel = connection.channel()
+        for queue in QUEUES:
+            channel.queue_declare(queue, arguments={"x-queue-type": "quorum"})
+
+
+def leaders(cluster: OwnCluster, node: int) -> list[str | None]:
+    return [shard["leader"] for shard in cluster.api(node).get("ring")["placements"]]
+
+
+def await_preferred_leaders(cluster: OwnCluster) -> None:
+    expected = sorted(node.name for node in cluster.nodes * 4)
+    eventually(lambda: sorted(map(str, leaders(cluster, 1))) == expected, TIMEOUT, "each node leads four shards")
+    eventually(lambda: all(node.healthy() for node in cluster.nodes), TIMEOUT, "all nodes are ready")
+
+
+def elections(cluster: OwnCluster) -> int:
+    return sum(node.log.count("became shard leader") + node.log.count("metadata leader changed") for node in cluster.nodes)
+
+
+def assert_serves(cluster: OwnCluster, node: int) -> None:
+    """Asserts that a node completes a declare, and confirms a message for every queue."""
+    with connect(cluster, "order-service", node) as connection:
+        channel = connection.channel()
+        channel.queue_declare(f"new-{time.monotonic_ns()}", arguments={"x-queue-type": "quorum"})
+        channel.confirm_select()
+        for queue in QUEUES:
+            assert channel.routed("", queue, b"order", timeout=FAILOVER)
+
+
+@pytest.mark.parametrize(("store", "is_leader"), [("log", True), ("state", False)])
+def test_node_with_hung_disk_hands_over_reports_itself_and_returns(cluster: OwnCluster, store: str, is_leader: bool) -> None:
+    hung = cluster.leader(1) if is_leader else cluster.leader(1) % 3 + 1
+    node, other = cluster.nodes[hung - 1], hung % 3 + 1
+    with disk_fault(cluster, f"hang-{store}", hung):
+        if store == "state":
+            # Only a checkpoint syncs the state. The log is probed even while it is idle.
+            with connect(cluster, "bulk", other) as connection:
+                channel = connection.channel()
+                channel.confirm_select()
+                for _ in range(48):
+                    assert channel.routed("", QUEUES[0], bytes(1 << 20), timeout=FAILOVER)
+                channel.queue_purge(QUEUES[0])
+        eventually(lambda: not {node.name, None} & set(leaders(cluster, other)), FAILOVER, "the shards have moved")
+        assert_serves(cluster, other)
+        assert cluster.leader(other) != hung
+        with pytest.raises(ApiError, match="the disk is not responding"):
+            node.api().get("health")
+        assert "\nwarren_disk_hung 1\n" in node.metrics() and "the disk is not responding" in node.log
+        eventually(lambda: findings(cluster, "node-down", other), FAILOVER, "the node is marked down")
+        assert [finding["node"] for finding in findings(cluster, "disk-hung", other)] == [node.name]
+        with pytest.raises(ApiError, match="would lose"):
+            cluster.api(other).get("health", "checks", "node-is-quorum-critical")
+    await_preferred_leaders(cluster)
+    assert_serves(cluster, hung)
+
+
+def test_slow_or_stalled_disks_on_all_nodes_are_reported_and_cause_no_election(cluster: OwnCluster) -> None:
+    before = elections(cluster)
+    with disk_fault(cluster, "slow", *cluster.all()):
+        assert "a sync takes about" in await_finding(cluster, "disk-slow")["summary"]
+    with connect(cluster, "idle-client") as connection:
+        with disk_fault(cluster, "hang-log", *cluster.all()):
+            eventually(lambda: len(findings(cluster, "disk-hung")) == 3, FAILOVER, "all disks hang")
+        connection.channel().queue_declare("after-the-stall")
+    assert_serves(cluster, 1)
+    assert elections(cluster) == before
+
+
+def test_leaders_avoid_a_broken_link_and_return(tmp_path: Path) -> None:
+    with own_cluster(tmp_path, far=True) as cluster:
+        assert cluster.relay
+        prepare(cluster)
+        # The first cut includes the metadata leader, which then moves, so the second is between followers.
+        near = 2 if cluster.leader(1) == 2 else 1
+        third, name = 3 - near, cluster.nodes[near - 1].name
+        for _ in range(2):
+            cluster.relay.dropped_ports = {cluster.nodes[near - 1].quic}
+            eventually(lambda: set(leaders(cluster, third)) == {f"node{third}"}, FAILOVER, "all shards have moved")
+            eventually(lambda: all(node.healthy() for node in cluster.nodes), FAILOVER, "all nodes are ready")
+            assert cluster.leader(third) == third
+            before = elections(cluster)
+            for node in cluster.all():
+                assert_serves(cluster, node)
+                summary = await_finding(cluster, "link-missing", node)["summary"]
+                assert "far" in summary and name in summary
+            with connect(cluster, "rpc-client", 3) as connection:
+                connection.channel().queue_declare("replies", exclusive=True)
+                eventually(lambda: not cluster.nodes[near - 1].healthy(), FAILOVER, "a queue that cannot move is out of reach")
+                assert cluster.nodes[2].healthy()
+            assert elections(cluster) == before
+            cluster.relay.dropped_ports = set()
+            await_preferred_leaders(cluster)
+
+
+def test_drain_during_a_broken_link_keeps_a_connected_majority(tmp_path: Path) -> None:
+    with own_cluster(tmp_path, far=True) as cluster:
+        assert cluster.relay
+        prepare(cluster)
+        cluster.relay.dropped_ports = {cluster.nodes[0].quic}
+        eventually(lambda: set(leaders(cluster, 2)) == {"node2"}, FAILOVER, "all shards have moved")
+        eventually(lambda: all(node.healthy() for node in cluster.nodes), FAILOVER, "all nodes are ready")
+        result = warrenctl(cluster, "cluster", "drain", "node2", "--yes", "--wait", "--timeout", "5", node=2)
+        assert result.returncode != 0, "the drain cannot finish"
+        assert_serves(cluster, 1)
+
+
+def test_doctor_reports_elections_caused_by_a_pausing_node(cluster: OwnCluster) -> None:
+    assert not findings(cluster, "frequent-elections")
+    for _ in range(4):
+        before = sum(node.log.count("became shard leader") for node in cluster.nodes[:2])
+        os.kill(cluster.pid(3), signal.SIGSTOP)
+        try:
+            eventually(
+                lambda before=before: sum(node.log.count("became shard leader") for node in cluster.nodes[:2]) >= before + 4,
+                TIMEOUT,
+                "its shards have new leaders",
+            )
+        finally:
+            os.kill(cluster.pid(3), signal.SIGCONT)
+        await_preferred_leaders(cluster)
+    assert "unplanned elections in the last 5 minutes" in await_finding(cluster, "frequent-elections")["summary"]
