@@ -105,6 +105,14 @@ groups:
           summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} has expired"
           description: "New TLS connections fail. Renew the certificate; `warrenctl cert generate` renews those that it created. The node reloads the certificate when its file changes."
 
+      - alert: WarrenClockSkew
+        expr: abs(warren_clock_offset_seconds) > 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the cluster's time by {{ $value | humanizeDuration }}"
+          description: "The node ignores its clock for TTLs, delays and retention. Synchronize it before a majority of the clocks is wrong."
+
       - alert: WarrenFileDescriptorsScarce
         expr: rabbitmq_process_open_fds > 0.8 * rabbitmq_process_max_fds
         for: 5m

@@ -53,6 +53,8 @@ impl FeatureLevel {
     /// Enables [`Command::ChangeLink`], requests for the status of shovels and federation links,
     /// and the exchange type `x-federation-upstream`.
     pub const LINKS: FeatureLevel = FeatureLevel(8);
+    /// A node reports its clocks to a peer that supports this level, whatever the cluster's level.
+    pub const CLOCK_COMPARISON: FeatureLevel = FeatureLevel(9);
     /// Enables direct reply-to between nodes.
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
     /// Enables [`Command::Ring`], and with it bounded loads, zones, pins and shard growth.

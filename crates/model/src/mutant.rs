@@ -71,6 +71,7 @@ mutants! {
     DeadLetterSettledEarly "dead-letter-settled-early" "a dead letter leaves its queue before its targets have confirmed it",
     DeathsForgotten "deaths-forgotten" "a new leader delivers messages that were being dead-lettered",
     ExpiresEarly "expires-early" "a message expires after half of its TTL",
+    WallClockTrusted "wall-clock-trusted" "a node follows its own wall clock although the majority disagrees",
     DelaysForgotten "delays-forgotten" "a new leader delivers delayed messages immediately",
     RefusalsForgotten "refusals-forgotten" "a publish that a full queue has refused is confirmed when it is resent",
     ExpiresLate "expires-late" "a message expires after twice its TTL",

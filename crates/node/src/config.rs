@@ -150,8 +150,8 @@ pub struct Settings {
     pub restore_replicas_after: Option<Duration>,
     /// Retention limits for shard logs.
     pub logs: ShardLogLimits,
-    /// Returns milliseconds since the Unix epoch, for message expiry. Simulations replace the
-    /// system clock here.
+    /// Returns this node's wall clock in milliseconds since the Unix epoch. Simulations replace the
+    /// system clock here. Decisions use the cluster's time instead; see [`crate::Node::now_ms`].
     pub wall_clock_ms: fn() -> u64,
 }
 

@@ -14,7 +14,7 @@
 //! | `local` | this node's identity, runtime and randomness | `LocalNode` |
 //! | `stats` | counters and rates | [`Counters`] |
 //! | `events` | reports for the event exchange | [`Events`], [`Event`] |
-//! | `cluster` | the leader directory, and messages to nodes and tasks | `Cluster`, `Messenger` |
+//! | `cluster` | the leader directory, the cluster's time, and messages to nodes and tasks | `Cluster`, `Messenger` |
 //! | `auth` | logins, permissions, limits and auditing | [`AccessControl`], `Proposer` |
 //! | `alarms` | memory and disk alarms | [`Alarms`] |
 //! | `publish` | routing, batching and confirms | `Publisher` |
@@ -83,6 +83,7 @@ pub use auth::login::counts::{LoginCount, LoginProtocol};
 pub use auth::principal::Principal;
 pub use auth::tickets::{Ticket, TicketError};
 pub use auth::{AccessControl, audit};
+pub use cluster::clock::ClockStatus;
 pub use cluster::directory::assignment::{PlannedShard, plan_drain, preferred_leader_among};
 pub use cluster::directory::leader_directory::LeaderDirectory;
 pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkAmount, WatermarkUpdate};

@@ -62,7 +62,7 @@ impl Host for LinkHost {
     }
 
     fn unix_time(&self) -> u64 {
-        (self.connections.cluster.settings().wall_clock_ms)() / 1000
+        self.connections.cluster.clock.now_ms() / 1000
     }
 
     fn queue_leader(&self, location: QueueLocation) -> Option<NodeId> {

@@ -22,6 +22,7 @@ use crate::auth::audit::Actor;
 use crate::auth::principal::Principal;
 use crate::auth::proposals::Proposer;
 use crate::cluster::Cluster;
+use crate::cluster::clock::ClockStatus;
 use crate::cluster::directory::incarnations::IncarnationTracker;
 use crate::cluster::directory::leader_directory::LeaderDirectory;
 use crate::cluster::messaging::Messenger;
@@ -236,6 +237,16 @@ impl Node {
     /// Returns the tunable settings.
     pub fn settings(&self) -> &Settings {
         self.cluster.settings()
+    }
+
+    /// Returns the cluster's time in milliseconds since the Unix epoch.
+    pub fn now_ms(&self) -> u64 {
+        self.cluster.clock.now_ms()
+    }
+
+    /// Returns how this node's wall clock compares with the cluster's time.
+    pub fn clock_status(&self) -> ClockStatus {
+        self.cluster.clock.status()
     }
 
     /// Returns the metadata group, which holds the routing table.

@@ -54,6 +54,12 @@ def test_leader_of_one_cluster_does_not_hide_outage_of_another(tmp_path: Path) -
     check(tmp_path, series, {("WarrenNoLeader", "")})
 
 
+def test_clock_alert_fires_in_both_directions(tmp_path: Path) -> None:
+    offsets = {"fine": 0, "ahead": 7200, "behind": -5}
+    series = {f'warren_clock_offset_seconds{{job="mq", instance="{name}"}}': f"{offset}x11" for name, offset in offsets.items()}
+    check(tmp_path, series, {("WarrenClockSkew", "ahead"), ("WarrenClockSkew", "behind")})
+
+
 def test_certificate_alerts_before_and_after_expiry(tmp_path: Path) -> None:
     metric = "warren_certificate_expiry_timestamp_seconds"
     series = {

@@ -10,6 +10,7 @@
 //! in the data directory.
 
 mod certificates;
+mod clock;
 mod health;
 mod links;
 mod shovels;
@@ -150,6 +151,7 @@ pub(crate) async fn aggregated(State(node): NodeState) -> Response {
     storage::write(&mut out, &node).await;
     links::write(&mut out, &node);
     certificates::write(&mut out, &node);
+    clock::write(&mut out, &node);
     shovels::write(&mut out, &node);
     out.into_response()
 }

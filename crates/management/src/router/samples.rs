@@ -78,7 +78,7 @@ pub(crate) async fn add_samples(
         ranges,
         kind,
         history: node.admin().history(),
-        now_ms: (node.settings().wall_clock_ms)(),
+        now_ms: node.now_ms(),
         listed: 0,
     };
     for row in rows_of(&mut json) {

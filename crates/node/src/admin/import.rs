@@ -69,7 +69,7 @@ impl Admin {
         };
         stored.append(&mut record);
         let metadata = RecordMetadata {
-            delay_ms: (due_ms.min(i64::MAX as u64)).saturating_sub((settings.wall_clock_ms)()),
+            delay_ms: (due_ms.min(i64::MAX as u64)).saturating_sub(self.cluster.clock.now_ms()),
             ..RecordMetadata::from_properties(message.properties, RecordFlags::default())
         };
         let level = self.cluster.metadata().table().level();

@@ -231,6 +231,7 @@ pub(crate) async fn execute_request(
         AdminRequest::SetLogLevel { level, user } => {
             serde_json::to_vec(&admin.set_own_log_level(&level, &user)).ok()
         }
+        AdminRequest::Clock => serde_json::to_vec(&admin.cluster.clock.report()).ok(),
         AdminRequest::Logins => serde_json::to_vec(&admin.access.login_counts.snapshot()).ok(),
         AdminRequest::ResetLogins => {
             tracing::info!("resetting login counts at an operator's request");

@@ -2,6 +2,7 @@
 
 use crate::admin::Admin;
 use crate::admin::certificates::Certificate;
+use crate::cluster::clock::ClockStatus;
 use crate::config::{FreeDiskProbe, ProcessFiles};
 use crate::health::HealthReport;
 use crate::placement::lag::ReplicaLag;
@@ -19,6 +20,8 @@ use warren_transport::{ClassTraffic, Transport};
 pub struct NodeInfo {
     /// Milliseconds since the node was started.
     pub uptime_ms: u64,
+    /// How the node's wall clock compares with the cluster's time.
+    pub clock: ClockStatus,
     /// Operating system process id.
     pub os_pid: u32,
     /// Number of CPUs available to the process.
@@ -180,6 +183,7 @@ impl Admin {
         NodeInfo {
             uptime_ms: u64::try_from(self.cluster.local.started.elapsed().as_millis())
                 .unwrap_or(u64::MAX),
+            clock: self.cluster.clock.status(),
             os_pid: std::process::id(),
             processors: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
             memory_used: memory_used().unwrap_or(0),

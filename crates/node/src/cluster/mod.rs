@@ -3,8 +3,10 @@
 //! [`Cluster`] knows the routing table, the peer links and the leader of each queue
 //! ([`directory`]), and sends node-level messages and requests ([`rpc`]). [`messaging`] carries the
 //! traffic between sessions and queue workers. The messages are defined in [`wire`] and [`inbox`].
+//! [`clock`] keeps the time on which the nodes agree.
 
 pub(crate) mod broadcast;
+pub(crate) mod clock;
 pub(crate) mod directory;
 pub(crate) mod inbox;
 pub(crate) mod messaging;
@@ -15,6 +17,7 @@ pub(crate) mod wire;
 use crate::config::Settings;
 use crate::events::Events;
 use crate::local::LocalNode;
+use clock::ClusterClock;
 use directory::assignment::AssignmentCache;
 use directory::leaders::ShardLeaders;
 use futures::future::BoxFuture;
@@ -45,6 +48,7 @@ pub(crate) trait Loopback: Send + Sync {
 /// This node's view of the cluster, and its links to the other nodes.
 pub(crate) struct Cluster {
     pub(crate) local: LocalNode,
+    pub(crate) clock: ClusterClock,
     pub(crate) events: Events,
     /// Set during startup, before any worker or session exists.
     pub(crate) metadata: OnceLock<Metadata>,
@@ -61,7 +65,9 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(local: LocalNode, loopback: Box<dyn Loopback>) -> Self {
+        let config = &local.config;
         Self {
+            clock: ClusterClock::new(config.settings.wall_clock_ms, config.max_feature_level),
             local,
             events: Events::new(),
             metadata: OnceLock::new(),

@@ -49,6 +49,9 @@ pub(crate) enum AdminRequest {
     SetWatermarks {
         new: WatermarkUpdate,
     },
+    /// The node's wall clock and its view of the cluster's time. Sent only to peers that support
+    /// feature level 9.
+    Clock,
     /// The node's login counts.
     Logins,
     /// Resets the node's login counts.

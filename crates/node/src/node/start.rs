@@ -12,6 +12,7 @@ use crate::auth::AccessControl;
 use crate::auth::limits::broadcast_usage;
 use crate::auth::proposals::Proposer;
 use crate::auth::roster::Roster;
+use crate::cluster::clock::comparison::compare_clocks;
 use crate::cluster::directory::assignment::AssignmentCache;
 use crate::cluster::messaging::Messenger;
 use crate::cluster::round_trips::watch_round_trips;
@@ -206,6 +207,7 @@ impl Node {
         }
         runtime.spawn(log_quorum_changes(node.placement.clone()));
         runtime.spawn(watch_round_trips(Arc::downgrade(&node.cluster)));
+        runtime.spawn(compare_clocks(Arc::downgrade(&node.cluster)));
         runtime.spawn(publish_events(node.publish.clone()));
         runtime.spawn(watch_disk(node.alarms.clone()));
         runtime.spawn(crate::admin::replay::run(node.publish.clone()));

@@ -222,6 +222,7 @@ impl Handler for NodeCallbacks {
                 node.cluster
                     .send_to_node(peer.node, NodeMessage::LeaderElected { shard, term });
             }
+            node.cluster.clock.compare_if_unsettled();
             node.alarms.send_alarms_to(peer.node);
             node.access.send_usage_to(peer.node);
             node.health.send_condition_to(peer.node);

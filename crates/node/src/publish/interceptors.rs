@@ -3,29 +3,29 @@
 //! A message is stamped once, before it is routed, so headers exchanges see the stamps and a resent
 //! batch is identical.
 
-use crate::config::{Config, Stamping};
+use crate::cluster::Cluster;
+use crate::config::Stamping;
 use warren_protocol::{Properties, TableBuilder, Value, header_frame_len};
 
-/// Returns the message's properties with the stamps that `config` enables. Returns `None` if there
+/// Returns the message's properties with the stamps that the settings enable. Returns `None` if there
 /// are none, or if the properties are malformed or would then exceed a frame.
 #[inline]
-pub(super) fn stamp(config: &Config, encoded: &[u8]) -> Option<Vec<u8>> {
-    match (
-        config.settings.stamp_timestamp,
-        config.settings.stamp_routing_node,
-    ) {
+pub(super) fn stamp(cluster: &Cluster, encoded: &[u8]) -> Option<Vec<u8>> {
+    let settings = cluster.settings();
+    match (settings.stamp_timestamp, settings.stamp_routing_node) {
         (Stamping::Off, Stamping::Off) => None,
-        _ => add_stamps(config, encoded),
+        _ => add_stamps(cluster, encoded),
     }
 }
 
-fn add_stamps(config: &Config, encoded: &[u8]) -> Option<Vec<u8>> {
+fn add_stamps(cluster: &Cluster, encoded: &[u8]) -> Option<Vec<u8>> {
+    let config = &cluster.local.config;
     let settings = &config.settings;
     let (time, node) = (settings.stamp_timestamp, settings.stamp_routing_node);
     let mut properties = Properties::parse(encoded).ok()?;
     let (original, now_ms) = (
         properties.headers.unwrap_or_default(),
-        (settings.wall_clock_ms)(),
+        cluster.clock.now_ms(),
     );
     if time.writes(properties.timestamp.is_some()) {
         properties.timestamp = Some(now_ms / 1000);

@@ -72,8 +72,7 @@ impl Publisher {
         message: &OutgoingMessage<'_>,
         then: impl FnOnce(&mut Self, &OutgoingMessage<'_>, &[Hop], HeaderRouting<'_>) -> R,
     ) -> Result<R, Refusal> {
-        let config = &self.handles.cluster.local.config;
-        let stamped = interceptors::stamp(config, message.properties);
+        let stamped = interceptors::stamp(&self.handles.cluster, message.properties);
         let message = &OutgoingMessage {
             properties: stamped.as_deref().unwrap_or(message.properties),
             ..*message

@@ -165,7 +165,7 @@ impl DeadLetterForwarder {
             publisher: InternalPublisher::start(handles.publish.clone(), move |results| {
                 drop(report.send(results))
             }),
-            route: (handles.cluster).new_route((handles.cluster.settings().wall_clock_ms)()),
+            route: (handles.cluster).new_route(handles.cluster.clock.now_ms()),
             handles,
             source: group,
             unrouted: VecDeque::new(),
@@ -222,7 +222,7 @@ impl ForwarderTask {
                 mut letters,
             }) = self.unrouted.pop_front()
         {
-            let time_s = (handles.cluster.settings().wall_clock_ms)() / 1000;
+            let time_s = handles.cluster.clock.now_ms() / 1000;
             if mutant!(DeadLettersReordered) {
                 letters.reverse();
             }

@@ -57,6 +57,19 @@ pub(crate) enum WorkerMessage {
     StoredCounts(ShardId, oneshot::Sender<ReplicaCounts>),
 }
 
+impl WorkerMessage {
+    /// Returns whether the message may make a worker without queues open one.
+    pub(super) fn may_open_queue(&self) -> bool {
+        matches!(
+            self,
+            Self::Session(_)
+                | Self::Shared(_)
+                | Self::Created(_)
+                | Self::Shard(_, ShardMessage::Leadership(Leadership::Leading { .. }))
+        )
+    }
+}
+
 /// A message to a worker about one shard.
 pub(crate) enum ShardMessage {
     /// Load the stored state, because the shard's Raft group is starting on this node. The response

@@ -9,6 +9,8 @@
 //! Invariants:
 //! - An iteration never waits for another task, another node or the disk. [`reads`] and
 //!   [`persistence`] run all disk I/O on blocking threads.
+//! - The worker opens its first queue only after the clock has settled, because a node may start
+//!   with a wrong wall clock.
 //! - A message for a queue that the routing table does not have yet is deferred ([`deferred`]). Any
 //!   other queue that is missing from the table has been deleted.
 
@@ -55,8 +57,11 @@ use warren_queue::leader::{LeaderOutput, QueueLeader, StepContext, StepTime};
 /// Maximum messages per iteration: enough for batching, but few enough that a session waits less
 /// than a millisecond for the results.
 const BATCH_MAX: usize = 128;
-/// Longest sleep while a deadline is pending, because the wall clock may be adjusted.
+/// Longest sleep while a deadline is pending, because the cluster's time may step.
 const SLEEP_MAX: Duration = Duration::from_secs(10);
+/// How long a starting worker waits for the clock to settle. Only a node without a quorum takes
+/// this long, and its queues drop nothing until the clock has settled.
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Identifies the queues that share one leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -115,7 +120,7 @@ impl Worker {
         };
         let mut messages = Vec::with_capacity(BATCH_MAX);
         let mut timer = std::pin::pin!(sleep_until(Instant::now()));
-        let mut wake = None;
+        let (mut wake, mut has_awaited_clock) = (None, false);
         loop {
             if let Some(wake) = wake.filter(|wake| *wake != timer.deadline()) {
                 timer.as_mut().reset(wake);
@@ -124,6 +129,11 @@ impl Worker {
                 biased;
                 taken = inbox.recv_many(&mut messages, BATCH_MAX) => if taken == 0 { return },
                 () = &mut timer, if wake.is_some() => {}
+            }
+            if !has_awaited_clock && messages.iter().any(WorkerMessage::may_open_queue) {
+                has_awaited_clock = true;
+                let clock = &worker.handles.cluster.clock;
+                clock.wait_settled(CLOCK_TIMEOUT).await;
             }
             let started = worker.begin_iteration();
             for message in messages.drain(..) {
@@ -143,11 +153,14 @@ impl Worker {
 
     fn begin_iteration(&mut self) -> Instant {
         let (started, metadata) = (Instant::now(), self.handles.cluster.metadata());
+        let clock = &self.handles.cluster.clock;
+        // Read before the time, which may step when the clock settles.
+        let is_settled = clock.is_settled();
         self.now = StepTime {
             monotonic: started - self.handles.cluster.local.started,
-            wall_ms: (self.handles.cluster.settings().wall_clock_ms)(),
+            wall_ms: clock.now_ms(),
             level: metadata.table().level(),
-            table_is_current: metadata.may_route(),
+            table_is_current: is_settled && metadata.may_route(),
         };
         self.refresh_leader_leases();
         started

@@ -27,11 +27,13 @@ pub struct StepContext<'a> {
 pub struct StepTime {
     /// Monotonic time since an arbitrary start, used for the leader's own timeouts.
     pub monotonic: Duration,
-    /// Milliseconds since the Unix epoch, used for times that are logged and read by other leaders.
+    /// The cluster's time in milliseconds since the Unix epoch, used for times that are logged and
+    /// read by other leaders.
     pub wall_ms: u64,
     /// The cluster's feature level, which determines the operations that entries may contain.
     pub level: FeatureLevel,
-    /// Whether this node's routing table is known to be up to date.
+    /// Whether this node's routing table is known to be up to date, and its clock has been compared
+    /// with those of its peers. No message is dropped otherwise.
     pub table_is_current: bool,
 }
 

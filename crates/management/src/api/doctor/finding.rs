@@ -27,6 +27,7 @@ pub(super) enum Check {
     ReplicaLagging,
     DiskSpaceLow,
     FileLimitLow,
+    ClockSkew,
     CertificateExpiring,
     ConsumerStuck,
     RedeliveryLoop,

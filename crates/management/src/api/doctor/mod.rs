@@ -12,6 +12,7 @@
 //! Cost: one request to each node for its process, its queues and its consumers, and one pass over
 //! the queues and exchanges of the user's virtual hosts.
 
+mod clocks;
 mod cluster;
 mod credentials;
 mod finding;
@@ -86,6 +87,7 @@ pub(crate) async fn get(
     cluster::check(&node, &cluster, &mut findings);
     partial_failures::check(&cluster, &mut findings);
     resources::check(&cluster, SystemTime::now(), &mut findings);
+    clocks::check(&cluster, &mut findings);
     if access.is_administrator() {
         credentials::check(&node, &doctor.default_password, &mut findings).await;
     }

@@ -312,7 +312,7 @@ impl QueueRows {
         if self.detail == StatsDetail::Totals {
             return;
         }
-        let now_ms = (self.node.settings().wall_clock_ms)();
+        let now_ms = self.node.now_ms();
         queue_details::put_details(queue.place, stats.details(), now_ms, fields);
         fields.put("messages_persistent", || match queue.place {
             QueueLocation::Shard(_) => counts.ready + counts.unacked + stats.details().delayed,

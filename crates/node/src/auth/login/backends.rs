@@ -315,7 +315,7 @@ impl AccessControl {
         self.check_source_address(&identity.name, peer)
             .map_err(BackendError::Refused)?;
         let notes = std::mem::take(&mut identity.notes);
-        let now_ms = (self.cluster.settings().wall_clock_ms)();
+        let now_ms = self.cluster.clock.now_ms();
         Ok((Principal::external(backend.name(), identity, now_ms), notes))
     }
 

@@ -139,7 +139,7 @@ impl Client {
             let view = table.queue_by_id(stream.id);
             view.ok_or_else(Refusal::queue_deleted)?.name.to_owned()
         };
-        let now_ms = (self.handles.cluster.settings().wall_clock_ms)();
+        let now_ms = self.handles.cluster.clock.now_ms();
         let (start, filter) =
             stream_consumer((&self.vhost, &name), subscription, arguments, now_ms)?;
         // Send earlier publishes first, so that the start is resolved after them.

@@ -213,7 +213,7 @@ impl EventTask {
         self.backlog_bytes += event.size();
         self.backlog.push_back(WaitingEvent {
             event,
-            at_ms: (cluster.settings().wall_clock_ms)(),
+            at_ms: cluster.clock.now_ms(),
             incarnation,
             ends,
         });

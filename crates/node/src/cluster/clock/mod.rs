@@ -1,0 +1,146 @@
+//! The cluster's time, which decides TTLs, delays, stream retention and every stored timestamp.
+//!
+//! A node keeps that time as an offset from its monotonic clock, so a step of its wall clock alone
+//! changes nothing. [`comparison`] reads the peers' clocks once per second, and [`agreement`]
+//! decides from the readings whether the offset moves.
+//!
+//! Invariants:
+//! - The time steps by more than [`TOLERANCE_MS`] only to a time that a majority of the members
+//!   agrees on or has agreed on, or, if there never was one, to a peer's time.
+//! - No message is dropped because of its age before the clock has *settled*, that is, before the
+//!   starting node has compared it with those of its peers.
+//!
+//! Cost: [`ClusterClock::now_ms`] reads both clocks and takes a read lock.
+
+mod agreement;
+pub(crate) mod comparison;
+
+use agreement::{Estimate, TOLERANCE_MS};
+use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+use warren_model::{FeatureLevel, mutant};
+
+/// Limits times from peers and from the wall clock, so that sums of them cannot overflow.
+const TIME_MAX_MS: u64 = 1 << 53;
+
+/// This node's view of the cluster's time.
+pub(crate) struct ClusterClock {
+    wall_clock_ms: fn() -> u64,
+    origin: Instant,
+    /// False if the node behaves like a release that trusts its wall clock.
+    is_compared: bool,
+    estimate: RwLock<Estimate>,
+    settled: watch::Sender<bool>,
+    wakeup: Notify,
+}
+
+/// How a node's wall clock compares with the cluster's time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClockStatus {
+    /// Milliseconds by which the wall clock is ahead; negative if it is behind.
+    pub offset_ms: i64,
+    /// Whether the wall clocks of a majority agreed on the cluster's time at the last comparison.
+    pub has_majority: bool,
+}
+
+impl ClockStatus {
+    /// Returns whether the wall clock is too far from the cluster's time to be used.
+    pub fn disagrees(&self) -> bool {
+        self.offset_ms.unsigned_abs() > TOLERANCE_MS.unsigned_abs()
+    }
+}
+
+/// A node's response to a request for its clocks. Field names are part of the wire format.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ClockReport {
+    wall_ms: u64,
+    cluster_ms: u64,
+    is_settled: bool,
+    /// The time since a majority last agreed with `cluster_ms`, if one ever has.
+    confirmed_ago_ms: Option<u64>,
+}
+
+impl ClusterClock {
+    pub(crate) fn new(wall_clock_ms: fn() -> u64, max_level: FeatureLevel) -> Self {
+        let is_compared = max_level >= FeatureLevel::CLOCK_COMPARISON;
+        Self {
+            wall_clock_ms,
+            origin: Instant::now(),
+            is_compared,
+            estimate: RwLock::new(Estimate::at_start(signed(wall_clock_ms()))),
+            settled: watch::Sender::new(!is_compared),
+            wakeup: Notify::new(),
+        }
+    }
+
+    /// Returns the cluster's time in milliseconds since the Unix epoch.
+    #[inline]
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.read().1
+    }
+
+    /// Returns the wall clock's time and the cluster's time.
+    fn read(&self) -> (u64, u64) {
+        let wall_ms = (self.wall_clock_ms)().min(TIME_MAX_MS);
+        if !self.is_compared || mutant!(WallClockTrusted) {
+            return (wall_ms, wall_ms);
+        }
+        let monotonic_ms = self.monotonic_ms();
+        let offset_ms = (self.estimate.read()).current_offset_ms(signed(wall_ms) - monotonic_ms);
+        // The queues take 0 for "no time".
+        (wall_ms, (monotonic_ms + offset_ms).max(1).unsigned_abs())
+    }
+
+    fn monotonic_ms(&self) -> i64 {
+        i64::try_from(self.origin.elapsed().as_millis()).unwrap_or(i64::MAX)
+    }
+
+    pub(crate) fn status(&self) -> ClockStatus {
+        let (wall_ms, cluster_ms) = self.read();
+        ClockStatus {
+            offset_ms: signed(wall_ms) - signed(cluster_ms),
+            has_majority: self.estimate.read().has_majority,
+        }
+    }
+
+    pub(crate) fn report(&self) -> ClockReport {
+        // Read the state first. A time from before an update must not pass as settled.
+        let estimate = *self.estimate.read();
+        let (wall_ms, cluster_ms) = self.read();
+        let ago_ms = |at_ms: i64| (self.monotonic_ms() - at_ms).max(0).unsigned_abs();
+        ClockReport {
+            wall_ms,
+            cluster_ms,
+            is_settled: estimate.is_settled,
+            confirmed_ago_ms: estimate.confirmed_at_ms.map(ago_ms),
+        }
+    }
+
+    /// Returns whether the clock has been compared with those of the peers since the node started.
+    pub(crate) fn is_settled(&self) -> bool {
+        *self.settled.borrow()
+    }
+
+    /// Waits until the clock has settled, but no longer than `timeout`.
+    pub(crate) async fn wait_settled(&self, timeout: Duration) {
+        self.compare_if_unsettled();
+        let mut settled = self.settled.subscribe();
+        // After the timeout, the caller continues with the best time that the node has.
+        let _ = tokio::time::timeout(timeout, settled.wait_for(|is_settled| *is_settled)).await;
+    }
+
+    /// Starts the next comparison immediately, unless the clock has settled.
+    pub(crate) fn compare_if_unsettled(&self) {
+        if !self.is_settled() {
+            self.wakeup.notify_one();
+        }
+    }
+}
+
+fn signed(time_ms: u64) -> i64 {
+    time_ms.min(TIME_MAX_MS).cast_signed()
+}
