@@ -5,7 +5,7 @@
 //! which may cover several entries. The mirror may lag and need not be synced, because the synced
 //! log replays anything missing. A snapshot writes the pending changes and syncs, and only entries
 //! covered by a snapshot are purged from the log. A restart therefore syncs, loads the state, and
-//! lets the group replay the rest.
+//! lets the group replay the rest. Changes of users are synced at once; see [`access_sync`].
 //!
 //! The store is written on the blocking pool. Entries are applied meanwhile, so a stalled store
 //! delays neither heartbeats nor changes, until `BACKLOG_MAX` changes are waiting for it.
@@ -21,6 +21,7 @@
 //! Applying an entry updates the table and its version, then the mirror, and then calls the hooks,
 //! the entry's responder and the observer of the applied index, in that order.
 
+mod access_sync;
 pub(crate) mod offline;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,6 +74,7 @@ pub(crate) struct MetadataMachine {
     max_level: FeatureLevel,
     table: Arc<SharedTable>,
     mirror: Arc<Mirror>,
+    access_sync: Arc<access_sync::AccessSync>,
     blocking: BlockingPool,
     hooks: Arc<dyn MetadataHooks>,
     observer: AppliedObserver,
@@ -168,6 +170,7 @@ impl MetadataMachine {
                 has_failed: AtomicBool::new(false),
                 has_cluster,
             }),
+            access_sync: Arc::default(),
             blocking,
             hooks,
             observer,
@@ -309,6 +312,7 @@ impl MetadataMachine {
             .outstanding
             .extend(changes.into_iter().map(into_write));
         drop(position);
+        self.access_sync.record(&events);
         self.hooks.applied(id.index, &events);
         Ok(results)
     }
@@ -504,12 +508,14 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
             let id = entry.log_id;
             let results = self.apply_entry(id, entry.payload).map_err(Malformed::io)?;
             if let Some(responder) = responder {
+                self.sync_access_changes().await;
                 responder.send(results);
             }
             last = Some(id);
             self.write_if_due().await?;
         }
         self.persist_cluster_id();
+        self.sync_access_changes().await;
         if let Some(id) = last {
             self.observe(id);
         }

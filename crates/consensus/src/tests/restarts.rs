@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use warren_model::Command;
+use warren_model::command::{PasswordHashing, Permission, User};
+
 use super::cluster::{
     MetadataCluster, TIMEOUT, bind, declare_ok, eventually, has_exchange, has_queue, seeds,
     transient_exchange,
@@ -47,6 +50,64 @@ async fn cluster_restarts_in_any_order() {
         }
     }
     world.assert_equal().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_without_quorum_has_the_users_and_permissions_that_it_had_applied() {
+    let user = |hash: &[u8]| {
+        Command::PutUser(User {
+            name: "ann".into(),
+            password_hash: hash.to_vec(),
+            hashing: PasswordHashing::SaltedSha256,
+            tags: Vec::new(),
+        })
+    };
+    let permit = |vhost: &str| {
+        Command::SetPermission(Permission {
+            user: "ann".into(),
+            vhost: vhost.into(),
+            configure: ".*".into(),
+            write: ".*".into(),
+            read: ".*".into(),
+        })
+    };
+    let changes = [
+        vec![user(b"first")],
+        vec![user(b"second")],
+        vec![permit("/")],
+        vec![Command::ClearPermission {
+            user: "ann".into(),
+            vhost: "/".into(),
+        }],
+        vec![Command::PutVhost { name: "v".into() }, permit("v")],
+        vec![Command::DeleteVhost { name: "v".into() }],
+        vec![Command::DeleteUser { name: "ann".into() }],
+    ];
+    let access = |world: &MetadataCluster, name| {
+        let table = world.at(name).table().read();
+        let permissions: Vec<Permission> = table.permissions().cloned().collect();
+        (table.user("ann").cloned(), permissions)
+    };
+    let names = ["a", "b", "c"];
+    let mut world = MetadataCluster::cluster(&names).await;
+    for commands in changes {
+        let before = access(&world, "a");
+        world.at("a").propose_all(commands, TIMEOUT).await.unwrap();
+        let expected = access(&world, "a");
+        assert_ne!(expected, before);
+        for name in names {
+            world.power_off(name).await;
+        }
+        for name in names {
+            world.start(name).await;
+            assert_eq!(access(&world, name), expected, "on {name}");
+            world.power_off(name).await;
+        }
+        for name in names {
+            world.start(name).await;
+        }
+        world.all_routable().await;
+    }
 }
 
 /// A non-durable exchange survives a rolling restart and a restart of two nodes at once. It does
