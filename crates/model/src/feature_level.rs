@@ -55,6 +55,8 @@ impl FeatureLevel {
     pub const LINKS: FeatureLevel = FeatureLevel(8);
     /// A node reports its clocks to a peer that supports this level, whatever the cluster's level.
     pub const CLOCK_COMPARISON: FeatureLevel = FeatureLevel(9);
+    /// A node can ask a peer that supports this level whether it serves clients.
+    pub const SERVING_CHECKS: FeatureLevel = FeatureLevel(9);
     /// Enables direct reply-to between nodes.
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
     /// Enables [`Command::Ring`], and with it bounded loads, zones, pins and shard growth.

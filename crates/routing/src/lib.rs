@@ -65,6 +65,7 @@ pub use route::origin::Locality;
 pub use route::{Publish, Route, RouteError, RouteTarget};
 pub use table::Table;
 pub use table::binding_scan::{BindingCopy, BindingFilter, BindingScan};
+pub use table::dependencies::Dependencies;
 pub use table::view::{BindingView, ExchangeView, QueueView, properties_key};
 pub use vhost::limits::Limits;
 pub use vhost::links::LinkState;

@@ -5,7 +5,8 @@
 mod world;
 
 use warren_model::command::{
-    DeclareExchange, DeclareQueue, NodeUp, PasswordHashing, Permission, QueueLocation, User,
+    DeclareExchange, DeclareQueue, Destination, NodeUp, PasswordHashing, Permission, QueueLocation,
+    User,
 };
 use warren_model::{Command, CommandOutcome, Incarnation, NodeId, SessionId, ShardId};
 use warren_routing::{ApplyOutput, Table, TableEvent};
@@ -68,6 +69,44 @@ fn auto_delete_exchange_is_deleted_with_last_binding() {
     assert!(!exists(&world, "w1"));
     assert!(world.table.queue("/", "q3").is_none());
     world.assert_consistent();
+}
+
+#[test]
+fn exchange_depends_on_nodes_until_a_binding_leads_to_a_lasting_object() {
+    let nodes_of = |world: &TableFixture, name: &str| -> Vec<u64> {
+        let exchange = Destination::Exchange(name.into());
+        let found = world.table.dependencies("/", &exchange, NodeId(1));
+        found.nodes.iter().map(|node| node.0).collect()
+    };
+    let mut world = TableFixture::new();
+    world.run_ok(node_up(2, 1));
+    world.run_ok(node_up(3, 1));
+    for name in ["outer", "inner", "shared"] {
+        world.run_ok(auto_delete(name, "fanout"));
+    }
+    world.bind_exchange("outer", "", "inner");
+    assert!(nodes_of(&world, "outer").is_empty() && nodes_of(&world, "missing").is_empty());
+
+    world.run(exclusive("remote", session(2, 1)));
+    world.run_ok(Command::Bind(warren_model::command::Binding {
+        session: session(2, 1),
+        ..binding("inner", "", "remote")
+    }));
+    assert_eq!(nodes_of(&world, "inner"), [2]);
+    assert_eq!(nodes_of(&world, "outer"), [2]);
+    world.bind_exchange("inner", "", "outer");
+    assert_eq!(nodes_of(&world, "outer"), [2], "the walk ends in a cycle");
+
+    // The consumers of an auto-delete queue may be on any node.
+    world.run(Command::DeclareQueue(DeclareQueue {
+        auto_delete: true,
+        ..queue("consumed")
+    }));
+    world.bind("shared", "", "consumed");
+    assert_eq!(nodes_of(&world, "shared"), [2, 3]);
+
+    world.queue("lasting").bind("inner", "", "lasting");
+    assert!(nodes_of(&world, "outer").is_empty());
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! These calls never block. An operation that must wait, such as a Raft proposal or a call to a
 //! queue leader, is started as a [`HostRequest`] and completed later with a [`HostReply`].
 
-use warren_model::command::{Binding, DeclareExchange, DeclareQueue};
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
 use warren_model::message::Message;
 use warren_model::{
     Command, CommandOutcome, ConsumerOptions, QueueRef, Refusal, SessionId, Settlement,
@@ -121,6 +121,9 @@ pub enum HostRequest {
     /// Waits until this exclusive queue is deleted or its owner's node is known to be alive. Reply:
     /// [`HostReply::Done`].
     AwaitLock(String),
+    /// Waits until the nodes on which this queue or exchange depends are known to be serving, or
+    /// until the objects of those that have failed are deleted. Reply: [`HostReply::Done`].
+    AwaitCleanup(Destination),
     /// Checks whether a direct reply-to address exists. Reply: [`HostReply::Counts`] or a refusal.
     FindReplyAddress(String),
     /// queue.delete. Reply: [`HostReply::MessageCount`] with the number of deleted messages, or a
@@ -263,6 +266,11 @@ pub trait Host {
     /// Returns whether the queue is exclusive to a connection on another node, which may have
     /// failed.
     fn is_locked_elsewhere(&self, queue: &str) -> bool;
+    /// Returns whether the queue or exchange exists, and the failure of another node could delete
+    /// it.
+    fn depends_on_other_nodes(&self, _object: &Destination) -> bool {
+        false
+    }
     /// Returns whether the queue expires when unused. Its leader must then be notified of every
     /// declare.
     fn may_expire(&self, queue: &str) -> bool;

@@ -11,7 +11,7 @@ use crate::channel::{Channel, ChannelState};
 use crate::connection::SessionCore;
 use crate::publish::BufferedBytes;
 use crate::{DeclareCheck, FrameOutcome, Host, HostReply, HostRequest, ProtocolError};
-use warren_model::command::DeclareQueue;
+use warren_model::command::{DeclareExchange, DeclareQueue};
 use warren_model::{Command, CommandOutcome, QueueRef, Refusal};
 use warren_protocol::{
     BasicCancelOk, BasicConsumeOk, Method, QueueDeclareOk, QueueDeleteOk, QueuePurgeOk, ShortStr,
@@ -36,8 +36,10 @@ pub(crate) enum Continuation {
     Redeclared(Box<DeclareQueue>),
     /// Fetch the counts for queue.declare-ok once all nodes have applied the queue's declaration.
     Barrier(String, QueueRef),
-    /// Check the declaration again once it is known whether the exclusive queue's owner is alive.
-    Locked(Box<DeclareQueue>),
+    /// Check the declaration again once it is known whether the existing queue stays.
+    RecheckQueue(Box<DeclareQueue>),
+    /// Check the declaration again once it is known whether the existing exchange stays.
+    RecheckExchange(Box<DeclareExchange>),
     /// Write queue.delete-ok, then cancel these consumers, which lost their queue meanwhile.
     Deleted(Vec<u32>),
     Purged,
@@ -273,11 +275,30 @@ impl Channel {
                     }),
                 ))));
             }
-            (Continuation::Locked(command), HostReply::Done) => {
-                if let DeclareCheck::Refused(refusal) = host.check_queue(&command) {
-                    return Err(refusal.into());
+            (Continuation::RecheckQueue(command), HostReply::Done) => {
+                return match host.check_queue(&command) {
+                    DeclareCheck::Refused(refusal) => Err(refusal.into()),
+                    DeclareCheck::Equivalent(outcome) => {
+                        host.queue_declared();
+                        let (declared, reply) = (
+                            Continuation::DeclareQueue(command),
+                            HostReply::Outcome(outcome),
+                        );
+                        self.complete_request(core, declared, no_wait, reply, host)
+                    }
+                    DeclareCheck::New => Ok(Some(redeclare(command))),
+                };
+            }
+            (Continuation::RecheckExchange(command), HostReply::Done) => {
+                let ok = Method::ExchangeDeclareOk;
+                match host.check_exchange(&command) {
+                    DeclareCheck::Refused(refusal) => return Err(refusal.into()),
+                    DeclareCheck::Equivalent(_) => self.write_reply(core, no_wait, ok)?,
+                    DeclareCheck::New => {
+                        let request = HostRequest::Propose(Command::DeclareExchange(*command));
+                        return Ok(Some(Box::new((Continuation::WriteMethod(ok), request))));
+                    }
                 }
-                return Ok(Some(redeclare(command)));
             }
             (Continuation::Barrier(name, queue), HostReply::Outcome(CommandOutcome::Done)) => {
                 let (continuation, request) =

@@ -3,7 +3,8 @@
 //! A declare or bind is first checked against the node's routing table through the host. If it
 //! changes nothing or is refused, no command is proposed. Otherwise it becomes a command for the
 //! metadata Raft group, and the reply waits for the outcome. If a reply would reveal state that
-//! other nodes may not have applied yet, the handler first proposes a barrier command.
+//! other nodes may not have applied yet, the handler first proposes a barrier command. The
+//! redeclare of an object that a failed node may take with it is checked again after a wait.
 
 use crate::channel::Channel;
 use crate::connection::SessionCore;
@@ -67,7 +68,22 @@ impl Channel {
             internal: m.internal,
             arguments: m.arguments.as_bytes().to_vec(),
         };
+        let exchange = || Destination::Exchange(command.name.clone());
         match host.check_exchange(&command) {
+            DeclareCheck::Equivalent(_) | DeclareCheck::New
+                if m.auto_delete && host.depends_on_other_nodes(&exchange()) =>
+            {
+                let request = HostRequest::AwaitCleanup(exchange());
+                self.send_request(
+                    core,
+                    PipelineClass::Serial,
+                    (40, 10),
+                    m.no_wait,
+                    Continuation::RecheckExchange(Box::new(command)),
+                    request,
+                    host,
+                )
+            }
             DeclareCheck::Equivalent(_) => {
                 self.write_reply(core, m.no_wait, Method::ExchangeDeclareOk)
             }
@@ -360,14 +376,34 @@ impl Channel {
         };
         command.location = host.choose_queue_location(&command);
         let first = self.pending.is_empty();
+        let queue = || Destination::Queue(command.name.clone());
         match host.check_queue(&command) {
+            // Any other redeclare asks the queue's node for the counts, which shows its failure.
+            DeclareCheck::Equivalent(_) | DeclareCheck::New
+                if (m.auto_delete || m.exclusive || m.no_wait)
+                    && host.depends_on_other_nodes(&queue()) =>
+            {
+                if !first {
+                    return Ok(FrameOutcome::Stall);
+                }
+                let request = HostRequest::AwaitCleanup(queue());
+                self.send_request(
+                    core,
+                    PipelineClass::Serial,
+                    (50, 10),
+                    m.no_wait,
+                    Continuation::RecheckQueue(Box::new(command)),
+                    request,
+                    host,
+                )
+            }
             DeclareCheck::Refused(refusal)
                 if first
                     && refusal.code == wire::RESOURCE_LOCKED
                     && host.is_locked_elsewhere(&command.name) =>
             {
                 let request = HostRequest::AwaitLock(command.name.clone());
-                let waiting = Continuation::Locked(Box::new(command));
+                let waiting = Continuation::RecheckQueue(Box::new(command));
                 self.send_request(
                     core,
                     PipelineClass::Serial,

@@ -232,6 +232,11 @@ pub(crate) async fn execute_request(
             serde_json::to_vec(&admin.set_own_log_level(&level, &user)).ok()
         }
         AdminRequest::Clock => serde_json::to_vec(&admin.cluster.clock.report()).ok(),
+        AdminRequest::IsServing => {
+            let cluster = &admin.cluster;
+            let is_serving = cluster.metadata().may_route() && !cluster.local.is_stopping();
+            serde_json::to_vec(&is_serving).ok()
+        }
         AdminRequest::Logins => serde_json::to_vec(&admin.access.login_counts.snapshot()).ok(),
         AdminRequest::ResetLogins => {
             tracing::info!("resetting login counts at an operator's request");

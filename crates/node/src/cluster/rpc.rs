@@ -52,6 +52,9 @@ pub(crate) enum AdminRequest {
     /// The node's wall clock and its view of the cluster's time. Sent only to peers that support
     /// feature level 9.
     Clock,
+    /// Whether the node holds its lease and is not shutting down. Sent only to peers that support
+    /// feature level 9.
+    IsServing,
     /// The node's login counts.
     Logins,
     /// Resets the node's login counts.

@@ -44,4 +44,5 @@ pub(crate) struct ConnectionHandles {
     pub(crate) publish: Arc<PublishHandles>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) suspected_peers: client::cleanup::SuspectedPeers,
 }

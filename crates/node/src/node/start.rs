@@ -272,6 +272,7 @@ impl Node {
             proposer: proposer.clone(),
             publish: publish.clone(),
             registry: registry.clone(),
+            suspected_peers: Default::default(),
         });
         let placement = Arc::new(PlacementView {
             cluster: cluster.clone(),

@@ -6,6 +6,7 @@
 
 pub(crate) mod binding_scan;
 pub(crate) mod bindings;
+pub(crate) mod dependencies;
 pub(crate) mod digest;
 pub(crate) mod hash;
 pub(crate) mod names;

@@ -223,6 +223,7 @@ fn random_reply(rng: &mut Rng, request: &HostRequest) -> HostReply {
         | HostRequest::Fence
         | HostRequest::Commit
         | HostRequest::Authorize
+        | HostRequest::AwaitCleanup(_)
         | HostRequest::AwaitLock(_) => HostReply::Done,
         HostRequest::Get { .. } => HostReply::Empty,
         HostRequest::Purge(_) | HostRequest::Delete { .. } => HostReply::MessageCount(2),

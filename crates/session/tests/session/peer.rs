@@ -285,6 +285,7 @@ impl Peer {
             | HostRequest::Fence
             | HostRequest::Commit
             | HostRequest::Authorize
+            | HostRequest::AwaitCleanup(_)
             | HostRequest::AwaitLock(_) => HostReply::Done,
             HostRequest::Get { .. } => HostReply::Empty,
             HostRequest::Purge(_) | HostRequest::Delete { .. } => HostReply::MessageCount(4),

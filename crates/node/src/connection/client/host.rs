@@ -15,7 +15,9 @@ use crate::publish::BatchTarget;
 use crate::publish::replies::{self, Recipient, ReplyAddress};
 use crate::stats::churn::ChurnEvent;
 use tokio::time::Instant;
-use warren_model::command::{Binding, DeclareExchange, DeclareQueue, QueueLocation, UserLimit};
+use warren_model::command::{
+    Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation, UserLimit,
+};
 use warren_model::message::Message;
 use warren_model::{
     Command, ConsumerOptions, QueueRef, Refusal, SessionId, Settlement, ShardId, Subscription,
@@ -235,6 +237,10 @@ impl Host for Client {
         self.remote_lock(queue).is_some()
     }
 
+    fn depends_on_other_nodes(&self, object: &Destination) -> bool {
+        !self.dependencies(object).nodes.is_empty()
+    }
+
     fn may_expire(&self, queue: &str) -> bool {
         let table = self.handles.cluster.metadata().table().read();
         let view = table.queue(&self.vhost, queue);
@@ -402,6 +408,7 @@ impl Host for Client {
             HostRequest::Authorize => self.authorize(channel, id),
             HostRequest::Commit => self.transactions.commit(channel, id),
             HostRequest::AwaitLock(name) => self.await_lock(channel, id, &name),
+            HostRequest::AwaitCleanup(object) => self.await_cleanup(channel, id, object),
             HostRequest::FindReplyAddress(address) => self.find_reply_address(channel, id, address),
             HostRequest::Count(queue) => self.start_request(
                 channel,

@@ -6,15 +6,15 @@
 //! node shows a sign of life or the queue is deleted.
 
 use super::Client;
+use super::cleanup::{mark_down_timeout, wait_for_cleanup};
 use crate::cluster::Cluster;
 use crate::cluster::inbox::InboxMessage;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use warren_model::command::Destination;
 use warren_model::{NodeId, QueueId};
 use warren_session::HostReply;
 
-/// Longer than an election plus the time to mark an unresponsive node down.
-const LOCK_WAIT_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Client {
@@ -29,19 +29,21 @@ impl Client {
 
     /// Replies to the session once it is known whether the queue stays locked.
     pub(super) fn await_lock(&self, channel: u16, id: u64, name: &str) {
-        let (cluster, inbox, lock) = (
-            self.handles.cluster.clone(),
+        let (vhost, object) = (self.vhost.clone(), Destination::Queue(name.to_owned()));
+        let (handles, inbox, lock) = (
+            self.handles.clone(),
             self.inbox.clone(),
             self.remote_lock(name),
         );
         tokio::spawn(async move {
             if let Some((queue, owner)) = lock {
+                let wait = async {
+                    wait_until_deleted_or_owner_alive(&handles.cluster, queue, owner).await;
+                    // A node that is shutting down is alive, but its queues are about to go.
+                    wait_for_cleanup(&handles, &vhost, &object).await;
+                };
                 // On timeout, the current routing table decides.
-                let _ = timeout(
-                    LOCK_WAIT_TIMEOUT,
-                    wait_until_deleted_or_owner_alive(&cluster, queue, owner),
-                )
-                .await;
+                let _ = timeout(mark_down_timeout(&handles.cluster), wait).await;
             }
             let reply = HostReply::Done;
             let _ = inbox.send(InboxMessage::Reply { channel, id, reply });

@@ -6,6 +6,7 @@
 //! leader sees everything in order. After a leader change, consumers of replicated queues are
 //! reattached with their unacked messages.
 
+pub(crate) mod cleanup;
 mod credit;
 mod events;
 mod failover;
