@@ -294,6 +294,7 @@ impl MetadataMachine {
         let mut results = EntryResults::default();
         let mut events = Vec::new();
         let mut position = self.position.lock();
+        debug_assert!(position.applied.is_none_or(|last| last.index < id.index));
         match payload {
             EntryPayload::Blank => self.table.write(|table| table.set_index(id.index)),
             EntryPayload::Normal(payload) => {

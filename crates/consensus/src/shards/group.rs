@@ -341,6 +341,10 @@ impl ShardGroup {
                     Err(_) => {}
                 }
             }
+            debug_assert!(
+                self.feed.progress().1 >= Some(applied),
+                "entries are purged before their checkpoint is durable"
+            );
             if let Some(through) = below.checked_sub(1)
                 && self.raft.trigger().purge_log(through).await.is_err()
             {

@@ -101,6 +101,11 @@ impl ApplyBuffer {
     fn flush(&mut self, feed: &ReplicaFeed) {
         let buffer = std::mem::take(self);
         if let Some(last) = buffer.last {
+            debug_assert_eq!(
+                feed.progress().0.map_or(0, |applied| applied + 1) + buffer.entries.len() as u64,
+                last.index + 1,
+                "the replica must receive each entry once"
+            );
             feed.apply(buffer.entries, last, buffer.membership);
         }
     }

@@ -276,6 +276,7 @@ impl ReplicaFeed {
     pub(crate) fn checkpointed(&self, last: Option<LogId>) {
         let mut state = self.state.lock();
         state.checkpointed = state.checkpointed.max(last.map(|id| id.index));
+        debug_assert!(state.checkpointed <= state.position.applied.map(|id| id.index));
     }
 
     /// Starts a snapshot of the entries applied so far.

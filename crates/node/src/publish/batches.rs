@@ -300,6 +300,7 @@ impl Publisher {
     /// received an overdue batch: its outcome is then unknown, and the session must end.
     pub(crate) fn expire_batches(&mut self) -> Result<(), OutcomeUnknown> {
         if self.to_shards.values().all(|to| to.in_flight.is_empty()) {
+            debug_assert!(!self.in_flight.is_empty() || self.in_flight_bytes == 0);
             return Ok(());
         }
         let (now, leader_wait) = (

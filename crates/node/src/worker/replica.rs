@@ -49,6 +49,10 @@ impl ShardReplica {
 
     /// Updates the cache and the size accounting for an applied entry.
     pub(crate) fn record_applied(&mut self, index: u64, payload: &Bytes, log_bytes_max: u64) {
+        debug_assert!(
+            self.log.back().is_none_or(|(last, _)| last + 1 == index),
+            "entry {index} is applied out of order"
+        );
         let recent_bytes_max = RECENT_BYTES_MAX.min(log_bytes_max / RECENT_DIVISOR);
         self.recent.push(index, payload, recent_bytes_max as usize);
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
@@ -66,6 +70,7 @@ impl ShardReplica {
         for (_, bytes) in self.log.drain(..count) {
             self.log_bytes -= u64::from(bytes);
         }
+        debug_assert_eq!(self.log.is_empty(), self.log_bytes == 0);
     }
 
     /// Returns an entry's size, unless it was applied before the last startup.
@@ -141,6 +146,7 @@ impl RecentEntries {
         {
             self.bytes -= oldest.len();
         }
+        debug_assert!(!self.entries.is_empty() || self.bytes == 0);
     }
 
     pub(crate) fn get(&self, index: u64) -> Option<&Bytes> {

@@ -139,6 +139,11 @@ impl Consumers {
         self.by_seniority.len() as u32
     }
 
+    /// Returns whether there is any consumer or getter, subscribed or not.
+    pub(super) fn has_holders(&self) -> bool {
+        !self.index.is_empty()
+    }
+
     pub(super) fn get(&self, index: u32) -> &Consumer {
         match &self.list[index as usize] {
             Some(consumer) => consumer,
@@ -405,6 +410,7 @@ impl Consumers {
         loop {
             let (_, index) = *self.rotation.front()?;
             if let Some(consumer) = self.get_mut(index) {
+                debug_assert!(consumer.in_rotation);
                 if consumer.can_receive() {
                     return Some(index);
                 }
@@ -439,6 +445,12 @@ impl Consumers {
     #[inline]
     pub(super) fn charge(&mut self, index: u32, len: u32) {
         if let Some(consumer) = self.get_mut(index) {
+            debug_assert!(
+                (1..=i64::from(Credit::WINDOW.bytes)).contains(&consumer.credit),
+                "delivery with a credit of {}",
+                consumer.credit
+            );
+            debug_assert!(consumer.below_prefetch(), "delivery beyond the prefetch");
             consumer.credit -= Credit::cost(len);
             consumer.permits -= u32::from(consumer.subscription.needs_permits);
         }

@@ -293,6 +293,13 @@ impl Queue {
         (info, accuracy): (&MessageInfo, SizeAccuracy),
         since_ms: u64,
     ) {
+        debug_assert!(
+            !self
+                .ready
+                .contains(info.position, self.due_ms(info.position)),
+            "message {} is both ready and unacked",
+            info.position
+        );
         self.unacked += 1;
         self.unacked_bytes += u64::from(info.metadata.body_bytes);
         if let Some(replicated) = &mut self.replicated {

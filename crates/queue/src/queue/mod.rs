@@ -198,6 +198,7 @@ impl Queue {
 
     /// Runs due timers and enforces limits. Returns the time of the next tick, which may be now.
     pub(crate) fn tick(&mut self, context: &mut impl QueueEnv) -> Option<u64> {
+        self.debug_assert_totals();
         self.records.compact_if_due();
         if self.mode == ServiceMode::Suspended {
             return None;
@@ -222,6 +223,23 @@ impl Queue {
             self.sweep_keys(now_ms),
         ];
         next.into_iter().flatten().min()
+    }
+
+    /// Asserts that the counts and byte totals match each other. No message may be detached.
+    fn debug_assert_totals(&self) {
+        let (ready, delayed) = (self.ready.len(), self.delayed.len() as u64);
+        debug_assert_eq!(ready == 0, self.ready.first().is_none(), "ready count");
+        debug_assert!(ready > 0 || self.ready.bytes == 0, "ready bytes");
+        debug_assert!(self.unacked > 0 || self.unacked_bytes == 0, "unacked bytes");
+        debug_assert!(delayed > 0 || self.delayed_bytes == 0, "delayed bytes");
+        debug_assert!(
+            self.unacked == 0 || self.consumers.has_holders(),
+            "unacked messages have no consumer"
+        );
+        debug_assert!(
+            ready + self.unacked + delayed <= self.next.saturating_sub(FIRST_POSITION),
+            "a message is in two states"
+        );
     }
 
     /// Brings the ready messages up to date before a request is served. Records that were just read

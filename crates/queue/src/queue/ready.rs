@@ -117,7 +117,8 @@ impl ReadyMessages {
     pub(super) fn insert_due(&mut self, rank: Rank, due_ms: u64, position: u64, bytes: u64) {
         self.len += 1;
         self.bytes += bytes;
-        self.rank_mut(rank).due.insert((due_ms, position));
+        let is_new = self.rank_mut(rank).due.insert((due_ms, position));
+        debug_assert!(is_new, "message {position} is already ready");
     }
 
     /// Removes a message and returns whether it was present. `due_ms` is the end of its delay, if

@@ -265,6 +265,10 @@ impl RecordBuffer {
             filled: 1,
             shared: None,
         };
+        debug_assert!(
+            (self.chunks.back()).is_none_or(|last| last.end() <= position),
+            "record {position} overlaps the last chunk"
+        );
         self.allocated.add(&chunk);
         self.chunks.push_back(chunk);
     }

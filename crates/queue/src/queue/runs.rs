@@ -31,6 +31,10 @@ impl PositionSet {
     /// Adds a range of positions, none of which may be present already.
     #[inline]
     pub(super) fn insert(&mut self, run: Range<u64>) {
+        debug_assert!(
+            (self.starting_at(run.start).next()).is_none_or(|next| next.start >= run.end),
+            "{run:?} overlaps the set"
+        );
         if run.start == self.last.end {
             self.last.end = run.end;
         } else if run.start > self.last.end {

@@ -36,6 +36,11 @@ impl UnackedSet {
 
     #[inline]
     pub(super) fn insert(&mut self, message: UnackedMessage) {
+        debug_assert!(
+            self.get_mut(message.position).is_none(),
+            "message {} is already unacked",
+            message.position
+        );
         let last = self.ordered.back();
         if last.is_none_or(|(last, _)| last.position < message.position) {
             self.ordered.push_back((message, true));

@@ -169,7 +169,8 @@ impl ShardState {
                         continue;
                     }
                     *last = batch.number;
-                    for run in batch.runs() {
+                    // No leader writes an empty run, and an index cannot hold one.
+                    for run in batch.runs().filter(|run| run.count > 0) {
                         let queue = self.queues.entry(run.queue).or_default();
                         if let Some(count) = queue.append_to_stream((index, entry), &run, at_ms) {
                             effects(ApplyEffect::StreamChanged(run.queue, count));

@@ -78,6 +78,12 @@ impl CreditWindow {
         let [before, after] = [self.bytes, bytes].map(|size| size.saturating_sub(self.share));
         self.pool.0.fetch_add(after.wrapping_sub(before), Relaxed);
         self.bytes = bytes;
+        debug_assert!(self.pool.0.load(Relaxed) <= POOL_BYTES);
+        debug_assert!(
+            bytes == 0 || (WINDOW_MIN.max(self.batch + 1)..=Credit::WINDOW.bytes).contains(&bytes),
+            "a window of {bytes} bytes with batches of {}",
+            self.batch
+        );
     }
 }
 

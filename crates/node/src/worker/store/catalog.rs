@@ -144,6 +144,7 @@ impl Catalog {
             }
         }
         self.bytes -= summary.bytes;
+        debug_assert!(!self.chunks.is_empty() || self.bytes == 0);
         self.changed.insert(order);
         self.obsolete.push(summary.number);
     }
@@ -162,6 +163,7 @@ impl Catalog {
                     }
                 });
             }
+            debug_assert!(!queue.sections.is_empty() || queue.live == 0);
             !queue.sections.is_empty()
         });
         dead.into_iter().for_each(|order| self.remove(order));

@@ -195,6 +195,7 @@ impl ShardReplica {
     /// the next trigger.
     pub(crate) fn finish_job(&mut self, result: Option<JobResult>) {
         let plan = &mut self.store.plan;
+        debug_assert!(plan.running.is_some(), "no job is in flight");
         plan.written_bytes += plan.running.take().map_or(0, |job| job.bytes);
         match result {
             Some(result) => {

@@ -174,6 +174,7 @@ impl QueueIndex {
         self.bytes += bytes;
         self.extents
             .push_back(Extent::new(first, count, bytes, location));
+        self.debug_assert_totals();
         first
     }
 
@@ -216,6 +217,7 @@ impl QueueIndex {
             self.dirty = true;
             self.live -= u64::from(removed);
             self.trim();
+            self.debug_assert_totals();
             self.states.remove(position..end);
             if let Some(keys) = &mut self.keys {
                 keys.messages_removed(position..end);
@@ -223,6 +225,17 @@ impl QueueIndex {
             }
         }
         removed
+    }
+
+    /// Asserts the invariants that the totals and the extents at both ends show.
+    fn debug_assert_totals(&self) {
+        let (first, last) = (self.extents.front(), self.extents.back());
+        debug_assert_eq!(self.live == 0, first.is_none(), "live count");
+        debug_assert!(self.live > 0 || self.bytes == 0, "live bytes");
+        debug_assert!(first.is_none_or(|first| first.live > 0 && first.bytes <= self.bytes));
+        debug_assert!(last.is_none_or(|last| last.end() <= self.next));
+        debug_assert!(self.live <= self.next - self.first(), "extents overlap");
+        debug_assert!(self.empty_extents <= self.extents.len().saturating_sub(1));
     }
 
     fn trim(&mut self) {
@@ -360,6 +373,7 @@ impl QueueIndex {
         }
         self.empty_extents = 0;
         self.extents = merged;
+        self.debug_assert_totals();
     }
 
     /// Whether any live message is in the state store.
