@@ -247,6 +247,7 @@ impl MetadataCore {
             let seen = self.lease_table.with(|ledger| ledger.last_seen(node));
             node == self.me()
                 || index.is_some_and(|index| index + CAUGHT_UP_LAG_MAX >= last)
+                    && !self.config.health.is_peer_disk_hung(node)
                     && seen.is_some_and(|at| now.saturating_duration_since(at) < self.config.lease)
         };
         let candidates: Vec<Candidate<'_>> = membership
