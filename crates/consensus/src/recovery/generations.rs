@@ -26,6 +26,7 @@ use super::state::{RecoveryState, RollbackStatus};
 use super::storage::{TrackedStorage, WriteSignal};
 use super::vote_bound::{RaftPosition, VoteLowerBounds};
 use crate::metadata::{Config, OpenError};
+use crate::raft::blocking::BlockingPool;
 use crate::raft::log::METADATA;
 use crate::raft::wire::Notification;
 use crate::raft::{LogId, MetricsReceiver};
@@ -55,6 +56,9 @@ struct Inner {
     /// Notified after an input, which may have moved the state machine's deadline.
     input_received: Notify,
     state: Mutex<RecoveryState>,
+    /// Held from computing a generation until its write is submitted, so that no such write can
+    /// follow that of `revert`.
+    submitting: Arc<tokio::sync::Mutex<()>>,
     /// The published status.
     status: watch::Sender<RollbackStatus>,
     /// The published lower bounds.
@@ -89,6 +93,7 @@ impl DataGenerations {
                 status: watch::Sender::new(RollbackStatus::Pending),
                 input_received: Notify::new(),
                 state: Mutex::default(),
+                submitting: Arc::default(),
                 lower_bounds: watch::Sender::new(None),
                 has_lower_bounds: AtomicBool::new(false),
                 groups: Mutex::default(),
@@ -145,6 +150,7 @@ impl DataGenerations {
     /// Fails if the generation cannot be persisted.
     pub async fn revert(&self) -> Result<(), StorageError> {
         let written = {
+            let _in_order = self.inner.submitting.lock().await;
             let state = self.inner.state.lock();
             self.put(RECORD, state.encode_reverted())
         };
@@ -350,6 +356,7 @@ impl DataGenerations {
         &self,
         broadcast: impl Fn(),
         should_retain: impl Fn(NodeId) -> bool,
+        blocking: BlockingPool,
     ) {
         if self.inner.unchecked.load(Ordering::Acquire) {
             return;
@@ -368,15 +375,22 @@ impl DataGenerations {
         }
         while self.rollback_status() == RollbackStatus::Participating {
             let has_raft_writes = self.inner.write_signal.wait().await;
-            let (next, written) = {
+            let in_order = Arc::clone(&self.inner.submitting).lock_owned().await;
+            let (next, record) = {
                 let mut state = self.inner.state.lock();
-                // Check under the lock, so that no write can follow that of `revert`.
                 let Some(next) = state.next_generation(has_raft_writes, &should_retain) else {
                     return;
                 };
-                (next, self.put(RECORD, state.encode(next)))
+                (next, state.encode(next))
             };
-            if let Err(error) = written.await {
+            // Shard threads hold the log store's lock often. If one stalls with it, waiting here
+            // would stop this thread's heartbeats and cause elections.
+            let generations = self.clone();
+            let submitted = blocking.run(move || {
+                let _in_order = in_order;
+                generations.put(RECORD, record)
+            });
+            if let Err(error) = async { submitted.await?.await }.await {
                 // The storage has failed, so this node cannot vote or acknowledge entries either.
                 return tracing::debug!(%error, "failed to persist the data generation");
             }

@@ -86,7 +86,11 @@ impl MetadataCore {
                 || self.links.lock().contains_key(&node)
         };
         self.generations
-            .exchange(|| self.broadcast_generations(), should_retain)
+            .exchange(
+                || self.broadcast_generations(),
+                should_retain,
+                self.config.blocking,
+            )
             .await;
     }
 
