@@ -16,7 +16,7 @@ pub struct Cli {
     /// Path of the warren binary.
     #[arg(long, value_name = "PATH")]
     pub warren: PathBuf,
-    /// Directory with ca.pem, and nodeN.pem and nodeN.key for the three nodes.
+    /// Directory with ca.pem, and nodeN.pem and nodeN.key for three nodes, or five with --operator.
     #[arg(long, value_name = "DIR")]
     pub certificates: PathBuf,
     /// Directory for the nodes' data and logs. It is emptied at the start and kept if there are
@@ -26,13 +26,17 @@ pub struct Cli {
     /// Duration of load and faults in minutes; fractions are allowed.
     #[arg(long, default_value = "2", value_parser = minutes)]
     pub minutes: Duration,
-    /// Seed for faults, routes and message sizes [default: random, and printed]. It does not
-    /// control process scheduling.
+    /// Seed for faults, operations, routes and message sizes [default: random, and printed]. It
+    /// does not control process scheduling.
     #[arg(long)]
     pub seed: Option<u64>,
     /// Fault kinds to inject, or none.
     #[arg(long, value_name = "KIND,…", default_value = "kill,stop,partition,restart", value_parser = kinds)]
     pub kinds: Kinds,
+    /// Also join, drain, revive, forget, replace and restart nodes, and change replica counts, pins
+    /// and the number of shards.
+    #[arg(long)]
+    pub operator: bool,
     /// Approximate seconds between recovery from one fault and the next fault.
     #[arg(long, value_name = "SECONDS", default_value = "3", value_parser = seconds)]
     pub interval: Duration,

@@ -6,7 +6,8 @@
 //! [`publisher`]s and [`consumer`]s connect to every node, with one thread and one connection each,
 //! while the [`scheduler`] module injects the [`faults`] derived from the seed. After the cluster
 //! has recovered and the queues are drained, the [`checker`] analyses the recorded [`history`], and
-//! [`report`] prints the result. The [`stream`] clients run beside the others.
+//! [`report`] prints the result. The [`stream`] clients run beside the others. With `--operator`, the
+//! scheduler also carries out the operations of an [`operator`], on up to five nodes.
 //!
 //! Invariants:
 //!
@@ -33,8 +34,10 @@ mod connection;
 mod consumer;
 mod faults;
 mod history;
+mod http;
 mod network;
 mod nodes;
+mod operator;
 mod publisher;
 mod report;
 mod run;

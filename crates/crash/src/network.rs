@@ -20,8 +20,10 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail};
 
-/// Number of nodes.
+/// Number of nodes with clients. Without an operator there are no others.
 pub const NODES: usize = 3;
+/// Number of nodes that an operator has, including those without clients.
+pub const NODES_MAX: usize = 5;
 
 /// The listen addresses of a node.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +49,7 @@ pub enum Network {
 
 impl Network {
     /// Creates the namespaces, bridges and links. Must run inside the [sandbox](crate::sandbox).
-    pub fn namespaces() -> Result<Self> {
+    pub fn namespaces(count: usize) -> Result<Self> {
         // `ip netns` stores its names under /run. A private tmpfs hides them from the host.
         run("mount", "-t tmpfs tmpfs /run")?;
         run("ip", "link set lo up")?;
@@ -56,7 +58,7 @@ impl Network {
             run("ip", &format!("link set {bridge} up"))?;
         }
         run("ip", "addr add 10.77.1.100/24 dev clients")?;
-        for node in 1..=NODES {
+        for node in 1..=count {
             run("ip", &format!("netns add node{node}"))?;
             run("ip", &format!("-n node{node} link set lo up"))?;
             for (net, bridge) in ["peers", "clients"].into_iter().enumerate() {
@@ -77,11 +79,11 @@ impl Network {
     }
 
     /// Chooses loopback ports that are currently free.
-    pub fn loopback() -> Result<Self> {
+    pub fn loopback(count: usize) -> Result<Self> {
         // Keep the sockets open until all ports are chosen, so that no port is chosen twice.
         let (mut tcp, mut udp) = (Vec::new(), Vec::new());
         let mut nodes = Vec::new();
-        for _ in 0..NODES {
+        for _ in 0..count {
             let mut listener = || -> Result<SocketAddr> {
                 let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
                 let address = listener.local_addr()?;

@@ -1,9 +1,7 @@
-//! Manages the three server processes: writes their configuration, starts and signals them, and
+//! Manages the server processes: writes their configuration, starts and signals them, and
 //! queries their health.
 
 use std::fs::{self, OpenOptions};
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
@@ -12,14 +10,19 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use serde_json::Value;
 
-use crate::network::{NODES, Network};
+use crate::http;
+use crate::network::{NODES_MAX, Network};
 
 /// Timeout for a health request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node processes. Dropping this value kills them.
 pub struct Nodes {
+    /// The nodes that belong to the cluster.
+    pub members: Vec<usize>,
+    certificates: PathBuf,
     network: Network,
     warren: PathBuf,
     directory: PathBuf,
@@ -27,9 +30,10 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Writes each node's configuration file into `directory`.
+    /// Writes the configuration files of the first members into `directory`.
     pub fn prepare(
         network: Network,
+        members: Vec<usize>,
         warren: &Path,
         certificates: &Path,
         directory: &Path,
@@ -37,36 +41,47 @@ impl Nodes {
         let absolute = |path: &Path| {
             fs::canonicalize(path).with_context(|| format!("failed to resolve {}", path.display()))
         };
-        let certificates = absolute(certificates)?;
         let nodes = Self {
+            members,
+            certificates: absolute(certificates)?,
             network,
             warren: absolute(warren)?,
             directory: absolute(directory)?,
-            children: (0..NODES).map(|_| None).collect(),
+            children: (0..NODES_MAX).map(|_| None).collect(),
         };
-        for node in 0..NODES {
-            let path = nodes.file(node, "toml");
-            fs::write(&path, nodes.configuration(node, &certificates)?)
-                .with_context(|| format!("failed to write {}", path.display()))?;
+        for node in &nodes.members {
+            nodes.install(*node)?;
         }
         Ok(nodes)
+    }
+
+    /// Deletes a stopped node's data, and configures it with the current members as its peers.
+    pub fn install(&self, node: usize) -> Result<()> {
+        let data = self.directory.join(name(node));
+        if data.exists() {
+            fs::remove_dir_all(&data)
+                .with_context(|| format!("failed to remove {}", data.display()))?;
+        }
+        let path = self.file(node, "toml");
+        fs::write(&path, self.configuration(node)?)
+            .with_context(|| format!("failed to write {}", path.display()))
     }
 
     fn file(&self, node: usize, extension: &str) -> PathBuf {
         self.directory.join(format!("{}.{extension}", name(node)))
     }
 
-    fn configuration(&self, node: usize, certificates: &Path) -> Result<String> {
+    fn configuration(&self, node: usize) -> Result<String> {
         let own = name(node);
         let at = self.network.addresses(node);
-        let peers: Vec<String> = (0..NODES)
-            .map(|peer| {
+        let peers: Vec<String> = (self.members.iter())
+            .map(|&peer| {
                 let address = self.network.addresses(peer).cluster;
                 format!("{{ name = \"{}\", address = \"{address}\" }}", name(peer))
             })
             .collect();
         let file = |name: &str| -> Result<String> {
-            let path = certificates.join(name);
+            let path = self.certificates.join(name);
             ensure!(path.is_file(), "{} is missing", path.display());
             Ok(format!("{:?}", path.display().to_string()))
         };
@@ -92,8 +107,8 @@ impl Nodes {
     }
 
     /// Returns the paths of the nodes' logs.
-    pub fn logs(&self) -> Vec<PathBuf> {
-        (0..NODES).map(|node| self.file(node, "log")).collect()
+    pub fn logs(&self, count: usize) -> Vec<PathBuf> {
+        (0..count).map(|node| self.file(node, "log")).collect()
     }
 
     /// Starts a node.
@@ -155,21 +170,10 @@ impl Nodes {
 
     /// Returns whether a node's health check reports that it can route messages.
     pub fn is_ready(&self, node: usize) -> bool {
-        self.health(node).is_ok_and(|healthy| healthy)
-    }
-
-    fn health(&self, node: usize) -> Result<bool> {
         let address = self.network.addresses(node).http;
-        let mut stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT)?;
-        stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-        stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
-        write!(
-            stream,
-            "GET /api/health HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n"
-        )?;
-        let mut status = [0; 12];
-        stream.read_exact(&mut status)?;
-        Ok(status.ends_with(b" 200"))
+        let route = ("GET", "/api/health?allow_drained=true");
+        http::request(address, route, &Value::Null, REQUEST_TIMEOUT)
+            .is_ok_and(|response| response.status == 200)
     }
 
     /// Returns the last lines of a node's log.

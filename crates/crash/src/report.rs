@@ -17,6 +17,8 @@ const OVERLAPPING: &str = "overlapping";
 /// The accumulated results of all rounds.
 #[derive(Debug, Default)]
 pub struct Report {
+    /// The number of operations that the operator completed.
+    pub operations: usize,
     seed: u64,
     /// Why network namespaces were not used, if they were not.
     loopback_reason: Option<String>,
@@ -101,6 +103,9 @@ impl Report {
             self.faults.len(),
             self.kinds()
         )?;
+        if self.operations > 0 {
+            writeln!(out, "the operator completed {} operations", self.operations)?;
+        }
         if let Some(reason) = &self.loopback_reason {
             writeln!(out, "nodes on loopback, no partitions: {reason}")?;
         }
@@ -241,6 +246,7 @@ impl Report {
         let counts = &self.counts;
         json!({
             "seed": self.seed,
+            "operations": self.operations,
             "good": self.passed(expected),
             "violations": self.violations(),
             "namespaces": self.loopback_reason.is_none(),

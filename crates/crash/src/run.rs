@@ -1,8 +1,9 @@
 //! Runs the crash test: starts the nodes, then executes and checks rounds of load and faults.
 //!
-//! A round lasts at most two minutes. The cluster then recovers, the queues are drained, and the
-//! history is checked and discarded. Memory use is therefore independent of `--minutes`, and the
-//! run stops at the first failing round, while the logs are still short.
+//! A round lasts two minutes at most, plus the rest of its last operation. The cluster then
+//! recovers, the queues are drained, and the history is checked and discarded. Memory use is
+//! therefore independent of `--minutes`, and the run stops at the first failing round, while the
+//! logs are still short.
 
 use std::fs;
 use std::path::Path;
@@ -17,8 +18,9 @@ use crate::cli::Cli;
 use crate::consumer::Consumer;
 use crate::faults::FaultPlan;
 use crate::history::{ConsumerLog, FaultKind, History, PublisherLog};
-use crate::network::{NODES, Network};
+use crate::network::{NODES, NODES_MAX, Network};
 use crate::nodes::Nodes;
+use crate::operator::OperatorPlan;
 use crate::publisher::Publisher;
 use crate::report::Report;
 use crate::scheduler::FaultScheduler;
@@ -46,10 +48,12 @@ const MARKER: &str = "crash-test";
 pub fn run(cli: &Cli, loopback_reason: Option<String>) -> Result<Report> {
     let interrupt = Interrupt::watch()?;
     let seed = cli.seed.unwrap_or_else(|| StdRng::from_os_rng().random());
+    let operator = cli.operator.then(|| OperatorPlan::new(seed));
+    let count = if cli.operator { NODES_MAX } else { NODES };
     let network = if loopback_reason.is_some() {
-        Network::loopback()?
+        Network::loopback(count)?
     } else {
-        Network::namespaces().context("failed to set up the test network")?
+        Network::namespaces(count).context("failed to set up the test network")?
     };
     let mut kinds = cli.kinds.0.clone();
     if loopback_reason.is_some() {
@@ -64,11 +68,19 @@ pub fn run(cli: &Cli, loopback_reason: Option<String>) -> Result<Report> {
         }
     );
     prepare(&cli.data_dir)?;
-    let nodes = Nodes::prepare(network, &cli.warren, &cli.certificates, &cli.data_dir)?;
-    let logs = nodes.logs();
+    let members = (operator.as_ref()).map_or_else(|| (0..NODES).collect(), OperatorPlan::members);
+    let nodes = Nodes::prepare(
+        network,
+        members,
+        &cli.warren,
+        &cli.certificates,
+        &cli.data_dir,
+    )?;
+    let logs = nodes.logs(count);
     let epoch = Instant::now();
-    let plan = FaultPlan::new(seed, &kinds, NODES, cli.interval);
-    let mut scheduler = FaultScheduler::new(nodes, plan, interrupt, epoch, cli.hang_limit);
+    let plan = FaultPlan::new(seed, &kinds, count, cli.interval);
+    let mut scheduler =
+        FaultScheduler::new(nodes, plan, operator, interrupt, epoch, cli.hang_limit);
     scheduler.start(STARTUP_TIMEOUT)?;
     let queues: Vec<(String, &'static str)> = TYPES
         .iter()
@@ -96,6 +108,7 @@ pub fn run(cli: &Cli, loopback_reason: Option<String>) -> Result<Report> {
         }
     }
     scheduler.kill_all();
+    report.operations = scheduler.operations;
     let keep = report.violations() > 0;
     if !keep {
         clear(&cli.data_dir)?;

@@ -3,7 +3,9 @@
 //!
 //! It runs on the main thread while the clients run on theirs. Every wait also checks for Ctrl-C
 //! and for nodes that have exited unexpectedly. Such an exit is recorded as an incident, and the
-//! node is restarted.
+//! node is restarted. With an operator, [`operations`] decides when faults occur.
+
+mod operations;
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,8 +16,9 @@ use nix::sys::signal::Signal;
 use crate::connection::AmqpConnection;
 use crate::faults::{FaultPlan, PlannedFault};
 use crate::history::{FaultKind, FaultLog, Incident, IncidentKind, Micros};
-use crate::network::NODES;
+use crate::network::{NODES, NODES_MAX};
 use crate::nodes::{Nodes, describe_exit, name};
+use crate::operator::OperatorPlan;
 use crate::shared::{Phase, RoundState, micros};
 use warren_test_support::Interrupt;
 
@@ -38,7 +41,10 @@ pub struct FaultScheduler {
     pub faults: Vec<FaultLog>,
     /// The incidents of the current round.
     pub incidents: Vec<Incident>,
+    /// The number of operations completed in all rounds.
+    pub operations: usize,
     plan: FaultPlan,
+    operator: Option<OperatorPlan>,
     interrupt: Interrupt,
     epoch: Instant,
     hang_limit: Duration,
@@ -50,6 +56,7 @@ impl FaultScheduler {
     pub fn new(
         nodes: Nodes,
         plan: FaultPlan,
+        operator: Option<OperatorPlan>,
         interrupt: Interrupt,
         epoch: Instant,
         hang_limit: Duration,
@@ -58,7 +65,9 @@ impl FaultScheduler {
             nodes,
             faults: Vec::new(),
             incidents: Vec::new(),
+            operations: 0,
             plan,
+            operator,
             interrupt,
             epoch,
             hang_limit,
@@ -66,15 +75,15 @@ impl FaultScheduler {
         }
     }
 
-    /// Starts all nodes and waits until they are ready. This bootstraps the cluster.
+    /// Starts the first members and waits until they are ready. This bootstraps the cluster.
     pub fn start(&mut self, timeout: Duration) -> Result<()> {
-        for node in 0..NODES {
+        for node in self.nodes.members.clone() {
             self.nodes.start(node)?;
         }
         let deadline = Instant::now() + timeout;
         while !self.all_ready() {
             self.interrupt.check()?;
-            for node in 0..NODES {
+            for node in 0..NODES_MAX {
                 if let Some(status) = self.nodes.take_exit_status(node)? {
                     anyhow::bail!(
                         "{} {}:\n      {}",
@@ -123,7 +132,14 @@ impl FaultScheduler {
     /// Runs one round: injects faults under load until `until`, then waits for recovery and drains
     /// the queues.
     pub fn round(&mut self, shared: &RoundState, until: Instant) -> Result<()> {
-        self.load(shared, until)?;
+        match self.operator.take() {
+            Some(mut plan) => {
+                let result = self.operate(&mut plan, shared, until);
+                self.operator = Some(plan);
+                result?;
+            }
+            None => self.load(shared, until)?,
+        }
         self.drain(shared)
     }
 
@@ -246,7 +262,7 @@ impl FaultScheduler {
         let begin = Instant::now();
         while !self.all_ready() {
             if begin.elapsed() > self.hang_limit {
-                let late: Vec<usize> = (0..NODES)
+                let late: Vec<usize> = (self.nodes.members.iter().copied())
                     .filter(|node| !self.nodes.is_ready(*node))
                     .collect();
                 for node in late {
@@ -262,14 +278,16 @@ impl FaultScheduler {
             self.wait(TICK, None, Some(shared))?;
         }
         let now = self.now();
-        for fault in &mut self.faults {
+        // The outage of a node with clients lasts until it has joined again.
+        let has_returned = |node: usize| node >= NODES || self.nodes.members.contains(&node);
+        for fault in (self.faults.iter_mut()).filter(|fault| has_returned(fault.node)) {
             fault.recovered.get_or_insert(now);
         }
         Ok(true)
     }
 
     fn all_ready(&self) -> bool {
-        (0..NODES).all(|node| self.nodes.is_ready(node))
+        (self.nodes.members.iter()).all(|node| self.nodes.is_ready(*node))
     }
 
     /// Waits until publishers have received their confirms and consumers have emptied the queues.
@@ -330,7 +348,7 @@ impl FaultScheduler {
 
     /// Stops all nodes gracefully.
     pub fn finish(&mut self) -> Result<()> {
-        for node in 0..NODES {
+        for node in self.nodes.members.clone() {
             self.stop(node, None)?;
         }
         Ok(())
@@ -338,7 +356,7 @@ impl FaultScheduler {
 
     /// Kills all nodes, including paused ones.
     pub fn kill_all(&mut self) {
-        for node in 0..NODES {
+        for node in 0..NODES_MAX {
             let _ = self.nodes.kill(node);
         }
     }
@@ -364,7 +382,7 @@ impl FaultScheduler {
         let deadline = Instant::now() + duration;
         loop {
             self.interrupt.check()?;
-            for node in (0..NODES).filter(|node| leaving != Some(*node)) {
+            for node in (0..NODES_MAX).filter(|node| leaving != Some(*node)) {
                 if let Some(status) = self.nodes.take_exit_status(node)? {
                     self.handle_unexpected_exit(node, &describe_exit(status))?;
                 }

@@ -17,12 +17,15 @@ pub struct Options {
     /// Duration of load and faults in minutes; fractions are allowed.
     #[arg(long, default_value = "2")]
     minutes: String,
-    /// Seed for the fault schedule [default: random, and printed].
+    /// Seed for the faults and operations [default: random, and printed].
     #[arg(long)]
     seed: Option<u64>,
     /// Fault kinds: any of kill, stop, partition and restart, or none.
     #[arg(long, value_name = "KIND,…")]
     kinds: Option<String>,
+    /// Inject only faults, on three fixed nodes.
+    #[arg(long)]
+    no_operator: bool,
     /// Approximate seconds between recovery from one fault and the next fault.
     #[arg(long, value_name = "SECONDS")]
     interval: Option<String>,
@@ -61,6 +64,9 @@ pub fn run(repository: &Repository, options: &Options) -> Result<()> {
         options.data_dir.as_ref().unwrap_or(&data),
     )?;
     crash.args(["--minutes", &options.minutes]);
+    if !options.no_operator {
+        crash.arg("--operator");
+    }
     if let Some(seed) = options.seed {
         crash.args(["--seed", &seed.to_string()]);
     }
@@ -111,7 +117,7 @@ fn crash_command(repository: &Repository, warren: &Path, data: &Path) -> Result<
         Requirement::program("unshare", "util-linux", "unshare, for the nodes' networks"),
     ])?;
     let directory = repository.cluster_config().join("certificates");
-    let names: Vec<String> = (1..=3).map(|number| format!("node{number}")).collect();
+    let names: Vec<String> = (1..=5).map(|number| format!("node{number}")).collect();
     warren_certificates::ensure(&directory, &names, &[])?;
     let mut crash = Command::new(repository.binaries.join("warren-crash"));
     crash

@@ -80,8 +80,8 @@ pub enum Step {
     Install,
     /// Plain `cargo run --release` and `cargo test`.
     PlainCargo,
-    /// Crash test with a random seed: three nodes under load, kills, pauses, partitions and
-    /// restarts, with every message accounted for.
+    /// Crash test with a random seed: nodes under load, kills, pauses, partitions, restarts and a
+    /// random operator, with every message accounted for.
     Crash,
     /// Thirty minutes of the crash test.
     CrashLong,
@@ -195,7 +195,7 @@ impl Step {
             Self::Install => install::check(repository),
             Self::PlainCargo => cargo::plain_commands(repository),
             Self::Crash => crash::run(repository, &arguments.crash),
-            Self::CrashLong => crash::run_with(repository, &["--minutes", "30"]),
+            Self::CrashLong => crash::run_with(repository, &["--minutes", "30", "--operator"]),
             Self::CrashFinds => crash::check_detects_mutant(repository),
             Self::Fresh => {
                 cargo::pure_tests_with_random_seed(repository)?;
