@@ -64,6 +64,7 @@ impl LogFiles {
         // before the disk can fill up.
         watermark.set(&disk, recovered.last_number)?;
         let index = std::mem::take(&mut recovered.index);
+        let missing = index.first_missing();
         let segments = SegmentFiles::new(settings.open_segments);
         let shared = Arc::new(SharedLog {
             state: Mutex::new(LogState::new(index, segments, settings.tail_cache_bytes)),
@@ -75,6 +76,11 @@ impl LogFiles {
             segment_bytes: settings.segment_bytes,
             spare_segments: settings.spare_segments,
         });
+        if let Some((group, index)) = missing {
+            // A segment was lost. The failed read records that now, while peers still have the
+            // entries; a follower might otherwise never read them.
+            drop(shared.read(group, index, index + 1, 1));
+        }
         let writer = LogWriter::new(shared.clone(), watermark, recovered).start();
         let writer = writer.map_err(|error| StorageError::Io {
             path: path.to_owned(),

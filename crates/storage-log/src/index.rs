@@ -215,6 +215,15 @@ impl LogIndex {
         entries.map(|location| (location.segment != 0).then_some(*location))
     }
 
+    /// Returns the group and index of an entry whose location is unknown, if there is one.
+    pub(crate) fn first_missing(&self) -> Option<(u64, u64)> {
+        self.groups.iter().find_map(|(group, log)| {
+            let mut entries = (log.purged_through + 1..).zip(&log.entries);
+            let (index, _) = entries.find(|(_, location)| location.segment == 0)?;
+            Some((*group, index))
+        })
+    }
+
     /// Selects entries to move, so that sparse segments can be freed.
     ///
     /// Returns all live entries of the segments that have at most `live_bytes_max` live bytes and

@@ -755,7 +755,8 @@ fn missing_entry_is_recorded_as_corruption() {
     drop(files);
     std::fs::remove_file(&files_with_extension(dir.path(), "segment")[0]).unwrap();
     let files = open(dir.path()).unwrap();
+    let found_at_startup = files.corruption();
     let error = files.log().read(1, 1, 2, usize::MAX).unwrap_err();
     assert!(error.to_string().contains("is missing"), "{error}");
-    assert_eq!(files.corruption(), Some(error));
+    assert_eq!(found_at_startup, Some(error));
 }

@@ -120,10 +120,14 @@ fn read(path: &Path, id: ChunkId, range: Range<u64>) -> io::Result<Bytes> {
     let invalid = |detail: String| io::Error::new(ErrorKind::InvalidData, detail);
     let too_short = || invalid(format!("{id} ends before byte {}", range.end));
     let file = File::open(path)?;
+    let (per_block, block_bytes) = (CONTENTS_BYTES as u64, BLOCK_BYTES as u64);
     if range.is_empty() {
+        let checksums = range.end.div_ceil(per_block) * CHECKSUM_BYTES as u64;
+        if file.metadata()?.len() < range.end.saturating_add(checksums) {
+            return Err(too_short());
+        }
         return Ok(Bytes::new());
     }
-    let (per_block, block_bytes) = (CONTENTS_BYTES as u64, BLOCK_BYTES as u64);
     let first = range.start / per_block;
     let end = range.end.div_ceil(per_block).saturating_mul(block_bytes);
     let start = first.saturating_mul(block_bytes);

@@ -8,9 +8,10 @@ use parking_lot::Mutex;
 use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, WriteBatch};
 use warren_storage::{FirstCorruption, Space, StorageError, StorageLocation, key};
 
-use crate::error::{io_error, to_storage_error};
+use crate::error::{io_error, to_read_error, to_storage_error};
+use crate::manifest::ManifestMark;
 use crate::watermark::SyncWatermark;
-use crate::{RocksSettings, record_types};
+use crate::{RocksSettings, record_types, verify};
 
 /// The column family that RocksDB requires. It holds the layout version.
 const LAYOUT_FAMILY: &str = "default";
@@ -27,6 +28,8 @@ pub(crate) struct Database {
     watermark: SyncWatermark,
     /// Held during a sync, so that the numbers reach the watermark in order.
     last_sync: Mutex<LastSync>,
+    /// The mark that the watermark file holds, once this process has written one.
+    manifest_mark: Mutex<ManifestMark>,
 }
 
 #[derive(Default)]
@@ -83,6 +86,9 @@ impl Database {
         })?;
         record_types::normalize(path)
             .map_err(|error| io_error(path, "check the write-ahead log", &error))?;
+        let watermark = SyncWatermark::open(path)
+            .map_err(|error| io_error(path, "open the sync watermark file", &error))?;
+        verify::check_before_open(path, &watermark)?;
         let [state, queue, message] = settings.families();
         let families = [
             (Family::Layout, rocksdb::Options::default()),
@@ -93,18 +99,19 @@ impl Database {
         let families =
             families.map(|(family, options)| ColumnFamilyDescriptor::new(family.name(), options));
         let db = DB::open_cf_descriptors(&settings.database(), path, families)
-            .map_err(|error| to_storage_error(path, "open the database", &error))?;
-        let watermark = SyncWatermark::open(path)
-            .map_err(|error| io_error(path, "open the sync watermark file", &error))?;
+            .map_err(|error| to_read_error(path, "open the database", &error))?;
+        verify::check_table_files(path, &db)?;
         let database = Database {
             db,
             watermark,
             last_sync: Mutex::default(),
+            manifest_mark: Mutex::default(),
             corruption: FirstCorruption::default(),
             path: path.to_owned(),
         };
         database.check_watermark()?;
         database.check_layout()?;
+        database.mark_manifest();
         // RocksDB has flushed the replayed writes to synced files, so all data served from now on
         // is durable, even after a kill.
         Ok(database)
@@ -154,7 +161,24 @@ impl Database {
             .map_err(|error| to_storage_error(&self.path, operation, &error))?;
         self.set_watermark(last.number)?;
         last.idle_sequence = Some(sequence + 1);
+        self.mark_manifest();
         Ok(())
+    }
+
+    /// Records how far the manifest is durable. A failure only leaves an earlier mark, by which the
+    /// next start verifies less.
+    pub(crate) fn mark_manifest(&self) {
+        let mut mark = self.manifest_mark.lock();
+        let marked = mark.advance(&self.path).and_then(|advanced| {
+            if let Some(advanced) = advanced {
+                self.watermark.set_manifest(advanced)?;
+                *mark = advanced;
+            }
+            Ok(())
+        });
+        if let Err(error) = marked {
+            tracing::debug!(%error, "failed to record the size of the manifest");
+        }
     }
 
     fn set_watermark(&self, number: u64) -> Result<(), StorageError> {
@@ -167,7 +191,9 @@ impl Database {
         Family::ALL.into_iter().try_for_each(|family| {
             let flushed = self.db.flush_cf(self.family(family)?);
             flushed.map_err(|error| to_storage_error(&self.path, "flush the state", &error))
-        })
+        })?;
+        self.mark_manifest();
+        Ok(())
     }
 
     /// Returns the size of all write buffers.
@@ -204,7 +230,7 @@ impl Database {
         operation: &'static str,
         error: &rocksdb::Error,
     ) -> StorageError {
-        let error = to_storage_error(&self.path, operation, error);
+        let error = to_read_error(&self.path, operation, error);
         self.corruption.record(&error);
         error
     }

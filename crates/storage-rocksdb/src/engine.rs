@@ -124,6 +124,9 @@ impl Storage for RocksStorage {
         if let Some(reclaimer) = self.reclaimer.lock().take() {
             reclaimer.stop();
         }
+        if synced.is_ok() {
+            database.mark_manifest();
+        }
         synced
     }
 }

@@ -14,6 +14,29 @@ pub(crate) fn to_storage_error(
     from_parts(path, operation, error.kind(), error.to_string())
 }
 
+/// Converts the error of an `operation` that uses only files which the manifest lists. A missing
+/// file then means that data was lost.
+pub(crate) fn to_read_error(
+    path: &Path,
+    operation: &'static str,
+    error: &rocksdb::Error,
+) -> StorageError {
+    let detail = error.to_string();
+    let kind = if detail.contains("No such file or directory") {
+        ErrorKind::Corruption
+    } else {
+        error.kind()
+    };
+    from_parts(path, operation, kind, detail)
+}
+
+/// Returns the error for damaged files in the directory `path`.
+pub(crate) fn corrupt_files(path: &Path, detail: String) -> StorageError {
+    let path = path.to_owned();
+    let location = StorageLocation::Files { path };
+    StorageError::Corrupt { detail, location }
+}
+
 /// Converts an error of the operating system that occurred during `operation`.
 pub(crate) fn io_error(
     path: &Path,

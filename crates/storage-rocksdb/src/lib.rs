@@ -13,7 +13,8 @@
 //! long-lived data), `queue` and `message`, with keys as defined in [`warren_storage::key`]. Warren
 //! adds no checksum to the state, because RocksDB verifies every block and write-ahead log record.
 //! Chunks are files in the subdirectory `chunks`, and the file `reserve` holds the disk reserve.
-//! The file `state-synced-mark` proves how much of the write-ahead log was synced.
+//! The file `state-synced-mark` proves how much of the write-ahead log and of the manifest was
+//! synced.
 //!
 //! # Invariants
 //!
@@ -31,12 +32,14 @@ mod chunks;
 mod database;
 mod engine;
 mod error;
+mod manifest;
 mod reclaim;
 mod record_types;
 mod reserve;
 mod scan;
 mod settings;
 mod state;
+mod verify;
 mod watermark;
 
 pub use engine::RocksStorage;

@@ -60,6 +60,8 @@ impl RocksSettings {
         // which must not prevent the node from starting. Lost writes are replayed from the Raft
         // logs. The sync watermark detects a bad record before the last sync.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+        // The watermark checks only the newest sync. This also detects the loss of an earlier log.
+        options.set_track_and_verify_wals_in_manifest(true);
         options.set_max_total_wal_size(self.wal_bytes);
         options.set_db_write_buffer_size(self.write_buffers_bytes);
         options.set_max_background_jobs(2);

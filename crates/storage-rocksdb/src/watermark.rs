@@ -7,15 +7,27 @@
 //!
 //! The file itself is not synced. After a power loss it may lag, in which case less is checked, but
 //! it is never ahead of the database. Releases without the watermark ignore both numbers.
+//!
+//! A [`ManifestMark`] follows the number. Releases that do not know it leave it in place, and
+//! outdate it by starting a new manifest. Each part has a checksum of its own:
+//!
+//! ```text
+//! sync number (8) CRC-32C (4) manifest number (8) bytes (8) their CRC-32C (4) CRC-32C (4)
+//! ```
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-const FILE: &str = "state-synced-mark";
+use bytes::{Buf, BufMut};
 
-/// The watermark file: a sync's number and its CRC-32C.
+use crate::manifest::ManifestMark;
+
+const FILE: &str = "state-synced-mark";
+const MANIFEST_MARK_OFFSET: u64 = 12;
+
+/// The watermark file.
 pub(crate) struct SyncWatermark {
     file: File,
 }
@@ -30,23 +42,50 @@ impl SyncWatermark {
 
     /// Reads the watermark. Returns 0 if the file is new or was torn by a power loss.
     pub(crate) fn get(&self) -> io::Result<u64> {
-        let mut stored = [0; 12];
-        match self.file.read_exact_at(&mut stored, 0) {
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(0),
-            read => read?,
-        }
-        let [number @ .., _, _, _, _] = stored;
-        let number = u64::from_le_bytes(number);
-        Ok(if encode(number) == stored { number } else { 0 })
+        Ok(self.read(0)?.map_or(0, u64::from_le_bytes))
     }
 
     /// Records that the sync with this number has completed.
     pub(crate) fn set(&self, number: u64) -> io::Result<()> {
-        self.file.write_all_at(&encode(number), 0)
+        self.write(0, &number.to_le_bytes())
+    }
+
+    /// Reads the manifest's mark. Returns `None` if there is none or a power loss has torn it.
+    pub(crate) fn manifest(&self) -> io::Result<Option<ManifestMark>> {
+        Ok(self.read::<20>(MANIFEST_MARK_OFFSET)?.map(|stored| {
+            let mut fields = &stored[..];
+            ManifestMark {
+                number: fields.get_u64_le(),
+                bytes: fields.get_u64_le(),
+                checksum: fields.get_u32_le(),
+            }
+        }))
+    }
+
+    pub(crate) fn set_manifest(&self, mark: ManifestMark) -> io::Result<()> {
+        let mut fields = Vec::new();
+        fields.put_u64_le(mark.number);
+        fields.put_u64_le(mark.bytes);
+        fields.put_u32_le(mark.checksum);
+        self.write(MANIFEST_MARK_OFFSET, &fields)
+    }
+
+    /// Reads the fields at an offset, or returns `None` unless their checksum follows them.
+    fn read<const BYTES: usize>(&self, offset: u64) -> io::Result<Option<[u8; BYTES]>> {
+        let mut stored = vec![0; BYTES + size_of::<u32>()];
+        match self.file.read_exact_at(&mut stored, offset) {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
+            read => read?,
+        }
+        let fields = stored.first_chunk::<BYTES>().copied();
+        Ok(fields.filter(|fields| with_checksum(fields) == stored))
+    }
+
+    fn write(&self, offset: u64, fields: &[u8]) -> io::Result<()> {
+        self.file.write_all_at(&with_checksum(fields), offset)
     }
 }
 
-fn encode(number: u64) -> Vec<u8> {
-    let number = number.to_le_bytes();
-    [&number[..], &crc32c::crc32c(&number).to_le_bytes()].concat()
+fn with_checksum(fields: &[u8]) -> Vec<u8> {
+    [fields, &crc32c::crc32c(fields).to_le_bytes()].concat()
 }

@@ -30,7 +30,7 @@ pub trait ChunkStore: Send + Sync + 'static {
     fn put_chunk(&self, id: ChunkId, contents: Bytes) -> Result<(), StorageError>;
 
     /// Reads and verifies a range of a chunk, or returns `None` if the chunk does not exist. A
-    /// range that extends beyond the chunk's end is reported as corruption.
+    /// range that ends beyond the chunk's end is reported as corruption, even if it is empty.
     fn read_chunk(&self, id: ChunkId, range: Range<u64>) -> Result<Option<Bytes>, StorageError>;
 
     /// Removes a chunk if it exists. The chunk may reappear after a power loss.
