@@ -51,6 +51,28 @@ groups:
           summary: "The disk of {{ $labels.instance }} is not responding"
           description: "Other nodes take over its shards if they have a majority. Check the node's volume and kernel log, and stop no other node."
 
+      - alert: WarrenDataDiffers
+        expr: warren_differing_states > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Data on {{ $labels.instance }} differs from other nodes' data ({{ $labels.state }}, {{ $labels.verdict }})"
+          description: "An outvoted node resyncs by itself once the cluster can do without it. Without a majority, nothing is discarded and an operator must decide. Run `warrenctl doctor`."
+
+      - alert: WarrenDataCorrupt
+        expr: warren_data_corrupt > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has corrupt data and cannot resync yet"
+          description: "The node resyncs once all its peers are up and every queue has a quorum without it. Its log names the obstacle."
+
+      - alert: WarrenDataQuarantined
+        expr: warren_data_quarantined > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has quarantined unusable data"
+          description: "Read damaged/reason.txt in its data directory, check the disk, then remove the damaged directory. Until then the node cannot recover by itself again."
+
       - alert: WarrenLinksMissing
         expr: warren_links < warren_ring_members - 1
         for: 2m

@@ -21,7 +21,8 @@
 //!
 //! # Invariants
 //! - Nodes with equal applied indexes have equal tables, including
-//!   [`warren_routing::Table::digest`].
+//!   [`warren_routing::Table::digest`]. Nodes compare their digests, and one that differs from the
+//!   majority does not route.
 //! - When a proposal is acknowledged, every node for which [`Metadata::may_route`] is true has
 //!   applied it. The module of `LeaseTable` gives the safety argument.
 //! - A proposal is applied at most once, and one node's proposals are applied in call order.
@@ -54,14 +55,16 @@ pub use metadata::{
 pub use raft::blocking::BlockingPool;
 pub use raft::election_log::ElectionLog;
 pub use raft::snapshot_sender::ShardSnapshot;
-pub use recovery::{DataGenerations, RollbackStatus};
+pub use recovery::{
+    DataGenerations, RollbackStatus, StateComparison, StateDifference, StateSample, Verdict,
+};
 pub use shards::{
     ChangeError, Committed, Leadership, Replica, ReplicaStatus, ShardOpenError, ShardStatus,
     Shards, ShardsConfig,
 };
 
-/// Callbacks from the metadata group to its node. They are called in log order from the task that
-/// applies the log, and must not block.
+/// Callbacks from the metadata group to its node. Those about entries are called in log order from
+/// the task that applies the log. None may block.
 pub trait MetadataHooks: Send + Sync + 'static {
     /// Called after an entry has been applied to the table and before it is acknowledged or
     /// reported to the leader.
@@ -71,6 +74,9 @@ pub trait MetadataHooks: Send + Sync + 'static {
     /// and not again after a restart. That node is the proposer, or a survivor if the command marks
     /// its proposer down. `sequence` identifies the proposal to [`crate::Metadata::author`].
     fn report_changes(&self, _sequence: u64, _changes: &[warren_routing::RecordChange]) {}
+
+    /// Called when [`Metadata::is_table_confirmed`] has become true.
+    fn table_confirmed(&self) {}
 
     /// Called after a snapshot has replaced the whole table. This node has not seen the individual
     /// entries, so all state derived from the table must be rebuilt.

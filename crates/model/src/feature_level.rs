@@ -68,6 +68,9 @@ impl FeatureLevel {
     /// Enables the reports in which nodes describe their disks and links to each other, and the
     /// record with which a node probes its idle disk.
     pub const NODE_CONDITIONS: FeatureLevel = FeatureLevel(9);
+    /// Enables checksums over the stored routing table and shard checkpoints, and requests for a
+    /// node's table digest, its shard checksums and its intent to quarantine its data.
+    pub const STATE_CHECKSUMS: FeatureLevel = FeatureLevel(9);
     /// Enables [`Command::Barrier`].
     pub const BARRIERS: FeatureLevel = FeatureLevel(4);
     /// Enables admin requests for the management UI's history and for replica lag.

@@ -69,6 +69,7 @@ pub use admin::browse;
 pub use admin::certificates::{Certificate, CertificateUse};
 pub use admin::counts::QueueCounts;
 pub use admin::history::{HistorySample, HistorySeries, NodeLoad, QueueMetrics, TopObjects};
+pub use admin::integrity::{DifferingState, IntegrityReport};
 pub use admin::log_level::SetLogLevelError;
 pub use admin::membership::{
     Forgotten, MembershipError, ReplicaCounts, shards_without_quorum, takeover_nodes,

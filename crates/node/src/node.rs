@@ -79,6 +79,19 @@ pub enum NodeError {
     Transport(#[from] StartError),
 }
 
+impl NodeError {
+    /// Returns the corruption that prevented the start, if stored data is missing or damaged. Only
+    /// a quarantine or a backup can then bring the node back.
+    pub fn corruption(&self) -> Option<StorageError> {
+        match self {
+            Self::Storage(error) | Self::Metadata(OpenError::Storage(error)) => {
+                matches!(error, StorageError::Corrupt { .. }).then(|| error.clone())
+            }
+            Self::Identity { .. } | Self::Metadata(_) | Self::Transport(_) => None,
+        }
+    }
+}
+
 /// A running node.
 pub struct Node {
     pub(crate) cluster: Arc<Cluster>,
@@ -360,8 +373,8 @@ impl Node {
         self.cluster.network_failure.read().clone()
     }
 
-    /// Returns the first corruption that a storage read detected, if any. Corrupt data is never
-    /// served.
+    /// Returns the first corruption that a storage read or a comparison with the peers detected, if
+    /// any.
     pub fn storage_corruption(&self) -> Option<StorageError> {
         self.storage.corruption()
     }
@@ -386,8 +399,9 @@ impl Node {
             corruption: (self.storage_corruption().map(|error| error.to_string()))
                 .or_else(|| self.placement.replica_corruption()),
         };
-        let has_quorum = async || self.placement().has_quorum_without_self().await;
-        supervisor::supervise(host, faults, has_quorum).await
+        let may_quarantine = async || self.admin.claim_quarantine().await;
+        let has_quarantined_data = &self.admin.integrity.has_quarantined_data;
+        supervisor::supervise(host, faults, may_quarantine, has_quarantined_data).await
     }
 
     /// Returns storage statistics since the storage was opened.

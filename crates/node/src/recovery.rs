@@ -7,15 +7,20 @@
 //! A two-node cluster never has a quorum without one of its nodes. There, however, the peer has
 //! everything that was ever confirmed, so the node rejoins with its older data.
 //!
-//! [`supervisor`] combines the resulting action with the other storage faults.
+//! [`supervisor`] combines the resulting action with the other storage faults, which include a
+//! replica that [differs from its peers](shard_comparison).
 //! [`stored_cluster`], [`force`] and [`fence`] recover a cluster that has lost its majority.
 
 pub(crate) mod fence;
 mod force;
 pub(crate) mod force_guard;
+mod quarantine_guard;
+pub(crate) mod shard_comparison;
 pub(crate) mod stored_cluster;
 pub(crate) mod stored_shard;
 pub(crate) mod supervisor;
+#[cfg(test)]
+mod tests;
 
 use crate::cluster::rpc::{AdminRequest, NodeResponses};
 use crate::local::store_incarnation;

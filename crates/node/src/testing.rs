@@ -27,7 +27,7 @@ fn tls() -> Tls {
     let mut authority = CertificateParams::default();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = CertifiedIssuer::self_signed(authority, key()).unwrap();
-    let names = vec![SERVER_NAME.to_owned(), "n".to_owned()];
+    let names = [SERVER_NAME, "n", "a", "b", "c"].map(str::to_owned);
     let mut parameters = CertificateParams::new(names).unwrap();
     parameters.extended_key_usages = vec![
         ExtendedKeyUsagePurpose::ServerAuth,
@@ -49,10 +49,11 @@ pub(crate) async fn start() -> Arc<Node> {
     start_at_level(FeatureLevel::NEWEST).await
 }
 
-/// Like [`start`], for a release that supports feature levels up to `max_level`.
-pub(crate) async fn start_at_level(max_level: FeatureLevel) -> Arc<Node> {
+/// Returns the configuration of a single node. Its certificate is also valid for the names `a`, `b`
+/// and `c`.
+pub(crate) fn config(max_level: FeatureLevel) -> Config {
     let address = "127.0.0.1:1".to_owned();
-    let config = Config {
+    Config {
         name: "n".into(),
         cluster_name: "test".into(),
         bind: "127.0.0.1:0".parse().unwrap(),
@@ -76,9 +77,13 @@ pub(crate) async fn start_at_level(max_level: FeatureLevel) -> Arc<Node> {
         max_feature_level: max_level,
         first_user: Some(("guest".into(), "guest".into())),
         first_vhost: "/".into(),
-    };
+    }
+}
+
+/// Like [`start`], for a release that supports feature levels up to `max_level`.
+pub(crate) async fn start_at_level(max_level: FeatureLevel) -> Arc<Node> {
     let node = Node::start(
-        config,
+        config(max_level),
         Arc::new(Disk::new().open()),
         Arc::new(TokioNetwork::default()),
         crate::Runtimes::current(3),

@@ -26,10 +26,9 @@ pub enum StorageError {
         /// The storage directory.
         path: PathBuf,
     },
-    /// Stored bytes differ from those that were written. They are never served.
-    #[error(
-        "corrupt {location}: {detail}; to restore this node from its peers, delete its data directory and let it rejoin the cluster"
-    )]
+    /// Stored bytes differ from those that were written. They are never served. The
+    /// message names no remedy: a node with peers resyncs by itself, and any other needs a backup.
+    #[error("corrupt {location}: {detail}")]
     Corrupt {
         /// A description of the defect.
         detail: String,

@@ -42,6 +42,7 @@ pub mod key;
 mod log;
 pub mod memory;
 pub mod record;
+mod record_sum;
 pub mod reserve;
 mod state;
 
@@ -50,4 +51,5 @@ pub use corruption::FirstCorruption;
 pub use engine::{Storage, StorageStats};
 pub use error::{StorageError, StorageLocation};
 pub use log::{LogBounds, LogEntry, LogStore, WriteCallback};
+pub use record_sum::RecordSum;
 pub use state::{Scan, Space, StateStore, Write};

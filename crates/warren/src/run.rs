@@ -15,9 +15,7 @@ use crate::telemetry::logging;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use warren_node::{
-    Node, NodeError, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes, StreamListener,
-};
+use warren_node::{Node, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes, StreamListener};
 use warren_storage::{Space, Storage as _, StorageError};
 use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 use warren_transport::TokioNetwork;
@@ -102,10 +100,13 @@ pub(crate) async fn run(
             tracing::error!(%error, "failed to start the node");
             return Err(quarantine_and_restart(&file, corruption));
         }
-        (Err(NodeError::Storage(corruption @ StorageError::Corrupt { .. })), None) => {
-            return Err(quarantine_and_restart(&file, corruption));
+        (Err(error), None) => {
+            return Err(match error.corruption() {
+                Some(corruption) => quarantine_and_restart(&file, corruption),
+                None => error.into(),
+            });
         }
-        (started, _) => started?,
+        (Ok(node), _) => node,
     };
     node.sockets().set_limit(sockets_max);
     let mut serving = JoinSet::new();
@@ -255,7 +256,9 @@ impl RecoveryHost for ConfigFile {
 /// existing members.
 fn quarantine_and_restart(file: &ConfigFile, corruption: StorageError) -> anyhow::Error {
     if !file.has_peers() {
-        return corruption.into();
+        return anyhow::anyhow!(
+            "{corruption}; refusing to start with incomplete data, because there is no peer to resync from; restore a backup, or list the other nodes in cluster.peers if this node has any"
+        );
     }
     match quarantine::quarantine(&file.node.data_dir, &corruption) {
         Ok(()) => restart(),

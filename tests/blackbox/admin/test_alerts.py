@@ -73,3 +73,16 @@ def test_certificate_alerts_before_and_after_expiry(tmp_path: Path) -> None:
 def test_hung_disk_alerts(tmp_path: Path) -> None:
     series = {'warren_disk_hung{job="mq", instance="a"}': "0x11", 'warren_disk_hung{job="mq", instance="b"}': "0x9 1x2"}
     check(tmp_path, series, {("WarrenDiskHung", "b")})
+
+
+def test_differing_corrupt_and_quarantined_data_alert(tmp_path: Path) -> None:
+    differing = 'warren_differing_states{{job="mq", instance="{}", state="routing_table", verdict="{}"}}'
+    series = {
+        differing.format("fine", "outvoted"): "0x11",
+        differing.format("outvoted", "outvoted"): "1x11",
+        differing.format("undecided", "no_majority"): "1x11",
+        'warren_data_corrupt{job="mq", instance="outvoted"}': "1x11",
+        'warren_data_quarantined{job="mq", instance="resynced"}': "1x11",
+    }
+    firing = {("WarrenDataDiffers", "outvoted"), ("WarrenDataDiffers", "undecided"), ("WarrenDataCorrupt", "outvoted"), ("WarrenDataQuarantined", "resynced")}
+    check(tmp_path, series, firing)

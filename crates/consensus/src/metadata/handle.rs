@@ -37,12 +37,13 @@ use crate::metadata::status::Status;
 use crate::raft::election_gate::ElectionGate;
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order;
+use crate::raft::log::verify::verify_state;
 use crate::raft::log::{METADATA, RaftLog};
 use crate::raft::network::{GroupNetwork, NetworkConfig};
 use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::{LeaderHint, Notification, Reply, ReplySender, Request, Wire, WireSlot};
 use crate::raft::{CallbackResponder, LeaderId, LogId, Payload, Raft, Spawner, WriteResult};
-use crate::recovery::{DataGenerations, RollbackStatus};
+use crate::recovery::{DataGenerations, RollbackStatus, StateDifference};
 
 /// Handle to this node's member of the metadata group. Clones refer to one member.
 #[derive(Clone)]
@@ -72,6 +73,10 @@ pub(crate) struct MetadataCore {
     pub(crate) machine: MetadataMachine,
     pub(crate) lease: Arc<Lease>,
     pub(crate) lease_table: Arc<SharedLeaseTable>,
+    /// How the table differs from other nodes' tables, as of the last conclusive comparison.
+    pub(crate) table_difference: Mutex<Option<StateDifference>>,
+    /// Whether the table has been compared since the start, and no difference is known.
+    pub(crate) is_table_confirmed: AtomicBool,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) batcher: Arc<ProposalBatcher>,
     pub(crate) wire: Arc<WireSlot>,
@@ -151,6 +156,8 @@ impl Metadata {
             hooks,
             observer,
         )?;
+        verify_state(&*storage.log(), METADATA, machine.applied(), None)?;
+        lease.set_table_trusted(false);
         lease.applied(machine.table().version(), machine.in_service());
         if config.max_level < FeatureLevel::DATA_GENERATIONS {
             generations.disable_check();
@@ -209,6 +216,8 @@ impl Metadata {
             machine,
             lease,
             lease_table,
+            table_difference: Mutex::default(),
+            is_table_confirmed: AtomicBool::new(false),
             batcher,
             wire,
             leader,
@@ -264,6 +273,7 @@ impl Metadata {
         core.start_task(|core| async move { core.watch_leadership().await });
         core.start_task(|core| async move { core.pause_election_timer().await });
         core.start_task(|core| async move { core.lease_table.run().await });
+        core.start_task(|core| async move { core.compare_tables().await });
         core.start_task(|core| {
             let (proposer, leaders, weak) = (
                 Arc::clone(&core.proposer),
@@ -486,6 +496,30 @@ impl Metadata {
             .incarnation
             .fetch_max(incarnation.0, Ordering::AcqRel);
         self.core.wakeups[PRESENCE].notify_one();
+    }
+
+    /// Returns how this node's routing table differs from other nodes' tables, unless a majority
+    /// has the same one.
+    #[must_use]
+    pub fn table_difference(&self) -> Option<StateDifference> {
+        self.core.table_difference.lock().clone()
+    }
+
+    /// Whether this node has compared its routing table since it started, and knows of no
+    /// difference. Until then, data must not be deleted merely because the table lacks its queue.
+    #[must_use]
+    pub fn is_table_confirmed(&self) -> bool {
+        self.core.is_table_confirmed.load(Ordering::Acquire)
+    }
+
+    /// Makes the node's storage report `error` as its corruption, although no read has failed.
+    pub fn report_corruption(&self, error: &StorageError) {
+        self.core.generations.report_corruption(error);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_corruption(&self) -> bool {
+        self.core.generations.storage().corruption().is_some()
     }
 
     /// Returns the result of the rollback check.

@@ -13,6 +13,7 @@
 //! Keys in [`Space::Table`]:
 //! ```text
 //! 'a' ..     proposal results (see `Dedup`)
+//! 'd'        the checksum of all other records (see `checksum`)
 //! 'i'        version (1) archived [`LogIdRecord`]: the last applied entry
 //! 'm'        version (1) archived [`MembershipRecord`]: the last applied membership
 //! 'p' ..     proposers (see `Dedup`)
@@ -22,6 +23,8 @@
 //! the entry's responder and the observer of the applied index, in that order.
 
 mod access_sync;
+pub(crate) mod checksum;
+mod digest_history;
 pub(crate) mod offline;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +53,10 @@ use crate::raft::entry::{
 };
 use crate::raft::snapshot_sender::ShardSnapshot;
 use crate::raft::{EntryPayload, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::recovery::StateSample;
 use crate::{BlockingPool, MetadataHooks};
+use checksum::RecordVerifier;
+use digest_history::DigestHistory;
 
 /// Number of pending changes that triggers a write to the state store.
 const CHANGES_MAX: usize = 512;
@@ -102,6 +108,7 @@ struct AppliedState {
     applied: Option<LogId>,
     membership: StoredMembership,
     dedup: Dedup,
+    digests: DigestHistory,
     /// Changes not yet written to the state store, excluding the log id.
     outstanding: Vec<Write>,
     /// The last applied entry whose changes have been passed to the state store.
@@ -182,6 +189,10 @@ impl MetadataMachine {
         &self.table
     }
 
+    pub(crate) fn hooks(&self) -> &dyn MetadataHooks {
+        &*self.hooks
+    }
+
     /// Writes pending changes, so that the next start has less to replay.
     pub(crate) async fn flush(&self) -> io::Result<()> {
         self.with_current_store(|_| Ok(())).await
@@ -193,13 +204,23 @@ impl MetadataMachine {
         then: impl FnOnce(&dyn StateStore) -> Result<T, StorageError> + Send + 'static,
     ) -> io::Result<T> {
         let (mirror, position) = (Arc::clone(&self.mirror), Arc::clone(&self.position));
+        let table = Arc::clone(&self.table);
         let write = move || {
             let mut failure = mirror.failure.lock();
             if let Some(error) = &*failure {
                 return Err(io::Error::other(error.clone()));
             }
-            let writes = position.lock().take_writes().map_err(Malformed::io)?;
-            let written = writes.map_or(Ok(()), |writes| mirror.store.write(Space::Table, writes));
+            // The level matches the writes, because entries are applied under this lock.
+            let (writes, level) = {
+                let mut position = position.lock();
+                (
+                    position.take_writes().map_err(Malformed::io)?,
+                    table.level(),
+                )
+            };
+            let written = writes.map_or(Ok(()), |writes| {
+                checksum::write(&*mirror.store, writes, level)
+            });
             written
                 .and_then(|()| then(&*mirror.store))
                 .map_err(|error| {
@@ -273,6 +294,16 @@ impl MetadataMachine {
         self.position.lock().applied
     }
 
+    /// Returns the table's digest after the last applied entry.
+    pub(crate) fn newest_digest(&self) -> Option<StateSample> {
+        self.position.lock().digests.newest()
+    }
+
+    /// Returns the table's digest after the entry at `index`, if that was applied recently.
+    pub(crate) fn digest_at(&self, index: u64) -> Option<StateSample> {
+        self.position.lock().digests.at(index)
+    }
+
     /// Whether the cluster is bootstrapped and lists this process as up. Until then there are no
     /// users to log in, and this node's queues have no location.
     ///
@@ -309,6 +340,7 @@ impl MetadataMachine {
             }
         }
         position.applied = Some(id);
+        position.digests.record(id, &self.table.read());
         position
             .outstanding
             .extend(changes.into_iter().map(into_write));
@@ -456,14 +488,16 @@ fn archive_membership(record: &MembershipRecord) -> Result<Vec<u8>, Malformed> {
         .map_err(|e| Malformed::new("membership", e))
 }
 
-/// Rebuilds the table and the applied state from stored records.
+/// Verifies stored records, and rebuilds the table and the applied state from them.
 fn restore(
     records: impl Iterator<Item = Result<(Bytes, Bytes), OpenError>>,
 ) -> Result<RestoredState, OpenError> {
     let mut position = AppliedState::default();
     let mut table_records = Vec::new();
+    let mut verifier = RecordVerifier::default();
     for record in records {
         let (key, value) = record?;
+        verifier.add(&key, &value)?;
         match key.first() {
             Some(&LOG_ID) => {
                 let archive = strip_version(&value, "log id")?;
@@ -478,16 +512,22 @@ fn restore(
                 position.membership = record.into_stored()?;
             }
             Some(&TABLE) => table_records.push((key[1..].to_vec(), value.to_vec())),
+            Some(_) if key == checksum::KEY => {}
             Some(_) if Dedup::is_key(&key) => position.dedup.restore(&key, &value)?,
             Some(_) | None => {
                 return Err(Malformed::new("applied state", format!("unknown key {key:?}")).into());
             }
         }
     }
+    verifier.check_sum()?;
     position.written = position.applied;
     let index = position.applied.map_or(0, |id| id.index);
     let table = Table::restore(table_records.into_iter(), index)
         .map_err(|e| OpenError::Table(e.to_string()))?;
+    verifier.check_presence(table.level())?;
+    if let Some(id) = position.applied {
+        position.digests.record(id, &table);
+    }
     Ok(RestoredState { table, position })
 }
 

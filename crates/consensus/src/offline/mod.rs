@@ -8,9 +8,11 @@
 //! Rewriting a membership breaks Raft's guarantees towards the former members. The caller must
 //! rewrite the metadata group too, whose new cluster id keeps them out.
 
+mod checkpoint;
 mod metadata;
 mod shard;
 
+pub use checkpoint::{checkpointed_entry, verify_checkpoint};
 pub use metadata::StoredMetadata;
 pub use shard::{StoredShardLog, discard_shard, make_sole_voter};
 

@@ -252,6 +252,8 @@ pub(crate) enum Request {
     Positions,
     /// Requests a description of the data that a shard's replica has, before a snapshot is sent.
     SnapshotBase,
+    /// Requests the digest of the receiver's routing table after the entry at this index.
+    TableDigest { index: u64 },
 }
 
 /// Identifies the group that a request is addressed to.
@@ -401,6 +403,8 @@ pub(crate) enum Reply {
     Positions(Vec<(u64, RaftPosition)>, Members),
     /// The description that `SnapshotBase` requested.
     SnapshotBase(Vec<u8>),
+    /// The term of the entry that `TableDigest` named, and the first bytes of the digest after it.
+    TableDigest { term: u64, checksum: u64 },
 }
 
 impl Reply {
@@ -500,6 +504,7 @@ impl Request {
             | Request::BootstrapPromise { .. }
             | Request::Join { .. }
             | Request::NodeUpCheck
+            | Request::TableDigest { .. }
             | Request::Positions
             | Request::SnapshotBase => false,
         }
@@ -520,6 +525,7 @@ impl Request {
             | Request::BootstrapPromise { .. }
             | Request::Join { .. } => FeatureLevel::FIRST,
             Request::Propose { proposals } => required_level(proposals),
+            Request::TableDigest { .. } => FeatureLevel::STATE_CHECKSUMS,
             Request::NodeUpCheck => FeatureLevel::CONTINUITY,
             Request::Positions => FeatureLevel::RAFT_POSITIONS,
             Request::SnapshotBase => FeatureLevel::STREAMS,

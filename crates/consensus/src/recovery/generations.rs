@@ -22,7 +22,7 @@ use warren_transport::Hello;
 
 use super::gate::RequestGate;
 use super::peer_reports::DataGeneration;
-use super::state::{RecoveryState, RollbackStatus};
+use super::state::{RecoveryState, RollbackStatus, decode};
 use super::storage::{TrackedStorage, WriteSignal};
 use super::vote_bound::{RaftPosition, VoteLowerBounds};
 use crate::metadata::{Config, OpenError};
@@ -114,6 +114,26 @@ impl DataGenerations {
     #[must_use]
     pub fn storage(&self) -> Arc<dyn Storage> {
         Arc::clone(&self.inner.tracked) as Arc<dyn Storage>
+    }
+
+    /// Makes the tracked storage report corruption that no read can detect, such as a state that
+    /// differs from the majority's.
+    pub(crate) fn report_corruption(&self, error: &StorageError) {
+        self.inner.tracked.reported_corruption.record(error);
+    }
+
+    /// Returns the latest incarnation that is known to have written to the Raft logs, or `None` if
+    /// the metadata log is empty. The state store may have forgotten that incarnation.
+    ///
+    /// # Errors
+    /// Fails if the logs cannot be read.
+    pub fn logged_incarnation(&self) -> Result<Option<Incarnation>, StorageError> {
+        let log = self.inner.raw.log();
+        let record = log.get_record(METADATA, RECORD)?;
+        // Opening the metadata group reports a malformed record.
+        let own = record.and_then(|record| decode(&record).ok());
+        let incarnation = own.map(|(own, _)| own.incarnation());
+        Ok(incarnation.or((log.bounds(METADATA)?.last > 0).then_some(Incarnation(0))))
     }
 
     /// Returns the result of the rollback check.

@@ -25,10 +25,13 @@
 //! [`state::RecoveryState`] makes every decision and does no I/O. [`DataGenerations`] feeds it and
 //! carries out its decisions.
 //!
+//! `comparison` detects another kind of damage: an applied state that differs from the peers'.
+//!
 //! Cost: while anything is written, small records and one message to each peer twice per second;
 //! otherwise nothing. A start waits for one message from each peer, or for 0.1 s if some are
 //! absent.
 
+mod comparison;
 mod gate;
 pub(crate) mod generations;
 mod peer_reports;
@@ -37,5 +40,6 @@ mod state;
 mod storage;
 pub(crate) mod vote_bound;
 
+pub use comparison::{StateComparison, StateDifference, StateSample, Verdict};
 pub use generations::DataGenerations;
 pub use state::RollbackStatus;

@@ -305,7 +305,9 @@ pub(super) struct ReportEffects {
     pub(super) must_reply: bool,
 }
 
-fn decode(record: &[u8]) -> Result<(DataGeneration, BTreeMap<NodeId, DataGeneration>), Malformed> {
+pub(super) fn decode(
+    record: &[u8],
+) -> Result<(DataGeneration, BTreeMap<NodeId, DataGeneration>), Malformed> {
     let number = |rest: &mut &[u8]| {
         let read = rest.try_get_u64_le();
         read.map_err(|_| Malformed::new("data generations", "truncated"))

@@ -1,5 +1,6 @@
 //! A storage wrapper that signals when any Raft group writes entries or votes, so that
-//! `DataGenerations` knows when to start a new generation.
+//! `DataGenerations` knows when to start a new generation. It also reports corruption that only
+//! the layers above the engine can detect.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use tokio::sync::Notify;
 use warren_storage::{
-    LogBounds, LogEntry, LogStore, StateStore, Storage, StorageError, StorageStats, WriteCallback,
+    FirstCorruption, LogBounds, LogEntry, LogStore, StateStore, Storage, StorageError,
+    StorageStats, WriteCallback,
 };
 
 /// Signals changes that require the generations record to be rewritten.
@@ -52,6 +54,7 @@ impl WriteSignal {
 pub(super) struct TrackedStorage {
     inner: Arc<dyn Storage>,
     log: Arc<TrackedLog>,
+    pub(super) reported_corruption: FirstCorruption,
 }
 
 impl TrackedStorage {
@@ -60,7 +63,11 @@ impl TrackedStorage {
             inner: inner.log(),
             signal,
         });
-        Self { inner, log }
+        Self {
+            inner,
+            log,
+            reported_corruption: FirstCorruption::default(),
+        }
     }
 }
 
@@ -82,7 +89,7 @@ impl Storage for TrackedStorage {
     }
 
     fn corruption(&self) -> Option<StorageError> {
-        self.inner.corruption()
+        (self.reported_corruption.first()).or_else(|| self.inner.corruption())
     }
 
     fn released_reserve_bytes(&self) -> u64 {

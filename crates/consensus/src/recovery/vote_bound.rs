@@ -83,6 +83,7 @@ impl RaftPosition {
             | Request::Renew { .. }
             | Request::Release { .. }
             | Request::ReadIndex
+            | Request::TableDigest { .. }
             | Request::Probe
             | Request::BootstrapPromise { .. }
             | Request::Join { .. }

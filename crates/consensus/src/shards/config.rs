@@ -116,7 +116,7 @@ impl ShardsConfig {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ShardOpenError {
     /// The storage failed.
-    #[error("shard {shard}: {source}", shard = shard.0)]
+    #[error("failed to open shard {shard}: {source}", shard = shard.0)]
     Storage {
         /// The shard.
         shard: ShardId,

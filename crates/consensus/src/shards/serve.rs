@@ -144,6 +144,7 @@ impl ShardGroup {
             | Request::Renew { .. }
             | Request::Release { .. }
             | Request::ReadIndex
+            | Request::TableDigest { .. }
             | Request::Probe
             | Request::BootstrapPromise { .. }
             | Request::Join { .. }

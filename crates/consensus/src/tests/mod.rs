@@ -4,6 +4,7 @@
 mod bootstrap;
 mod cluster;
 mod failover;
+mod integrity;
 mod leases;
 mod levels;
 mod net;

@@ -12,6 +12,7 @@
 mod certificates;
 mod clock;
 mod health;
+mod integrity;
 mod links;
 mod shovels;
 mod storage;
@@ -149,6 +150,7 @@ pub(crate) async fn aggregated(State(node): NodeState) -> Response {
     write_shard_replicas(&mut out, &node);
     health::write(&mut out, &node);
     storage::write(&mut out, &node).await;
+    integrity::write(&mut out, &node);
     links::write(&mut out, &node);
     certificates::write(&mut out, &node);
     clock::write(&mut out, &node);

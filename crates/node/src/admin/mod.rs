@@ -8,6 +8,7 @@ pub(crate) mod certificates;
 pub(crate) mod counts;
 pub(crate) mod history;
 mod import;
+pub(crate) mod integrity;
 mod links;
 pub(crate) mod log_level;
 pub(crate) mod membership;
@@ -28,6 +29,7 @@ use crate::stats::Counters;
 use crate::worker::WorkerInboxes;
 use certificates::Certificate;
 use history::History;
+use integrity::IntegrityFindings;
 use parking_lot::RwLock;
 use std::sync::Arc;
 use warren_consensus::Shards;
@@ -46,6 +48,7 @@ pub struct Admin {
     pub(crate) workers: WorkerInboxes,
     pub(crate) placement: Arc<PlacementView>,
     pub(crate) history: History,
+    pub(crate) integrity: IntegrityFindings,
     pub(crate) links: Arc<warren_links::Supervisor>,
     pub(crate) certificates: RwLock<Vec<Certificate>>,
 }

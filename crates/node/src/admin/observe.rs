@@ -13,6 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{NodeId, ShardId};
@@ -268,6 +269,12 @@ pub(crate) async fn execute_request(
         AdminRequest::Digest => {
             let digest = table_diff::digest(&admin.cluster.metadata().table().read());
             serde_json::to_vec(&digest).ok()
+        }
+        AdminRequest::ShardChecksums { shards } => {
+            serde_json::to_vec(&admin.shard_checksums(&shards).await).ok()
+        }
+        AdminRequest::IsQuarantining => {
+            serde_json::to_vec(&admin.integrity.is_quarantining.load(Ordering::SeqCst)).ok()
         }
         AdminRequest::BucketSums => {
             serde_json::to_vec(&admin.scan_table(table_diff::sums).await?).ok()

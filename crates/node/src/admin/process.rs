@@ -2,6 +2,7 @@
 
 use crate::admin::Admin;
 use crate::admin::certificates::Certificate;
+use crate::admin::integrity::IntegrityReport;
 use crate::cluster::clock::ClockStatus;
 use crate::config::{FreeDiskProbe, ProcessFiles};
 use crate::health::HealthReport;
@@ -76,6 +77,8 @@ pub struct NodeInfo {
     pub replica_lags: Option<Vec<ReplicaLag>>,
     /// Exchanges to which the node's clients recently published unroutable messages.
     pub unroutable: Vec<UnroutableMessages>,
+    /// Corrupt, differing and quarantined data.
+    pub integrity: IntegrityReport,
     /// Warren version.
     pub version: String,
     /// Number of threads.
@@ -213,6 +216,7 @@ impl Admin {
             replica_moves: self.placement.replica_moves(),
             replica_lags: Some(self.placement.replica_lags()),
             unroutable: self.counters.unroutable.recent(Instant::now()),
+            integrity: self.integrity(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             threads: threads().unwrap_or(0),
             threads_total: resource_limit("Max processes").or_else(host_thread_limit),

@@ -100,6 +100,12 @@ pub(crate) enum AdminRequest {
     },
     /// The routing table's digest.
     Digest,
+    /// The checksums of the node's replicas of the given shards. Sent only from feature level 9.
+    ShardChecksums {
+        shards: BTreeSet<u16>,
+    },
+    /// Whether the node is about to quarantine its data. Sent only from feature level 9.
+    IsQuarantining,
     /// A checksum for each bucket of routing table records.
     #[serde(rename = "sums")]
     BucketSums,

@@ -5,18 +5,20 @@ use super::NodeError;
 use crate::local::store_incarnation;
 use rand::RngCore;
 use rand::rngs::StdRng;
+use warren_consensus::DataGenerations;
 use warren_model::command::{PasswordHashing, Permission, User};
-use warren_model::{Command, Incarnation, NodeId};
+use warren_model::{Command, Incarnation, NodeId, mutant};
 use warren_passwords::{generate_salt, hash_password};
-use warren_storage::{Space, Storage, Write};
+use warren_storage::{Space, StorageError, StorageLocation, Write};
 
 /// Loads the node's id, generating it on the first start, and persists a new incarnation for this
-/// start.
+/// start. Fails if the Raft logs prove that the id was lost.
 pub(super) fn load_identity(
-    storage: &dyn Storage,
+    generations: &DataGenerations,
     random: &mut StdRng,
 ) -> Result<(NodeId, Incarnation), NodeError> {
-    let state = storage.state();
+    let storage = generations.storage();
+    let (state, logged) = (storage.state(), generations.logged_incarnation()?);
     let number = |key: &'static str| -> Result<Option<u64>, NodeError> {
         match state.get(Space::Node, key.as_bytes())? {
             None => Ok(None),
@@ -29,6 +31,15 @@ pub(super) fn load_identity(
     };
     let id = match number("identity")? {
         Some(id) => NodeId(id),
+        // The id is synced before anything is logged. A new one must not inherit the old one's
+        // votes.
+        None if logged.is_some() && !mutant!(StoredStateTrusted) => {
+            return Err(NodeError::Storage(StorageError::Corrupt {
+                detail: "the node's identity is missing, although its Raft logs have entries"
+                    .into(),
+                location: StorageLocation::State { space: Space::Node },
+            }));
+        }
         None => {
             let id = random.next_u64().max(1);
             state.write(
@@ -41,8 +52,16 @@ pub(super) fn load_identity(
             NodeId(id)
         }
     };
-    let incarnation = Incarnation(number("incarnation")?.unwrap_or(0) + 1);
-    store_incarnation(storage, incarnation)?;
+    let stored = Incarnation(number("incarnation")?.unwrap_or(0));
+    // Peers would take the proposals and publishes of a reused incarnation for duplicates.
+    let logged = logged.filter(|logged| *logged > stored && !mutant!(StoredStateTrusted));
+    if logged.is_some() {
+        tracing::warn!(
+            "state store is older than the Raft logs; replaying them if they are complete"
+        );
+    }
+    let incarnation = Incarnation(logged.unwrap_or(stored).0 + 1);
+    store_incarnation(&*storage, incarnation)?;
     Ok((id, incarnation))
 }
 

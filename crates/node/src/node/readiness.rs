@@ -61,6 +61,8 @@ impl Node {
             return failure;
         } else if status.leader.is_none() || rollback_status == RollbackStatus::Pending {
             "the metadata group has no known leader: a majority of the nodes is unreachable"
+        } else if metadata.table_difference().is_some() {
+            "this node's routing table differs from other nodes' tables; see `warrenctl doctor`"
         } else if metadata.is_marked_down() {
             "the cluster has marked this node down; it is rejoining under a new incarnation"
         } else {

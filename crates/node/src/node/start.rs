@@ -31,6 +31,7 @@ use crate::publish::PublishHandles;
 use crate::publish::events::publish_events;
 use crate::publish::replies::Recipients;
 use crate::recovery::fence::Fence;
+use crate::recovery::shard_comparison::compare_shards;
 use crate::stats::Counters;
 use crate::streams::Streams;
 use crate::worker::{Worker, WorkerHandles, WorkerInboxes, reclaim_when_scarce};
@@ -77,7 +78,7 @@ impl Node {
         let health = HealthHandles::new(storage);
         let generations = DataGenerations::new(health.storage.clone());
         let storage = generations.storage();
-        let (id, incarnation) = load_identity(&*storage, &mut random)?;
+        let (id, incarnation) = load_identity(&generations, &mut random)?;
         let (runtime, threads) = (runtimes.work, runtimes.shards);
         let round_trip_max = config.settings.round_trip_max;
         let (workers, inboxes) = WorkerInboxes::new(threads.runtimes().len());
@@ -218,6 +219,7 @@ impl Node {
             node.recovery_action.clone(),
             rollback_status,
         ));
+        runtime.spawn(compare_shards(node.admin.clone()));
         runtime.spawn(node.admin.links.clone().run());
         tracing::info!(name = config.name, id = id.to_string(), incarnation = incarnation.0, links = %config.bind, "node started");
         Ok(node)
@@ -294,6 +296,7 @@ impl Node {
             workers: workers.clone(),
             placement: placement.clone(),
             history: History::default(),
+            integrity: Default::default(),
             links: Arc::new(warren_links::Supervisor::new(Arc::new(LinkHost {
                 connections: connections.clone(),
                 workers: workers.clone(),

@@ -123,6 +123,12 @@ impl MetadataHooks for NodeCallbacks {
         }
     }
 
+    fn table_confirmed(&self) {
+        if let Some(node) = self.0.upgrade() {
+            node.workers.broadcast(|| WorkerMessage::Reconcile);
+        }
+    }
+
     fn replaced(&self, _: u64) {
         let Some(node) = self.0.upgrade() else { return };
         if node.cluster.metadata.get().is_some() {

@@ -5,6 +5,7 @@
 //! one whose remedy is postponed does not hold up the others.
 
 use super::RecoveryAction;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_storage::StorageError;
@@ -41,20 +42,28 @@ pub(crate) struct Faults {
     pub(crate) failure: Option<StorageError>,
     /// The action after a rollback, once it is safe for the cluster.
     pub(crate) rollback: Option<RecoveryAction>,
-    /// A description of corrupt data, found by a read or by opening a replica.
+    /// A description of corrupt data, found by a read, by opening a replica or by a comparison with
+    /// the peers.
     pub(crate) corruption: Option<String>,
 }
 
-/// Waits until one of `faults` can be remedied. Logs each fault once while it waits.
+/// Waits until one of `faults` can be remedied. Logs each fault once while it waits, and keeps
+/// `has_quarantined_data` current.
 pub(crate) async fn supervise(
     host: &impl RecoveryHost,
     faults: impl Fn() -> Faults,
-    has_quorum_without_self: impl AsyncFn() -> bool,
+    may_quarantine: impl AsyncFn() -> bool,
+    has_quarantined_data: &AtomicBool,
 ) -> RecoveryEvent {
+    has_quarantined_data.store(host.has_quarantined_data(), Ordering::Release);
     let mut failed_at = None;
     let (mut logged_rollback, mut logged_corruption) = (false, false);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
+        // Only a restart adds quarantined data, so a node without any need not poll its disk.
+        if has_quarantined_data.load(Ordering::Acquire) {
+            has_quarantined_data.store(host.has_quarantined_data(), Ordering::Release);
+        }
         let Faults {
             failure,
             rollback,
@@ -88,7 +97,7 @@ pub(crate) async fn supervise(
                 "there is no peer to resync from"
             } else if host.has_quarantined_data() {
                 "quarantined data already exists; check the disk, then remove the `damaged` directory"
-            } else if !has_quorum_without_self().await {
+            } else if !may_quarantine().await {
                 "the cluster still needs this node; it will resync once all peers are up and have caught up"
             } else {
                 return RecoveryEvent::Quarantine { reason: corruption };

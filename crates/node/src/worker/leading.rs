@@ -44,6 +44,16 @@ impl Worker {
             ShardMessage::Closed => self.set_replica(shard, None),
             ShardMessage::JobCompleted(store, result) => self.complete_job(shard, &store, *result),
             ShardMessage::Checkpoint(position, done) => self.checkpoint(shard, &position, done),
+            ShardMessage::Checksums(reply) => {
+                if let Some(replica) = self.replicas.get(&shard).filter(|replica| !replica.failed) {
+                    drop(reply.send(replica.checksums.samples(&replica.state)));
+                }
+            }
+            #[cfg(test)]
+            ShardMessage::Diverge(payload) => {
+                let state = &mut self.replicas.get_mut(&shard).unwrap().state;
+                state.apply(state.applied(), &payload, &mut |_| ()).unwrap();
+            }
             ShardMessage::CreateSnapshot(done) => self.create_snapshot(shard, done),
             ShardMessage::SnapshotBase(done) => drop(done.send(self.snapshot_base(shard))),
             ShardMessage::StageSnapshot {
@@ -91,6 +101,7 @@ impl Worker {
             }
             let log_bytes_max = handles.cluster.settings().logs.log_bytes_max;
             replica.record_applied(entry.index, &entry.payload, log_bytes_max);
+            replica.checksums.record_applied(&replica.state, entry.term);
             self.with_leader(group, |leader, context| {
                 if let Some(took) =
                     leader.handle_applied((entry.term, &entry.payload), &effects, context)
@@ -191,12 +202,15 @@ impl Worker {
                 .filter(|id| self.handles.workers.index_at(*id, location) == self.index);
             (table.index(), of_worker.collect())
         };
+        // A wrong table must not cost all replicas a queue's messages. The worker reconciles again
+        // once the table is confirmed.
+        let may_delete = self.handles.cluster.metadata().is_table_confirmed();
         self.with_leader(group, |leader, context| {
             let indexed = context.state.queues().map(|(id, _)| id);
             let known: BTreeSet<QueueId> = indexed.chain(leader.queues()).collect();
             for gone in known
                 .difference(&in_table)
-                .filter(|id| id.created_at() <= index)
+                .filter(|id| may_delete && id.created_at() <= index)
             {
                 leader.queue_deleted(*gone, context);
             }

@@ -8,7 +8,7 @@ use crate::stats::queue_rows::{QueueStatsReport, ReplicaCounts};
 use bytes::Bytes;
 use std::sync::Arc;
 use tokio::sync::oneshot;
-use warren_consensus::{Committed, Leadership, ShardSnapshot};
+use warren_consensus::{Committed, Leadership, ShardSnapshot, StateSample};
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};
 use warren_queue::DeadLetterOutcome;
 use warren_queue::leader::DiskReadResult;
@@ -41,7 +41,8 @@ pub(crate) enum WorkerMessage {
     },
     /// The link to a node was lost (`None`), or its incarnations up to the given one have ended.
     PeerGone(NodeId, Option<Incarnation>),
-    /// The routing table was replaced by a snapshot, or queue settings may have changed.
+    /// The routing table was replaced by a snapshot or confirmed by the peers, or queue settings
+    /// may have changed.
     Reconcile,
     /// The routing table has caught up with a deferred message, or that message has timed out.
     CaughtUp,
@@ -93,6 +94,11 @@ pub(crate) enum ShardMessage {
     JobCompleted(StoreId, Box<Result<JobResult, StorageError>>),
     /// Persist the state at this log position.
     Checkpoint(Bytes, oneshot::Sender<Result<(), StorageError>>),
+    /// Report the replica's checksums. The sender is dropped if there is no intact replica.
+    Checksums(oneshot::Sender<Vec<StateSample>>),
+    /// Apply a payload that is not in the log, so that this replica differs from the others.
+    #[cfg(test)]
+    Diverge(Bytes),
     /// Create a snapshot for another node.
     CreateSnapshot(oneshot::Sender<Result<ShardSnapshot, StorageError>>),
     /// Describe what a snapshot from another node may omit.

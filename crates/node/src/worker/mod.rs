@@ -14,6 +14,7 @@
 //! - A message for a queue that the routing table does not have yet is deferred ([`deferred`]). Any
 //!   other queue that is missing from the table has been deleted.
 
+mod checksums;
 mod dead_letters;
 mod deferred;
 mod deleting;

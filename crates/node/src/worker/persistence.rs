@@ -81,7 +81,7 @@ impl Worker {
         self.set_replica(shard, None);
         let handles = self.handles.clone();
         self.run_in_order(shard, move || {
-            let loaded = checkpoint::load(&handles.storage.state(), shard);
+            let loaded = checkpoint::load_verified(&*handles.storage, shard);
             let _ = done.send(loaded.map(|(replica, position)| {
                 handles
                     .workers

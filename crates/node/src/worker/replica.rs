@@ -1,6 +1,7 @@
 //! A worker's local replica of a shard: the replicated state, plus bookkeeping about which messages
 //! are in the log and which are in the state store.
 
+use super::checksums::ChecksumHistory;
 use super::store::ShardStore;
 use crate::stats::queue_rows::ReplicaCounts;
 use bytes::Bytes;
@@ -19,6 +20,7 @@ const RECENT_BYTES_MAX: u64 = 4 << 20;
 pub(crate) struct ShardReplica {
     pub(crate) state: ShardState,
     pub(crate) recent: RecentEntries,
+    pub(crate) checksums: ChecksumHistory,
     /// Bytes of entries applied since the last checkpoint.
     pub(crate) bytes_since_checkpoint: u64,
     /// Index and size of each retained log entry applied since startup, oldest first.

@@ -94,7 +94,12 @@ impl Worker {
         let (handles, replaces) = (self.handles.clone(), replica.store.id());
         let staged = generation_of(&handles, shard, replica).next();
         self.step_down(shard);
-        self.run_in_order(shard, move || match snapshot::install(&staged, &position) {
+        let level = self.now.level;
+        let install = move || {
+            let replica = snapshot::install(&staged, &position)?;
+            staged.add_checksum(level).map(|()| replica)
+        };
+        self.run_in_order(shard, move || match install() {
             Ok(replica) => {
                 let replica = Box::new(replica);
                 handles.workers.send_to_shard(

@@ -1,5 +1,6 @@
 //! The state that every replica of a shard keeps. Only applied log entries change it.
 
+mod checksum;
 pub mod delivery_state;
 pub mod index;
 pub(crate) mod keys;

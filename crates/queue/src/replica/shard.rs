@@ -120,6 +120,11 @@ impl ShardState {
         self.sessions.iter().map(|(id, number)| (*id, *number))
     }
 
+    /// Returns the number of queues and sessions, which determines the cost of a checksum.
+    pub fn queues_and_sessions(&self) -> usize {
+        self.queues.len() + self.sessions.len()
+    }
+
     /// Returns the publishes that full queues have refused.
     pub fn refusals(&self) -> &Refusals {
         &self.refusals

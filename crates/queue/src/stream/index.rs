@@ -145,6 +145,11 @@ impl StreamIndex {
         self.tracking.list()
     }
 
+    /// Returns the number of named publishers and the number of stored offsets.
+    pub(crate) fn tracked_names(&self) -> [u64; 2] {
+        [self.tracking.publishers.len(), self.tracking.offsets.len()].map(|count| count as u64)
+    }
+
     /// Returns the statistics that do not depend on the leader.
     pub(crate) fn stats(&self) -> StreamStats {
         StreamStats {

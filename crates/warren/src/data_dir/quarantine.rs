@@ -15,6 +15,8 @@ use std::path::Path;
 pub(super) const QUARANTINE_DIR: &str = "damaged";
 /// The quarantine directory's name until all data has been moved.
 const PARTIAL_DIR: &str = "damaged.part";
+/// The file in the quarantine directory that says why the data is unusable.
+const REASON_FILE: &str = "reason.txt";
 /// The directory that `fsck` needs at the root of a volume. It belongs to root.
 const LOST_AND_FOUND: &str = "lost+found";
 
@@ -45,7 +47,13 @@ pub(crate) fn quarantine(data_dir: &Path, reason: &dyn Display) -> anyhow::Resul
     tracing::error!(%reason, quarantine_dir = %quarantine_dir.display(), "quarantining unusable data; this node will resync from its peers; check the disk, then remove the quarantine directory");
     fs::create_dir(data_dir.join(PARTIAL_DIR))
         .and_then(|()| move_all(data_dir))
-        .with_context(|| error_context(data_dir))
+        .with_context(|| error_context(data_dir))?;
+    // The log may be rotated long before an operator looks at the data. A full disk must not
+    // prevent the resync, so this may fail.
+    if let Err(error) = fs::write(quarantine_dir.join(REASON_FILE), format!("{reason}\n")) {
+        tracing::warn!(%error, "failed to record the reason in the quarantine directory");
+    }
+    Ok(())
 }
 
 fn error_context(data_dir: &Path) -> String {
@@ -104,6 +112,8 @@ mod tests {
         assert_eq!(fs::read(path.join("damaged/raft-log/1")).unwrap(), b"one");
         assert_eq!(fs::read(path.join("damaged/CURRENT")).unwrap(), b"two");
         assert_eq!(fs::read_dir(&path).unwrap().count(), 1);
+        let reason = fs::read_to_string(path.join("damaged/reason.txt")).unwrap();
+        assert_eq!(reason, format!("{corruption}\n"));
         fs::write(path.join("CURRENT"), b"three").unwrap();
         let refused = quarantine(&path, &corruption).unwrap_err().to_string();
         assert!(

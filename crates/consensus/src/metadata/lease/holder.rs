@@ -1,8 +1,9 @@
 //! This node's routing lease.
 //!
 //! The node may route while the leader's latest grant has not expired, the table has applied the
-//! index named in that grant, and the table lists the node as up. The renewal task records grants,
-//! and the state machine reports the applied index.
+//! index named in that grant, the table lists the node as up, and the table is trusted. The renewal
+//! task records grants, the state machine reports the applied index, and the comparison of digests
+//! decides on trust.
 //!
 //! [`Lease::is_valid`] is checked for every publish. It costs one atomic load and one clock read.
 
@@ -32,6 +33,7 @@ struct LeaseState {
     must_apply: u64,
     applied: u64,
     in_service: bool,
+    is_table_trusted: bool,
     released: bool,
 }
 
@@ -44,6 +46,7 @@ impl Lease {
             must_apply: 0,
             applied: 0,
             in_service: false,
+            is_table_trusted: true,
             released: false,
         });
         Self {
@@ -87,6 +90,14 @@ impl Lease {
         self.publish(&state);
     }
 
+    /// Records whether the table is known well enough to be that of the other nodes.
+    pub(crate) fn set_table_trusted(&self, is_trusted: bool) {
+        let mut state = self.state.lock();
+        if std::mem::replace(&mut state.is_table_trusted, is_trusted) != is_trusted {
+            self.publish(&state);
+        }
+    }
+
     /// Gives up the lease permanently.
     pub(crate) fn release(&self) {
         let mut state = self.state.lock();
@@ -106,7 +117,10 @@ impl Lease {
                 ..*state
             });
         }
-        let holds = state.in_service && state.applied >= state.must_apply && !state.released;
+        let holds = state.in_service
+            && state.is_table_trusted
+            && state.applied >= state.must_apply
+            && !state.released;
         let until = if holds {
             nanos(self.base, state.until)
         } else {

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use warren_model::{FeatureLevel, Incarnation, NodeId};
 use warren_routing::{Table, TableEvent};
-use warren_storage::{Space, StateStore, Write};
+use warren_storage::StateStore;
 
 use super::{
-    LOG_ID, MEMBERSHIP, MetadataMachine, TABLE, archive_log_id, archive_membership, into_write,
+    LOG_ID, MEMBERSHIP, MetadataMachine, TABLE, archive_log_id, archive_membership, checksum,
 };
 use crate::metadata::shared_table::SharedTable;
 use crate::raft::entry::{Malformed, MembershipRecord};
@@ -60,11 +60,7 @@ pub(crate) fn replace(
         (vec![MEMBERSHIP], membership.map_err(Malformed::io)?),
     ];
     let records = (table.records()).map(|(key, value)| ([&[TABLE][..], &key].concat(), value));
-    let puts =
-        (position.into_iter().chain(records)).map(|(key, value)| into_write((key, Some(value))));
-    let writes = std::iter::once(Write::DeleteAll).chain(puts).collect();
-    let written = state.write(Space::Table, writes);
-    written
+    checksum::replace(state, position.into_iter().chain(records), table.level())
         .and_then(|()| state.sync())
         .map_err(io::Error::other)
 }

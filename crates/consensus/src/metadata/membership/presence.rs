@@ -249,7 +249,7 @@ impl MetadataCore {
 
     /// Transfers leadership to an eligible voter with a complete log and waits for a new leader.
     /// Does nothing if there is no such voter.
-    pub(super) async fn hand_over(&self, is_eligible: impl Fn(NodeId) -> bool) {
+    pub(crate) async fn hand_over(&self, is_eligible: impl Fn(NodeId) -> bool) {
         let Some(to) = self.successor(is_eligible) else {
             return;
         };

@@ -17,6 +17,7 @@ mod records;
 mod storage;
 #[cfg(test)]
 mod tests;
+pub(crate) mod verify;
 
 use std::io;
 use std::sync::Arc;

@@ -16,6 +16,7 @@ mod clocks;
 mod cluster;
 mod credentials;
 mod finding;
+mod integrity;
 mod partial_failures;
 mod queues;
 mod resources;
@@ -86,6 +87,7 @@ pub(crate) async fn get(
     let mut findings = Findings::new(access.is_monitor());
     cluster::check(&node, &cluster, &mut findings);
     partial_failures::check(&cluster, &mut findings);
+    integrity::check(&cluster, &mut findings);
     resources::check(&cluster, SystemTime::now(), &mut findings);
     clocks::check(&cluster, &mut findings);
     if access.is_administrator() {
@@ -123,6 +125,7 @@ pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Value {
     let mut findings = Findings::new(true);
     cluster::check(node, cluster, &mut findings);
     partial_failures::check(cluster, &mut findings);
+    integrity::check(cluster, &mut findings);
     resources::check(cluster, SystemTime::now(), &mut findings);
     let mut errors = findings.into_sorted();
     errors.retain(|finding| finding.severity == Severity::Error);

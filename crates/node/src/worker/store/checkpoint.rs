@@ -4,14 +4,17 @@
 use super::catalog::Catalog;
 use super::chunk_io::{list_chunks, remove_chunks};
 use super::keyed::{self, StoredRanges};
+use super::state_keys::StoredCheckpoint;
 use super::{Generation, state_keys};
 use crate::worker::ShardReplica;
+use crate::worker::checksums::ChecksumHistory;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use warren_consensus::offline::verify_checkpoint;
 use warren_model::{FeatureLevel, ShardId, mutant};
-use warren_storage::{ChunkId, Space, StateStore, StorageError, Write};
+use warren_storage::{ChunkId, Space, StateStore, Storage, StorageError, Write};
 
 /// An encoded checkpoint that has yet to be written.
 pub(crate) struct Checkpoint {
@@ -19,6 +22,7 @@ pub(crate) struct Checkpoint {
     state: Vec<Write>,
     messages: Vec<Write>,
     obsolete_chunks: Vec<u64>,
+    level: FeatureLevel,
 }
 
 impl Checkpoint {
@@ -83,12 +87,15 @@ impl Checkpoint {
             state,
             messages,
             obsolete_chunks,
+            level,
         }
     }
 
     /// Makes the checkpoint durable, and then removes the chunks that it no longer refers to.
-    pub(crate) fn write(self) -> Result<(), StorageError> {
+    pub(crate) fn write(mut self) -> Result<(), StorageError> {
         let store = &self.generation.store;
+        let checksum = self.generation.put_checksum(&self.state, self.level);
+        self.state.extend(checksum);
         store.write_spaces(vec![
             (Space::Message, self.messages),
             (Space::Queue, self.state),
@@ -102,6 +109,49 @@ impl Checkpoint {
     }
 }
 
+/// Like [`load`], but first verifies that the log and the chunks hold everything that the
+/// checkpoint needs. Deletes nothing unless they do: the chunks that an outdated checkpoint does
+/// not refer to may hold the only copies of messages.
+pub(crate) fn load_verified(
+    storage: &dyn Storage,
+    shard: ShardId,
+) -> Result<(ShardReplica, Option<Bytes>), StorageError> {
+    let store = storage.state();
+    let stored = state_keys::read_checkpoint(&*store, shard)?;
+    let position = stored.as_ref().map(|stored| &stored.position[..]);
+    // Earlier releases could purge an entry whose messages were removed after the checkpoint.
+    let oldest_needed = (stored.as_ref().filter(|stored| stored.has_checksum))
+        .and_then(|stored| stored.state.oldest_entry());
+    verify_checkpoint(&*storage.log(), shard, position, oldest_needed)?;
+    if let Some(stored) = stored.as_ref().filter(|_| !mutant!(StoredStateTrusted)) {
+        verify_chunk_sizes(&store, shard, stored)?;
+    }
+    restore(&store, shard, stored)
+}
+
+/// Fails if a chunk is missing, and makes the engine record a truncated one as corruption. Reads no
+/// contents of a file.
+fn verify_chunk_sizes(
+    store: &Arc<dyn StateStore>,
+    shard: ShardId,
+    stored: &StoredCheckpoint,
+) -> Result<(), StorageError> {
+    let generation = Generation {
+        store: store.clone(),
+        shard,
+        number: stored.generation,
+    };
+    for (_, summary) in &stored.chunks {
+        match generation.read_chunk(summary.number, summary.bytes..summary.bytes) {
+            Ok(Some(_)) => {}
+            Ok(None) => return Err(generation.missing_chunk(summary.number)),
+            // The shard's other messages can still be served.
+            Err(error) => tracing::error!(shard = shard.0, %error, "failed to verify a chunk"),
+        }
+    }
+    Ok(())
+}
+
 /// Loads a shard's checkpoint and its log position, or an empty replica if there is none. Deletes
 /// the data that the checkpoint does not refer to: a staged snapshot, and messages that were moved
 /// after the checkpoint or removed before it.
@@ -109,9 +159,17 @@ pub(crate) fn load(
     store: &Arc<dyn StateStore>,
     shard: ShardId,
 ) -> Result<(ShardReplica, Option<Bytes>), StorageError> {
+    restore(store, shard, state_keys::read_checkpoint(&**store, shard)?)
+}
+
+fn restore(
+    store: &Arc<dyn StateStore>,
+    shard: ShardId,
+    stored: Option<StoredCheckpoint>,
+) -> Result<(ShardReplica, Option<Bytes>), StorageError> {
     let mut replica = ShardReplica::default();
     let mut position = None;
-    if let Some(stored) = state_keys::read_checkpoint(&**store, shard)? {
+    if let Some(stored) = stored {
         // A new chunk's number is also its order, so it must exceed those of inherited chunks too.
         let numbers = (stored.chunks.iter()).flat_map(|(order, summary)| [*order, summary.number]);
         let numbers = numbers.filter(|number| Generation::is_own(*number));
@@ -119,6 +177,7 @@ pub(crate) fn load(
         replica.store.catalog = Arc::new(RwLock::new(Catalog::restore(stored.chunks)));
         (replica.state, replica.generation) = (stored.state, stored.generation);
         replica.store.pages = stored.pages;
+        replica.checksums = ChecksumHistory::at(&stored.position);
         position = Some(stored.position);
     }
     let generation = Generation {

@@ -28,6 +28,7 @@ mod reclaim;
 mod rewrite;
 pub(crate) mod snapshot;
 pub(crate) mod state_keys;
+mod stored_sum;
 #[cfg(test)]
 mod tests;
 

@@ -4,7 +4,7 @@
 //! generation is live.
 //!
 //! ```text
-//! shard (2) 'c'                    -> generation (4)
+//! shard (2) 'c'                    -> generation (4) [checksum (8), from feature level 9]
 //! shard (2) 'g' generation (4) 'p' -> applied (8) position (opaque, from the Raft group)
 //! shard (2) 'g' generation (4) 's' -> version (1) { node (8) incarnation (8) number (8) batch (8) }*
 //! shard (2) 'g' generation (4) 'r' -> refusals, if any (from feature level 3)
@@ -43,7 +43,9 @@ use warren_model::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 use warren_queue::index::QueueIndex;
 use warren_queue::refusals::Refusals;
 use warren_queue::shard::ShardState;
-use warren_storage::{ChunkId, Space, StateStore, StorageError, StorageLocation, Write};
+use warren_storage::{
+    ChunkId, RecordSum, Scan, Space, StateStore, StorageError, StorageLocation, Write,
+};
 
 const VERSION: u8 = 1;
 const CURRENT: u8 = b'c';
@@ -169,11 +171,53 @@ pub(crate) fn put_position(
     value.extend_from_slice(position);
     vec![
         Write::Put(record_key(shard, generation, POSITION).into(), value.into()),
-        Write::Put(
-            shard_key(shard, CURRENT).into(),
-            Bytes::copy_from_slice(&generation.to_be_bytes()),
-        ),
+        CurrentGeneration {
+            number: generation,
+            sum: None,
+        }
+        .put(shard),
     ]
+}
+
+/// The record that names a shard's current generation.
+pub(super) struct CurrentGeneration {
+    pub(super) number: u32,
+    /// The [checksum](super::stored_sum) of the generation's records.
+    pub(super) sum: Option<RecordSum>,
+}
+
+impl CurrentGeneration {
+    pub(super) fn key(shard: ShardId) -> Vec<u8> {
+        shard_key(shard, CURRENT)
+    }
+
+    pub(super) fn read(
+        store: &dyn StateStore,
+        shard: ShardId,
+    ) -> Result<Option<Self>, StorageError> {
+        let key = Self::key(shard);
+        let decode = |value: Bytes| {
+            Self::decode(&value).ok_or_else(|| corrupt_record(&key, "invalid generation"))
+        };
+        store.get(Space::Queue, &key)?.map(decode).transpose()
+    }
+
+    pub(super) fn put(&self, shard: ShardId) -> Write {
+        let mut value = self.number.to_be_bytes().to_vec();
+        value.extend(self.sum.into_iter().flat_map(RecordSum::to_bytes));
+        Write::Put(Self::key(shard).into(), value.into())
+    }
+
+    fn decode(value: &[u8]) -> Option<Self> {
+        let (number, sum) = value.split_first_chunk()?;
+        Some(Self {
+            number: u32::from_be_bytes(*number),
+            sum: match sum {
+                [] => None,
+                sum => Some(RecordSum::from_bytes(sum.try_into().ok()?)),
+            },
+        })
+    }
 }
 
 pub(crate) fn put_sessions(shard: ShardId, generation: u32, value: Bytes) -> Write {
@@ -369,9 +413,18 @@ pub(super) fn has_generation(
     shard: ShardId,
     generation: u32,
 ) -> Result<bool, StorageError> {
-    let prefix = generation_key(shard, generation);
-    let mut records = store.scan_range(Space::Queue, &prefix, Some(&prefix_end(prefix.clone())))?;
+    let mut records = scan_generation(store, shard, generation)?;
     Ok(records.next().transpose()?.is_some())
+}
+
+/// Scans a generation's records in [`Space::Queue`].
+pub(super) fn scan_generation(
+    store: &dyn StateStore,
+    shard: ShardId,
+    generation: u32,
+) -> Result<Scan, StorageError> {
+    let prefix = generation_key(shard, generation);
+    store.scan_range(Space::Queue, &prefix, Some(&prefix_end(prefix.clone())))
 }
 
 /// A decoded checkpoint.
@@ -382,6 +435,7 @@ pub(super) struct StoredCheckpoint {
     pub(super) chunks: Vec<(u64, ChunkSummary)>,
     pub(super) pages: IndexPages,
     pub(super) position: Bytes,
+    pub(super) has_checksum: bool,
 }
 
 /// Reads the shard's checkpoint, or returns `None` if there is none.
@@ -389,21 +443,22 @@ pub(super) fn read_checkpoint(
     store: &dyn StateStore,
     shard: ShardId,
 ) -> Result<Option<StoredCheckpoint>, StorageError> {
-    let key = shard_key(shard, CURRENT);
-    let Some(current) = store.get(Space::Queue, &key)? else {
+    let Some(current) = CurrentGeneration::read(store, shard)? else {
+        // Snapshots are staged in later generations, so only a checkpoint writes to the first.
+        if has_generation(store, shard, 0)? && !mutant!(StoredStateTrusted) {
+            let key = CurrentGeneration::key(shard);
+            return Err(corrupt_record(&key, "missing current generation"));
+        }
         return Ok(None);
     };
-    let generation = current[..]
-        .try_into()
-        .map(u32::from_be_bytes)
-        .map_err(|_| corrupt_record(&key, "invalid generation"))?;
+    let (generation, mut sum) = (current.number, RecordSum::default());
     let (mut queues, mut sessions, mut position) = (Vec::new(), Vec::new(), None);
     let (mut refusals, mut chunks) = (Refusals::default(), Vec::new());
     let (mut pages, mut paged_marks) = (IndexPages::default(), BTreeMap::<u64, Vec<u8>>::new());
     let prefix = generation_key(shard, generation);
-    let until = prefix_end(prefix.clone());
-    for record in store.scan_range(Space::Queue, &prefix, Some(&until))? {
+    for record in scan_generation(store, shard, generation)? {
         let (key, value) = record?;
+        sum.add(&key, &value);
         match key[prefix.len()..].split_first() {
             Some((&PAGE, name)) => {
                 let (&[id, last], []) = name.as_chunks() else {
@@ -445,6 +500,10 @@ pub(super) fn read_checkpoint(
             Some(_) | None => return Err(corrupt_record(&key, "unknown shard record")),
         }
     }
+    if current.sum.is_some_and(|written| written != sum) && !mutant!(StoredStateTrusted) {
+        let problem = "records of the checkpoint are missing or outdated";
+        return Err(corrupt_record(&prefix, problem));
+    }
     let (applied, position) =
         position.ok_or_else(|| corrupt_record(&prefix, "missing log position"))?;
     if mutant!(IndexesNotRestored) {
@@ -456,6 +515,7 @@ pub(super) fn read_checkpoint(
         chunks,
         pages,
         position,
+        has_checksum: current.sum.is_some(),
     }))
 }
 

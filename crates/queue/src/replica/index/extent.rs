@@ -196,12 +196,32 @@ impl Extent {
         }
     }
 
-    /// Removes the messages at offsets `from..until` and returns how many were live.
-    pub(super) fn remove(&mut self, from: u32, until: u32) -> u32 {
-        let before = self.live;
+    /// Returns the wrapping sum of the live positions.
+    pub(super) fn position_sum(&self) -> u64 {
+        let offsets = if self.removed.is_empty() {
+            let below = |n: u32| u64::from(n) * u64::from(n.saturating_sub(1)) / 2;
+            below(self.count) - below(self.prefix)
+        } else {
+            let live = (self.prefix..self.count).filter(|n| self.is_live(*n));
+            live.map(u64::from).sum()
+        };
+        self.sum_of(self.live, offsets)
+    }
+
+    /// Returns the wrapping sum of the positions of messages whose offsets add up to `offsets`.
+    fn sum_of(&self, messages: u32, offsets: u64) -> u64 {
+        (self.first.wrapping_mul(messages.into())).wrapping_add(offsets)
+    }
+
+    /// Removes the messages at offsets `from..until`. Returns how many were live, and the wrapping
+    /// sum of their positions.
+    pub(super) fn remove(&mut self, from: u32, until: u32) -> (u32, u64) {
+        let (before, mut offsets) = (self.live, 0);
         if from <= self.prefix {
             for n in self.prefix..until {
-                self.live -= u32::from(self.is_live(n));
+                let is_live = u32::from(self.is_live(n));
+                self.live -= is_live;
+                offsets += u64::from(is_live * n);
             }
             self.prefix = self.prefix.max(until);
         } else {
@@ -212,6 +232,7 @@ impl Extent {
                 if self.is_live(n) {
                     self.removed[n as usize / 64] |= 1 << (n % 64);
                     self.live -= 1;
+                    offsets += u64::from(n);
                 }
             }
         }
@@ -222,6 +243,7 @@ impl Extent {
         if self.prefix == self.count {
             self.removed = Vec::new();
         }
-        before - self.live
+        let removed = before - self.live;
+        (removed, self.sum_of(removed, offsets))
     }
 }

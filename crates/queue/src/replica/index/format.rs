@@ -155,6 +155,7 @@ impl QueueIndex {
                 return None;
             }
             index.live += u64::from(extent.live);
+            index.position_sum = index.position_sum.wrapping_add(extent.position_sum());
             index.bytes = index.bytes.checked_add(extent.bytes)?;
             index.extents.push_back(extent);
         }

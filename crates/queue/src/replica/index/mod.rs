@@ -43,6 +43,8 @@ pub struct QueueIndex {
     extents: VecDeque<Extent>,
     next: u64,
     live: u64,
+    /// The wrapping sum of the live positions, for the shard's checksum.
+    position_sum: u64,
     bytes: u64,
     empty_extents: usize,
     states: DeliveryStateMap,
@@ -68,6 +70,7 @@ impl Default for QueueIndex {
             extents: VecDeque::new(),
             next: FIRST_POSITION,
             live: 0,
+            position_sum: 0,
             bytes: 0,
             empty_extents: 0,
             states: DeliveryStateMap::default(),
@@ -89,6 +92,11 @@ impl QueueIndex {
     /// Returns the number of live messages, including unacked ones.
     pub fn live(&self) -> u64 {
         self.live
+    }
+
+    /// Returns the wrapping sum of the positions of the live messages.
+    pub(crate) fn position_sum(&self) -> u64 {
+        self.position_sum
     }
 
     /// Returns the record bytes of the live messages. This is an estimate while an extent is partly
@@ -172,8 +180,9 @@ impl QueueIndex {
         self.next += u64::from(count);
         self.live += u64::from(count);
         self.bytes += bytes;
-        self.extents
-            .push_back(Extent::new(first, count, bytes, location));
+        let extent = Extent::new(first, count, bytes, location);
+        self.position_sum = self.position_sum.wrapping_add(extent.position_sum());
+        self.extents.push_back(extent);
         self.debug_assert_totals();
         first
     }
@@ -201,7 +210,8 @@ impl QueueIndex {
             let from = position.saturating_sub(extent.first) as u32;
             let until = (end - extent.first).min(u64::from(extent.count)) as u32;
             let live = extent.live;
-            let removed_here = extent.remove(from, until);
+            let (removed_here, positions) = extent.remove(from, until);
+            self.position_sum = self.position_sum.wrapping_sub(positions);
             if removed_here > 0 {
                 // Subtract a share of the remaining bytes, so that the last message takes the count
                 // to zero.
@@ -456,6 +466,7 @@ mod tests {
                     }
                 }
                 assert_eq!(index.live() as usize, model.len());
+                assert_eq!(index.position_sum(), model.iter().sum::<u64>());
                 assert_eq!(
                     model.first().copied().unwrap_or(index.next()),
                     index.first()
@@ -468,6 +479,7 @@ mod tests {
             assert_eq!(positions(&index.all_stored()), model);
             let back = QueueIndex::decode(&index.encode(FeatureLevel::NEWEST)).unwrap();
             assert_eq!(positions(&back), model);
+            assert_eq!(back.position_sum(), index.position_sum());
             assert_eq!(
                 (back.next(), back.live(), back.bytes(), back.oldest_entry()),
                 (

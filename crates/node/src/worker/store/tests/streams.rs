@@ -5,7 +5,7 @@ use warren_queue::stream::{StreamChange, StreamLayout};
 
 impl Harness {
     /// Returns a replica whose first `streams` queues are streams.
-    fn with_streams(seed: u64, queues: u64, streams: u64) -> Self {
+    pub(super) fn with_streams(seed: u64, queues: u64, streams: u64) -> Self {
         let mut harness = Self::new(seed, FeatureLevel::STREAMS, queues);
         // Each message opens a block, so that the index grows quickly.
         let layout = StreamChange::Layout(StreamLayout::default());

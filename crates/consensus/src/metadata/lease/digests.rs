@@ -1,0 +1,196 @@
+//! Compares this node's routing table with those of all other members, and withholds its lease
+//! while the table may be wrong.
+//!
+//! Each node judges its own table, so the leader is checked like any other. After a start, a node
+//! routes only once it has compared its current table. It then compares again at the pace of its
+//! lease renewals.
+//!
+//! | Verdict | Effect |
+//! |---|---|
+//! | A majority has this table | None |
+//! | A majority has another table | The node never routes or leads again, and reports its data as corrupt |
+//! | No table has a majority | Nothing is discarded. The node routes only if its table is not known to differ from the leader's, so all routing nodes still agree. |
+//!
+//! Cost: while the table changes, one request to each peer per renewal; otherwise nothing.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use openraft::async_runtime::watch::WatchReceiver;
+use warren_model::{FeatureLevel, NodeId, mutant};
+use warren_storage::{Space, StorageError, StorageLocation};
+
+use crate::metadata::MetadataCore;
+use crate::raft::wire::{Reply, ReplySender, Request};
+use crate::recovery::{RollbackStatus, StateComparison, StateDifference, StateSample, Verdict};
+
+impl MetadataCore {
+    /// Compares the table whenever it has changed. Runs until the group stops.
+    pub(crate) async fn compare_tables(self: Arc<Self>) {
+        let period = self.config.lease / 5;
+        let (mut settled, mut has_compared) = (None, false);
+        loop {
+            // A node is in service once it has applied its own start, and is then up to date.
+            let is_current = self.machine.in_service();
+            let own = self.machine.newest_digest();
+            if let Some(own) = own.filter(|own| settled != Some(*own) && self.may_compare()) {
+                match self.compare_table(own).await {
+                    Verdict::Unknown => {}
+                    Verdict::Agreed => {
+                        settled = Some(own);
+                        self.note_agreement();
+                    }
+                    Verdict::Differs(difference) if difference.is_outvoted => {
+                        self.note_outvoted(difference);
+                        break;
+                    }
+                    Verdict::Differs(difference) => self.note_dispute(difference),
+                }
+            }
+            has_compared |= is_current;
+            let is_undisputed = self.table_difference.lock().is_none();
+            self.set_confirmed(has_compared && is_undisputed);
+            (self.lease).set_table_trusted(has_compared && !self.differs_from_leader());
+            if has_compared {
+                tokio::time::sleep(period).await;
+            } else {
+                let _ = tokio::time::timeout(period, self.wait_in_service()).await;
+            }
+        }
+        loop {
+            // A leader sends its table to new nodes, and derives decisions from it.
+            if *self.leader.borrow() == Some(self.me()) {
+                self.hand_over(|_| true).await;
+            }
+            tokio::time::sleep(period).await;
+        }
+    }
+
+    /// Whether all members can compare, and this node's history is known to be the cluster's.
+    fn may_compare(&self) -> bool {
+        self.machine.table().level() >= FeatureLevel::STATE_CHECKSUMS
+            && self.generations.rollback_status() == RollbackStatus::Participating
+            && !mutant!(TableDigestsIgnored)
+    }
+
+    async fn wait_in_service(&self) {
+        let mut changes = self.lease.subscribe();
+        // The sender lives as long as `self`.
+        while !self.machine.in_service() && changes.changed().await.is_ok() {}
+    }
+
+    /// Requests the members' digests after the entry of `own`, until one has a majority.
+    async fn compare_table(&self, own: StateSample) -> Verdict {
+        let members: Vec<NodeId> = {
+            let metrics = self.raft.metrics();
+            let latest = metrics.borrow_watched();
+            let members = latest.membership_config.nodes();
+            members.map(|(node, _)| *node).collect()
+        };
+        let peers = members.iter().copied().filter(|node| *node != self.me());
+        let mut replies: FuturesUnordered<_> = peers
+            .map(|node| async move { (node, self.request_digest(node, own.index).await) })
+            .collect();
+        let mut comparison = StateComparison::new(self.me(), vec![own], vec![members.clone()]);
+        loop {
+            let verdict = comparison.verdict();
+            let is_final = match &verdict {
+                Verdict::Unknown => false,
+                Verdict::Agreed => true,
+                Verdict::Differs(difference) => difference.is_outvoted,
+            };
+            if is_final {
+                return verdict;
+            }
+            let Some((node, sample)) = replies.next().await else {
+                return verdict;
+            };
+            comparison.add(node, sample.into_iter().collect());
+        }
+    }
+
+    async fn request_digest(&self, node: NodeId, index: u64) -> Option<StateSample> {
+        let request = Request::TableDigest { index };
+        let reply = self.send_request(node, &request, self.config.lease / 2);
+        let Reply::TableDigest { term, checksum } = reply.await? else {
+            return None;
+        };
+        Some(StateSample {
+            index,
+            term,
+            checksum,
+        })
+    }
+
+    /// Replies with the table's digest after the entry at `index`, which this node may be just
+    /// about to apply.
+    pub(crate) fn handle_table_digest(self: &Arc<Self>, index: u64, reply_to: ReplySender) {
+        let core = Arc::clone(self);
+        drop(self.spawn(async move {
+            let _ = tokio::time::timeout(core.config.lease / 4, core.wait_applied(index)).await;
+            let is_current = core.generations.rollback_status() == RollbackStatus::Participating;
+            reply_to.send(
+                &match core.machine.digest_at(index).filter(|_| is_current) {
+                    Some(StateSample { term, checksum, .. }) => {
+                        Reply::TableDigest { term, checksum }
+                    }
+                    None => Reply::Refused(format!("no digest is known for index {index}")),
+                },
+            );
+        }));
+    }
+
+    fn set_confirmed(&self, is_confirmed: bool) {
+        let was_confirmed = self.is_table_confirmed.swap(is_confirmed, Ordering::AcqRel);
+        if is_confirmed && !was_confirmed {
+            self.machine.hooks().table_confirmed();
+        }
+    }
+
+    fn differs_from_leader(&self) -> bool {
+        let leader = *self.leader.borrow();
+        let difference = self.table_difference.lock();
+        (difference.as_ref().zip(leader))
+            .is_some_and(|(difference, leader)| difference.peers.contains_key(&leader))
+    }
+
+    fn note_agreement(&self) {
+        if self.table_difference.lock().take().is_some() {
+            tracing::info!("a majority of the nodes has this node's routing table again");
+        }
+    }
+
+    fn note_dispute(&self, difference: StateDifference) {
+        let evidence = self.describe(&difference);
+        if self.table_difference.lock().replace(difference).is_none() {
+            tracing::error!(
+                evidence,
+                "routing tables differ and none has a majority; discarding nothing; only nodes with the metadata leader's table route"
+            );
+        }
+    }
+
+    fn note_outvoted(&self, difference: StateDifference) {
+        self.set_confirmed(false);
+        self.lease.set_table_trusted(false);
+        let evidence = self.describe(&difference);
+        *self.table_difference.lock() = Some(difference);
+        tracing::error!(
+            evidence,
+            "routing table differs from the majority's; not routing; will resync from the peers"
+        );
+        self.generations.report_corruption(&StorageError::Corrupt {
+            detail: format!("the routing table differs from the majority's: {evidence}"),
+            location: StorageLocation::State {
+                space: Space::Table,
+            },
+        });
+    }
+
+    fn describe(&self, difference: &StateDifference) -> String {
+        let links = self.links.lock();
+        difference.describe(|node| links.get(&node).map(|hello| hello.name.clone()))
+    }
+}

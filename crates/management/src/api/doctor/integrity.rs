@@ -1,0 +1,123 @@
+//! Checks for corrupt and quarantined data, and for states that differ between nodes.
+
+use super::finding::{Check, Finding, Findings};
+use super::text::list;
+use crate::api::cluster::availability::Availability;
+use warren_node::DifferingState;
+
+const RESYNC: &str = "It quarantines its data and resyncs by itself, once all other nodes are up \
+     and every queue has a quorum without it. If this persists, its log names the obstacle.";
+
+pub(super) fn check(cluster: &Availability, findings: &mut Findings) {
+    for (member, report) in cluster.running() {
+        let (name, report) = (&member.name, &report.integrity);
+        for state in &report.differences {
+            findings.add(differing_state(cluster, name, state));
+        }
+        let is_outvoted = report.differences.iter().any(|state| state.is_outvoted);
+        if let Some(corruption) = report.corruption.as_ref().filter(|_| !is_outvoted) {
+            let cause = findings.for_monitor(format!(" ({corruption})"));
+            let summary = format!("Stored data on {name} is corrupt{cause}.");
+            let remedy = format!("Check the disk of {name}. {RESYNC}");
+            findings.add(Finding::error(Check::DataCorrupt, summary, remedy).on_node(name));
+        }
+        if report.has_quarantined_data {
+            let summary = format!(
+                "{name} has quarantined unusable data, and cannot recover by itself a second time."
+            );
+            let remedy = format!(
+                "Read `damaged/reason.txt` in the data directory of {name}, check its disk, then \
+                 remove `damaged`."
+            );
+            findings.add(Finding::warning(Check::DataQuarantined, summary, remedy).on_node(name));
+        }
+    }
+}
+
+fn differing_state(cluster: &Availability, name: &str, state: &DifferingState) -> Finding {
+    let peers = cluster.members.iter();
+    let peers = peers.filter(|member| state.peers.contains(&member.id.0));
+    let peers = list(&peers.map(|peer| peer.name.as_str()).collect::<Vec<_>>());
+    let (check, subject, inspect) = match state.shard {
+        None => (
+            Check::RoutingTableDiffers,
+            "routing table".to_owned(),
+            "`warrenctl routing diff` lists the differences.",
+        ),
+        Some(shard) => (
+            Check::ReplicaDiffers,
+            format!("replica of shard {shard}"),
+            "The nodes' logs have the checksums.",
+        ),
+    };
+    let (outcome, remedy) = if state.is_outvoted {
+        let remedy = format!("Keep {name} running. {RESYNC}");
+        ("which are the majority", remedy)
+    } else {
+        let remedy = format!(
+            "Start all nodes that are down, so that a majority can decide, and add no node. \
+             {inspect} See \"Nodes have different data\" in the manual."
+        );
+        (
+            "and neither has a majority, so nothing is discarded",
+            remedy,
+        )
+    };
+    let summary = format!("The {subject} on {name} differs from that on {peers}, {outcome}.");
+    Finding::error(check, summary, remedy).on_node(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::cluster::tests::running;
+    use super::*;
+    use warren_node::{IntegrityReport, NodeInfo};
+
+    fn findings_for(integrity: IntegrityReport) -> Vec<(Check, String)> {
+        let first = NodeInfo {
+            integrity,
+            ..NodeInfo::default()
+        };
+        let cluster = running(vec![first, NodeInfo::default(), NodeInfo::default()]);
+        let mut findings = Findings::new(false);
+        check(&cluster, &mut findings);
+        let all = findings.into_sorted().into_iter();
+        all.map(|found| (found.check, found.summary)).collect()
+    }
+
+    #[test]
+    fn differences_are_reported_with_and_without_majority() {
+        assert_eq!(findings_for(IntegrityReport::default()), []);
+        let state = |shard, peers: &[u64], is_outvoted| DifferingState {
+            shard,
+            peers: peers.to_vec(),
+            is_outvoted,
+        };
+        let found = findings_for(IntegrityReport {
+            corruption: Some("follows from the outvoted table".into()),
+            differences: vec![state(None, &[2, 3], true), state(Some(4), &[3], false)],
+            has_quarantined_data: false,
+        });
+        let table = "The routing table on node1 differs from that on node2 and node3, which are \
+             the majority.";
+        let shard = "The replica of shard 4 on node1 differs from that on node3, and neither has a \
+             majority, so nothing is discarded.";
+        assert_eq!(
+            found,
+            [
+                (Check::RoutingTableDiffers, table.to_owned()),
+                (Check::ReplicaDiffers, shard.to_owned())
+            ]
+        );
+    }
+
+    #[test]
+    fn cause_of_corruption_is_only_for_monitoring_users() {
+        let found = findings_for(IntegrityReport {
+            corruption: Some("/var/lib/warren".into()),
+            ..IntegrityReport::default()
+        });
+        let summary = "Stored data on node1 is corrupt.".to_owned();
+        assert_eq!(found, [(Check::DataCorrupt, summary)]);
+    }
+}

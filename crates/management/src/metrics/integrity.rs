@@ -1,0 +1,33 @@
+//! Metrics of corrupt and quarantined data, and of states that differ between nodes.
+
+use crate::exposition::Exposition;
+use warren_node::{DifferingState, Node};
+
+pub(super) fn write(out: &mut Exposition, node: &Node) {
+    let report = node.admin().integrity();
+    let name = "warren_differing_states";
+    out.family(
+        name,
+        "gauge",
+        "This node's routing table or shard replicas that differ from other nodes', by whether a majority has outvoted them",
+    );
+    for (state, is_shard) in [("routing_table", false), ("shard", true)] {
+        for (verdict, is_outvoted) in [("outvoted", true), ("no_majority", false)] {
+            let is_counted = |found: &&DifferingState| {
+                found.shard.is_some() == is_shard && found.is_outvoted == is_outvoted
+            };
+            let count = report.differences.iter().filter(is_counted).count();
+            out.sample(name, &[("state", state), ("verdict", verdict)], count);
+        }
+    }
+    out.gauge(
+        "warren_data_corrupt",
+        "1 if this node has detected corrupt data and has not resynced yet",
+        u8::from(report.corruption.is_some()),
+    );
+    out.gauge(
+        "warren_data_quarantined",
+        "1 while the data directory holds quarantined data",
+        u8::from(report.has_quarantined_data),
+    );
+}

@@ -1,0 +1,90 @@
+//! What a node knows about the integrity of its data, for operators and for its peers.
+//! [`crate::recovery`] finds it out and acts on it.
+
+use crate::admin::Admin;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use warren_consensus::{RollbackStatus, StateDifference, StateSample};
+use warren_model::ShardId;
+
+/// How long to wait for a queue worker's checksums.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The index, term and checksum of each sample, by shard number.
+pub(crate) type ShardChecksums = BTreeMap<u16, Vec<(u64, u64, u64)>>;
+
+/// The findings that the node's recovery tasks publish.
+#[derive(Default)]
+pub(crate) struct IntegrityFindings {
+    /// How the local replicas differ from other replicas, as of their last conclusive comparison.
+    pub(crate) shard_differences: Mutex<BTreeMap<ShardId, StateDifference>>,
+    pub(crate) has_quarantined_data: AtomicBool,
+    /// Whether this node is about to quarantine its data, so that no other node may.
+    pub(crate) is_quarantining: AtomicBool,
+}
+
+/// A node's report on the integrity of its data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct IntegrityReport {
+    /// The first corruption that the node has detected since it started.
+    pub corruption: Option<String>,
+    /// The states that differ from other nodes' states, the routing table first.
+    pub differences: Vec<DifferingState>,
+    /// Whether the data directory holds quarantined data, which prevents another quarantine.
+    pub has_quarantined_data: bool,
+}
+
+/// A routing table or shard replica that differs from those of other nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DifferingState {
+    /// The shard, or `None` for the routing table.
+    pub shard: Option<u16>,
+    /// The ids of the nodes with another state.
+    pub peers: Vec<u64>,
+    /// Whether those nodes are a majority with one state.
+    pub is_outvoted: bool,
+}
+
+impl Admin {
+    /// Returns this node's report on the integrity of its data.
+    pub fn integrity(&self) -> IntegrityReport {
+        let report = |shard, difference: &StateDifference| DifferingState {
+            shard,
+            peers: difference.peers.keys().map(|node| node.0).collect(),
+            is_outvoted: difference.is_outvoted,
+        };
+        let table = self.cluster.metadata().table_difference();
+        let mut differences = Vec::from_iter(table.map(|table| report(None, &table)));
+        let shards = self.integrity.shard_differences.lock().clone();
+        differences.extend((shards.iter()).map(|(shard, found)| report(Some(shard.0), found)));
+        IntegrityReport {
+            corruption: self.storage.corruption().map(|error| error.to_string()),
+            differences,
+            has_quarantined_data: self.integrity.has_quarantined_data.load(Ordering::Acquire),
+        }
+    }
+
+    /// Returns the checksums of this node's replicas of `shards`. A node whose data may have been
+    /// rolled back offers none.
+    pub(crate) async fn shard_checksums(&self, shards: &BTreeSet<u16>) -> ShardChecksums {
+        if self.cluster.metadata().rollback_status() != RollbackStatus::Participating {
+            return ShardChecksums::new();
+        }
+        let open = shards
+            .iter()
+            .filter(|shard| self.shards.is_open(ShardId(**shard)));
+        let requests = open.map(|&shard| async move {
+            let samples = self.workers.checksums(ShardId(shard));
+            let samples = tokio::time::timeout(WORKER_TIMEOUT, samples).await;
+            let fields = |sample: StateSample| (sample.index, sample.term, sample.checksum);
+            (shard, samples.into_iter().flatten().map(fields).collect())
+        });
+        join_all(requests).await.into_iter().collect()
+    }
+}

@@ -1,0 +1,93 @@
+//! The checksum by which the replicas of a shard compare their states.
+//!
+//! It covers which messages each queue holds, and the numbers that decide which later messages it
+//! accepts. It omits everything that may differ between correct replicas: where messages are
+//! stored, how extents are merged, and the byte counts that are estimated from them. Message
+//! contents have their own checksums on disk.
+//!
+//! Nodes exchange the checksum, so its definition may change only with a feature level.
+//!
+//! Cost: O(queues + sessions), however many messages there are.
+
+use crate::replica::index::{FIRST_POSITION, QueueIndex};
+use crate::replica::keys::KeyIndex;
+use crate::replica::shard::ShardState;
+
+impl ShardState {
+    /// Returns a checksum that is equal on all replicas that have applied the same entries.
+    pub fn checksum(&self) -> u64 {
+        let mut checksum = Checksum::default();
+        // An index or session that nothing has used yet is equivalent to a missing one.
+        let is_used = |index: &QueueIndex| {
+            index.next() > FIRST_POSITION || index.is_paused() || index.stream().is_some()
+        };
+        for (id, index) in self.queues().filter(|(_, index)| is_used(index)) {
+            checksum.add([id.0]);
+            checksum.add_queue(index);
+        }
+        for (session, batch) in self.sessions().filter(|(_, batch)| *batch > 0) {
+            checksum.add([session.node.0, session.incarnation.0, session.number, batch]);
+        }
+        checksum.0
+    }
+}
+
+#[derive(Default)]
+struct Checksum(u64);
+
+impl Checksum {
+    fn add_queue(&mut self, index: &QueueIndex) {
+        self.add([index.next(), index.live(), index.position_sum()]);
+        self.add([
+            index.is_paused().into(),
+            index.keys().map_or(0, KeyIndex::len),
+        ]);
+        if let Some(stream) = index.stream() {
+            self.add([stream.first_offset(), stream.next_offset()]);
+            self.add(stream.tracked_names());
+        }
+    }
+
+    /// Mixes in each number with a step of SplitMix64.
+    fn add<const COUNT: usize>(&mut self, numbers: [u64; COUNT]) {
+        for number in numbers {
+            let mut mixed = (self.0 ^ number).wrapping_add(0x9e37_79b9_7f4a_7c15);
+            mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+            mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+            self.0 = mixed ^ (mixed >> 31);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::index::ExtentLocation;
+    use crate::refusals::Refusals;
+    use warren_model::{QueueId, SessionId};
+
+    /// Returns the checksum of a shard with one session, and one queue that had five messages.
+    fn checksum(queue: u64, removed: &[u64], batch: u64) -> u64 {
+        let mut index = QueueIndex::default();
+        index.append(5, 50, ExtentLocation::Stored);
+        for position in removed {
+            index.remove(*position, 1);
+        }
+        let (queues, sessions) = ([(QueueId(queue), index)], [(SessionId::default(), batch)]);
+        ShardState::restore(queues, sessions, Refusals::default(), 9).checksum()
+    }
+
+    #[test]
+    fn checksum_covers_queue_live_positions_and_batch_numbers() {
+        let expected = checksum(7, &[2, 3], 1);
+        assert_eq!(
+            expected, 0xb905_8485_6f4f_1d2d,
+            "the definition is part of the wire format"
+        );
+        assert_eq!(checksum(7, &[3, 2, 3], 1), expected);
+        assert_ne!(checksum(8, &[2, 3], 1), expected);
+        assert_ne!(checksum(7, &[2], 1), expected);
+        assert_ne!(checksum(7, &[2, 4], 1), expected);
+        assert_ne!(checksum(7, &[2, 3], 2), expected);
+    }
+}

@@ -1,0 +1,107 @@
+"""A node whose state store has lost files resyncs from its peers, or refuses to start if it has none."""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from amqp import Connection
+from own import OwnCluster, OwnNode, own_cluster
+from targets import eventually
+from test_damage import identity, restored
+
+RUNS = 3
+QUEUES_PER_RUN = 4
+
+
+def newest(data: Path, pattern: str) -> Path:
+    return max(data.glob(pattern))
+
+
+def truncate(file: Path) -> None:
+    os.truncate(file, file.stat().st_size * 85 // 100)
+
+
+def delete_all(data: Path, *patterns: str) -> None:
+    for pattern in patterns:
+        for file in data.glob(pattern):
+            file.unlink()
+
+
+def truncate_manifest_and_delete_watermark(data: Path) -> None:
+    """Leaves only the checksum of the stored routing table to notice the loss."""
+    truncate(newest(data, "MANIFEST-*"))
+    delete_all(data, "state-synced-mark")
+
+
+DAMAGES: dict[str, Callable[[Path], None]] = {
+    "truncated-manifest": lambda data: truncate(newest(data, "MANIFEST-*")),
+    "no-manifest": lambda data: delete_all(data, "MANIFEST-*"),
+    "no-current": lambda data: delete_all(data, "CURRENT"),
+    "truncated-table-file": lambda data: truncate(newest(data, "*.sst")),
+    "no-write-ahead-log": lambda data: delete_all(data, "*.log"),
+    "no-state-store": lambda data: delete_all(data, "MANIFEST-*", "CURRENT", "*.sst", "*.log", "state-synced-mark"),
+    "no-raft-logs": lambda data: delete_all(data, "raft-log/*"),
+    "truncated-manifest-without-watermark": truncate_manifest_and_delete_watermark,
+}
+
+
+def bind_across_restarts(cluster: OwnCluster, number: int) -> list[str]:
+    """Binds queues to amq.fanout in several runs of a node, so that they are in different files. Leaves the node stopped."""
+    queues = []
+    for run in range(RUNS):
+        if run:
+            cluster.start(number)
+        with Connection(cluster.amqp(number), timeout=30) as connection:
+            channel = connection.channel()
+            for queue in (f"q{run}.{index}" for index in range(QUEUES_PER_RUN)):
+                channel.queue_declare(queue)
+                channel.queue_bind(queue, "amq.fanout", "")
+                queues.append(queue)
+        cluster.nodes[number - 1].stop()
+    return queues
+
+
+def checks_found(node: OwnNode) -> set[str]:
+    return {finding["check"] for finding in node.api().get("doctor")["findings"]}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("damage", ["truncated-manifest", *(pytest.param(name, marks=pytest.mark.timed) for name in list(DAMAGES)[1:])])
+def test_node_with_incomplete_files_resyncs_and_routes_to_all_queues(tmp_path: Path, damage: str) -> None:
+    with own_cluster(tmp_path / "cluster") as cluster:
+        peer, node, _ = cluster.nodes
+        data, before = node.folder / "data", identity(cluster, 2)
+        cluster.settle()
+        queues = bind_across_restarts(cluster, 2)
+        DAMAGES[damage](data)
+        cluster.start(2)
+        assert "quarantining unusable data" in node.log
+        restored(cluster, 2, before)
+        with Connection(cluster.amqp(2), timeout=30) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            assert channel.publish_confirmed("amq.fanout", "", b"m").outcome == "ack"
+            assert {queue: channel.bodies(queue) for queue in queues} == {queue: [b"m"] for queue in queues}
+
+        assert "corrupt" in (data / "damaged" / "reason.txt").read_text()
+        assert "data-quarantined" in checks_found(peer)
+        assert "\nwarren_data_quarantined 1\n" in node.metrics()
+        (data / "damaged").rename(tmp_path / "damaged")
+        eventually(lambda: "data-quarantined" not in checks_found(peer), 10, "the finding is gone")
+
+
+@pytest.mark.slow
+def test_single_node_with_truncated_manifest_refuses_to_start_and_keeps_its_files(tmp_path: Path) -> None:
+    with own_cluster(tmp_path / "cluster", 1) as cluster:
+        (node,) = cluster.nodes
+        data = node.folder / "data"
+        bind_across_restarts(cluster, 1)
+        table_files = set(data.glob("*.sst"))
+        DAMAGES["truncated-manifest"](data)
+        for attempt in (1, 2):
+            node.start()
+            assert node.process.wait(30) == 69
+            assert node.log.count("refusing to start with incomplete data") == attempt
+        assert set(data.glob("*.sst")) == table_files
