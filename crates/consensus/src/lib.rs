@@ -59,8 +59,8 @@ pub use recovery::{
     DataGenerations, RollbackStatus, StateComparison, StateDifference, StateSample, Verdict,
 };
 pub use shards::{
-    ChangeError, Committed, Leadership, Replica, ReplicaStatus, ShardOpenError, ShardStatus,
-    Shards, ShardsConfig,
+    ChangeError, Committed, ElectionStatus, Leadership, LogPosition, Replica, ReplicaStatus,
+    ShardOpenError, ShardStatus, Shards, ShardsConfig,
 };
 
 /// Callbacks from the metadata group to its node. Those about entries are called in log order from

@@ -33,7 +33,6 @@
 //! formats are immutable, which the golden tests enforce.
 
 use crate::command::Command;
-use crate::ring::RingCommand;
 use crate::{QueueId, SessionId};
 
 /// A version of the cluster-wide formats and protocols.
@@ -63,7 +62,7 @@ impl FeatureLevel {
     pub const BALANCED_PLACEMENT: FeatureLevel = FeatureLevel(8);
     /// A node that supports this level lists its missing members in its hello, and answers probes.
     pub const MEMBER_CLAIMS: FeatureLevel = FeatureLevel(9);
-    /// Enables [`RingCommand::MarkAbsent`] and its record.
+    /// Enables [`crate::ring::RingCommand::MarkAbsent`] and its record.
     pub const ABSENT_NODES: FeatureLevel = FeatureLevel(9);
     /// Enables the reports in which nodes describe their disks and links to each other, and the
     /// record with which a node probes its idle disk.
@@ -71,6 +70,10 @@ impl FeatureLevel {
     /// Enables checksums over the stored routing table and shard checkpoints, and requests for a
     /// node's table digest, its shard checksums and its intent to quarantine its data.
     pub const STATE_CHECKSUMS: FeatureLevel = FeatureLevel(9);
+    /// A node reports the state of each of its shard replicas to peers that support it.
+    pub const REPLICA_REPORTS: FeatureLevel = FeatureLevel(9);
+    /// Enables the recovery of one shard: its ring commands and its record.
+    pub const SHARD_RECOVERY: FeatureLevel = FeatureLevel(9);
     /// Enables [`Command::Barrier`].
     pub const BARRIERS: FeatureLevel = FeatureLevel(4);
     /// Enables admin requests for the management UI's history and for replica lag.
@@ -177,10 +180,7 @@ impl Command {
             | Command::DeleteParameter(_)
             | Command::SetVhostLimit { .. }
             | Command::SetUserLimit { .. } => FeatureLevel::FIRST,
-            Command::Ring(command) if matches!(**command, RingCommand::MarkAbsent { .. }) => {
-                FeatureLevel::ABSENT_NODES
-            }
-            Command::Ring(_) => FeatureLevel::BALANCED_PLACEMENT,
+            Command::Ring(command) => command.level(),
             Command::Import { .. } => FeatureLevel::IMPORTS,
             Command::RaiseLevel { .. } => FeatureLevel(2),
             Command::Barrier => FeatureLevel::BARRIERS,

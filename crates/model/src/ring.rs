@@ -1,6 +1,7 @@
 //! The inputs of shard placement that the routing table records, and the commands that change them.
 //! They are archived within a [`crate::Command`], so their rkyv layout is a stored format.
 
+use crate::FeatureLevel;
 use crate::ids::{Incarnation, NodeId, ShardId};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -56,6 +57,82 @@ pub enum RingCommand {
         /// The incarnation that was marked down.
         incarnation: Incarnation,
     },
+    /// Restarts a shard that has lost its quorum from one replica. All other replicas are
+    /// superseded.
+    BeginRecovery {
+        /// The shard.
+        shard: ShardId,
+        /// The new epoch. It must follow the shard's current one, so that only one of two
+        /// concurrent recoveries takes effect.
+        epoch: RecoveryEpoch,
+        /// The node whose replica continues.
+        survivor: NodeId,
+    },
+    /// Records that the survivor leads the shard, so that other nodes may join its epoch.
+    FinishRecovery {
+        /// The shard.
+        shard: ShardId,
+        /// The epoch in which the survivor leads.
+        epoch: RecoveryEpoch,
+    },
+}
+
+impl RingCommand {
+    /// Returns the lowest feature level at which all nodes can decode this command.
+    pub fn level(&self) -> FeatureLevel {
+        match self {
+            Self::Initialize(_)
+            | Self::SetReplicas(_)
+            | Self::SetShardsPerNode(_)
+            | Self::DescribeNode { .. }
+            | Self::Grow { .. }
+            | Self::Pin { .. }
+            | Self::Retire(_) => FeatureLevel::BALANCED_PLACEMENT,
+            Self::MarkAbsent { .. } => FeatureLevel::ABSENT_NODES,
+            Self::BeginRecovery { .. } | Self::FinishRecovery { .. } => {
+                FeatureLevel::SHARD_RECOVERY
+            }
+        }
+    }
+}
+
+/// The number of times that a shard has been recovered from a surviving replica.
+///
+/// Each epoch owns a range of Raft terms. Every vote, log id and leader announcement therefore
+/// names its epoch, and those of a later epoch outrank all earlier ones.
+#[derive(
+    Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default,
+)]
+pub struct RecoveryEpoch(pub u16);
+
+impl RecoveryEpoch {
+    /// Enough for ten elections per second during 3,000 years.
+    const TERMS: u64 = 1_000_000_000_000;
+
+    /// Returns the epoch that owns `term`.
+    pub fn of_term(term: u64) -> Self {
+        Self(u16::try_from(term / Self::TERMS).unwrap_or(u16::MAX))
+    }
+
+    /// Returns the lowest term of this epoch.
+    pub fn first_term(self) -> u64 {
+        u64::from(self.0) * Self::TERMS
+    }
+
+    /// Returns the following epoch, or this one if it is the last.
+    #[must_use]
+    pub fn next(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+}
+
+/// The latest recovery of a shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ShardRecovery {
+    /// The shard's current epoch.
+    pub epoch: RecoveryEpoch,
+    /// The node whose replica begins the epoch, until it has become the leader.
+    pub survivor: Option<NodeId>,
 }
 
 /// The cluster-wide settings of shard placement.

@@ -5,7 +5,7 @@
 mod world;
 
 use warren_model::command::{ApplyTo, DeclareQueue, Placement, Policy, QueueLocation};
-use warren_model::ring::{NodeProfile, Pool, RingCommand, RingSettings};
+use warren_model::ring::{NodeProfile, Pool, RecoveryEpoch, RingCommand, RingSettings};
 use warren_model::{Command, CommandOutcome, Definition, NodeId, ShardId};
 use warren_protocol::OwnedValue;
 use world::*;
@@ -229,4 +229,38 @@ fn node_is_absent_only_while_the_marked_incarnation_is_down() {
         assert_eq!(world.table.is_absent(node), is_absent, "after {command:?}");
         world.assert_consistent();
     }
+}
+
+#[test]
+fn only_one_of_two_concurrent_recoveries_takes_effect() {
+    let (mut world, shard) = (balanced(3), ShardId(0));
+    let begin = |epoch, node| {
+        ring(RingCommand::BeginRecovery {
+            shard,
+            epoch: RecoveryEpoch(epoch),
+            survivor: NodeId(node),
+        })
+    };
+    let finish = |epoch| {
+        let epoch = RecoveryEpoch(epoch);
+        ring(RingCommand::FinishRecovery { shard, epoch })
+    };
+    let recorded = |world: &TableFixture| {
+        world.assert_consistent();
+        let recovery = world.table.recovery(shard);
+        (recovery.epoch.0, recovery.survivor)
+    };
+    declare(&mut world, "kept", None);
+    world.run_ok(finish(0));
+    assert_eq!(world.table.recoveries().count(), 0);
+    world.run_refused(begin(1, 99));
+    world.run_ok(begin(1, 2));
+    world.run_refused(begin(1, 3));
+    assert_eq!(recorded(&world), (1, Some(NodeId(2))));
+    world.run_ok(begin(2, 3));
+    world.run_ok(finish(1));
+    assert_eq!(recorded(&world), (2, Some(NodeId(3))));
+    world.run_ok(finish(2));
+    assert_eq!(recorded(&world), (2, None));
+    assert!(world.table.queue("/", "kept").is_some());
 }

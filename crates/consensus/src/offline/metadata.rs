@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use warren_model::command::{NodeUp, Placement};
+use warren_model::ring::RingCommand;
 use warren_model::{Command, CommandOutcome, NodeId, ShardId};
 use warren_routing::{ApplyOutput, Table};
 use warren_storage::Storage;
@@ -122,6 +123,15 @@ impl StoredMetadata {
             shard,
             replicas: vec![node],
         });
+        // The founder's replica of a recovered shard may belong to any epoch, so it begins a new one.
+        let recovered = (table.recoveries()).filter(|(shard, _)| !table.is_retired(*shard));
+        let recover = recovered.map(|(shard, recovery)| {
+            Command::Ring(Box::new(RingCommand::BeginRecovery {
+                shard,
+                epoch: recovery.epoch.next(),
+                survivor: node,
+            }))
+        });
         let take_over = [
             Command::NodeUp(founder),
             Command::DrainNode {
@@ -133,6 +143,6 @@ impl StoredMetadata {
             },
             Command::NodeDown { node, incarnation },
         ];
-        forget.chain(take_over).collect()
+        forget.chain(take_over).chain(recover).collect()
     }
 }

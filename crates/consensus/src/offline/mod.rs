@@ -27,7 +27,7 @@ use crate::raft::{LogId, Member, Membership};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LogEnd(LogId);
 
-fn sole_membership(node: NodeId, member: Member) -> io::Result<Membership> {
+pub(crate) fn sole_membership(node: NodeId, member: Member) -> io::Result<Membership> {
     let (voters, members) = (BTreeSet::from([node]), BTreeMap::from([(node, member)]));
     Membership::new(vec![voters], members).map_err(io::Error::other)
 }

@@ -85,6 +85,15 @@ impl ElectionGate {
         self.update(|state| state.required = state.required.max(committed));
     }
 
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
+        *self.last.lock()
+    }
+
+    /// Whether the log is complete enough for this replica to stand for election.
+    pub(crate) fn is_log_complete(&self) -> bool {
+        self.reaches(self.state.lock().required)
+    }
+
     fn reaches(&self, required: Option<LogId>) -> bool {
         let bound = self.generations.enforced_bound(self.group);
         let required = required.max(bound.and_then(|bound| bound.last()));

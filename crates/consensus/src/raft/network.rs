@@ -29,6 +29,7 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::Instant;
 use warren_model::NodeId;
+use warren_model::ring::RecoveryEpoch;
 use warren_transport::{Frame, RequestError, TrafficClass};
 
 use crate::NodeHealth;
@@ -215,6 +216,8 @@ impl GroupConnection {
         }
         // A candidate counts its own vote, so its own lower bound applies to its candidacy too.
         let bound = generations.enforced_bound(config.group.number());
+        let epoch = RecoveryEpoch::of_term(candidacy.vote.term);
+        let bound = bound.filter(|bound| bound.applies_in(epoch));
         let reply = match VotePolicy::check_lower_bound(&candidacy, bound) {
             Err(refusal) => refusal.into(),
             Ok(()) => {

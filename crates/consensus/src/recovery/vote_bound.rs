@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::NodeId;
+use warren_model::ring::RecoveryEpoch;
 
 use crate::raft::LogId;
 use crate::raft::entry::{LogIdRecord, VoteRecord};
@@ -52,6 +53,12 @@ impl RaftPosition {
     /// Whether both the vote and the log are at least as advanced as in `other`.
     pub(crate) fn covers(self, other: Self) -> bool {
         self.higher(other) == self
+    }
+
+    /// Whether this bound restricts a replica of `epoch`. A superseded replica ignores the bound of
+    /// a later epoch, because a refusal would reveal a term of that epoch.
+    pub(crate) fn applies_in(self, epoch: RecoveryEpoch) -> bool {
+        RecoveryEpoch::of_term(self.vote.0) <= epoch
     }
 
     pub(crate) fn vote_record(self) -> VoteRecord {

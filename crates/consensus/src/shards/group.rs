@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use warren_model::ring::RecoveryEpoch;
 use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
 use warren_transport::TrafficClass;
@@ -57,6 +58,7 @@ const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A shard's Raft group, running on this node.
 pub(crate) struct ShardGroup {
     pub(super) shard: ShardId,
+    pub(super) epoch: RecoveryEpoch,
     pub(super) config: Arc<ShardsConfig>,
     pub(super) generations: DataGenerations,
     pub(super) raft: ShardRaft,
@@ -155,6 +157,7 @@ impl ShardGroup {
         )
         .await
         .map_err(|e| malformed(e.to_string()))?;
+        let epoch = log.epoch().map_err(|e| malformed(e.to_string()))?;
         let purged = log.purged().map_err(|e| malformed(e.to_string()))?;
         let last_cleared = log.last_cleared().map_err(|e| malformed(e.to_string()))?;
         if purged > applied {
@@ -216,6 +219,7 @@ impl ShardGroup {
             };
         Ok(Arc::new(Self {
             shard,
+            epoch,
             leader_monitor: LeaderMonitor::new(&config, seed),
             config,
             generations,

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use warren_model::{NodeId, ShardId};
-use warren_storage::{Storage, StorageError};
+use warren_storage::{LogStore, Storage, StorageError};
 use warren_transport::{Frame, ReplyTo, TrafficClass, Transport};
 
 use super::config::{ChangeError, ShardOpenError, ShardsConfig};
@@ -186,6 +186,14 @@ impl Shards {
         self.inner.groups.read().get(&shard).cloned()
     }
 
+    pub(super) fn node(&self) -> NodeId {
+        self.inner.config.node
+    }
+
+    pub(super) fn log_store(&self) -> Arc<dyn LogStore> {
+        self.inner.storage.log()
+    }
+
     /// Whether the shard's group is open on this node.
     #[must_use]
     pub fn is_open(&self, shard: ShardId) -> bool {
@@ -346,6 +354,16 @@ impl Shards {
         group.stop().await;
         if let Err(error) = group.clear().await {
             tracing::error!(shard = shard.0, %error, "failed to delete the data of a removed shard replica");
+        }
+    }
+
+    /// Stops a shard's group and keeps its data. The group may be opened again.
+    pub async fn detach(&self, shard: ShardId) {
+        let lock = self.open_lock(shard);
+        let _one_at_a_time = lock.lock().await;
+        let group = self.inner.groups.write().remove(&shard);
+        if let Some(group) = group {
+            group.stop().await;
         }
     }
 

@@ -23,6 +23,8 @@
 //! several entries are packed into one append. An idle group wakes no task at all.
 
 mod config;
+mod election_status;
+mod epoch;
 mod group;
 mod handle;
 mod heartbeats;
@@ -41,6 +43,7 @@ mod status;
 mod tests;
 
 pub use config::{ChangeError, ShardOpenError, ShardsConfig};
+pub use election_status::{ElectionStatus, LogPosition};
 pub use handle::Shards;
 pub use replica::{Committed, Leadership, Replica};
 pub(crate) use replica_feed::ShardPosition;

@@ -60,7 +60,11 @@ impl ShardGroup {
                 self.shard.0
             )));
         }
+        if let Some(refusal) = self.refuse_other_epoch(&request) {
+            return reply_to.send(&refusal);
+        }
         let bound = self.generations.enforced_bound(log::group_of(self.shard));
+        let bound = bound.filter(|bound| bound.applies_in(self.epoch));
         if let Some(refusal) = bound.and_then(|bound| bound.refuse_deposed_leader(&request)) {
             return reply_to.send(&refusal);
         }

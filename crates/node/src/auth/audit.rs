@@ -231,7 +231,8 @@ impl AuditAction {
         } else if let Command::MoveShard { to, .. } = command {
             self.detail = name(to).unwrap_or(self.detail);
         } else if let Command::Ring(command) = command
-            && let RingCommand::Pin { node: Some(to), .. } = &**command
+            && let RingCommand::Pin { node: Some(to), .. }
+            | RingCommand::BeginRecovery { survivor: to, .. } = &**command
         {
             self.detail = name(to).unwrap_or(self.detail);
         }
@@ -252,7 +253,16 @@ impl AuditAction {
         match *command {
             RingCommand::Initialize(_)
             | RingCommand::DescribeNode { .. }
-            | RingCommand::MarkAbsent { .. } => None,
+            | RingCommand::MarkAbsent { .. }
+            | RingCommand::FinishRecovery { .. } => None,
+            RingCommand::BeginRecovery {
+                shard, survivor, ..
+            } => Self::new(
+                "shard.recover",
+                "",
+                &shard.0.to_string(),
+                survivor.to_string(),
+            ),
             RingCommand::SetReplicas(replicas) => set("replicas", replicas.into()),
             RingCommand::SetShardsPerNode(shards) => set("shards-per-node", shards),
             RingCommand::Grow { shards, .. } => set("shards", shards),

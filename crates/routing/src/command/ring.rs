@@ -10,8 +10,8 @@ use crate::table::digest::Digest;
 use crate::table::ring::ShardOptions;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::ring::{
-    NodeProfile, Pool, REPLICA_COUNTS, RingCommand, RingSettings, SHARDS_MAX, SHARDS_PER_NODE_MAX,
-    WEIGHT_MAX,
+    NodeProfile, Pool, REPLICA_COUNTS, RecoveryEpoch, RingCommand, RingSettings, SHARDS_MAX,
+    SHARDS_PER_NODE_MAX, ShardRecovery, WEIGHT_MAX,
 };
 use warren_model::{NodeId, QueueId, Refusal, ShardId};
 
@@ -66,6 +66,14 @@ impl Table {
                 if member.is_some_and(|member| !member.up && member.incarnation == incarnation) {
                     self.set_absent(node, true, applied);
                 }
+            }
+            RingCommand::BeginRecovery {
+                shard,
+                epoch,
+                survivor,
+            } => self.begin_recovery(shard, epoch, survivor, applied)?,
+            RingCommand::FinishRecovery { shard, epoch } => {
+                self.finish_recovery(shard, epoch, applied);
             }
         }
         if applied.changes.len() > changes {
@@ -221,6 +229,41 @@ impl Table {
         }
         self.set_shard_options(shard, Pool::Retired, None, applied);
         Ok(())
+    }
+
+    fn begin_recovery(
+        &mut self,
+        shard: ShardId,
+        epoch: RecoveryEpoch,
+        survivor: NodeId,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
+        self.check_shard_exists(shard)?;
+        self.member_name(survivor)?;
+        if self.recovery(shard).epoch.0.checked_add(1) != Some(epoch.0) {
+            return Err(Refusal::precondition_failed(format!(
+                "shard {} has been recovered in the meantime; check its state",
+                shard.0
+            )));
+        }
+        let survivor = Some(survivor);
+        self.set_recovery(shard, ShardRecovery { epoch, survivor }, applied);
+        Ok(())
+    }
+
+    /// Has no effect if another recovery has begun since that of `epoch`.
+    fn finish_recovery(&mut self, shard: ShardId, epoch: RecoveryEpoch, applied: &mut ApplyOutput) {
+        let recovery = self.recovery(shard);
+        if recovery.epoch == epoch && recovery.survivor.is_some() {
+            let survivor = None;
+            self.set_recovery(shard, ShardRecovery { epoch, survivor }, applied);
+        }
+    }
+
+    fn set_recovery(&mut self, shard: ShardId, recovery: ShardRecovery, applied: &mut ApplyOutput) {
+        let before = self.ring.recoveries.insert(shard, recovery);
+        let record = |recovery| RingRecord::Recovery(shard, recovery);
+        self.write_ring_record(before.map(record), Some(record(recovery)), applied);
     }
 
     fn pool_size(&self, pool: Pool) -> u16 {

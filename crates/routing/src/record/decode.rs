@@ -12,7 +12,7 @@ use super::{BindingKey, QueueValue, Record, RoutingRecordError, VERSION, kind};
 use crate::command::members::{NodeRecord, PlacementRecord};
 use crate::table::ring::ShardOptions;
 use crate::vhost::limits::Limits;
-use warren_model::ring::{NodeProfile, Pool, RingSettings};
+use warren_model::ring::{NodeProfile, Pool, RecoveryEpoch, RingSettings, ShardRecovery};
 
 impl<'a> Record<'a> {
     /// Decodes one record. References to other records are not checked.
@@ -86,6 +86,17 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             },
         )),
         kind::ABSENT_NODE => Record::Ring(RingRecord::Absent(NodeId(k.u64()?))),
+        kind::SHARD_RECOVERY => Record::Ring(RingRecord::Recovery(
+            ShardId(k.u16()?),
+            ShardRecovery {
+                epoch: RecoveryEpoch(v.u16()?),
+                survivor: match v.u8()? {
+                    0 => None,
+                    1 => Some(NodeId(v.u64()?)),
+                    _ => return None,
+                },
+            },
+        )),
         kind::DRAINING => Record::Draining(NodeId(k.u64()?)),
         kind::USER => Record::User(read_user(k.text()?.into_owned(), v)?),
         kind::VHOST => Record::Vhost(k.text()?.into_owned()),

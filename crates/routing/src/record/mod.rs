@@ -56,6 +56,7 @@ pub(crate) mod kind {
     pub const RING_SETTINGS: u8 = 22;
     pub const SHARD_OPTIONS: u8 = 23;
     pub const ABSENT_NODE: u8 = 24;
+    pub const SHARD_RECOVERY: u8 = 25;
     pub const HISTORY: u8 = 26;
     pub const REPLAY: u8 = 27;
     pub const LINK: u8 = 30;

@@ -3,7 +3,7 @@
 use super::encode::put_sized;
 use super::{VERSION, kind};
 use crate::table::ring::{RingState, ShardOptions};
-use warren_model::ring::{NodeProfile, RingSettings};
+use warren_model::ring::{NodeProfile, RingSettings, ShardRecovery};
 use warren_model::{NodeId, ShardId};
 
 /// One input of shard placement.
@@ -12,6 +12,7 @@ pub(crate) enum RingRecord {
     Settings(RingSettings),
     Options(ShardId, ShardOptions),
     Absent(NodeId),
+    Recovery(ShardId, ShardRecovery),
 }
 
 impl RingRecord {
@@ -36,6 +37,12 @@ impl RingRecord {
                 [&[kind::SHARD_OPTIONS][..], &shard.0.to_be_bytes()].concat()
             }
             Self::Absent(node) => [&[kind::ABSENT_NODE][..], &node.0.to_be_bytes()].concat(),
+            Self::Recovery(shard, ShardRecovery { epoch, survivor }) => {
+                value.extend_from_slice(&epoch.0.to_be_bytes());
+                value.push(survivor.is_some().into());
+                value.extend(survivor.iter().flat_map(|node| node.0.to_be_bytes()));
+                [&[kind::SHARD_RECOVERY][..], &shard.0.to_be_bytes()].concat()
+            }
         };
         (key, value)
     }
@@ -68,6 +75,17 @@ impl RingRecord {
                     ("pinned_to", options.pinned_to.unwrap_or_default()),
                 ],
             ),
+            Self::Recovery(shard, ShardRecovery { epoch, survivor }) => (
+                "shard_recovery",
+                vec![
+                    ("shard", shard.0.to_string()),
+                    ("epoch", epoch.0.to_string()),
+                    (
+                        "survivor",
+                        survivor.map_or_else(String::new, |node| node.to_string()),
+                    ),
+                ],
+            ),
         }
     }
 }
@@ -81,9 +99,9 @@ impl RingState {
         let options = options.map(|(shard, options)| RingRecord::Options(*shard, options.clone()));
         let all = profiles.chain(self.settings.map(RingRecord::Settings));
         let absent = self.absent.iter().copied().map(RingRecord::Absent);
-        all.chain(options)
-            .chain(absent)
-            .map(|record| record.encode())
+        let recoveries = self.recoveries.iter();
+        let recoveries = recoveries.map(|(shard, last)| RingRecord::Recovery(*shard, *last));
+        (all.chain(options).chain(absent).chain(recoveries)).map(|record| record.encode())
     }
 
     /// Adds a stored record. Returns whether it is a duplicate.
@@ -93,6 +111,7 @@ impl RingState {
             RingRecord::Settings(settings) => self.settings.replace(settings).is_some(),
             RingRecord::Options(shard, options) => self.options.insert(shard, options).is_some(),
             RingRecord::Absent(node) => !self.absent.insert(node),
+            RingRecord::Recovery(shard, last) => self.recoveries.insert(shard, last).is_some(),
         }
     }
 }

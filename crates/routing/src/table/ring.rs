@@ -8,7 +8,7 @@ use crate::command::members::NodeRecord;
 use crate::table::Table;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::command::{DeclareQueue, QueueLocation};
-use warren_model::ring::{DEFAULT_REPLICAS, NodeProfile, Pool, RingSettings};
+use warren_model::ring::{DEFAULT_REPLICAS, NodeProfile, Pool, RingSettings, ShardRecovery};
 use warren_model::{NodeId, ShardId};
 
 #[derive(Clone, Debug, Default)]
@@ -19,6 +19,8 @@ pub(crate) struct RingState {
     pub options: BTreeMap<ShardId, ShardOptions>,
     /// The members that have been down for too long to count as replicas.
     pub absent: BTreeSet<NodeId>,
+    /// Only shards that have been recovered.
+    pub recoveries: BTreeMap<ShardId, ShardRecovery>,
     /// The number of queues in each shard. Derived from the queue records.
     queue_counts: BTreeMap<ShardId, u32>,
 }
@@ -76,6 +78,20 @@ impl Table {
     /// Returns whether an operator has taken the shard out of use.
     pub fn is_retired(&self, shard: ShardId) -> bool {
         self.pool_of(shard) == Pool::Retired
+    }
+
+    /// Returns a shard's latest recovery. Its epoch is 0 if the shard was never recovered.
+    pub fn recovery(&self, shard: ShardId) -> ShardRecovery {
+        self.ring
+            .recoveries
+            .get(&shard)
+            .copied()
+            .unwrap_or_default()
+    }
+
+    /// Returns the shards that have been recovered, each with its latest recovery.
+    pub fn recoveries(&self) -> impl Iterator<Item = (ShardId, ShardRecovery)> + '_ {
+        (self.ring.recoveries.iter()).map(|(shard, recovery)| (*shard, *recovery))
     }
 
     /// Returns the shards that are not retired, in ascending order.

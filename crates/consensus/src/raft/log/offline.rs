@@ -1,4 +1,5 @@
-//! Reads and rewrites the log of a stopped node, for [`crate::offline`]. Reads block on the disk.
+//! Reads and rewrites the log of a group that is not running, for [`crate::offline`] and for
+//! recovery epochs. Reads block on the disk.
 
 use std::io;
 use std::sync::Arc;
@@ -6,10 +7,11 @@ use std::time::Duration;
 
 use openraft::entry::RaftEntry;
 use warren_model::NodeId;
+use warren_model::ring::RecoveryEpoch;
 use warren_storage::{LogEntry, LogStore};
 
 use super::RaftLog;
-use super::records::{CLEARED, PURGED, VOTE};
+use super::records::{CLEARED, LAST_CLEARED, PURGED, VOTE};
 use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::{LogIdRecord, Malformed, VoteRecord, decode_entry, encode_entry};
 use crate::raft::heartbeat_ack::HeartbeatAcker;
@@ -53,10 +55,30 @@ impl RaftLog {
         &self,
         delete_state: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
+        let through = self.begin_discarding().await?;
+        delete_state()?;
+        self.finish_clearing(through).await
+    }
+
+    /// Like [`Self::begin_clearing`], but reads no entry and does not remember the last one.
+    pub(crate) async fn begin_discarding(&self) -> io::Result<u64> {
         let bounds = self.store.bounds(self.group).map_err(io::Error::other)?;
         self.put_number(CLEARED, Some(bounds.last)).await?;
-        delete_state()?;
-        self.finish_clearing(bounds.last).await
+        Ok(bounds.last)
+    }
+
+    /// Makes an empty log behave as if it had held `id`, and had voted in its term.
+    pub(crate) async fn skip_to(&self, id: LogId) -> io::Result<()> {
+        self.put(LAST_CLEARED, &LogIdRecord::from(id)).await?;
+        let leader = id.committed_leader_id();
+        let vote = Vote::new(leader.term, leader.node_id);
+        self.put(VOTE, &VoteRecord::from(vote)).await
+    }
+
+    /// Returns the recovery epoch of the stored vote.
+    pub(crate) fn epoch(&self) -> io::Result<RecoveryEpoch> {
+        let term = self.vote()?.map_or(0, |vote| vote.leader_id.term);
+        Ok(RecoveryEpoch::of_term(term))
     }
 
     /// Makes the log continue after `applied`, if it ends before it. Returns its last log id.

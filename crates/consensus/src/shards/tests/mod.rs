@@ -5,6 +5,7 @@ mod catch_up;
 mod changes;
 mod cluster;
 mod disks;
+mod epochs;
 mod failover;
 mod faults;
 mod idle;
