@@ -96,6 +96,7 @@ export type Diagnosis = { findings: Finding[]; partial: boolean };
 
 export type Placement = {
   shard: number;
+  state?: string;
   leader: string | null;
   replicas: string[] | null;
   pinned_to?: string | null;

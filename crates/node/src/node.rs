@@ -10,6 +10,7 @@
 
 mod first_start;
 mod lifecycle;
+pub(crate) mod lost_shards;
 mod readiness;
 mod start;
 mod wiring;

@@ -135,7 +135,7 @@ impl PlacementView {
         // overwrite committed entries on the learners.
         let has_voting_peer =
             |report: &QuorumReport| report.voters == 2 || report.voters == 1 && peer_routes;
-        if peer_routes && self.critical_shards(reports).is_empty() {
+        if peer_routes && self.are_all_shards_safe(reports) {
             Dependence::None
         } else if all_reports().next().is_some() && all_reports().all(has_voting_peer) {
             Dependence::Permanent

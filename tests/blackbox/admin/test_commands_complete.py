@@ -84,7 +84,7 @@ CASES = {
     "doctor": Case(code=UNAVAILABLE), "cluster prepare-join": Case("node9 --address 127.0.0.1:9"),
     "ring show": Case(), "ring plan": Case(), "ring rebalance": Case(),
     "ring pin": Case("0 nobody", **NONE), "ring unpin": Case("0"), "ring set": Case("replicas 3 --yes"),
-    "ring retire": Case("0 --yes", **NONE),
+    "ring retire": Case("0 --yes", **NONE), "ring recover": Case("0 --yes", **NONE),
     "routing digest": Case(code=UNAVAILABLE), "routing diff": Case(code=UNAVAILABLE), "routing explain": Case("amq.topic k"),
     "exchange list": Case(), "exchange show": Case("amq.topic"), "exchange declare": Case(f"e {IN}"), "exchange delete": Case(f"gone --yes {IN}", first=(EXCHANGE,)),
     "queue list": Case(), "queue show": Case(f"q {IN}"), "queue declare": Case(f"q2 {IN}"), "queue delete": Case(f"gone --yes {IN}", first=(QUEUE,)),

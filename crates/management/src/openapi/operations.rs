@@ -442,6 +442,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
     set("/api/ring/pins/{shard}", Administrator, "Pin a shard's leader to a node until it is unpinned", "NewLeader"),
     delete("/api/ring/pins/{shard}", Administrator, "Unpin a shard's leader"),
     delete("/api/ring/shards/{shard}", Administrator, "Replace a shard that has lost its replicas, and delete its queues"),
+    get("/api/ring/shards/{shard}/recovery", Administrator, "Describe how a lost shard would be recovered, and what that may lose", One("ShardRecovery")),
+    post("/api/ring/shards/{shard}/recovery", Administrator, "Restart a lost shard from its most up-to-date replica", None, One("ShardRecovery")),
     get("/api/routing/digest", User, "Get the routing table's digest and applied index", One("Digest")),
     get("/api/routing/diff", Monitor, "Compare the routing tables of all nodes", One("Diff")),
     get("/api/routing/explain", User, "Explain how a message would be routed", One("Explanation")),

@@ -362,6 +362,10 @@ fn response_schemas() -> Map<String, Value> {
         ("Findings", "findings:a partial:b"),
         ("Plan", "epoch:n moves:a"),
         (
+            "ShardRecovery",
+            "shard:n survivor:s last_index:n complete:b queues:n lost_voters:a superseded:a",
+        ),
+        (
             "WhatIf",
             "node:s event:s leaders:a cluster_has_majority:b queues_lost:n connections_lost:n",
         ),

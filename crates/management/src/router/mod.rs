@@ -12,8 +12,8 @@ mod links;
 mod samples;
 
 use crate::api::cluster::{
-    connections, diff, feature_flags, log, log_level, membership, nodes, overview, replicas, ring,
-    ring_settings, status, totals, watermarks,
+    connections, diff, feature_flags, log, log_level, lost_shards, membership, nodes, overview,
+    replicas, ring, ring_settings, status, totals, watermarks,
 };
 use crate::api::definitions::{export, import};
 use crate::api::health::{checks, quorum};
@@ -560,7 +560,11 @@ fn metadata_routes() -> Router<Arc<Node>> {
                 .merge(delete(permissions::delete)),
         )
         .route("/api/rebalance/queues", post(replicas::rebalance))
-        .route("/api/ring/shards/{shard}", delete(ring_settings::retire))
+        .route("/api/ring/shards/{shard}", delete(lost_shards::retire))
+        .route(
+            "/api/ring/shards/{shard}/recovery",
+            get(lost_shards::plan_recovery).merge(post(lost_shards::recover)),
+        )
         .route("/api/ring/settings/{name}", put(ring_settings::set))
         .route(
             "/api/ring/pins/{shard}",

@@ -18,8 +18,10 @@ export function shardsCard(view, ring, node) {
   const up = new Set(ring.members.filter(({ up }) => up).map(({ name }) => name));
   const moving = new Set(ring.moves.map(({ shard }) => shard));
   const conditions = ["unavailable", "degraded", "moving", "running"];
-  const rank = (/** @type {Placement} */ { shard, leader, replicas }) =>
-    [!leader, replicas?.some((name) => !up.has(name)), moving.has(shard), true].indexOf(true);
+  const isDegraded = (/** @type {Placement} */ placement) =>
+    placement.state === "degraded" || placement.replicas?.some((name) => !up.has(name));
+  const rank = (/** @type {Placement} */ placement) =>
+    [!placement.leader, isDegraded(placement), moving.has(placement.shard), true].indexOf(true);
   const rows = effectivePlacements(ring)
     .filter(({ replicas }) => !node || replicas?.includes(node))
     .sort((a, b) => rank(a) - rank(b));

@@ -287,6 +287,9 @@ pub(crate) async fn execute_request(
             let visit = move |table: &Table| table_diff::describe(table, &hashes);
             serde_json::to_vec(&admin.scan_table(visit).await?).ok()
         }
+        AdminRequest::Replicas { shard } => {
+            serde_json::to_vec(&admin.placement.local_report(shard.map(ShardId))).ok()
+        }
         AdminRequest::QuorumWithout { node: gone } => {
             serde_json::to_vec(&admin.placement.local_quorum_report(NodeId(gone))).ok()
         }

@@ -8,7 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
-use warren_model::NodeId;
+use warren_model::{NodeId, ShardId};
 use warren_queue::stream::StreamBatch;
 use warren_session::HostReply;
 
@@ -33,6 +33,9 @@ pub(crate) enum InboxMessage {
     /// A shard has a leader that waits for consumers to reattach. The session drops the guard once
     /// it has reattached them.
     LeaderAnnounced(Arc<ReattachGuard>),
+    /// A shard continues from one replica, and may have lost entries. End the session if it has
+    /// used the shard.
+    ShardRecovered(ShardId),
     /// An alarm was raised with this reason, or all alarms were cleared (`None`).
     Alarm(Option<String>),
     /// Close the connection with code 320 and this reason.

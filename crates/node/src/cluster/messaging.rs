@@ -16,6 +16,10 @@ use warren_transport::TrafficClass;
 /// Close reason for connections that belong to an ended incarnation.
 pub(crate) const CUT_OFF_REASON: &str = "the node was cut off from the cluster; reconnect";
 
+/// Close reason for connections that used a shard before its recovery.
+pub(crate) const RECOVERED_REASON: &str =
+    "a queue that this connection used was recovered from a single replica; reconnect";
+
 /// The target worker's node is currently unreachable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Unreachable;

@@ -118,6 +118,12 @@ pub(crate) enum AdminRequest {
     DescribeRecords {
         hashes: BTreeSet<u64>,
     },
+    /// The state of the node's replica of one shard, or of all its replicas. Sent only to nodes that
+    /// support feature level 9.
+    Replicas {
+        #[serde(default)]
+        shard: Option<u16>,
+    },
     /// Which Raft groups would keep a quorum without the given node.
     #[serde(rename = "without")]
     QuorumWithout {

@@ -167,6 +167,7 @@ impl Node {
             unreachable!("metadata group opened twice");
         }
         node.follow_event_bindings();
+        node.follow_recoveries();
         let handles = Arc::new(node.worker_handles());
         for ((index, inbox), thread) in (0..).zip(inboxes).zip(threads.runtimes()) {
             let (worker, node) = (Worker::run(handles.clone(), index, inbox), node.clone());

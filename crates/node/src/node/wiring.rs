@@ -65,6 +65,7 @@ impl MetadataHooks for NodeCallbacks {
                 TableEvent::MembersChanged { .. } => members_changed = true,
                 TableEvent::LimitsChanged => node.access.usage.notify_changed(),
                 TableEvent::ShardMoved { .. } | TableEvent::ShardsPlaced => {
+                    node.follow_recoveries();
                     node.placement.inbox.wake()
                 }
                 TableEvent::QueueCreated { id, place } => {
@@ -142,6 +143,7 @@ impl MetadataHooks for NodeCallbacks {
                 });
             }
             node.follow_event_bindings();
+            node.follow_recoveries();
             node.access.usage.notify_changed();
             node.streams().table_replaced();
             node.publish.histories.replay_needed.notify_one();

@@ -56,6 +56,10 @@ impl OpenFailures {
         self.0.lock().remove(&shard);
     }
 
+    pub(super) fn shards(&self) -> Vec<ShardId> {
+        self.0.lock().keys().copied().collect()
+    }
+
     fn first_with(&self, corrupt_attempts_min: u32) -> Option<String> {
         let failures = self.0.lock();
         let found = (failures.values()).find(|last| last.corrupt_attempts >= corrupt_attempts_min);

@@ -1,8 +1,9 @@
 //! Shard placement: moves replicas and leadership to where the placement ring wants them.
 //!
 //! The [`planner`] records where shards should be. The [`placer`] opens, closes and hands over Raft
-//! groups, and receives requests from peers through its inbox ([`placer_inbox`]). The other modules
-//! report replication progress and whether a node can be stopped safely.
+//! groups, and receives requests from peers through its inbox ([`placer_inbox`]). [`status`] is
+//! the model of each shard's actual replicas, from which other modules report quorums and whether a
+//! node can be stopped safely.
 
 mod absence;
 pub(crate) mod hand_over;
@@ -14,6 +15,8 @@ pub(crate) mod placer_inbox;
 pub(crate) mod planner;
 pub(crate) mod quorum_critical;
 pub(crate) mod quorum_log;
+mod recoveries;
+pub(crate) mod status;
 
 use crate::cluster::Cluster;
 use crate::health::Health;

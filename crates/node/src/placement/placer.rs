@@ -11,7 +11,8 @@
 //!
 //! Invariants:
 //! - A shard is bootstrapped once, by the nodes of its first placement.
-//! - A replica is deleted only after the shard leader confirms its removal, or the shard is retired.
+//! - A replica is deleted only after the shard leader confirms its removal, or the shard is retired
+//!   or [recovered](super::recoveries) from another replica.
 //! - A node runs one membership change at a time, which paces replica moves.
 
 use crate::cluster::directory::assignment::preferred_leader;
@@ -20,6 +21,7 @@ use crate::cluster::wire::{LastLogIndex, NodeMessage};
 use crate::placement::PlacementView;
 use crate::placement::hand_over;
 use crate::placement::planner::Planner;
+use crate::placement::recoveries::Recoveries;
 use crate::worker::store::state_keys;
 use crate::worker::{ShardMessage, open_replica};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use warren_consensus::{ChangeError, RollbackStatus, ShardStatus};
+use warren_consensus::{ChangeError, ReplicaStatus, RollbackStatus, ShardStatus};
 use warren_model::{NodeId, ShardId, mutant};
 
 /// How often the placer runs when it is not woken.
@@ -48,6 +50,7 @@ const EVACUATION_BACKOFF: Duration = Duration::from_secs(10);
 pub(crate) struct Placer {
     placement: Arc<PlacementView>,
     planner: Planner,
+    recoveries: Recoveries,
     /// Unopened shards with data from before this start. Even a replica that is now placed
     /// elsewhere may still be needed, so it is deleted only when the shard leader confirms its
     /// removal.
@@ -80,6 +83,7 @@ impl Placer {
     pub(crate) async fn run(placement: Arc<PlacementView>) {
         let mut placer = Self {
             planner: Planner::new(placement.cluster.clone()),
+            recoveries: Recoveries::new(placement.clone()),
             placement,
             left_over: None,
             scanned: 0,
@@ -103,6 +107,9 @@ impl Placer {
         let (mut to_open, mut to_close) = (Vec::new(), Vec::new());
         let shards = self.placement.cluster.metadata().table().read().cluster();
         let shards = shards.map_or(0, |(_, shards)| shards);
+        for detached in self.recoveries.advance().await {
+            self.left_over.get_or_insert_default().insert(detached);
+        }
         let left_over = self.left_over(shards);
         let removals = self.placement.inbox.take_removals();
         {
@@ -111,6 +118,9 @@ impl Placer {
                 let placed = table.placement(shard);
                 // A left-over replica of a retired shard is opened too, because closing deletes it.
                 if placed.is_none() && !table.is_retired(shard) {
+                    continue;
+                }
+                if self.recoveries.is_held(&table, shard) {
                     continue;
                 }
                 let is_open = self.placement.shards.is_open(shard);
@@ -478,16 +488,17 @@ fn membership_matches(status: &ShardStatus, placed: &[NodeId]) -> bool {
     !status.changing && status.learners.is_empty() && voters == placed
 }
 
+/// Returns whether a replica has recently acknowledged its leader.
+pub(crate) fn is_responding(replica: &ReplicaStatus) -> bool {
+    (replica.acked_ago).is_some_and(|ago| ago <= CAUGHT_UP_ACK_AGE_MAX)
+}
+
 pub(crate) fn has_caught_up(status: &ShardStatus, node: NodeId) -> bool {
     let matched = status
         .replicas
         .iter()
         .find(|replica| replica.node == node)
-        .filter(|replica| {
-            replica
-                .acked_ago
-                .is_some_and(|ago| ago <= CAUGHT_UP_ACK_AGE_MAX)
-        })
+        .filter(|replica| is_responding(replica))
         .and_then(|replica| replica.matched);
     let near = status
         .last_log

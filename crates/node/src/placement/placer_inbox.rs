@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use warren_consensus::LogPosition;
 use warren_model::{NodeId, ShardId};
 
 /// Leadership is handed over only to a node that requested it within this time.
@@ -26,6 +27,8 @@ pub(crate) struct PlacerInbox {
     /// storage.
     pub(crate) unopened: Mutex<Option<usize>>,
     pub(super) open_failures: OpenFailures,
+    /// The replicas that a recovery has detached, each with the end of its log.
+    pub(super) superseded: Mutex<BTreeMap<ShardId, Option<LogPosition>>>,
 }
 
 impl PlacerInbox {

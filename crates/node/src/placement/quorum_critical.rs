@@ -8,24 +8,16 @@
 //! - A majority of the metadata group's voters can route without the node. Routing implies that
 //!   they have applied all entries.
 //!
-//! A node that does not respond, or whose release does not support the request, counts as not
-//! ready.
+//! A node that does not respond counts as not ready. The answers come from the
+//! [status model](super::status). [`QuorumReport`] is the part of it that older releases exchange,
+//! and that a node with rolled-back data asks for, because its own routing table is stale.
 
-use crate::cluster::rpc::{AdminRequest, NodeResponses};
+use crate::cluster::rpc::NodeResponses;
 use crate::placement::PlacementView;
-use crate::placement::placer::has_caught_up;
+use crate::placement::status::survey::ShardSurvey;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::time::Duration;
-use tokio::time::Instant;
-use warren_consensus::{ReplicaStatus, ShardStatus};
 use warren_model::{NodeId, ShardId};
-use warren_transport::Transport;
-
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait before reporting a shard as leaderless. An election takes less.
-const LEADER_WAIT: Duration = Duration::from_millis(700);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One node's report on whether the cluster can do without a given node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +37,16 @@ pub(crate) struct QuorumReport {
     pub(crate) voters: usize,
 }
 
+impl QuorumReport {
+    pub(crate) fn leads(&self, shard: ShardId) -> bool {
+        self.led_shards.contains(&shard.0)
+    }
+
+    pub(crate) fn is_safe(&self, shard: ShardId) -> bool {
+        self.safe_shards.contains(&shard.0)
+    }
+}
+
 /// The shards that would be unavailable without a given node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CriticalShards {
@@ -55,7 +57,22 @@ pub struct CriticalShards {
 }
 
 impl CriticalShards {
-    pub(crate) fn is_empty(&self) -> bool {
+    fn without(node: NodeId, survey: &ShardSurvey) -> Self {
+        let placed = survey
+            .shards
+            .iter()
+            .filter(|shard| !shard.placed.is_empty());
+        let mut critical = Self::default();
+        for shard in placed.filter(|shard| !shard.has_quorum_without(node)) {
+            match shard.state.is_available() {
+                true => critical.losing_quorum.insert(shard.id),
+                false => critical.without_leader.insert(shard.id),
+            };
+        }
+        critical
+    }
+
+    fn is_empty(&self) -> bool {
         self.losing_quorum.is_empty() && self.without_leader.is_empty()
     }
 }
@@ -72,137 +89,85 @@ impl PlacementView {
                 return false;
             }
         }
-        let me = self.cluster.id();
-        let reports = self.collect_quorum_reports(me).await;
-        let critical = self.critical_shards(&reports);
+        let (me, survey) = (self.cluster.id(), self.survey().await);
         let members = self.cluster.metadata().status().members;
         let voters = members.iter().filter(|member| member.voter);
-        let routing = voters.clone().filter(|voter| {
-            let report = reports.get(voter.node).filter(|_| voter.node != me);
-            report.is_some_and(|report| report.may_route)
-        });
-        critical.is_empty() && routing.count() > voters.count() / 2
+        let routing = (voters.clone())
+            .filter(|voter| voter.node != me && survey.routing.contains(&voter.node));
+        CriticalShards::without(me, &survey).is_empty() && routing.count() > voters.count() / 2
     }
 
-    /// Returns the shards that depend on `node`, according to their leaders. Waits briefly for
-    /// shards whose leadership is changing.
+    /// Returns the shards that have no up-to-date majority without `node`. Waits briefly for shards
+    /// whose leadership is changing.
     pub async fn shards_depending_on(&self, node: NodeId) -> CriticalShards {
-        let until = Instant::now() + LEADER_WAIT;
-        loop {
-            let reports = self.collect_quorum_reports(node).await;
-            let found = self.critical_shards(&reports);
-            // Do not retry for an unresponsive node, which has already used up its timeout.
-            let is_final = found.without_leader.is_empty() || !reports.unresponsive.is_empty();
-            if is_final || Instant::now() >= until {
-                return found;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        CriticalShards::without(node, &self.survey_after_elections().await)
     }
 
-    /// Collects every node's report on whether the cluster can do without `gone`.
-    async fn collect_quorum_reports(&self, gone: NodeId) -> NodeResponses<QuorumReport> {
-        let until = Instant::now() + RESPONSE_TIMEOUT;
-        let request = &AdminRequest::QuorumWithout { node: gone.0 };
-        self.cluster
-            .request_all(|node| async move {
-                self.cluster
-                    .admin_request::<QuorumReport>(node, request, until)
-                    .await
-            })
-            .await
-    }
-
-    pub(crate) fn critical_shards(&self, reports: &NodeResponses<QuorumReport>) -> CriticalShards {
-        let union_of = |field: fn(&QuorumReport) -> &BTreeSet<u16>| -> BTreeSet<u16> {
-            let responses = reports.responses.iter();
-            responses.flat_map(|(_, s)| field(s)).copied().collect()
-        };
-        let (safe, led) = (union_of(|s| &s.safe_shards), union_of(|s| &s.led_shards));
+    /// Returns whether some report vouches for each placed shard.
+    pub(crate) fn are_all_shards_safe(&self, reports: &NodeResponses<QuorumReport>) -> bool {
         let table = self.cluster.metadata().table().read();
-        let all = table.cluster().map_or(0, |(_, shards)| shards);
-        let placed = (0..all).filter(|s| table.placement(ShardId(*s)).is_some());
-        let (losing_quorum, without_leader) = placed
-            .filter(|shard| !safe.contains(shard))
-            .map(ShardId)
-            .partition(|shard| led.contains(&shard.0));
-        CriticalShards {
-            losing_quorum,
-            without_leader,
-        }
+        let is_safe = |shard| (reports.responses.iter()).any(|(_, report)| report.is_safe(shard));
+        let mut placed = (table.active_shards()).filter(|shard| table.placement(*shard).is_some());
+        placed.all(is_safe)
     }
 
     /// Returns this node's report on whether the cluster can do without `gone`.
     pub(crate) fn local_quorum_report(&self, gone: NodeId) -> QuorumReport {
-        let links = self
-            .cluster
-            .transport()
-            .map_or_else(Vec::new, Transport::links);
-        // An acknowledgement from before the current link may be that of an earlier process, and
-        // the replica may have failed to open since.
-        let has_acked_on_link = |replica: &ReplicaStatus| {
-            let link = links.iter().find(|link| link.hello.node == replica.node);
-            (link.zip(replica.acked_ago)).is_some_and(|(link, ago)| ago <= link.since.elapsed())
-        };
-        let led = self.cluster.leaders().led_by(self.cluster.id()).into_iter();
-        let led = led.map(|(shard, _)| shard);
-        let led: Vec<ShardId> = led
-            .filter(|shard| self.shards.is_sole_leader(*shard))
-            .collect();
-        let keeps_quorum = |shard: &&ShardId| {
-            let status = self.shards.status(**shard);
-            status.is_some_and(|status| {
-                let is_reachable = |node: NodeId| {
-                    let mut replicas = status.replicas.iter();
-                    node == self.cluster.id()
-                        || replicas
-                            .any(|replica| replica.node == node && has_acked_on_link(replica))
-                };
-                has_quorum_without(&status, self.cluster.id(), gone, is_reachable)
-            })
-        };
+        let report = self.local_report(None);
+        let replicas = report.replicas.iter();
+        let led = replicas.filter(|(_, replica)| {
+            replica
+                .leading
+                .as_ref()
+                .is_some_and(|leader| leader.has_lease)
+        });
+        let safe = led
+            .clone()
+            .filter(|(_, replica)| replica.has_quorum_without(gone));
         let members = self.cluster.metadata().status().members.into_iter();
         QuorumReport {
-            safe_shards: led
-                .iter()
-                .filter(keeps_quorum)
-                .map(|shard| shard.0)
-                .collect(),
-            led_shards: led.iter().map(|shard| shard.0).collect(),
-            may_route: self.cluster.metadata().may_route() && !self.cluster.local.is_stopping(),
+            safe_shards: safe.map(|(shard, _)| *shard).collect(),
+            led_shards: led.map(|(shard, _)| *shard).collect(),
+            may_route: report.may_route,
             voters: members.filter(|member| member.voter).count(),
         }
     }
 }
 
-/// Returns whether, according to its leader's status, a shard has a reachable and up-to-date
-/// majority without `gone`.
-fn has_quorum_without(
-    status: &ShardStatus,
-    leader: NodeId,
-    gone: NodeId,
-    is_reachable: impl Fn(NodeId) -> bool,
-) -> bool {
-    let counts = |node: &&NodeId| {
-        **node != gone
-            && is_reachable(**node)
-            && (**node == leader || has_caught_up(status, **node))
-    };
-    let mut sets = status.voter_sets.iter();
-    sets.all(|set| set.iter().filter(counts).count() > set.len() / 2)
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::placement::status::report::{LeaderReport, ReplicaReport};
+    use std::time::Duration;
+    use warren_consensus::{ReplicaStatus, ShardStatus};
+
+    fn has_quorum_without(
+        status: &ShardStatus,
+        leader: NodeId,
+        gone: NodeId,
+        is_reachable: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let numbers = |set: &Vec<NodeId>| set.iter().map(|node| node.0).collect();
+        let leading = LeaderReport::new(status, leader, true, |replica| is_reachable(replica.node));
+        let report = ReplicaReport {
+            voter_sets: status.voter_sets.iter().map(numbers).collect(),
+            leading: Some(leading),
+            ..ReplicaReport::default()
+        };
+        report.has_quorum_without(gone)
+    }
 
     /// Builds the status of a shard led by node 1, given the match index of each other replica.
     pub(crate) fn status(last_log: u64, matched: &[(u64, Option<u64>)]) -> ShardStatus {
-        let replicas = matched.iter().map(|(node, matched)| ReplicaStatus {
-            node: NodeId(*node),
-            matched: *matched,
-            acked_ago: Some(Duration::ZERO),
-        });
+        let own = [(1, Some(last_log))];
+        let replicas = matched
+            .iter()
+            .chain(&own)
+            .map(|(node, matched)| ReplicaStatus {
+                node: NodeId(*node),
+                matched: *matched,
+                acked_ago: Some(Duration::ZERO),
+            });
         let voters: Vec<NodeId> = (1..=matched.len() as u64 + 1).map(NodeId).collect();
         ShardStatus {
             shard: ShardId(0),

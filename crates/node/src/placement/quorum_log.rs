@@ -1,21 +1,25 @@
 //! Logs when the cluster or its shards lose and regain their quorum, as seen from this node.
 //!
-//! Raft reports nothing while it waits for a majority, so this task compares the voters with the
-//! peer links. It logs a state once it has seen it in two checks in a row, which hides elections
-//! and reconnects.
+//! Raft reports nothing while it waits for a majority, so this task watches the peer links and
+//! consults the [status model](super::status). It logs a state once it has seen it in two checks in
+//! a row, which hides elections and reconnects.
 //!
-//! Cost: one check per second. Shards are examined only while a node is unreachable, and queues are
-//! counted only when a line is logged.
+//! Cost: one local check per second. Peers are asked only while that check finds a symptom or a
+//! shard lacks its quorum, and queues are counted only when a line is logged.
 
 use crate::placement::PlacementView;
+use crate::placement::status::shard::{ShardHealth, ShardState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_model::ShardId;
 use warren_model::command::QueueLocation;
-use warren_model::{NodeId, ShardId};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// While the symptoms stay the same, peers are asked in this many checks in a row, and from then on
+/// in one of this many.
+const SURVEY_PERIOD: u64 = 5;
 /// The time that a starting node has to link to its peers.
 const STARTUP_GRACE: Duration = Duration::from_secs(3);
 /// Number of queues read per acquisition of the routing table lock.
@@ -31,6 +35,17 @@ struct Outage {
     is_total: bool,
     /// The shards that lack a majority. Empty if the outage is total.
     shards: BTreeSet<ShardId>,
+    /// Those of them whose voters are gone for good.
+    lost: BTreeSet<ShardId>,
+}
+
+/// The signs of an outage that this node sees without asking its peers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Symptoms {
+    nodes_down: BTreeSet<String>,
+    is_total: bool,
+    /// The shards whose announced leader is unlinked, or is this node without a lease.
+    suspects: BTreeSet<ShardId>,
 }
 
 impl Outage {
@@ -44,8 +59,18 @@ pub(crate) async fn log_quorum_changes(placement: Arc<PlacementView>) {
     tokio::time::sleep(STARTUP_GRACE).await;
     let (mut logged, mut previous) = (Outage::default(), Outage::default());
     let mut lost_at = Instant::now();
+    let (mut symptoms, mut unchanged_checks) = (Symptoms::default(), 0_u64);
     while !placement.cluster.local.is_stopping() {
-        let current = placement.outage();
+        let before = std::mem::replace(&mut symptoms, placement.symptoms());
+        unchanged_checks = match before == symptoms && previous == logged {
+            true => unchanged_checks + 1,
+            false => 0,
+        };
+        let is_due = unchanged_checks < SURVEY_PERIOD || unchanged_checks % SURVEY_PERIOD == 0;
+        let current = match is_due {
+            true => placement.outage(&symptoms, &logged).await,
+            false => previous.clone(),
+        };
         if current == previous && current != logged {
             if !logged.lacks_quorum() {
                 lost_at = Instant::now() - CHECK_INTERVAL;
@@ -70,7 +95,15 @@ async fn log_change(placement: &PlacementView, before: &Outage, now: &Outage, la
             "cluster lost quorum: this node cannot reach a majority, so all queues are unavailable through it; start the nodes that are down, or repair the network to them"
         );
     }
-    let recovered = &before.shards - &now.shards;
+    let mut recovered = &before.shards - &now.shards;
+    recovered.retain(|shard| {
+        !placement
+            .cluster
+            .metadata()
+            .table()
+            .read()
+            .is_retired(*shard)
+    });
     if before.is_total {
         let queues = all_queues.saturating_sub(placement.count_queues(&now.shards).await);
         tracing::info!(
@@ -91,14 +124,25 @@ async fn log_change(placement: &PlacementView, before: &Outage, now: &Outage, la
             "shards regained quorum"
         );
     }
-    if !now.shards.is_empty() {
-        let (shards, queues) = (list(&now.shards), placement.count_queues(&now.shards).await);
-        tracing::warn!(
-            nodes_down,
+    if !now.lost.is_empty() {
+        let (shards, queues) = (list(&now.lost), placement.count_queues(&now.lost).await);
+        tracing::error!(
             shards,
             queues,
-            "shards lost quorum: their queues are unavailable; start the nodes that are down, or repair the network to them"
+            "shards lost a majority of their replicas for good: their queues stay unavailable; run `warrenctl doctor` for the remedy"
         );
+    }
+    if !now.shards.is_empty() {
+        let waiting = &now.shards - &now.lost;
+        if !waiting.is_empty() {
+            let (shards, queues) = (list(&waiting), placement.count_queues(&waiting).await);
+            tracing::warn!(
+                nodes_down,
+                shards,
+                queues,
+                "shards lost quorum: their queues are unavailable; start the nodes that are down, or repair the network to them"
+            );
+        }
     } else if now.nodes_down.is_empty() {
         tracing::info!(nodes_back, "all nodes are reachable");
     } else {
@@ -123,42 +167,55 @@ fn list(shards: &BTreeSet<ShardId>) -> String {
 }
 
 impl PlacementView {
-    fn outage(&self) -> Outage {
+    fn symptoms(&self) -> Symptoms {
         let members = self.cluster.metadata().status().members;
         let down = members.iter().filter(|member| !member.linked);
-        let mut outage = Outage {
-            nodes_down: down.map(|member| member.name.clone()).collect(),
-            ..Outage::default()
-        };
-        if outage.nodes_down.is_empty() {
-            return outage;
-        }
-        let is_linked = |node: &&NodeId| members.iter().any(|m| m.node == **node && m.linked);
-        let lacks_majority = |voters: &[NodeId]| {
-            !voters.is_empty() && 2 * voters.iter().filter(is_linked).count() <= voters.len()
-        };
         let voters = members.iter().filter(|member| member.voter);
-        outage.is_total = lacks_majority(&voters.map(|member| member.node).collect::<Vec<_>>());
-        if !outage.is_total {
-            let cluster = self.cluster.metadata().table().read().cluster();
-            let shards = (0..cluster.map_or(0, |(_, shards)| shards)).map(ShardId);
-            outage.shards = shards
-                .filter(|shard| lacks_majority(&self.voters_of(*shard)))
-                .collect();
+        let linked_voters = voters.clone().filter(|voter| voter.linked).count();
+        let (me, linked) = (self.cluster.id(), self.cluster.linked_peers());
+        let is_suspect = |shard: &ShardId| match self.cluster.leaders().get(*shard) {
+            Some(leader) if leader.node == me => !self.shards.is_sole_leader(*shard),
+            Some(leader) => !linked.contains(&leader.node),
+            None => true,
+        };
+        let shards: Vec<ShardId> = self
+            .cluster
+            .metadata()
+            .table()
+            .read()
+            .active_shards()
+            .collect();
+        Symptoms {
+            nodes_down: down.map(|member| member.name.clone()).collect(),
+            is_total: voters.clone().next().is_some() && 2 * linked_voters <= voters.count(),
+            suspects: shards.into_iter().filter(is_suspect).collect(),
         }
-        outage
     }
 
-    /// Returns a shard's voters. Without a local replica, only its target placement is known.
-    fn voters_of(&self, shard: ShardId) -> Vec<NodeId> {
-        let local = self.shards.status(shard).map(|status| status.voters);
-        local
-            .filter(|voters| !voters.is_empty())
-            .unwrap_or_else(|| {
-                let table = self.cluster.metadata().table().read();
-                let placed = table.placement(shard);
-                placed.map_or_else(Vec::new, |placed| placed.replicas.clone())
-            })
+    async fn outage(&self, symptoms: &Symptoms, logged: &Outage) -> Outage {
+        let mut outage = Outage {
+            nodes_down: symptoms.nodes_down.clone(),
+            is_total: symptoms.is_total,
+            ..Outage::default()
+        };
+        if outage.is_total || (*symptoms == Symptoms::default() && logged.shards.is_empty()) {
+            return outage;
+        }
+        // Only a leader proves that a shard has regained its quorum.
+        let lacks_quorum = |shard: &&ShardHealth| match shard.state {
+            ShardState::NoQuorum => true,
+            ShardState::NoLeader => logged.shards.contains(&shard.id),
+            ShardState::Running | ShardState::Degraded | ShardState::Unreachable => false,
+        };
+        for shard in self.survey().await.shards.iter().filter(lacks_quorum) {
+            outage.shards.insert(shard.id);
+            let is_recovering =
+                shard.state == ShardState::NoLeader && logged.lost.contains(&shard.id);
+            if shard.loss.is_ok() || is_recovering {
+                outage.lost.insert(shard.id);
+            }
+        }
+        outage
     }
 
     async fn count_queues(&self, shards: &BTreeSet<ShardId>) -> usize {

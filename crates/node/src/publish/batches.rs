@@ -400,6 +400,11 @@ impl Publisher {
         to.is_some_and(|to| to.in_flight.contains_key(&number))
     }
 
+    /// Returns whether this session has ever numbered a batch for a shard.
+    pub(crate) fn has_used(&self, shard: ShardId) -> bool {
+        self.to_shards.contains_key(&shard)
+    }
+
     /// Returns whether any batch for a shard still awaits its outcome.
     pub(crate) fn has_in_flight(&self, shard: ShardId) -> bool {
         (self.to_shards.get(&shard)).is_some_and(|to| !to.in_flight.is_empty())

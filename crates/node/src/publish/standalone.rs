@@ -7,6 +7,7 @@
 use super::Publisher;
 use super::batches::OutcomeUnknown;
 use crate::cluster::inbox::InboxMessage;
+use crate::cluster::messaging::RECOVERED_REASON;
 use crate::cluster::wire::ToSession;
 use crate::publish::PublishHandles;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ pub(super) const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The session has ended, and its pending outcomes are unknown.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SessionInterrupted {
-    /// The node is shutting down or was marked down.
+    /// The node is shutting down or was marked down, or a shard was recovered.
     #[error("{0}")]
     Closed(String),
     #[error(transparent)]
@@ -75,6 +76,9 @@ impl StandalonePublisher {
             InboxMessage::LeaderAnnounced(token) => {
                 self.publisher
                     .leader_announced(token.shard, token.leader.term);
+            }
+            InboxMessage::ShardRecovered(shard) if self.publisher.has_used(shard) => {
+                return Err(SessionInterrupted::Closed(RECOVERED_REASON.into()));
             }
             InboxMessage::Close(reason) => return Err(SessionInterrupted::Closed(reason)),
             _ => {}

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
-use warren_model::{QueueId, QueueRef};
+use warren_model::{QueueId, QueueRef, SessionId};
 use warren_routing::STREAM;
 
 /// The reason why an operation on a stream failed.
@@ -83,7 +83,12 @@ impl Streams {
 
     /// Opens a session. It ends when all its handles and subscriptions are dropped.
     pub fn session(self: &Arc<Self>) -> StreamSession {
-        task::spawn(self.clone())
+        task::spawn(self.clone(), None)
+    }
+
+    /// Opens a session for a connection, which is closed if a shard's recovery ends the session.
+    pub(crate) fn session_of(self: &Arc<Self>, connection: SessionId) -> StreamSession {
+        task::spawn(self.clone(), Some(connection))
     }
 
     /// Called after queues have left the routing table.

@@ -7,6 +7,7 @@
 use super::{StreamAppend, StreamError, StreamProgress, StreamSession, Streams};
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::inbox::InboxMessage;
+use crate::cluster::messaging::RECOVERED_REASON;
 use crate::cluster::wire::{
     QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader, ToSession,
 };
@@ -70,6 +71,8 @@ struct PendingRequest {
 struct SessionTask {
     streams: Arc<Streams>,
     id: SessionId,
+    /// The connection that the session belongs to.
+    owner: Option<SessionId>,
     publisher: Publisher,
     /// Keyed by the publish sequence number of their first entry.
     appends: BTreeMap<u64, PendingAppend>,
@@ -86,7 +89,7 @@ struct SessionTask {
 }
 
 /// Starts a session's task, and returns its handle.
-pub(super) fn spawn(streams: Arc<Streams>) -> StreamSession {
+pub(super) fn spawn(streams: Arc<Streams>, owner: Option<SessionId>) -> StreamSession {
     let ((sender, inbox), (commands, receiver)) =
         (mpsc::unbounded_channel(), mpsc::unbounded_channel());
     let id = streams.handles.messenger.register_session(sender);
@@ -94,6 +97,7 @@ pub(super) fn spawn(streams: Arc<Streams>) -> StreamSession {
         publisher: Publisher::new(streams.handles.clone(), id),
         streams: streams.clone(),
         id,
+        owner,
         appends: BTreeMap::new(),
         next_sequence: 0,
         requests: BTreeMap::new(),
@@ -203,10 +207,23 @@ impl SessionTask {
             InboxMessage::LeaderAnnounced(guard) => {
                 self.leader_announced(guard.shard, guard.leader.term)
             }
+            InboxMessage::ShardRecovered(shard) if self.has_used(shard) => {
+                if let Some(owner) = self.owner {
+                    let close = InboxMessage::Close(RECOVERED_REASON.into());
+                    (self.streams.handles.messenger).notify_local_session(owner, close);
+                }
+                return ControlFlow::Break(());
+            }
             InboxMessage::Close(_) => return ControlFlow::Break(()),
             _ => {}
         }
         ControlFlow::Continue(())
+    }
+
+    /// Returns whether the session has appended to a shard, or reads from it.
+    fn has_used(&self, shard: ShardId) -> bool {
+        let mut streams = self.readers.values().map(|(stream, _)| stream.location);
+        self.publisher.has_used(shard) || streams.any(|at| at == QueueLocation::Shard(shard))
     }
 
     fn start_request(

@@ -34,7 +34,7 @@ pub(crate) mod store;
 pub(crate) use handles::{LeadershipObserver, WorkerHandles, WorkerInboxes};
 pub(crate) use memory::reclaim_when_scarce;
 pub(crate) use message::{ShardMessage, WorkerMessage};
-pub(crate) use raft_adapter::open_replica;
+pub(crate) use raft_adapter::{load_replica, open_replica};
 pub(crate) use replica::ShardReplica;
 
 use crate::cluster::wire::{QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader};
@@ -55,6 +55,8 @@ use warren_model::{QueueId, SessionId, ShardId};
 use warren_queue::MemoryUse;
 use warren_queue::leader::{LeaderOutput, QueueLeader, StepContext, StepTime};
 
+/// A leader that no quorum has acknowledged for this long reports its queues as down.
+const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Maximum messages per iteration: enough for batching, but few enough that a session waits less
 /// than a millisecond for the results.
 const BATCH_MAX: usize = 128;
@@ -407,6 +409,11 @@ impl Worker {
             .leaders
             .keys()
             .filter_map(|group| group.shard())
+            .filter(|shard| {
+                self.handles
+                    .shards
+                    .has_leader_lease(*shard, QUORUM_SILENCE_MAX)
+            })
             .collect();
         let mut queues = Vec::new();
         self.with_each_leader(|leader, context| {

@@ -20,9 +20,7 @@ pub(crate) async fn open_replica(
     shard: ShardId,
     bootstrap: Option<Vec<NodeId>>,
 ) -> Result<(), ShardOpenError> {
-    let (done, loaded) = oneshot::channel();
-    workers.send_to_shard(shard, ShardMessage::Load(done));
-    let loaded = loaded.await.unwrap_or(Err(StorageError::Closed));
+    let loaded = load_replica(workers, shard).await;
     let position = loaded.map_err(|source| ShardOpenError::Storage { shard, source })?;
     let replica = Arc::new(WorkerReplicaHandle {
         workers: workers.clone(),
@@ -30,6 +28,16 @@ pub(crate) async fn open_replica(
         position,
     });
     shards.open(shard, replica, bootstrap).await
+}
+
+/// Loads a shard's stored state into its worker, and returns the log position of that state.
+pub(crate) async fn load_replica(
+    workers: &WorkerInboxes,
+    shard: ShardId,
+) -> Result<Option<Bytes>, StorageError> {
+    let (done, loaded) = oneshot::channel();
+    workers.send_to_shard(shard, ShardMessage::Load(done));
+    loaded.await.unwrap_or(Err(StorageError::Closed))
 }
 
 /// The shard's state machine as seen by its Raft group. Each call becomes a message to the shard's

@@ -3,15 +3,15 @@
 //! The routing table and the leader directory record only what has been announced. Nothing is
 //! announced when a leader dies, and a node without a quorum cannot mark its peers up or down. The
 //! status routes and the doctor therefore read [`Availability`], which checks those records against
-//! the nodes that respond right now.
+//! the nodes that respond right now. The shards come from the node's status model.
 //!
 //! Invariants:
 //! - A node is up exactly if it responded. This node always does.
 //! - A leader is named only if it is up and its group has a quorum.
 
 use crate::PEER_TIMEOUT;
-use warren_model::{NodeId, ShardId};
-use warren_node::{Node, NodeInfo, NodeResponses};
+use warren_model::NodeId;
+use warren_node::{Node, NodeInfo, NodeResponses, ShardHealth, ShardState, ShardSurvey};
 
 /// The state of the cluster as observed from this node.
 pub(crate) struct Availability {
@@ -24,7 +24,7 @@ pub(crate) struct Availability {
     /// The metadata leader.
     pub(crate) leader: Option<NodeId>,
     /// The shards that are not retired, in ascending order.
-    pub(crate) shards: Vec<ShardAvailability>,
+    pub(crate) shards: Vec<ShardHealth>,
 }
 
 /// A member of the cluster.
@@ -35,62 +35,20 @@ pub(crate) struct Member {
     pub(crate) is_draining: bool,
 }
 
-/// The replicas and the leader of one shard.
-pub(crate) struct ShardAvailability {
-    pub(crate) id: ShardId,
-    /// The nodes that the shard is placed on; empty until it is placed.
-    pub(crate) replicas: Vec<NodeId>,
-    pub(crate) leader: Option<NodeId>,
-    /// The node that should lead, if it is up.
-    pub(crate) preferred: Option<NodeId>,
-    pub(crate) state: ShardState,
-}
-
-/// Whether a shard serves its queues.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ShardState {
-    /// The shard has a leader, and all its replicas are up.
-    Running,
-    /// The shard has a leader, but a replica is down.
-    Degraded,
-    /// A majority of the replicas is up, but none of them is known to lead.
-    NoLeader,
-    /// No majority of the replicas is up.
-    NoQuorum,
-}
-
-impl ShardState {
-    fn new(replicas: usize, replicas_up: usize, is_leader_up: bool) -> Self {
-        if replicas > 0 && replicas_up * 2 <= replicas {
-            Self::NoQuorum
-        } else if !is_leader_up {
-            Self::NoLeader
-        } else if replicas_up < replicas {
-            Self::Degraded
-        } else {
-            Self::Running
-        }
-    }
-
-    /// Returns the name used in the HTTP API.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Degraded => "degraded",
-            Self::NoLeader => "no-leader",
-            Self::NoQuorum => "no-quorum",
-        }
-    }
-}
-
 impl Availability {
-    /// Queries all nodes. Takes at most `PEER_TIMEOUT`, and needs no quorum.
+    /// Queries all nodes. Needs no quorum.
     pub(crate) async fn observe(node: &Node) -> Self {
-        Self::from_reports(node, node.admin().processes(PEER_TIMEOUT).await)
+        Self::observe_with(node, node.placement().survey()).await
     }
 
-    /// Combines the nodes' reports with the current routing table and leader directory.
-    pub(crate) fn from_reports(node: &Node, reports: NodeResponses<NodeInfo>) -> Self {
+    /// Like [`Self::observe`], but waits briefly for shards whose leadership is changing.
+    pub(crate) async fn observe_after_elections(node: &Node) -> Self {
+        Self::observe_with(node, node.placement().survey_after_elections()).await
+    }
+
+    async fn observe_with(node: &Node, survey: impl Future<Output = ShardSurvey>) -> Self {
+        // Run both concurrently, because each may wait for an unresponsive node.
+        let (reports, survey) = tokio::join!(node.admin().processes(PEER_TIMEOUT), survey);
         let is_up = |id: &NodeId| reports.has_responded(*id);
         let status = node.metadata().status();
         let voters = status.members.iter().filter(|member| member.voter);
@@ -110,26 +68,8 @@ impl Availability {
         let mut members: Vec<Member> = members.collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));
 
-        let directory = node.queue_leaders(&table);
-        let announced = directory.shard_leaders().zip(directory.preferred());
-        let shards = (0..).map(ShardId).zip(announced);
-        let shards = shards.filter(|(id, _)| !table.is_retired(*id));
-        let shards = shards.map(|(id, (leader, preferred))| {
-            let replicas = table.placement(id).map(|placed| placed.replicas.clone());
-            let replicas = replicas.unwrap_or_default();
-            let leader = leader.filter(is_up);
-            let replicas_up = replicas.iter().filter(|id| is_up(id)).count();
-            let state = ShardState::new(replicas.len(), replicas_up, leader.is_some());
-            ShardAvailability {
-                id,
-                replicas,
-                leader: leader.filter(|_| state != ShardState::NoQuorum),
-                preferred: preferred.filter(is_up),
-                state,
-            }
-        });
         Self {
-            shards: shards.collect(),
+            shards: survey.shards,
             members,
             has_quorum,
             leader: leader.filter(|_| has_quorum),
@@ -146,6 +86,11 @@ impl Availability {
         member.map(|member| member.name.as_str())
     }
 
+    /// Returns a node's name, or its id if it has been forgotten.
+    pub(crate) fn name_or_id(&self, id: NodeId) -> String {
+        self.name(id).map_or_else(|| id.to_string(), str::to_owned)
+    }
+
     /// Returns the members that are up, each with its report.
     pub(crate) fn running(&self) -> impl Iterator<Item = (&Member, &NodeInfo)> {
         let members = self.members.iter();
@@ -158,7 +103,7 @@ impl Availability {
     }
 
     /// Returns the shards in the given state.
-    pub(crate) fn shards_in(&self, state: ShardState) -> impl Iterator<Item = &ShardAvailability> {
+    pub(crate) fn shards_in(&self, state: ShardState) -> impl Iterator<Item = &ShardHealth> {
         self.shards.iter().filter(move |shard| shard.state == state)
     }
 
@@ -166,20 +111,5 @@ impl Availability {
     pub(crate) fn shards_led(&self, id: NodeId) -> usize {
         let leaders = self.shards.iter().map(|shard| shard.leader);
         leaders.filter(|leader| *leader == Some(id)).count()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::ShardState::{self, *};
-
-    #[test]
-    fn shard_needs_majority_whatever_its_recorded_leader() {
-        assert_eq!(ShardState::new(3, 3, true), Running);
-        assert_eq!(ShardState::new(3, 2, true), Degraded);
-        assert_eq!(ShardState::new(3, 2, false), NoLeader);
-        assert_eq!(ShardState::new(3, 1, true), NoQuorum);
-        assert_eq!(ShardState::new(2, 1, true), NoQuorum);
-        assert_eq!(ShardState::new(0, 0, false), NoLeader);
     }
 }

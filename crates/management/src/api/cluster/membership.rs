@@ -19,8 +19,6 @@ use warren_model::NodeId;
 use warren_node::{MembershipError, Node, ReplicaCounts, takeover_nodes};
 use warren_routing::Table;
 
-pub(crate) use warren_node::shards_without_quorum;
-
 /// Interval for polling the routing table while waiting for a node to become leader.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

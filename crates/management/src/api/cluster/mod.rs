@@ -6,6 +6,7 @@ pub(crate) mod diff;
 pub(crate) mod feature_flags;
 pub(crate) mod log;
 pub(crate) mod log_level;
+pub(crate) mod lost_shards;
 pub(crate) mod membership;
 pub(crate) mod nodes;
 pub(crate) mod overview;

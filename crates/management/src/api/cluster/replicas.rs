@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;
 use warren_model::{Command, CommandOutcome, NodeId, ShardId};
-use warren_node::Node;
+use warren_node::{Node, ShardHealth};
 use warren_routing::Table;
 
 /// How long to wait for a leadership transfer before responding with an error. Shorter than the
@@ -44,26 +44,33 @@ pub(crate) async fn status(
     PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<Json<Value>, Error> {
     let shard = shard_of(&node.metadata().table().read(), &vhost, &name)?;
-    let lags = node.placement().lags(shard, PEER_TIMEOUT).await;
+    let placement = node.placement();
+    let (lags, health) = tokio::join!(
+        placement.lags(shard, PEER_TIMEOUT),
+        placement.survey_shard(shard)
+    );
     let table = node.metadata().table().read();
     let mut response =
         json!({"vhost": vhost, "name": name, "shard": shard.0, "asked": node.name()});
     response["lags"] = json!(lags.unwrap_or_default());
     if let (Some(response), Value::Object(fields)) = (
         response.as_object_mut(),
-        shard_status_json(&node, &table, shard),
+        shard_status_json(&node, &table, shard, health.as_ref()),
     ) {
         response.extend(fields);
     }
     Ok(Json(response))
 }
 
-fn shard_status_json(node: &Node, table: &Table, shard: ShardId) -> Value {
+fn shard_status_json(
+    node: &Node,
+    table: &Table,
+    shard: ShardId,
+    health: Option<&ShardHealth>,
+) -> Value {
     let ownership = node.queue_leaders(table);
     let number = usize::from(shard.0);
-    // The loss of a leader is not announced, so the directory may still name a node that is down.
-    let leader = ownership.shard_leaders().nth(number).flatten();
-    let leader = leader.filter(|id| table.node(*id).is_some_and(|member| member.up));
+    let leader = health.and_then(|health| health.leader);
     let preferred = ownership.preferred().nth(number).flatten();
     let name_of = |id: NodeId| table.node(id).map(|member| member.name.as_str());
     let local_status = node.shard_status(shard);
@@ -74,12 +81,11 @@ fn shard_status_json(node: &Node, table: &Table, shard: ShardId) -> Value {
     };
     let placed = table.placement(shard).map(|placed| &placed.replicas[..]);
     let replicas = placed.unwrap_or_default().iter().map(|id| {
-        let member = table.node(*id);
-        let is_up = member.is_some_and(|member| member.up);
-        let state = match (leader == Some(*id), is_up) {
-            (_, false) => "down",
-            (true, true) => "leader",
-            (false, true) => "follower",
+        let state = match health.and_then(|health| health.replica(*id)) {
+            Some(_) if leader == Some(*id) => "leader",
+            Some(state) if state.is_working() => "follower",
+            Some(state) if state.has_responded() => state.name(),
+            Some(_) | None => "down",
         };
         json!({
             "node": name_of(*id),
@@ -152,8 +158,14 @@ pub(crate) async fn transfer_leader(
     wait_for_leadership(&node, shard, id, deadline)
         .await
         .map_err(|cause| Error::unavailable(format!("node '{to}' {cause}")))?;
+    let health = node.placement().survey_shard(shard).await;
     let table = node.metadata().table().read();
-    Ok(Json(shard_status_json(&node, &table, shard)))
+    Ok(Json(shard_status_json(
+        &node,
+        &table,
+        shard,
+        health.as_ref(),
+    )))
 }
 
 /// Waits until a shard has replicas. A new shard accepts queues a moment before that.

@@ -2,13 +2,14 @@
 //! durable queues) its replicas and preferred leader.
 
 use crate::NodeState;
-use crate::api::cluster::availability::{Availability, ShardAvailability, ShardState};
+use crate::api::cluster::availability::Availability;
 use crate::api::cluster::replicas;
 use crate::server::extract::QueryParams;
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};
 use warren_model::{NodeId, ShardId};
+use warren_node::{LeaderDirectory, ShardHealth, ShardState};
 use warren_routing::Table;
 
 /// Returns the ring's members and each shard's state, replicas and leader. Each shard's number of
@@ -17,13 +18,19 @@ pub(crate) async fn ring(State(node): NodeState, parameters: QueryParams) -> Jso
     let cluster = Availability::observe(&node).await;
     let name = |id: NodeId| cluster.name(id);
     let table = node.metadata().table().read();
-    let shards = cluster.shards.iter().map(|shard| {
-        let mut row = shard_json(&cluster, &table, shard);
-        if parameters.is_true("queues") {
-            row["queues"] = json!(table.queues_in(shard.id));
-        }
-        row
-    });
+    let directory = node.queue_leaders(&table);
+    let preferred = preferred_leaders(&cluster, &directory);
+    let shards = cluster
+        .shards
+        .iter()
+        .zip(&preferred)
+        .map(|(shard, preferred)| {
+            let mut row = shard_json(&cluster, &table, shard, *preferred);
+            if parameters.is_true("queues") {
+                row["queues"] = json!(table.queues_in(shard.id));
+            }
+            row
+        });
     let leaders = cluster.shards.iter().map(|s| s.leader.and_then(name));
     let members = table.nodes().map(|member| {
         let profile = table.node_profile(member.id).cloned().unwrap_or_default();
@@ -43,14 +50,14 @@ pub(crate) async fn ring(State(node): NodeState, parameters: QueryParams) -> Jso
         .filter(|(.., to)| cluster.is_up(*to))
         .map(|(shard, from, to)| move_json(&cluster, shard, "leadership", Some(from), Some(to)));
     Json(json!({
-        "epoch": node.queue_leaders(&table).epoch(),
+        "epoch": directory.epoch(),
         "shards": cluster.shards.len(),
         "default_replicas": table.default_replicas(),
         "shards_per_node": table.ring_settings().map_or(0, |settings| settings.shards_per_node),
         "members": members.collect::<Vec<_>>(),
         "owners": leaders.collect::<Vec<_>>(),
         "placements": shards.collect::<Vec<_>>(),
-        "moves": pending_moves(&cluster),
+        "moves": pending_moves(&cluster, &preferred),
         "given": overrides.collect::<Vec<_>>(),
     }))
 }
@@ -58,19 +65,44 @@ pub(crate) async fn ring(State(node): NodeState, parameters: QueryParams) -> Jso
 /// Returns the pending replica and leadership moves.
 pub(crate) async fn plan(State(node): NodeState) -> Json<Value> {
     let cluster = Availability::observe(&node).await;
-    let epoch = node.queue_leaders(&node.metadata().table().read()).epoch();
-    Json(json!({"epoch": epoch, "moves": pending_moves(&cluster)}))
+    let directory = node.queue_leaders(&node.metadata().table().read());
+    let moves = pending_moves(&cluster, &preferred_leaders(&cluster, &directory));
+    Json(json!({"epoch": directory.epoch(), "moves": moves}))
 }
 
-fn shard_json(cluster: &Availability, table: &Table, shard: &ShardAvailability) -> Value {
+/// Returns the node that should lead each of the cluster's shards, if it is up.
+fn preferred_leaders(cluster: &Availability, directory: &LeaderDirectory) -> Vec<Option<NodeId>> {
+    let all: Vec<Option<NodeId>> = directory.preferred().collect();
+    let of = |shard: &ShardHealth| all.get(usize::from(shard.id.0)).copied().flatten();
+    let preferred = cluster.shards.iter().map(of);
+    preferred
+        .map(|node| node.filter(|node| cluster.is_up(*node)))
+        .collect()
+}
+
+fn shard_json(
+    cluster: &Availability,
+    table: &Table,
+    shard: &ShardHealth,
+    preferred: Option<NodeId>,
+) -> Value {
     let name = |id: NodeId| cluster.name(id);
-    let replicas: Vec<_> = shard.replicas.iter().map(|id| name(*id)).collect();
+    let placed: Vec<_> = shard.placed.iter().map(|id| name(*id)).collect();
+    let members = shard.replicas.iter().map(|replica| {
+        json!({
+            "node": cluster.name_or_id(replica.node),
+            "voter": replica.is_voter,
+            "state": replica.state.name(),
+        })
+    });
     json!({
         "shard": shard.id.0,
         "state": shard.state.name(),
+        "lost": shard.loss.is_ok(),
         "leader": shard.leader.and_then(name),
-        "preferred_leader": shard.preferred.and_then(name),
-        "replicas": (!replicas.is_empty()).then_some(replicas),
+        "preferred_leader": preferred.and_then(name),
+        "replicas": (!placed.is_empty()).then_some(placed),
+        "members": members.collect::<Vec<_>>(),
         "pinned_to": table.pinned_leader(shard.id).map(|node| &node.name),
         "lag": lag(cluster, shard),
     })
@@ -78,7 +110,7 @@ fn shard_json(cluster: &Availability, table: &Table, shard: &ShardAvailability) 
 
 /// Returns the number of log entries that the slowest running replica lacks, or `None` if no leader
 /// reports it.
-fn lag(cluster: &Availability, shard: &ShardAvailability) -> Option<u64> {
+fn lag(cluster: &Availability, shard: &ShardHealth) -> Option<u64> {
     let lags = cluster.reports.get(shard.leader?)?.replica_lags.as_ref()?;
     let lags = lags.iter();
     let lags = lags.filter(|lag| lag.shard == shard.id.0 && cluster.is_up(NodeId(lag.node)));
@@ -88,7 +120,7 @@ fn lag(cluster: &Availability, shard: &ShardAvailability) -> Option<u64> {
 /// Lists the replica moves in progress, as reported by the shard leaders, and the leaderships that
 /// will move to their preferred node once it has caught up. Nothing moves to a node that is down,
 /// and no leadership moves in a shard without a quorum.
-fn pending_moves(cluster: &Availability) -> Vec<Value> {
+fn pending_moves(cluster: &Availability, preferred: &[Option<NodeId>]) -> Vec<Value> {
     let reports = cluster.reports.responses.iter();
     let replicas = reports.flat_map(|(_, report)| &report.replica_moves);
     let replicas = replicas.filter_map(|replica| {
@@ -101,19 +133,11 @@ fn pending_moves(cluster: &Availability) -> Vec<Value> {
         let shard = ShardId(replica.shard);
         Some(move_json(cluster, shard, "replica", from, to))
     });
-    let shards = cluster.shards.iter();
+    let shards = cluster.shards.iter().zip(preferred);
     let leaderships = shards
-        .filter(|shard| shard.state != ShardState::NoQuorum)
-        .filter(|shard| shard.preferred.is_some() && shard.leader != shard.preferred)
-        .map(|shard| {
-            move_json(
-                cluster,
-                shard.id,
-                "leadership",
-                shard.leader,
-                shard.preferred,
-            )
-        });
+        .filter(|(shard, _)| !matches!(shard.state, ShardState::NoQuorum | ShardState::Unreachable))
+        .filter(|(shard, preferred)| preferred.is_some() && shard.leader != **preferred)
+        .map(|(shard, to)| move_json(cluster, shard.id, "leadership", shard.leader, *to));
     replicas.chain(leaderships).collect()
 }
 
@@ -124,11 +148,6 @@ fn move_json(
     from: Option<NodeId>,
     to: Option<NodeId>,
 ) -> Value {
-    // A forgotten node has no name, so show its id.
-    let name = |id: NodeId| {
-        cluster
-            .name(id)
-            .map_or_else(|| id.to_string(), str::to_owned)
-    };
+    let name = |id: NodeId| cluster.name_or_id(id);
     json!({"shard": shard.0, "what": kind, "from": from.map(name), "to": to.map(name)})
 }

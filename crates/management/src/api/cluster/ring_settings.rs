@@ -1,11 +1,8 @@
-//! Handlers that change the inputs of shard placement: the cluster's settings, leader pins and
-//! retired shards.
+//! Handlers that change the inputs of shard placement: the cluster's settings and leader pins.
 //!
 //! They respond once the change is recorded. `GET /api/ring` shows the moves that follow.
 
 use crate::NodeState;
-use crate::api::cluster::availability::Availability;
-use crate::api::cluster::membership::POLL_INTERVAL;
 use crate::api::cluster::nodes;
 use crate::api::propose_change;
 use crate::error::Error;
@@ -13,15 +10,9 @@ use crate::server::extract::{JsonBody, PathParams};
 use axum::extract::State;
 use axum::http::StatusCode;
 use serde_json::Value;
-use std::time::Duration;
-use tokio::time::Instant;
 use warren_model::ring::{Pool, RingCommand, SHARDS_MAX};
 use warren_model::{Command, ShardId};
 use warren_node::Node;
-
-/// How long a shard must stay without a leader before it may be retired, so that an election in
-/// progress is not mistaken for a loss.
-const LEADERLESS_MIN: Duration = Duration::from_secs(3);
 
 /// Changes the setting `replicas`, `shards` or `shards-per-node`.
 pub(crate) async fn set(
@@ -86,31 +77,7 @@ pub(crate) async fn unpin(
     change(&node, RingCommand::Pin { shard, node: None }).await
 }
 
-/// Replaces a shard that has no leader by a new one, and deletes its queues.
-pub(crate) async fn retire(
-    State(node): NodeState,
-    PathParams(shard): PathParams<String>,
-) -> Result<StatusCode, Error> {
-    let shard = find_shard(&node, &shard)?;
-    let until = Instant::now() + LEADERLESS_MIN;
-    while Instant::now() < until {
-        let cluster = Availability::observe(&node).await;
-        if cluster
-            .shards
-            .iter()
-            .any(|each| each.id == shard && each.leader.is_some())
-        {
-            return Err(Error::bad_request(format!(
-                "shard {} has a leader; only a shard that has lost its replicas can be retired",
-                shard.0
-            )));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    change(&node, RingCommand::Retire(shard)).await
-}
-
-fn find_shard(node: &Node, number: &str) -> Result<ShardId, Error> {
+pub(super) fn find_shard(node: &Node, number: &str) -> Result<ShardId, Error> {
     let table = node.metadata().table().read();
     let found = table
         .active_shards()

@@ -53,14 +53,12 @@ pub(crate) async fn cluster(
     State(node): NodeState,
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    let critical = async {
-        match parameters.is_true("health") {
-            true => Some(quorum::critical_nodes(&node).await),
-            false => None,
-        }
+    let with_health = parameters.is_true("health");
+    let cluster = match with_health {
+        true => Availability::observe_after_elections(&node).await,
+        false => Availability::observe(&node).await,
     };
-    // Run both concurrently, because each may wait for an unresponsive node.
-    let (cluster, critical) = tokio::join!(Availability::observe(&node), critical);
+    let critical = with_health.then(|| quorum::critical_nodes(&node, &cluster));
     let verdict = doctor::verdict(&node, &cluster);
     let status = node.metadata().status();
     let table = node.metadata().table().read();

@@ -2,14 +2,14 @@
 
 use super::finding::{Check, Finding, Findings};
 use super::text::{count, list, quote};
-use crate::api::cluster::availability::{Availability, Member, ShardState};
-use warren_node::{Node, NodeInfo};
+use crate::api::cluster::availability::{Availability, Member};
+use warren_node::{Node, NodeInfo, ShardState};
 
 pub(super) fn check(node: &Node, cluster: &Availability, findings: &mut Findings) {
     if !cluster.has_quorum {
         findings.add(quorum_lost(node.name(), cluster));
     }
-    check_shards(cluster, findings);
+    super::shards::check(node, cluster, findings);
     for member in cluster.down() {
         // A refusal means that the process runs, so advice to start it would mislead.
         let refusal = node.admin().link_refusal(&member.name);
@@ -48,48 +48,17 @@ fn quorum_lost(me: &str, cluster: &Availability) -> Finding {
     Finding::error(Check::QuorumLost, summary, remedy).on_node(me)
 }
 
-fn check_shards(cluster: &Availability, findings: &mut Findings) {
-    let all = count(cluster.shards.len() as u64, "shard");
-    let without_quorum: Vec<_> = cluster.shards_in(ShardState::NoQuorum).collect();
-    if !without_quorum.is_empty() {
-        let is_needed = |member: &&Member| {
-            let mut shards = without_quorum.iter();
-            shards.any(|shard| shard.replicas.contains(&member.id))
-        };
-        let needed = cluster.down().filter(is_needed);
-        let needed = list(&needed.map(|m| m.name.as_str()).collect::<Vec<_>>());
-        let summary = format!(
-            "The durable queues in {} of {all} are unavailable: without {needed}, too few of their \
-             replicas are up.",
-            without_quorum.len()
-        );
-        let remedy = format!(
-            "Start {needed} with the existing data, which keeps all confirmed messages. \
-             `warrenctl ring show` lists the shards."
-        );
-        findings.add(Finding::error(Check::ShardsUnavailable, summary, remedy));
-    }
-    let without_leader = cluster.shards_in(ShardState::NoLeader).count();
-    if without_leader > 0 {
-        let summary = format!(
-            "The durable queues in {without_leader} of {all} are unavailable: enough replicas are \
-             up, but they have not elected a leader."
-        );
-        let remedy = "An election takes about a second. If this persists, find the shards with \
-             `warrenctl ring show` and read the logs of their nodes. If their disks are lost, \
-             see `warrenctl ring retire --help`.";
-        findings.add(Finding::error(Check::ShardsUnavailable, summary, remedy));
-    }
-}
-
 fn node_down(me: &str, cluster: &Availability, member: &Member) -> Finding {
     let name = &member.name;
     let mut without_quorum = cluster.shards_in(ShardState::NoQuorum);
-    let is_needed =
-        !cluster.has_quorum || without_quorum.any(|shard| shard.replicas.contains(&member.id));
-    let remedy = if is_needed {
+    let remedy = if !cluster.has_quorum {
         format!(
             "Start {name} with its data directory; it cannot be replaced without a quorum. If it \
+             is running, read its log and check the network."
+        )
+    } else if without_quorum.any(|shard| shard.replica(member.id).is_some()) {
+        format!(
+            "Start {name} with its data directory, because shards have no quorum without it. If it \
              is running, read its log and check the network."
         )
     } else {

@@ -9,8 +9,8 @@
 //!   marks the result as partial if either may be incomplete.
 //! - The response is bounded, and contains only what the user may see elsewhere in the API.
 //!
-//! Cost: one request to each node for its process, its queues and its consumers, and one pass over
-//! the queues and exchanges of the user's virtual hosts.
+//! Cost: one request to each node for its process, its replicas, its queues and its consumers, and
+//! one pass over the queues and exchanges of the user's virtual hosts.
 
 mod clocks;
 mod cluster;
@@ -21,9 +21,10 @@ mod partial_failures;
 mod queues;
 mod resources;
 mod routing;
+mod shards;
 mod text;
 
-use crate::api::cluster::availability::{Availability, ShardState};
+use crate::api::cluster::availability::Availability;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::server::extract::QueryParams;
@@ -35,15 +36,12 @@ use finding::{Check, Findings, Severity};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 use tokio::sync::Semaphore;
 use warren_node::{ConnectionDetail, Node};
 
 /// Maximum number of requests that examine the cluster at the same time. Others wait.
 const CONCURRENT_REQUESTS_MAX: usize = 4;
-/// A leadership transfer leaves a shard without a leader for less than this, which is not worth
-/// reporting.
-const HANDOVER_GRACE: Duration = Duration::from_millis(300);
 
 /// State shared by all requests to the route.
 pub(crate) struct Doctor {
@@ -79,7 +77,7 @@ pub(crate) async fn get(
     let _permit = doctor.permits.acquire().await;
     // Run the queries concurrently, because each may wait for an unresponsive node.
     let (cluster, counts, connections) = tokio::join!(
-        observe_after_handovers(&node),
+        Availability::observe_after_elections(&node),
         node.admin().queue_counts(None, PEER_TIMEOUT),
         (node.admin()).connections(ConnectionDetail::Consumers, PEER_TIMEOUT),
     );
@@ -108,15 +106,6 @@ pub(crate) async fn get(
         || !node.metadata().may_route();
     let findings = findings.into_sorted();
     Ok(Json(json!({"findings": findings, "partial": partial})))
-}
-
-async fn observe_after_handovers(node: &Node) -> Availability {
-    let cluster = Availability::observe(node).await;
-    if cluster.shards_in(ShardState::NoLeader).next().is_none() {
-        return cluster;
-    }
-    tokio::time::sleep(HANDOVER_GRACE).await;
-    Availability::from_reports(node, cluster.reports)
 }
 
 /// Summarizes what is unavailable, with the errors that explain it. Only for users with the

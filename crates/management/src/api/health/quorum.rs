@@ -4,21 +4,20 @@
 //! Only nodes that respond during the check count as up, because the routing table lists a failed
 //! node as up until it is marked down.
 
-use crate::api::cluster::membership;
+use crate::api::cluster::availability::Availability;
 use crate::api::health::checks::{failed, ok};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::server::extract::PathParams;
-use crate::{CHUNK_SIZE, NodeState, PEER_TIMEOUT};
+use crate::{CHUNK_SIZE, NodeState};
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, ShardId};
-use warren_node::{CriticalShards, Node, NodeInfo, NodeResponses};
+use warren_node::Node;
 use warren_routing::{Pattern, QueueView};
 
 /// Maximum number of queues listed by a failed check.
@@ -30,16 +29,12 @@ pub(crate) async fn critical(
     State(node): NodeState,
     Extension(access): Extension<Access>,
 ) -> Result<Response, Error> {
-    // Run both concurrently, because each may wait for an unresponsive node.
-    let (reports, dependent_shards) = tokio::join!(
-        node.admin().processes(PEER_TIMEOUT),
-        node.placement().shards_depending_on(node.id())
-    );
+    let cluster = Availability::observe_after_elections(&node).await;
     let QuorumLoss {
         loses_metadata_quorum: is_needed,
         at_risk,
         voters_up,
-    } = QuorumLoss::without_node(&node, node.id(), &reports, dependent_shards);
+    } = QuorumLoss::without_node(&node, node.id(), &cluster);
     let vhosts = access.listed_vhosts(&node.metadata().table().read(), None);
     if !is_needed && at_risk.is_empty() {
         return Ok(ok());
@@ -57,22 +52,13 @@ pub(crate) async fn critical(
 }
 
 /// Returns the nodes that would fail the quorum-critical check.
-pub(crate) async fn critical_nodes(node: &Arc<Node>) -> BTreeSet<NodeId> {
-    let members = node.metadata().status().members;
-    let ids = members.iter().filter(|m| m.up).map(|m| m.node);
-    let requests =
-        ids.map(|id| async move { (id, node.placement().shards_depending_on(id).await) });
-    let (reports, dependent_shards) = tokio::join!(
-        node.admin().processes(PEER_TIMEOUT),
-        futures::future::join_all(requests)
-    );
-    let critical = dependent_shards
-        .into_iter()
-        .filter_map(|(id, dependent_shards)| {
-            let loss = QuorumLoss::without_node(node, id, &reports, dependent_shards);
-            (loss.loses_metadata_quorum || !loss.at_risk.is_empty()).then_some(id)
-        });
-    critical.collect()
+pub(crate) fn critical_nodes(node: &Node, cluster: &Availability) -> BTreeSet<NodeId> {
+    let is_critical = |id: &NodeId| {
+        let loss = QuorumLoss::without_node(node, *id, cluster);
+        loss.loses_metadata_quorum || !loss.at_risk.is_empty()
+    };
+    let running = cluster.running().map(|(member, _)| member.id);
+    running.filter(is_critical).collect()
 }
 
 /// The quorums that would be lost if a node stopped.
@@ -85,45 +71,31 @@ struct QuorumLoss {
 }
 
 impl QuorumLoss {
-    /// Combines the intended replica placement from the routing table with `dependent_shards`, in
-    /// which the shard leaders report on the replicas that actually exist.
-    fn without_node(
-        node: &Node,
-        stopped: NodeId,
-        reports: &NodeResponses<NodeInfo>,
-        dependent_shards: CriticalShards,
-    ) -> Self {
+    fn without_node(node: &Node, stopped: NodeId, cluster: &Availability) -> Self {
         let status = node.metadata().status();
         if status.members.len() <= 1 {
             return Self::default();
         }
-        let is_responsive = |id| reports.has_responded(id);
         let voters: Vec<_> = status.members.iter().filter(|m| m.voter).collect();
         let up: Vec<_> = voters
             .iter()
-            .filter(|m| m.up && is_responsive(m.node))
+            .filter(|m| m.up && cluster.is_up(m.node))
             .collect();
         let others_up = up.iter().filter(|m| m.node != stopped).count();
         let is_voter = voters.iter().any(|m| m.node == stopped);
-        let table = node.metadata().table().read();
-        let placed = membership::shards_without_quorum(&table, stopped, is_responsive);
-        let has_replica = |shard: &ShardId| table.placed_on(stopped).any(|(s, _)| s == *shard);
-        let stuck = dependent_shards
-            .without_leader
-            .into_iter()
-            .filter(has_replica);
+        let at_risk = cluster
+            .shards
+            .iter()
+            .filter(|shard| shard.depends_on(stopped));
         Self {
             loses_metadata_quorum: is_voter && others_up < voters.len() / 2 + 1,
-            at_risk: placed
-                .chain(stuck)
-                .chain(dependent_shards.losing_quorum)
-                .collect(),
+            at_risk: at_risk.map(|shard| shard.id).collect(),
             voters_up: up.iter().map(|m| m.name.clone()).collect(),
         }
     }
 }
 
-/// Fails if a quorum queue has no responsive leader. The path may restrict the check to one virtual
+/// Fails if a quorum queue has no leader that can commit. The path may restrict the check to one virtual
 /// host and to names that match a regular expression.
 ///
 /// As in RabbitMQ, every caller gets the result, but the response lists only queues in virtual
@@ -139,20 +111,16 @@ pub(crate) async fn leaders(
             "pattern is not a valid regular expression: {error}"
         ))
     })?;
-    let reports = node.admin().processes(PEER_TIMEOUT).await;
-    let (leaderless, vhosts, accessible): (BTreeSet<ShardId>, _, _) = {
+    let survey = node.placement().survey().await;
+    let leaderless = survey.shards.iter().filter(|shard| shard.leader.is_none());
+    let leaderless: BTreeSet<ShardId> = leaderless.map(|shard| shard.id).collect();
+    let (vhosts, accessible) = {
         let table = node.metadata().table().read();
         let vhosts = match names.get("vhost") {
             Some(vhost) => vec![vhost.clone()],
             None => table.vhosts().map(str::to_owned).collect(),
         };
-        let ownership = node.queue_leaders(&table);
-        let shards = ownership.shard_leaders().zip((0..).map(ShardId));
-        let has_responsive_leader =
-            |leader: Option<NodeId>| leader.is_some_and(|id| reports.has_responded(id));
-        let leaderless = shards.filter(|(leader, _)| !has_responsive_leader(*leader));
-        let leaderless = leaderless.map(|(_, shard)| shard).collect();
-        (leaderless, vhosts, access.listed_vhosts(&table, None))
+        (vhosts, access.listed_vhosts(&table, None))
     };
     let is_selected =
         |queue: &QueueView<'_>| queue.kind == "quorum" && pattern.is_match(queue.name);

@@ -6,13 +6,15 @@
 //! the node reports to the leader, which delivers nothing until every node has reported.
 //!
 //! Invariant: the recorded term never decreases. A remote leader stays recorded until a later one
-//! announces itself, because no better information exists.
+//! announces itself or the shard is recovered, because no better information exists.
 
 use crate::cluster::Cluster;
+use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::Messenger;
 use crate::cluster::wire::NodeMessage;
 use parking_lot::RwLock;
 use std::sync::{Arc, Weak};
+use warren_model::ring::RecoveryEpoch;
 use warren_model::{NodeId, ShardId};
 
 /// A shard's leader and its term.
@@ -47,11 +49,20 @@ impl ShardLeaders {
     }
 
     /// Records a leader. Returns false if a later term has already been seen.
-    pub(crate) fn record(
-        &self,
-        shard: ShardId,
-        AnnouncedLeader { term, node }: AnnouncedLeader,
-    ) -> bool {
+    pub(crate) fn record(&self, shard: ShardId, leader: AnnouncedLeader) -> bool {
+        self.advance(shard, leader.term, Some(leader.node))
+    }
+
+    fn epoch(&self, shard: ShardId) -> RecoveryEpoch {
+        let term = self
+            .0
+            .read()
+            .get(usize::from(shard.0))
+            .map(|slot| slot.term);
+        RecoveryEpoch::of_term(term.unwrap_or(0))
+    }
+
+    fn advance(&self, shard: ShardId, term: u64, node: Option<NodeId>) -> bool {
         let mut leaders = self.0.write();
         let at = usize::from(shard.0);
         if leaders.len() <= at {
@@ -60,7 +71,6 @@ impl ShardLeaders {
         if leaders[at].term > term {
             return false;
         }
-        let node = Some(node);
         leaders[at] = LeaderSlot { term, node };
         true
     }
@@ -108,8 +118,22 @@ impl Drop for ReattachGuard {
     }
 }
 
+/// Ignores the shard's leaders of earlier epochs from now on, and ends the sessions that used them.
+///
+/// The recovered log may lack entries that those sessions have seen committed. Their batch numbers
+/// would leave a gap, and their unacked messages could name positions that new messages take.
+pub(crate) fn enter_epoch(messenger: &Messenger, shard: ShardId, epoch: RecoveryEpoch) {
+    let leaders = messenger.cluster.leaders();
+    if leaders.epoch(shard) < epoch {
+        messenger.broadcast_to_sessions(|| InboxMessage::ShardRecovered(shard));
+        leaders.advance(shard, epoch.first_term(), None);
+    }
+}
+
 /// Handles a leader's announcement and notifies the sessions, unless it is stale.
 pub(crate) fn handle_announcement(messenger: &Messenger, shard: ShardId, leader: AnnouncedLeader) {
+    // The announcement may overtake the routing table on a node that has no lease.
+    enter_epoch(messenger, shard, RecoveryEpoch::of_term(leader.term));
     if messenger.cluster.leaders().record(shard, leader) {
         notify_sessions(messenger, shard, leader);
     }

@@ -5,6 +5,7 @@
 
 use super::{ATTACHMENT_SHIFT, Attachment, Client, PendingQueueRequest, ResponseAction, Retries};
 use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::cluster::messaging::RECOVERED_REASON;
 use crate::cluster::wire::{QueueRequestKind, UnackedAge};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
@@ -86,6 +87,14 @@ impl Client {
             if let Some(request) = self.pending.remove(&id) {
                 self.send_request(id, request);
             }
+        }
+    }
+
+    /// Closes the connection if it has published to a recovered shard, or consumes from it.
+    pub(crate) fn shard_recovered(&mut self, session: &mut Session, shard: ShardId) {
+        let mut attachments = self.attachments.values();
+        if self.publisher.has_used(shard) || attachments.any(|a| a.shard() == Some(shard)) {
+            session.force_close(RECOVERED_REASON, self);
         }
     }
 

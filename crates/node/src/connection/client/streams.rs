@@ -144,7 +144,8 @@ impl Client {
             stream_consumer((&self.vhost, &name), subscription, arguments, now_ms)?;
         // Send earlier publishes first, so that the start is resolved after them.
         self.flush();
-        let session = (self.streams.session).get_or_insert_with(|| self.handles.streams.session());
+        let session =
+            (self.streams.session).get_or_insert_with(|| self.handles.streams.session_of(self.id));
         let subscribed = session.subscribe(stream, start, filter);
         let connection = self.handles.registry.get(self.id.number);
         let label = crate::streams::ReaderLabel {

@@ -256,7 +256,7 @@ impl StreamHost {
     }
 
     pub(super) fn streams(&mut self) -> &StreamSession {
-        (self.streams).get_or_insert_with(|| self.handles.streams.session())
+        (self.streams).get_or_insert_with(|| self.handles.streams.session_of(self.id))
     }
 
     pub(super) fn with_table<T>(&self, read: impl FnOnce(&Table) -> T) -> T {

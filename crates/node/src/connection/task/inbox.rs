@@ -44,6 +44,7 @@ impl InboxMessage {
             | Self::Stream(_)
             | Self::ConsumerGroupChanged
             | Self::Close(_)
+            | Self::ShardRecovered(_)
             | Self::Describe(..)
             | Self::UserDeleted(_)
             | Self::VhostDeleted(_)

@@ -411,6 +411,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             InboxMessage::LeaderAnnounced(token) => {
                 client.leader_announced(session, token.shard, token.leader.term)
             }
+            InboxMessage::ShardRecovered(shard) => client.shard_recovered(session, shard),
             InboxMessage::Alarm(reason) => {
                 if reason.is_none() {
                     session.set_blocked(None);

@@ -188,6 +188,8 @@ struct DegradedShards {
     without_leader: Vec<u64>,
     /// Number of shards with a single replica.
     single_replica: usize,
+    /// Number of available shards in which a replica is missing or does not work.
+    missing_replicas: usize,
 }
 
 impl DegradedShards {
@@ -201,11 +203,16 @@ impl DegradedShards {
                 continue;
             };
             let up = replicas.iter().filter(|name| is_up(name)).count();
-            let is_led = is_up(&placement["leader"]) && up * 2 > replicas.len();
+            // A release that does not list a shard's members knows only its placement.
+            let is_led = match placement.get("members") {
+                Some(_) => !placement["leader"].is_null(),
+                None => is_up(&placement["leader"]) && up * 2 > replicas.len(),
+            };
             if !is_led {
                 let number = placement["shard"].as_u64();
                 degraded.without_leader.push(number.unwrap_or_default());
             }
+            degraded.missing_replicas += usize::from(placement["state"] == "degraded");
             degraded.single_replica += usize::from(replicas.len() == 1);
         }
         degraded
@@ -251,6 +258,13 @@ fn evaluate_health(
         if node["draining"] == true {
             warnings.push(format!("{name} is drained or draining"));
         }
+    }
+    // A node that is down explains its missing replicas.
+    if shards.missing_replicas > 0 && nodes.iter().all(|node| node["up"] == true) {
+        let shards = output::count(shards.missing_replicas, "shard");
+        warnings.push(format!(
+            "replicas are missing in {shards}: see `warrenctl ring show`"
+        ));
     }
     let drained = nodes.iter().filter(|node| node["draining"] == true);
     let drained: Vec<String> = drained.map(|node| output::cell(&node["name"])).collect();
@@ -351,6 +365,7 @@ mod tests {
         let expected = DegradedShards {
             without_leader: vec![1, 2, 3],
             single_replica: 1,
+            missing_replicas: 0,
         };
         assert_eq!(shards, expected);
         let mut drained = node("b");

@@ -11,6 +11,7 @@ pub mod log;
 mod log_level;
 pub mod new_cluster;
 pub mod node;
+mod recover;
 pub mod ring;
 mod status;
 
@@ -313,7 +314,12 @@ fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Fail
     let moves = listing::rows(ring.get("moves").unwrap_or(&Value::Null), "/api/ring")?;
     let arrives = |row: &&Value| row["what"] == "replica" && !row["to"].is_null();
     let arriving = moves.iter().filter(arrives).count();
-    Ok((arriving > 0).then(|| format!("{arriving} replicas are still catching up")))
+    if arriving > 0 {
+        return Ok(Some(format!("{arriving} replicas are still catching up")));
+    }
+    let mut shards = ring["placements"].as_array().into_iter().flatten();
+    let degraded = shards.find(|shard| shard["state"] == "degraded");
+    Ok(degraded.map(|shard| format!("shard {} lacks a working replica", shard["shard"])))
 }
 
 fn post_membership_change(

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cli::Format;
 use crate::client::Method;
+use crate::commands::cluster::recover;
 use crate::commands::{Context, cluster, listing};
 use crate::failure::Failure;
 use crate::output;
@@ -72,10 +73,17 @@ pub enum Verb {
         /// Number of the shard.
         shard: u16,
     },
+    /// Restart a shard that has lost a majority of its replicas from a surviving one.
+    ///
+    /// Replace or forget the lost nodes first. The shard keeps its queues, and the messages of its
+    /// most up-to-date replica. The command shows what may be lost before it asks for confirmation.
+    #[command(after_help = "Example: warrenctl ring recover 7 --dry-run")]
+    Recover(recover::Recover),
     /// Replace a shard that has lost its replicas for good, and delete its queues.
     ///
-    /// The shard must have no leader. Export the definitions first, and import them afterwards to
-    /// restore the queues and their bindings. Their messages are lost.
+    /// Replace or forget the lost nodes first. If a replica remains, `ring recover` keeps its
+    /// messages. Otherwise export the definitions, and import them afterwards to restore the queues
+    /// and their bindings.
     #[command(after_help = "Example: warrenctl ring retire 7 --yes")]
     Retire {
         /// Number of the shard.
@@ -131,6 +139,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             None,
             &format!("unpinned shard {shard}"),
         ),
+        Verb::Recover(options) => recover::run(context, options),
         Verb::Retire { shard } => {
             context.confirm(&format!("Retire shard {shard} and delete its queues"))?;
             context.send_change(
@@ -210,6 +219,14 @@ fn obstacles(ring: &Value) -> Vec<String> {
             output::cell(&ring["shards"])
         ));
     }
+    if let lost @ 1.. = rows(&ring["placements"])
+        .filter(|shard| shard["lost"] == true)
+        .count()
+    {
+        all.push(format!(
+            "The replicas that are missing in {lost} of them are lost for good; see `warrenctl doctor`."
+        ));
+    }
     let mut down: Vec<&Value> = down_members(ring).collect();
     down.sort_by_key(|name| name.as_str());
     for name in down {
@@ -264,13 +281,23 @@ fn show(context: &Context) -> Result<(), Failure> {
     let response = context.client.get("/api/ring", &[("queues", "true")])?;
     let mut members = listing::rows(&response["members"], "/api/ring (members)")?.to_vec();
     output::sort(&mut members, "name");
-    let replica = |name: &Value| match down_members(&response).any(|down| down == name) {
-        true => format!("{}(down)", name.as_str().unwrap_or("?")),
-        false => name.as_str().unwrap_or("?").to_owned(),
+    let replica = |shard: &Value, name: &Value| {
+        let member = rows(&shard["members"]).find(|member| member["node"] == *name);
+        let state = match down_members(&response).any(|down| down == name) {
+            true => Some("down"),
+            false => member.and_then(|member| member["state"].as_str()),
+        };
+        let name = name.as_str().unwrap_or("?");
+        match state.filter(|state| *state != "current") {
+            Some(state) => format!("{name}({state})"),
+            None => name.to_owned(),
+        }
     };
     let shards = rows(&response["placements"]).filter(|shard| shard.is_object());
     let shards = shards.map(|shard| {
-        let replicas: Vec<String> = rows(&shard["replicas"]).map(replica).collect();
+        let replicas: Vec<String> = rows(&shard["replicas"])
+            .map(|name| replica(shard, name))
+            .collect();
         let mut row = shard.clone();
         row["replicas"] = json!((!replicas.is_empty()).then(|| replicas.join(",")));
         row

@@ -1,0 +1,175 @@
+//! Collects the nodes' reports, and turns them into a [`ShardSurvey`].
+//!
+//! A release without [`FeatureLevel::REPLICA_REPORTS`] tells only which shards it leads with a
+//! lease, and whether they keep a quorum without a given node. It is asked that for every member.
+
+use super::report::NodeReport;
+use super::shard::{Evidence, ShardHealth, ShardRecord, ShardState};
+use crate::cluster::rpc::AdminRequest;
+use crate::placement::PlacementView;
+use crate::placement::quorum_critical::QuorumReport;
+use futures::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_model::{FeatureLevel, NodeId, ShardId};
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait before reporting a shard as leaderless. An election takes less.
+const LEADER_WAIT: Duration = Duration::from_millis(700);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The state of the shards, as observed from one node.
+#[derive(Clone, Debug, Default)]
+pub struct ShardSurvey {
+    /// The shards that are not retired, in ascending order.
+    pub shards: Vec<ShardHealth>,
+    /// The nodes that responded and can route.
+    pub(crate) routing: BTreeSet<NodeId>,
+    /// Whether every node that was asked responded.
+    is_complete: bool,
+}
+
+/// A node's response to a survey.
+#[derive(Clone, Debug)]
+pub(crate) enum PeerReport {
+    Current(NodeReport),
+    /// The responses of an older release, by the node that they assume to be gone.
+    Older(BTreeMap<NodeId, QuorumReport>),
+}
+
+impl ShardSurvey {
+    /// Returns one shard, unless it is retired or does not exist.
+    pub fn shard(&self, id: ShardId) -> Option<&ShardHealth> {
+        let at = self.shards.binary_search_by_key(&id, |shard| shard.id);
+        self.shards.get(at.ok()?)
+    }
+}
+
+impl PeerReport {
+    fn may_route(&self) -> bool {
+        match self {
+            Self::Current(report) => report.may_route,
+            Self::Older(reports) => reports.values().all(|report| report.may_route),
+        }
+    }
+}
+
+impl PlacementView {
+    /// Asks all reachable nodes about their replicas, and returns the state of every shard. Needs
+    /// no quorum, and takes at most four seconds.
+    pub async fn survey(&self) -> ShardSurvey {
+        self.survey_of(None).await
+    }
+
+    /// Like [`Self::survey`], for one shard. Returns `None` if it is retired or does not exist.
+    pub async fn survey_shard(&self, shard: ShardId) -> Option<ShardHealth> {
+        self.survey_of(Some(shard)).await.shards.pop()
+    }
+
+    /// Like [`Self::survey`], but waits briefly for shards whose leadership is changing.
+    pub async fn survey_after_elections(&self) -> ShardSurvey {
+        let until = Instant::now() + LEADER_WAIT;
+        loop {
+            let survey = self.survey().await;
+            let is_electing =
+                (survey.shards.iter()).any(|shard| shard.state == ShardState::NoLeader);
+            // Do not retry for an unresponsive node, which has already used up its timeout.
+            if !is_electing || !survey.is_complete || Instant::now() >= until {
+                return survey;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn survey_of(&self, only: Option<ShardId>) -> ShardSurvey {
+        let (me, linked) = (self.cluster.id(), self.cluster.linked_peers());
+        let members: BTreeMap<NodeId, bool> = {
+            let table = self.cluster.metadata().table().read();
+            table.nodes().map(|node| (node.id, node.up)).collect()
+        };
+        let peers = linked.into_iter().filter(|node| members.contains_key(node));
+        let asked: Vec<NodeId> = peers.chain([me]).collect();
+        let mut reports = self.collect_reports(&asked, &members, only).await;
+        let is_complete = reports.len() == asked.len();
+        if !is_complete {
+            // A node may have failed a moment ago, when its peers still counted it.
+            let responsive: Vec<NodeId> = reports.into_keys().collect();
+            reports = self.collect_reports(&responsive, &members, only).await;
+        }
+        let (records, evidence) = self.combine_with_table(reports, only);
+        let routing = evidence
+            .reports
+            .iter()
+            .filter(|(_, report)| report.may_route());
+        ShardSurvey {
+            shards: (records.into_iter())
+                .map(|record| ShardHealth::new(&record, &evidence))
+                .collect(),
+            routing: routing.map(|(node, _)| *node).collect(),
+            is_complete,
+        }
+    }
+
+    fn combine_with_table(
+        &self,
+        reports: BTreeMap<NodeId, PeerReport>,
+        only: Option<ShardId>,
+    ) -> (Vec<ShardRecord>, Evidence) {
+        let is_table_current = self.cluster.metadata().may_route();
+        let table = self.cluster.metadata().table().read();
+        let shards = (table.active_shards()).filter(|shard| only.is_none_or(|only| only == *shard));
+        let records = shards.map(|id| ShardRecord {
+            id,
+            placed: (table.placement(id)).map_or_else(Vec::new, |placed| placed.replicas.clone()),
+            announced: self.cluster.leaders().get(id).map(|leader| leader.node),
+            recovery: table.recovery(id),
+        });
+        let evidence = Evidence {
+            members: table.nodes().map(|node| (node.id, node.up)).collect(),
+            is_table_current,
+            reports,
+        };
+        (records.collect(), evidence)
+    }
+
+    async fn collect_reports(
+        &self,
+        nodes: &[NodeId],
+        members: &BTreeMap<NodeId, bool>,
+        only: Option<ShardId>,
+    ) -> BTreeMap<NodeId, PeerReport> {
+        let until = Instant::now() + RESPONSE_TIMEOUT;
+        let requests = nodes.iter().map(|&node| async move {
+            Some((node, self.request_report(node, members, only, until).await?))
+        });
+        join_all(requests).await.into_iter().flatten().collect()
+    }
+
+    async fn request_report(
+        &self,
+        node: NodeId,
+        members: &BTreeMap<NodeId, bool>,
+        only: Option<ShardId>,
+        until: Instant,
+    ) -> Option<PeerReport> {
+        if node == self.cluster.id() {
+            return Some(PeerReport::Current(self.local_report(only)));
+        }
+        if self.cluster.transport()?.peer_level(node)? >= FeatureLevel::REPLICA_REPORTS {
+            let shard = only.map(|shard| shard.0);
+            let request = AdminRequest::Replicas { shard };
+            let report = self.cluster.admin_request(node, &request, until).await;
+            return report.map(PeerReport::Current);
+        }
+        let requests = members.keys().copied().map(|gone| async move {
+            let request = AdminRequest::QuorumWithout { node: gone.0 };
+            Some((
+                gone,
+                self.cluster.admin_request(node, &request, until).await?,
+            ))
+        });
+        let reports: Option<_> = join_all(requests).await.into_iter().collect();
+        reports.map(PeerReport::Older)
+    }
+}

@@ -1,0 +1,82 @@
+//! `warrenctl ring recover`: restarts a lost shard from a surviving replica.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::client::{Method, Request};
+use crate::commands::{Context, cluster};
+use crate::failure::Failure;
+use crate::output;
+
+/// The node may wait for an election, or until a failed peer is marked down.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Arguments of `ring recover`.
+#[derive(Debug, clap::Args)]
+pub struct Recover {
+    /// Number of the shard.
+    shard: u16,
+    /// Only show the surviving replica and what may be lost.
+    #[arg(long)]
+    dry_run: bool,
+    /// Maximum time to wait for the shard's leader and replicas.
+    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
+    timeout: u64,
+}
+
+/// Runs `ring recover`.
+pub fn run(context: &Context, options: &Recover) -> Result<(), Failure> {
+    let shard = options.shard;
+    let path = format!("/api/ring/shards/{shard}/recovery");
+    let plan = context.client.send_request(&Request {
+        timeout: Some(PLAN_TIMEOUT),
+        ..Request::new(Method::Get, &path)
+    })?;
+    context.print_text(&plan, || describe(&plan))?;
+    if options.dry_run {
+        return Ok(());
+    }
+    context.confirm(&format!("Recover shard {shard}"))?;
+    let done = context.client.send(Method::Post, &path, None)?;
+    let survivor = output::cell(&done["survivor"]);
+    context.print_status(&format!("recovering shard {shard} from {survivor}"));
+    let goal = format!("shard {shard} has a leader and all its replicas");
+    cluster::poll_until(context, Duration::from_secs(options.timeout), &goal, || {
+        let ring = context.client.get("/api/ring", &[])?;
+        let mut shards = ring["placements"].as_array().into_iter().flatten();
+        let state = shards
+            .find(|each| each["shard"] == shard)
+            .and_then(|each| each["state"].as_str());
+        Ok(match state {
+            Some("running") => None,
+            Some("degraded") => Some(format!("shard {shard} serves its queues; copying replicas")),
+            Some(_) | None => Some(format!("shard {shard} has no leader yet")),
+        })
+    })
+}
+
+/// Explains a recovery plan.
+fn describe(plan: &Value) -> String {
+    let count = |key: &str| plan[key].as_array().map_or(0, Vec::len);
+    let queues = plan["queues"]
+        .as_u64()
+        .and_then(|queues| usize::try_from(queues).ok());
+    let summary = format!(
+        "Shard {} has lost {}. It continues from the replica on {}, whose log ends at entry {}, and keeps its {}.",
+        output::cell(&plan["shard"]),
+        output::count(count("lost_voters"), "replica"),
+        output::cell(&plan["survivor"]),
+        output::cell(&plan["last_index"]),
+        output::count(queues.unwrap_or_default(), "queue"),
+    );
+    let loss = match plan["complete"] == true {
+        true => "That replica has every confirmed message.",
+        false => {
+            "Messages that were confirmed without that replica are lost, and messages that were acknowledged without it are delivered again."
+        }
+    };
+    let effects = "All other replicas are discarded, also on nodes that return later. Connections that have used the shard's queues are closed.";
+    let paragraphs = [summary.as_str(), loss, effects].map(|text| output::wrap("", text) + "\n");
+    paragraphs.concat()
+}
