@@ -94,14 +94,25 @@ struct PublisherTask<T> {
 
 impl<T> PublisherTask<T> {
     async fn run(mut self) {
-        while let Some(first) = self.messages.recv().await {
-            self.waiting.push_back(first);
+        loop {
+            if self.waiting.is_empty() {
+                let Some(first) = self.messages.recv().await else {
+                    return;
+                };
+                self.waiting.push_back(first);
+            }
             if let Err(reason) = self.serve(StandalonePublisher::open(&self.handles)).await {
                 tracing::debug!(%reason, "internal publisher session ended");
                 let lost = std::mem::take(&mut self.in_flight).into_values();
                 self.results
                     .extend(lost.map(|tag| (tag, PublishResult::Refused)));
-                self.refuse_waiting();
+                match reason {
+                    // The waiting messages were never sent, and may be for healthy shards.
+                    SessionInterrupted::ShardRecovered => {}
+                    SessionInterrupted::Closed(_) | SessionInterrupted::OutcomeUnknown(_) => {
+                        self.refuse_waiting();
+                    }
+                }
                 self.report();
                 sleep(REOPEN_DELAY).await;
             }

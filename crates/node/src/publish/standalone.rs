@@ -21,9 +21,12 @@ pub(super) const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The session has ended, and its pending outcomes are unknown.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SessionInterrupted {
-    /// The node is shutting down or was marked down, or a shard was recovered.
+    /// The node is shutting down or was marked down.
     #[error("{0}")]
     Closed(String),
+    /// A shard that the session has used was recovered. A new session can continue.
+    #[error("{}", RECOVERED_REASON)]
+    ShardRecovered,
     #[error(transparent)]
     OutcomeUnknown(#[from] OutcomeUnknown),
 }
@@ -78,7 +81,7 @@ impl StandalonePublisher {
                     .leader_announced(token.shard, token.leader.term);
             }
             InboxMessage::ShardRecovered(shard) if self.publisher.has_used(shard) => {
-                return Err(SessionInterrupted::Closed(RECOVERED_REASON.into()));
+                return Err(SessionInterrupted::ShardRecovered);
             }
             InboxMessage::Close(reason) => return Err(SessionInterrupted::Closed(reason)),
             _ => {}
