@@ -61,36 +61,34 @@ pub(super) fn assess(
     unreported.extend(in_state(&all, ReplicaState::Starting));
     refuse_if_any(unreported, NotLost::Unreported)?;
     refuse_if_any(in_state(&all, ReplicaState::Failed), NotLost::Failed)?;
-    let is_older = |node: &NodeId| matches!(evidence.reports.get(node), Some(PeerReport::Older(_)));
-    let older = involved.iter().copied().filter(is_older);
-    refuse_if_any(older.collect(), NotLost::OlderRelease)?;
 
     let mut survivors: Vec<_> = view.holders().map(|(node, _, end)| (node, end)).collect();
     survivors.sort_by_key(|(node, end)| (Reverse(*end), *node));
+    let has_all = |node: NodeId| {
+        view.holders()
+            .any(|(holder, report, _)| holder == node && report.is_complete)
+    };
+    // A replica that is being refilled may have stopped at an old membership. Unless the best
+    // survivor is complete, the voters are unknown, and the placement may have moved away from them.
+    let are_voters_known = survivors.first().is_some_and(|(node, _)| has_all(*node));
+    let possible_holders = if are_voters_known { &involved } else { &all };
+    let is_older = |node: &NodeId| matches!(evidence.reports.get(node), Some(PeerReport::Older(_)));
+    let older = possible_holders.iter().copied().filter(is_older);
+    refuse_if_any(older.collect(), NotLost::OlderRelease)?;
     if let ([only], []) = (replicas, &survivors[..])
         && in_state(&all, ReplicaState::Down) == [only.node]
     {
         return Err(NotLost::SoleReplicaDown(only.node));
     }
-    // Without a survivor the voters are unknown, and the placement may have moved away from them.
-    let possible_holders = if survivors.is_empty() {
-        &all
-    } else {
-        &involved
-    };
     refuse_if_any(
         in_state(possible_holders, ReplicaState::Down),
         NotLost::Down,
     )?;
 
-    let has_all = |node| {
-        view.holders()
-            .any(|(holder, report, _)| holder == node && report.is_complete)
-    };
     // While the configuration is joint, the lost voters may have gone on to the new set alone.
     let could_commit_alone = |set| has_majority(std::slice::from_ref(set), |node| !has_all(node));
     Ok(Remains {
-        is_complete: !survivors.is_empty() && !voter_sets.iter().any(could_commit_alone),
+        is_complete: are_voters_known && !voter_sets.iter().any(could_commit_alone),
         survivors,
     })
 }

@@ -245,6 +245,39 @@ fn shard_placed_away_from_a_node_that_is_down_is_not_lost() {
 }
 
 #[test]
+fn shard_placed_away_from_an_older_release_is_not_lost() {
+    let mut scene = Scene::new(&[3]);
+    scene.replace(3, 4);
+    let older = PeerReport::Older(std::collections::BTreeMap::new());
+    scene.evidence.reports.insert(NodeId(7), older);
+    assert_eq!(scene.health().loss, Err(NotLost::OlderRelease(ids(&[7]))));
+}
+
+#[test]
+fn membership_of_a_partly_refilled_replica_is_not_trusted() {
+    // Node 2 was removed long ago, and node 1 has not been refilled up to that change.
+    let mut scene = Scene::new(&[1, 2]);
+    scene.replica(1).log_end = Some((4, 101));
+    scene.replica(1).is_complete = false;
+    assert_eq!(scene.survivors(), (vec![1, 2], false));
+    scene.mark_down(7);
+    assert_eq!(scene.health().loss, Err(NotLost::Down(ids(&[7]))));
+}
+
+#[test]
+fn survivor_that_cannot_begin_is_passed_over_only_if_corrupt() {
+    let mut scene = Scene::new(&[1, 2, 3]);
+    scene.record.recovery = ShardRecovery {
+        epoch: RecoveryEpoch(1),
+        survivor: Some(NodeId(1)),
+    };
+    scene.replica(1).condition = Condition::Failed;
+    assert_eq!(scene.health().loss, Err(NotLost::Failed(ids(&[1]))));
+    scene.replica(1).condition = Condition::Corrupt;
+    assert_eq!(scene.survivors(), (vec![2, 3], false));
+}
+
+#[test]
 fn election_is_possible_under_any_replicas_membership() {
     // Node 1 alone has the entry that makes the lost nodes voters, so node 2 or 3 can win.
     let mut scene = Scene::new(&[1, 2, 3]);
