@@ -11,19 +11,20 @@
 //!   therefore ignores leaders of earlier epochs.
 //! - A superseded replica is kept until the new epoch has a reachable leader. Until then it can be
 //!   the survivor of another recovery.
+//! - A replica whose storage fails a step is reported like one that fails to open, never as empty.
 //! - Each step follows from the table and the stored log alone, so it resumes after a crash.
 //!
 //! Cost: nothing for a shard that was never recovered, and one read per start for the others.
 
 use crate::placement::PlacementView;
 use crate::worker::{ShardMessage, load_replica};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use warren_consensus::{LogPosition, ProposeError};
+use warren_consensus::{LogPosition, ProposeError, ShardOpenError};
 use warren_model::ring::{RecoveryEpoch, RingCommand, ShardRecovery};
 use warren_model::{Command, ShardId};
 use warren_routing::Table;
@@ -38,6 +39,8 @@ pub(super) struct Recoveries {
     placement: Arc<PlacementView>,
     /// The epoch that each local replica is known to have reached.
     reached: BTreeMap<ShardId, RecoveryEpoch>,
+    /// The held replicas whose storage has failed a step. They may have data of unknown extent.
+    failed: BTreeSet<ShardId>,
     paused_until: Option<Instant>,
 }
 
@@ -51,11 +54,34 @@ enum StepError {
     Propose(#[from] ProposeError),
 }
 
+impl StepError {
+    /// Returns the failure of the local replica, or `None` if the replica is not the cause.
+    fn into_replica_failure(self, shard: ShardId) -> Option<ShardOpenError> {
+        let error = match self {
+            Self::Log(error) => error,
+            Self::State(source) => return Some(ShardOpenError::Storage { shard, source }),
+            Self::Propose(_) => return None,
+        };
+        let reason = error.to_string();
+        let source = error
+            .get_ref()
+            .and_then(|inner| inner.downcast_ref::<StorageError>());
+        Some(match source.cloned() {
+            Some(source) => ShardOpenError::Storage { shard, source },
+            None if error.kind() == io::ErrorKind::InvalidData => {
+                ShardOpenError::Malformed { shard, reason }
+            }
+            None => ShardOpenError::Raft { shard, reason },
+        })
+    }
+}
+
 impl Recoveries {
     pub(super) fn new(placement: Arc<PlacementView>) -> Self {
         Self {
             placement,
             reached: BTreeMap::new(),
+            failed: BTreeSet::new(),
             paused_until: None,
         }
     }
@@ -82,10 +108,16 @@ impl Recoveries {
             if let Err(error) = self.step(shard, recovery).await {
                 tracing::error!(shard = shard.0, %error, "failed to continue the recovery of a shard; will retry");
                 self.paused_until = Some(Instant::now() + FAILURE_BACKOFF);
+                if let Some(failure) = error.into_replica_failure(shard) {
+                    placement.inbox.open_failures.record(shard, failure);
+                    self.failed.insert(shard);
+                }
             }
             if !self.is_held(&metadata.table().read(), shard) {
                 let log_end = placement.inbox.superseded.lock().remove(&shard);
-                released.extend(log_end.flatten().map(|_| shard));
+                if self.failed.remove(&shard) || log_end.flatten().is_some() {
+                    released.push(shard);
+                }
             }
         }
         released
@@ -102,18 +134,30 @@ impl Recoveries {
         let shards = &self.placement.shards;
         // The survivor votes before it appends, so only its log shows that it has done both.
         let stored = match is_survivor {
-            true => (shards.stored_log_end(shard)?)
-                .map(LogPosition::epoch)
-                .unwrap_or_default(),
-            false => shards.stored_epoch(shard)?,
+            true => shards
+                .stored_log_end(shard)
+                .map(|end| end.map(LogPosition::epoch).unwrap_or_default()),
+            false => shards.stored_epoch(shard),
         };
-        let has_reached = stored >= recovery.epoch || {
+        if stored.is_err() {
+            // The replica may be superseded, and would be reported as working while it runs.
+            self.detach(shard).await?;
+        }
+        let has_reached = stored? >= recovery.epoch || {
             let log_end = self.detach(shard).await;
             match recovery.survivor {
-                Some(_) => is_survivor && log_end.is_some() && self.begin(shard, recovery).await?,
-                None => self.join(shard, recovery.epoch).await?,
+                Some(_) => log_end?.is_some() && is_survivor && self.begin(shard, recovery).await?,
+                None => {
+                    // Joining discards the log, so it need not be readable.
+                    let has_joined = self.join(shard, recovery.epoch).await?;
+                    if !has_joined {
+                        log_end?;
+                    }
+                    has_joined
+                }
             }
         };
+        self.placement.inbox.open_failures.clear(shard);
         if has_reached {
             self.reached.insert(shard, recovery.epoch);
         }
@@ -121,19 +165,16 @@ impl Recoveries {
     }
 
     /// Stops the local replica, and returns the end of its log.
-    async fn detach(&self, shard: ShardId) -> Option<LogPosition> {
+    async fn detach(&self, shard: ShardId) -> io::Result<Option<LogPosition>> {
         let placement = &self.placement;
         if let Some(log_end) = placement.inbox.superseded.lock().get(&shard) {
-            return *log_end;
+            return Ok(*log_end);
         }
         placement.shards.detach(shard).await;
         placement.workers.send_to_shard(shard, ShardMessage::Closed);
-        let log_end = placement.shards.stored_log_end(shard).unwrap_or_else(|error| {
-            tracing::warn!(shard = shard.0, %error, "failed to read a superseded shard replica; treating it as empty");
-            None
-        });
+        let log_end = placement.shards.stored_log_end(shard)?;
         placement.inbox.superseded.lock().insert(shard, log_end);
-        log_end
+        Ok(log_end)
     }
 
     /// Begins the epoch on the survivor. Returns false if the recovery is no longer current.
@@ -202,5 +243,30 @@ impl Recoveries {
             .join_epoch(shard, epoch, delete_state)
             .await?;
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_step_blames_the_data_only_if_it_is_malformed() {
+        let failure = |error: io::Error| StepError::Log(error).into_replica_failure(ShardId(3));
+        assert!(matches!(
+            failure(io::Error::other(StorageError::Closed)),
+            Some(ShardOpenError::Storage {
+                source: StorageError::Closed,
+                ..
+            })
+        ));
+        assert!(matches!(
+            failure(io::ErrorKind::InvalidData.into()),
+            Some(ShardOpenError::Malformed { .. })
+        ));
+        assert!(matches!(
+            failure(io::ErrorKind::TimedOut.into()),
+            Some(ShardOpenError::Raft { .. })
+        ));
     }
 }
