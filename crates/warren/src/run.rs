@@ -15,7 +15,9 @@ use crate::telemetry::logging;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use warren_node::{Node, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes, StreamListener};
+use warren_node::{
+    Node, NodeError, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes, StreamListener,
+};
 use warren_storage::{Space, Storage as _, StorageError};
 use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 use warren_transport::TokioNetwork;
@@ -96,6 +98,9 @@ pub(crate) async fn run(
         runtimes.clone(),
     );
     let node = match (node.await, storage.corruption()) {
+        // Damage did not cause this failure, and only a running node can check that its peers can
+        // do without its intact shards.
+        (Err(error @ NodeError::Transport(_)), _) => return Err(error.into()),
         (Err(error), Some(corruption)) => {
             tracing::error!(%error, "failed to start the node");
             return Err(quarantine_and_restart(&file, corruption));
