@@ -397,8 +397,7 @@ impl Node {
         let faults = || Faults {
             failure: self.storage_failure(),
             rollback: self.recovery_action(),
-            corruption: (self.storage_corruption().map(|error| error.to_string()))
-                .or_else(|| self.placement.replica_corruption()),
+            corruption: self.admin.corruption(),
         };
         let may_quarantine = async || self.admin.claim_quarantine().await;
         let has_quarantined_data = &self.admin.integrity.has_quarantined_data;

@@ -64,10 +64,16 @@ impl Admin {
         let shards = self.integrity.shard_differences.lock().clone();
         differences.extend((shards.iter()).map(|(shard, found)| report(Some(shard.0), found)));
         IntegrityReport {
-            corruption: self.storage.corruption().map(|error| error.to_string()),
+            corruption: self.corruption(),
             differences,
             has_quarantined_data: self.integrity.has_quarantined_data.load(Ordering::Acquire),
         }
+    }
+
+    /// Describes the corruption that the storage has reported, or that keeps a replica from opening.
+    pub(crate) fn corruption(&self) -> Option<String> {
+        let reported = self.storage.corruption().map(|error| error.to_string());
+        reported.or_else(|| self.placement.replica_corruption())
     }
 
     /// Returns the checksums of this node's replicas of `shards`. A node whose data may have been
