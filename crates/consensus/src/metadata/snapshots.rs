@@ -11,7 +11,7 @@ use openraft::storage::Snapshot;
 use warren_model::NodeId;
 
 use crate::metadata::MetadataCore;
-use crate::metadata::machine::SnapshotData;
+use crate::metadata::machine::{SnapshotData, checksum};
 use crate::raft::entry::Malformed;
 use crate::raft::wire::{Reply, ReplySender, SnapshotEnd, unpack_records};
 use crate::raft::{LogId, SnapshotMeta};
@@ -52,6 +52,8 @@ impl IncomingSnapshot {
         if self.digest.finalize().as_bytes() != &end.digest {
             return Err(Malformed::new("snapshot", "digest mismatch"));
         }
+        // The sender's store may be damaged, and a failed installation would stop this node's group.
+        checksum::verify_received(&self.records)?;
         let meta = SnapshotMeta {
             last_log_id: end.last.map(LogId::from),
             last_membership: end.membership.into_stored()?,
@@ -157,6 +159,21 @@ mod tests {
         incoming.add_part(7, 1, part("b")).unwrap();
         let digest = blake3::hash(&[part("a"), part("b")].concat());
         assert_eq!(incoming.finish(end(digest)).unwrap().1.len(), 2);
+    }
+
+    #[test]
+    fn records_that_do_not_match_their_checksum_are_rejected() {
+        let mut sum = warren_storage::RecordSum::default();
+        sum.add(b"a", b"value");
+        let value = [&[crate::raft::entry::VERSION][..], &sum.to_bytes()[..]].concat();
+        for (key, is_intact) in [("a", true), ("b", false)] {
+            let mut bulk = part(key).to_vec();
+            pack_record(checksum::KEY, &value, &mut bulk).unwrap();
+            let digest = blake3::hash(&bulk);
+            let mut incoming = IncomingSnapshot::new(7);
+            incoming.add_part(7, 0, bulk.into()).unwrap();
+            assert_eq!(incoming.finish(end(digest)).is_ok(), is_intact);
+        }
     }
 
     #[test]

@@ -78,6 +78,15 @@ fn decode(value: &[u8]) -> Result<Option<RecordSum>, Malformed> {
     }
 }
 
+/// Fails if the records of a received snapshot do not match the checksum among them.
+pub(crate) fn verify_received(records: &[(Bytes, Bytes)]) -> Result<(), Malformed> {
+    let mut verifier = RecordVerifier::default();
+    for (key, value) in records {
+        verifier.add(key, value)?;
+    }
+    (verifier.check_sum()).map_err(|error| Malformed::new("snapshot", error))
+}
+
 /// Verifies the records as they are loaded.
 #[derive(Default)]
 pub(super) struct RecordVerifier {
