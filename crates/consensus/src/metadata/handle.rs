@@ -75,7 +75,7 @@ pub(crate) struct MetadataCore {
     pub(crate) lease_table: Arc<SharedLeaseTable>,
     /// How the table differs from other nodes' tables, as of the last conclusive comparison.
     pub(crate) table_difference: Mutex<Option<StateDifference>>,
-    /// Whether the table has been compared since the start, and no difference is known.
+    /// Whether a majority has had this table since the start, and no difference is known.
     pub(crate) is_table_confirmed: AtomicBool,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) batcher: Arc<ProposalBatcher>,
@@ -505,8 +505,8 @@ impl Metadata {
         self.core.table_difference.lock().clone()
     }
 
-    /// Whether this node has compared its routing table since it started, and knows of no
-    /// difference. Until then, data must not be deleted merely because the table lacks its queue.
+    /// Whether a majority has had this node's routing table since it started, and no difference is
+    /// known. Until then, data must not be deleted merely because the table lacks its queue.
     #[must_use]
     pub fn is_table_confirmed(&self) -> bool {
         self.core.is_table_confirmed.load(Ordering::Acquire)

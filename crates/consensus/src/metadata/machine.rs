@@ -582,7 +582,8 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
             .blocking
             .run(move || (restore(records.iter().cloned().map(Ok)), records));
         let (restored, records) = decoded.await.map_err(io::Error::other)?;
-        let restored = restored.map_err(io::Error::other)?;
+        let mut restored = restored.map_err(io::Error::other)?;
+        restored.position.digests.mark_received();
         if restored.position.applied != meta.last_log_id {
             let reason = format!(
                 "contents end at {:?}, expected {:?}",

@@ -205,6 +205,33 @@ async fn returning_node_decides_dispute() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn node_that_installs_snapshot_does_not_decide_dispute() {
+    let adjust = |config: &mut Config| (config.snapshot_every, config.log_kept) = (50, 0);
+    let mut world = with_bindings(&THREE, adjust).await;
+    world.shutdown("c").await;
+    let applied = world.at("a").table().version();
+    let has_entries =
+        |(_, metadata): (_, &Metadata)| metadata.status().purged_index < Some(applied + 10);
+    while world.running().any(has_entries) {
+        let queue = format!("q{}", world.at("a").table().version());
+        declare_ok(world.at("a"), &queue).await;
+    }
+    world.kill("b").await;
+    lose_binding(&world, "b", "one");
+    world.start("b").await;
+    tokio::time::sleep(WHILE).await;
+    world.start("c").await;
+    tokio::time::sleep(WHILE).await;
+    assert!(!world.nodes["c"].hooks.replaced.lock().is_empty());
+    for name in ["a", "b"] {
+        let metadata = world.at(name);
+        assert_eq!(is_outvoted(metadata), Some(false), "{name}");
+        assert!(!metadata.has_corruption(), "{name}");
+        assert!(!metadata.is_table_confirmed(), "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn upgrade_snapshot_and_power_loss_raise_no_alarm() {
     let older = FeatureLevel(FeatureLevel::STATE_CHECKSUMS.0 - 1);
     let mut world = MetadataCluster::adjusted(|config| {

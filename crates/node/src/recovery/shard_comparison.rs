@@ -31,6 +31,7 @@ pub(crate) async fn compare_shards(admin: Arc<Admin>) {
     let mut comparer = ShardComparer {
         admin,
         settled: BTreeMap::new(),
+        witnesses: Witnesses::default(),
     };
     while !comparer.admin.cluster.local.is_stopping() {
         if comparer.admin.cluster.level() >= FeatureLevel::STATE_CHECKSUMS
@@ -46,6 +47,38 @@ struct ShardComparer {
     admin: Arc<Admin>,
     /// The applied index at which a majority last had the state of each local replica.
     settled: BTreeMap<ShardId, u64>,
+    witnesses: Witnesses,
+}
+
+/// For each shard with an undecided difference, the voters that offered checksums when it was found.
+///
+/// Only they can outvote this node. A voter that returns or is added later may have installed the
+/// leader's snapshot, which would give the leader's state a second vote.
+#[derive(Default)]
+struct Witnesses(BTreeMap<ShardId, BTreeSet<NodeId>>);
+
+impl Witnesses {
+    /// Returns `verdict`, but undecided if its majority includes a voter that is no witness.
+    /// `present` has the voters that offered checksums in this round.
+    fn review(
+        &mut self,
+        shard: ShardId,
+        present: BTreeSet<NodeId>,
+        mut verdict: Verdict,
+    ) -> Verdict {
+        match &mut verdict {
+            Verdict::Unknown => {}
+            Verdict::Agreed => {
+                self.0.remove(&shard);
+            }
+            Verdict::Differs(difference) => {
+                let witnesses = self.0.entry(shard).or_insert(present);
+                difference.is_outvoted &=
+                    difference.peers.keys().all(|peer| witnesses.contains(peer));
+            }
+        }
+        verdict
+    }
 }
 
 impl ShardComparer {
@@ -70,13 +103,19 @@ impl ShardComparer {
             let newest = own.first().map(|sample| sample.index);
             let voters: BTreeSet<NodeId> = voter_sets.iter().flatten().copied().collect();
             let mut comparison = StateComparison::new(me, own, voter_sets);
+            let mut present = BTreeSet::new();
             for voter in voters {
-                comparison.add(voter, samples_of(voter));
+                let samples = samples_of(voter);
+                if !samples.is_empty() {
+                    present.insert(voter);
+                }
+                comparison.add(voter, samples);
             }
             if let Some(index) = newest.filter(|_| comparison.is_settled()) {
                 self.settled.insert(shard, index);
             }
-            self.record_verdict(shard, comparison.verdict());
+            let verdict = self.witnesses.review(shard, present, comparison.verdict());
+            self.record_verdict(shard, verdict);
         }
     }
 
@@ -95,6 +134,7 @@ impl ShardComparer {
         });
         let mut differences = admin.integrity.shard_differences.lock();
         differences.retain(|shard, found| found.is_outvoted || statuses.contains_key(shard));
+        (self.witnesses.0).retain(|shard, _| differences.contains_key(shard));
         self.settled.retain(|shard, index| {
             (statuses.get(shard)).is_some_and(|status| status.applied == Some(*index))
         });
@@ -172,5 +212,37 @@ impl ShardComparer {
     fn describe(&self, difference: &StateDifference) -> String {
         let table = self.admin.cluster.metadata().table().read();
         difference.describe(|node| table.node(node).map(|record| record.name.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reviews a round in which `peers` have one other state than node 1, out of three voters.
+    fn is_outvoted(witnesses: &mut Witnesses, present: &[u64], peers: &[u64]) -> bool {
+        let verdict = Verdict::Differs(StateDifference {
+            own: StateSample {
+                index: 9,
+                term: 1,
+                checksum: 100,
+            },
+            peers: peers.iter().map(|peer| (NodeId(*peer), 200)).collect(),
+            is_outvoted: peers.len() > 1,
+        });
+        let present = present.iter().copied().map(NodeId).collect();
+        let verdict = witnesses.review(ShardId(0), present, verdict);
+        matches!(verdict, Verdict::Differs(difference) if difference.is_outvoted)
+    }
+
+    #[test]
+    fn voter_that_was_absent_does_not_decide_dispute() {
+        let mut witnesses = Witnesses::default();
+        assert!(!is_outvoted(&mut witnesses, &[2], &[2]));
+        assert!(!is_outvoted(&mut witnesses, &[2, 3], &[2, 3]));
+        witnesses.review(ShardId(0), BTreeSet::new(), Verdict::Agreed);
+        // A voter that merely lags is a witness.
+        assert!(!is_outvoted(&mut witnesses, &[2, 3], &[2]));
+        assert!(is_outvoted(&mut witnesses, &[2, 3], &[2, 3]));
     }
 }

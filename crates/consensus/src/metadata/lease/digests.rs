@@ -2,7 +2,7 @@
 //! while the table may be wrong.
 //!
 //! Each node judges its own table, so the leader is checked like any other. After a start, a node
-//! routes only once it has compared its current table. It then compares again at the pace of its
+//! routes only once it has asked for its peers' digests. It then compares again at the pace of its
 //! lease renewals.
 //!
 //! | Verdict | Effect |
@@ -31,27 +31,38 @@ impl MetadataCore {
     pub(crate) async fn compare_tables(self: Arc<Self>) {
         let period = self.config.lease / 5;
         let (mut settled, mut has_compared) = (None, false);
+        let (mut disputed_since, mut has_majority) = (None, false);
         loop {
             // A node is in service once it has applied its own start, and is then up to date.
             let is_current = self.machine.in_service();
             let own = self.machine.newest_digest();
             if let Some(own) = own.filter(|own| settled != Some(*own) && self.may_compare()) {
-                match self.compare_table(own).await {
+                match self.compare_table(own, disputed_since).await {
                     Verdict::Unknown => {}
                     Verdict::Agreed => {
                         settled = Some(own);
+                        disputed_since = None;
                         self.note_agreement();
                     }
                     Verdict::Differs(difference) if difference.is_outvoted => {
                         self.note_outvoted(difference);
                         break;
                     }
-                    Verdict::Differs(difference) => self.note_dispute(difference),
+                    Verdict::Differs(difference) => {
+                        // The peers may have no digest for an entry that this node is replaying.
+                        if is_current && disputed_since.is_none() {
+                            disputed_since = Some(own.index);
+                        }
+                        self.note_dispute(difference);
+                    }
                 }
             }
             has_compared |= is_current;
+            // Silent peers confirm nothing, and a deletion can wait for them.
+            let is_agreed = own.is_some() && settled == own;
+            has_majority |= is_current && (is_agreed || !self.is_comparison_enabled());
             let is_undisputed = self.table_difference.lock().is_none();
-            self.set_confirmed(has_compared && is_undisputed);
+            self.set_confirmed(has_majority && is_undisputed);
             (self.lease).set_table_trusted(has_compared && !self.differs_from_leader());
             if has_compared {
                 tokio::time::sleep(period).await;
@@ -70,8 +81,12 @@ impl MetadataCore {
 
     /// Whether all members can compare, and this node's history is known to be the cluster's.
     fn may_compare(&self) -> bool {
-        self.machine.table().level() >= FeatureLevel::STATE_CHECKSUMS
+        self.is_comparison_enabled()
             && self.generations.rollback_status() == RollbackStatus::Participating
+    }
+
+    fn is_comparison_enabled(&self) -> bool {
+        self.machine.table().level() >= FeatureLevel::STATE_CHECKSUMS
             && !mutant!(TableDigestsIgnored)
     }
 
@@ -82,7 +97,11 @@ impl MetadataCore {
     }
 
     /// Requests the members' digests after the entry of `own`, until one has a majority.
-    async fn compare_table(&self, own: StateSample) -> Verdict {
+    ///
+    /// During a dispute, a majority consists only of witnesses: members that still have a digest
+    /// for the index `disputed_since`. Any other may have installed a snapshot since, which would
+    /// give the sender's table a second vote.
+    async fn compare_table(&self, own: StateSample, disputed_since: Option<u64>) -> Verdict {
         let members: Vec<NodeId> = {
             let metrics = self.raft.metrics();
             let latest = metrics.borrow_watched();
@@ -90,12 +109,20 @@ impl MetadataCore {
             members.map(|(node, _)| *node).collect()
         };
         let peers = members.iter().copied().filter(|node| *node != self.me());
-        let mut replies: FuturesUnordered<_> = peers
-            .map(|node| async move { (node, self.request_digest(node, own.index).await) })
-            .collect();
-        let mut comparison = StateComparison::new(self.me(), vec![own], vec![members.clone()]);
+        let request = |node: NodeId| async move {
+            let sample = self.request_digest(node, own.index).await;
+            let is_witness = match disputed_since.filter(|_| sample.is_some()) {
+                Some(index) => self.request_digest(node, index).await.is_some(),
+                None => true,
+            };
+            (node, sample, is_witness)
+        };
+        let mut replies: FuturesUnordered<_> = peers.map(request).collect();
+        let mut all = StateComparison::new(self.me(), vec![own], vec![members.clone()]);
+        let mut witnesses = all.clone();
+        let mut is_unanimous = true;
         loop {
-            let verdict = comparison.verdict();
+            let verdict = witnesses.verdict();
             let is_final = match &verdict {
                 Verdict::Unknown => false,
                 Verdict::Agreed => true,
@@ -104,10 +131,22 @@ impl MetadataCore {
             if is_final {
                 return verdict;
             }
-            let Some((node, sample)) = replies.next().await else {
-                return verdict;
+            let Some((node, sample, is_witness)) = replies.next().await else {
+                break;
             };
-            comparison.add(node, sample.into_iter().collect());
+            is_unanimous &= sample == Some(own);
+            all.add(node, sample.into_iter().collect());
+            if is_witness {
+                witnesses.add(node, sample.into_iter().collect());
+            }
+        }
+        match all.verdict() {
+            Verdict::Agreed if is_unanimous => Verdict::Agreed,
+            Verdict::Agreed | Verdict::Unknown => Verdict::Unknown,
+            Verdict::Differs(difference) => Verdict::Differs(StateDifference {
+                is_outvoted: false,
+                ..difference
+            }),
         }
     }
 

@@ -13,17 +13,21 @@ const SAMPLES_MAX: usize = 4096;
 
 /// The digests of consecutive entries, oldest first.
 #[derive(Default)]
-pub(super) struct DigestHistory(VecDeque<StateSample>);
+pub(super) struct DigestHistory {
+    samples: VecDeque<StateSample>,
+    /// The index of the snapshot with which the history starts, if the table was received.
+    received: Option<u64>,
+}
 
 impl DigestHistory {
     /// Records the digest of `table`, which has just applied the entry `id`.
     pub(super) fn record(&mut self, id: LogId, table: &Table) {
-        if self.0.len() == SAMPLES_MAX {
-            self.0.pop_front();
+        if self.samples.len() == SAMPLES_MAX {
+            self.samples.pop_front();
         }
         // The digest is a sum of little-endian numbers, so its first bytes are such a sum too.
         let prefix = table.digest().first_chunk().copied().unwrap_or_default();
-        self.0.push_back(StateSample {
+        self.samples.push_back(StateSample {
             index: id.index,
             term: id.committed_leader_id().term,
             checksum: u64::from_be_bytes(prefix),
@@ -31,11 +35,20 @@ impl DigestHistory {
     }
 
     pub(super) fn newest(&self) -> Option<StateSample> {
-        self.0.back().copied()
+        self.samples.back().copied()
     }
 
+    /// Notes that the newest digest is that of a snapshot, and thus only a copy of the sender's.
+    pub(super) fn mark_received(&mut self) {
+        self.received = self.newest().map(|sample| sample.index);
+    }
+
+    /// Returns the digest after the entry at `index`, unless it is that of a received snapshot.
     pub(super) fn at(&self, index: u64) -> Option<StateSample> {
-        let found = self.0.binary_search_by_key(&index, |sample| sample.index);
-        self.0.get(found.ok()?).copied()
+        let found = self
+            .samples
+            .binary_search_by_key(&index, |sample| sample.index);
+        let sample = self.samples.get(found.ok()?).copied();
+        sample.filter(|_| self.received != Some(index))
     }
 }

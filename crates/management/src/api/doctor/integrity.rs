@@ -55,7 +55,7 @@ fn differing_state(cluster: &Availability, name: &str, state: &DifferingState) -
         ("which are the majority", remedy)
     } else {
         let remedy = format!(
-            "Start all nodes that are down, so that a majority can decide, and add no node. \
+            "Start all nodes that are down, but add no node and restart none. \
              {inspect} See \"Nodes have different data\" in the manual."
         );
         (
