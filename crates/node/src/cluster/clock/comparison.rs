@@ -31,6 +31,7 @@ const STARTUP_GRACE: Duration = Duration::from_secs(1);
 struct Comparison {
     /// Since when the node has been in contact with a quorum.
     quorum_since: Option<Instant>,
+    has_older_member: bool,
     has_warned: bool,
 }
 
@@ -72,6 +73,9 @@ impl Comparison {
         self.quorum_since = has_quorum.then(|| self.quorum_since.unwrap_or_else(Instant::now));
         let has_all = members == Some(reached) && peers.len() == responses.len();
         let has_waited = (self.quorum_since).is_some_and(|since| since.elapsed() >= STARTUP_GRACE);
+        // An older member still counts while it is down for its own upgrade.
+        self.has_older_member =
+            responses.len() < links.len() || (self.has_older_member && !has_all);
 
         let clock = &cluster.clock;
         let monotonic_ms = clock.monotonic_ms();
@@ -81,6 +85,7 @@ impl Comparison {
             peers: &peers,
             members,
             is_final: has_all || has_waited,
+            has_older_member: self.has_older_member,
         };
         update(clock, &round);
     }
@@ -156,6 +161,7 @@ mod tests {
             peers: &[],
             members: Some(members),
             is_final: false,
+            has_older_member: false,
         };
         update(clock, &round);
     }

@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! - The time steps by more than [`TOLERANCE_MS`] only to a time that a majority of the members
-//!   agrees on or has agreed on, or, if there never was one, to a peer's time.
+//!   agrees on or has agreed on, or, if there never was one, to a peer's time or, during an
+//!   upgrade, to the node's own wall clock.
 //! - No message is dropped because of its age before the clock has *settled*, that is, before the
 //!   starting node has compared it with those of its peers.
 //!
