@@ -7,13 +7,19 @@
 //! 1. If the wall clocks of a majority of the members agree, their time counts.
 //! 2. Otherwise the time that a majority confirmed most recently counts, on whichever node.
 //! 3. If no majority has ever agreed, a running node's time counts before a starting node's, and
-//!    then the earliest, because a message that expires late is not lost. While a member runs an
-//!    older release, each node follows its own wall clock instead, as that release does.
+//!    then the earliest, because a message that expires late is not lost. A clock that has
+//!    evidently been reset comes last. While a member runs an older release, each node follows its
+//!    own wall clock instead, as that release does.
+//!
+//! Rule 3 can select a clock that is behind. Messages that arrive meanwhile are stamped with its
+//! time, and expire early once a majority corrects it.
 
 use std::cmp::Reverse;
 
 /// Two clocks agree if they differ by no more than this, plus the error of their readings.
 pub(super) const TOLERANCE_MS: i64 = 1000;
+/// The start of 2026. A clock that shows an earlier time has been reset, as by a dead battery.
+const PLAUSIBLE_TIME_MIN_MS: i64 = 1_767_225_600_000;
 
 /// A node's estimate of the cluster's time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,12 +110,13 @@ impl Estimate {
         let own_rank = (
             self.confirmed_at_ms,
             self.is_settled,
+            round.is_plausible(self.offset_ms),
             Reverse(self.offset_ms),
         );
         let best = (round.peers.iter())
             .filter(|peer| peer.confirmed_at_ms.is_some() || !round.has_older_member)
-            .max_by_key(|peer| peer.rank());
-        if let Some(peer) = best.filter(|peer| peer.rank() > own_rank) {
+            .max_by_key(|peer| peer.rank(round));
+        if let Some(peer) = best.filter(|peer| peer.rank(round) > own_rank) {
             if !peer.cluster().agrees(Measurement::exact(self.offset_ms)) {
                 self.offset_ms = peer.cluster_offset_ms;
             }
@@ -148,6 +155,10 @@ impl Round<'_> {
         agreed.sort_unstable();
         agreed.get(agreed.len().saturating_sub(1) / 2).copied()
     }
+
+    fn is_plausible(&self, offset_ms: i64) -> bool {
+        self.monotonic_ms + offset_ms >= PLAUSIBLE_TIME_MIN_MS
+    }
 }
 
 impl PeerReading {
@@ -166,10 +177,11 @@ impl PeerReading {
     }
 
     /// Orders estimates by rules 2 and 3. The greatest counts.
-    fn rank(&self) -> (Option<i64>, bool, Reverse<i64>) {
+    fn rank(&self, round: &Round<'_>) -> (Option<i64>, bool, bool, Reverse<i64>) {
         (
             self.confirmed_at_ms,
             self.is_settled,
+            round.is_plausible(self.cluster_offset_ms),
             Reverse(self.cluster_offset_ms),
         )
     }
@@ -319,6 +331,14 @@ mod tests {
         assert!(!nodes.estimates[0].is_settled);
         assert_eq!(nodes.compare(1, &[0], true), 0);
         assert!(nodes.estimates[1].is_settled);
+    }
+
+    #[test]
+    fn starting_nodes_ignore_a_clock_that_was_reset() {
+        let correct = PLAUSIBLE_TIME_MIN_MS + HOUR;
+        let mut nodes = Nodes::start(&[0, correct, correct]);
+        assert_eq!(nodes.compare(1, &[0], false), correct);
+        assert_eq!(nodes.compare(0, &[1], true), correct);
     }
 
     #[test]
