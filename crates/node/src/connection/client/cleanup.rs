@@ -6,7 +6,8 @@
 //! therefore first asks the nodes on which the object depends whether they are serving. If one is
 //! not, it waits until that node's objects have been deleted, and then creates a new object.
 //!
-//! Cost: one round trip to those nodes, in parallel. Other declares do not wait.
+//! Cost: one round trip to those nodes, in parallel. Other declares do not wait. A node that fails
+//! the check is asked again periodically, until it serves or is marked down.
 
 use super::Client;
 use crate::cluster::Cluster;
@@ -17,6 +18,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use warren_model::command::Destination;
@@ -28,24 +30,39 @@ use warren_session::HostReply;
 const AUTO_DELETE_DELAY: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A peer's failed check is forgotten if no other follows within this time.
-const SUSPICION_LIFETIME: Duration = Duration::from_secs(60);
+/// The interval between the background checks of a suspected peer.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The peers that have failed their recent checks, with the times of the first and last failure.
+/// The peers that are failing their checks, with the time of the first failure.
 ///
 /// A peer may stay up although this node cannot reach it. Remembering that keeps every further
-/// redeclare from waiting in vain.
+/// redeclare from waiting in vain. Each entry has one task, which removes it even if no redeclare
+/// runs, so that the peer's next failure is waited for in full.
 #[derive(Default)]
-pub(crate) struct SuspectedPeers(Mutex<BTreeMap<(NodeId, Incarnation), (Instant, Instant)>>);
+pub(crate) struct SuspectedPeers(Arc<Mutex<FirstFailures>>);
+
+type FirstFailures = BTreeMap<(NodeId, Incarnation), Instant>;
 
 impl SuspectedPeers {
-    /// Records a failed check, and returns for how long the peer's checks have been failing.
-    fn record_failure(&self, peer: (NodeId, Incarnation), now: Instant) -> Duration {
+    /// Records a failed check, and returns for how long the peer's checks have been failing. A new
+    /// suspicion lasts until `resolved` completes.
+    fn record_failure(
+        &self,
+        peer: (NodeId, Incarnation),
+        resolved: impl Future<Output = ()> + Send + 'static,
+    ) -> Duration {
         let mut all = self.0.lock();
-        all.retain(|_, (_, last)| now.duration_since(*last) < SUSPICION_LIFETIME);
-        let (first, last) = all.entry(peer).or_insert((now, now));
-        *last = now;
-        now.duration_since(*first)
+        if let Some(first) = all.get(&peer) {
+            return first.elapsed();
+        }
+        all.insert(peer, Instant::now());
+        drop(all);
+        let suspects = Arc::clone(&self.0);
+        tokio::spawn(async move {
+            resolved.await;
+            suspects.lock().remove(&peer);
+        });
+        Duration::ZERO
     }
 }
 
@@ -106,30 +123,45 @@ enum PeerState {
 
 async fn wait_for_peer(handles: &ConnectionHandles, peer: NodeId) -> PeerState {
     let cluster = &handles.cluster;
-    let running = || {
-        let table = cluster.metadata().table().read();
-        let record = table.node(peer).filter(|record| record.up);
-        record.map(|record| record.incarnation)
-    };
-    let Some(incarnation) = running() else {
+    let Some(incarnation) = running_incarnation(cluster, peer) else {
         return PeerState::Ended;
     };
     let (suspects, started) = (&handles.suspected_peers, Instant::now());
     loop {
         let is_serving = is_serving(cluster, peer, incarnation).await;
-        if running() != Some(incarnation) {
+        if running_incarnation(cluster, peer) != Some(incarnation) {
             return PeerState::Ended;
         }
         if is_serving {
-            suspects.0.lock().remove(&(peer, incarnation));
             return PeerState::Serving;
         }
-        let failing = suspects.record_failure((peer, incarnation), Instant::now());
+        let resolved = recheck(Arc::downgrade(cluster), peer, incarnation);
+        let failing = suspects.record_failure((peer, incarnation), resolved);
         if failing.max(started.elapsed()) >= mark_down_timeout(cluster) {
             return PeerState::Unknown;
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Checks a suspected peer until it serves, its incarnation ends or this node stops.
+async fn recheck(cluster: Weak<Cluster>, peer: NodeId, incarnation: Incarnation) {
+    while let Some(cluster) = cluster.upgrade() {
+        if cluster.local.is_stopping()
+            || running_incarnation(&cluster, peer) != Some(incarnation)
+            || is_serving(&cluster, peer, incarnation).await
+        {
+            return;
+        }
+        drop(cluster);
+        sleep(RECHECK_INTERVAL).await;
+    }
+}
+
+fn running_incarnation(cluster: &Cluster, peer: NodeId) -> Option<Incarnation> {
+    let table = cluster.metadata().table().read();
+    let record = table.node(peer).filter(|record| record.up);
+    record.map(|record| record.incarnation)
 }
 
 /// Asks a peer whether this incarnation holds its lease and is not shutting down.
@@ -154,15 +186,18 @@ async fn is_serving(cluster: &Cluster, peer: NodeId, incarnation: Incarnation) -
 mod tests {
     use super::*;
 
-    #[test]
-    fn failures_accumulate_per_incarnation_and_are_forgotten() {
-        let (suspects, start) = (SuspectedPeers::default(), Instant::now());
-        let fail = |incarnation, seconds| {
-            let now = start + Duration::from_secs(seconds);
-            let failing = suspects.record_failure((NodeId(1), Incarnation(incarnation)), now);
+    #[tokio::test(start_paused = true)]
+    async fn failures_accumulate_per_incarnation_until_the_peer_recovers() {
+        let suspects = SuspectedPeers::default();
+        let fail = |incarnation| {
+            let recovered = sleep(Duration::from_secs(10));
+            let failing = suspects.record_failure((NodeId(1), Incarnation(incarnation)), recovered);
             failing.as_secs()
         };
-        let failing = [fail(1, 0), fail(1, 7), fail(2, 8), fail(1, 100)];
-        assert_eq!(failing, [0, 7, 0, 0]);
+        assert_eq!(fail(1), 0);
+        sleep(Duration::from_secs(7)).await;
+        assert_eq!([fail(1), fail(2)], [7, 0]);
+        sleep(Duration::from_secs(4)).await;
+        assert_eq!([fail(1), fail(2)], [0, 4]);
     }
 }
