@@ -90,6 +90,11 @@ impl Lease {
         self.publish(&state);
     }
 
+    /// Returns the index last passed to [`Self::applied`].
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.state.lock().applied
+    }
+
     /// Records whether the table is known well enough to be that of the other nodes.
     pub(crate) fn set_table_trusted(&self, is_trusted: bool) {
         let mut state = self.state.lock();

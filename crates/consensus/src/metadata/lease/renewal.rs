@@ -197,7 +197,9 @@ impl MetadataCore {
     }
 
     async fn renew_with(&self, leader: NodeId) -> bool {
-        let applied = self.machine.table().version();
+        // The leader takes this index as an acknowledgement. The table's version is unsuitable,
+        // because it rises before a change of users or permissions is synced.
+        let applied = self.lease.applied_index();
         let request = Request::Renew {
             incarnation: self.config.incarnation,
             applied,
