@@ -18,6 +18,7 @@ sys.path[:0] = [str(FOLDER.parent / "blackbox")]
 from interface import interface  # noqa: E402  (they import what lies in that folder)
 from release import NODES, nodes_of, save  # noqa: E402
 from stored import fill, look  # noqa: E402
+from stored_streams import fill_backlogs  # noqa: E402
 
 
 def main(commit: str, checkout: Path) -> None:
@@ -29,6 +30,7 @@ def main(commit: str, checkout: Path) -> None:
     with tempfile.TemporaryDirectory() as folder:
         with nodes_of(Path(folder), release, binary=binaries / "warren") as cluster:
             fill(cluster)
+            fill_backlogs(cluster)
             stored = look(cluster)
             programs = [binaries / program for program in ("warren", "warrenctl", "xtask")]
             lines = interface(cluster, programs, (release / "node1.toml").read_text())

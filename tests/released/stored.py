@@ -6,6 +6,7 @@ import hashlib
 import random
 from typing import Any, Callable
 
+import stored_streams
 from amqp import Channel, Connection, Event
 from targets import Target
 
@@ -43,6 +44,8 @@ def fill(target: Target) -> None:
         channel.confirm_select()
         channel.queue_declare("schlüssel ✓")
         assert channel.routed("", "schlüssel ✓", "grüße".encode(), properties=SAVED)
+    if target.view(1)["level"] >= stored_streams.LEVEL:
+        stored_streams.fill(target)
 
 
 def define(target: Target) -> None:
@@ -136,11 +139,14 @@ def look(target: Target, properties: Callable[[Event], bytes] = raw_properties) 
     # What speaks of the release, not of what is defined.
     kinds = {kind: rows for kind, rows in definitions.items() if isinstance(rows, list)}
     queues = {f"{queue['vhost']}|{queue['name']}": messages(target, queue, properties) | undeliverable(target, queue) for queue in kinds["queues"]}
-    return {"definitions": kinds, "queues": queues}
+    has_streams = any(vhost["name"] == stored_streams.VHOST for vhost in kinds["vhosts"])
+    return {"definitions": kinds, "queues": queues} | ({"streams": stored_streams.look(target)} if has_streams else {})
 
 
 def messages(target: Target, queue: dict[str, Any], properties: Callable[[Event], bytes]) -> dict[str, Any]:
     """One queue's messages, all of which go back to their places."""
+    if queue["arguments"] == stored_streams.STREAM:
+        return stored_streams.stream_messages(target, queue)
     count = again = 0
     seen = hashlib.sha256()
     with Connection(target.amqp(1), vhost=queue["vhost"]) as connection:
@@ -172,4 +178,6 @@ def lost(was: dict[str, Any], now: dict[str, Any]) -> list[str]:
         same = all(queue[part] == other.get(part) for part in ("messages", "sha256", "state") if part in queue)
         if not same or other["redelivered"] < queue["redelivered"]:
             gone.append(f"messages of {name}: {queue} became {other}")
+    if was.get("streams") != now.get("streams"):
+        gone.append(f"{was.get('streams')} became {now.get('streams')}")
     return gone

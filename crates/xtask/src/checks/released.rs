@@ -13,7 +13,7 @@ use crate::repository::Repository;
 use crate::run;
 
 /// The latest release. The standard tier tests the rolling upgrade from it.
-const LATEST_RELEASE: &str = "c8306ef";
+const LATEST_RELEASE: &str = "af6a8a1";
 
 /// Checks the stored data and interfaces of every release, and the upgrade from the latest.
 pub fn check(repository: &Repository) -> Result<()> {
