@@ -5,7 +5,8 @@
 //! its peers. Until then its data may be the best remaining copy.
 //!
 //! A two-node cluster never has a quorum without one of its nodes. There, however, the peer has
-//! everything that was ever confirmed, so the node rejoins with its older data.
+//! everything that was ever confirmed, so the node rejoins with its older data, unless it has
+//! already served with that data.
 //!
 //! [`supervisor`] combines the resulting action with the other storage faults, which include a
 //! replica that [differs from its peers](shard_comparison).
@@ -79,10 +80,17 @@ pub(crate) async fn watch_for_rollback(
     tracing::error!(
         "data rollback detected (restored backup?); not voting; will resync once peers are up to date"
     );
-    let mut needed_since = None;
+    let (mut needed_since, mut logged_divergence) = (None, false);
     while !placement.cluster.local.is_stopping() {
         match placement.query_dependence().await {
             Dependence::None => return set_action(RecoveryAction::Quarantine),
+            Dependence::Permanent if placement.cluster.metadata().has_diverged() => {
+                if !std::mem::replace(&mut logged_divergence, true) {
+                    tracing::error!(
+                        "this node has served with rolled-back data and cannot rejoin, and its peer has no quorum without it; run `warren force-new-cluster` on the peer, then start this node empty"
+                    );
+                }
+            }
             Dependence::Permanent => {
                 let since = *needed_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= NEEDED_FOR && placement.accept_loss().await {

@@ -558,6 +558,12 @@ impl Metadata {
         self.core.generations.accept_loss().await
     }
 
+    /// See [`DataGenerations::has_diverged`].
+    #[must_use]
+    pub fn has_diverged(&self) -> bool {
+        self.core.generations.has_diverged()
+    }
+
     /// See [`DataGenerations::revert`].
     ///
     /// # Errors

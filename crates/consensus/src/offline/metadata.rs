@@ -16,7 +16,7 @@ use crate::SharedTable;
 use crate::metadata::machine::offline;
 use crate::raft::log::{METADATA, RaftLog};
 use crate::raft::{LogId, Member};
-use crate::recovery::generations::WITNESSES;
+use crate::recovery::generations::ROLLBACK_RECORDS;
 
 /// The log indexes that a new cluster skips. Queue ids derive from log indexes, and a shard may hold
 /// messages of queues whose declarations no survivor received. Those ids must not be reused.
@@ -109,7 +109,9 @@ impl StoredMetadata {
             offline::replace(&*storage.state(), table, &membership, id)
         })?;
         // The new cluster must not wait for members of the old one.
-        log.put_number(WITNESSES, None).await?;
+        for record in ROLLBACK_RECORDS {
+            log.put_number(record, None).await?;
+        }
         // With the log purged, joining nodes get the rewritten state as a snapshot.
         log.align_with(Some(id)).await.map(drop)
     }

@@ -20,6 +20,7 @@ pub struct StoredShardLog {
     log: RaftLog,
     end: LogId,
     membership: StoredMembership,
+    is_refilling: bool,
 }
 
 impl StoredShardLog {
@@ -50,7 +51,9 @@ impl StoredShardLog {
                 apply(entry.log_id.index, &[])
             }
         })?;
+        let is_refilling = end < log.last_cleared()?;
         Ok(end.map(|end| Self {
+            is_refilling,
             log,
             end,
             membership,
@@ -61,6 +64,13 @@ impl StoredShardLog {
     #[must_use]
     pub fn end(&self) -> LogEnd {
         LogEnd(self.end)
+    }
+
+    /// Whether the log was cleared and has not regained its entries. The replica may then lack some
+    /// that it acknowledged, and its membership may be an old one.
+    #[must_use]
+    pub fn is_refilling(&self) -> bool {
+        self.is_refilling
     }
 
     /// Whether every quorum of the shard includes one of `nodes`. Every committed entry is then on

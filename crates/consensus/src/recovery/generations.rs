@@ -33,9 +33,12 @@ use crate::raft::{LogId, MetricsReceiver};
 
 /// Name of the record in the metadata group's log that holds the known generations of all nodes.
 const RECORD: &str = "editions";
-/// Name of the record that lists, one per line, the peers that were connected when this node
-/// detected a rollback. It is emptied once the node has caught up with them.
-pub(crate) const WITNESSES: &str = "witnesses";
+/// Name of the record that lists, one per line, the peers that exposed a rollback.
+const WITNESSES: &str = "witnesses";
+/// Name of the record that is not empty if this node participated with rolled-back data.
+const DIVERGED: &str = "diverged";
+/// The records of a detected rollback. They are emptied once the node has caught up.
+pub(crate) const ROLLBACK_RECORDS: [&str; 2] = [DIVERGED, WITNESSES];
 /// Minimum interval between two generations.
 const GENERATION_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -175,13 +178,22 @@ impl DataGenerations {
             self.put(RECORD, state.encode_reverted())
         };
         written.await?;
+        self.put(DIVERGED, Bytes::from_static(&[1])).await?;
         self.record_witnesses().await
     }
 
-    /// Persists the names of the connected peers, so that the next start waits for them. The
+    /// Whether this node has participated with rolled-back data. Its logs may then have entries of
+    /// later terms than its peers', so it must not rejoin with them.
+    #[must_use]
+    pub fn has_diverged(&self) -> bool {
+        let record = self.inner.raw.log().get_record(METADATA, DIVERGED);
+        record.map_or(true, |record| record.is_some_and(|set| !set.is_empty()))
+    }
+
+    /// Persists the peers that exposed the rollback, so that the next start waits for them. The
     /// rolled-back data may date from before they joined.
     async fn record_witnesses(&self) -> Result<(), StorageError> {
-        let names = self.inner.state.lock().linked_names().join("\n");
+        let names = self.inner.state.lock().witnesses().join("\n");
         self.put(WITNESSES, names.into()).await
     }
 
@@ -329,8 +341,10 @@ impl DataGenerations {
 
     /// Removes the lower bounds, once this node has reached them.
     pub(super) async fn clear_lower_bounds(&self) {
-        if let Err(error) = self.put(WITNESSES, Bytes::new()).await {
-            tracing::debug!(%error, "failed to record that this node has caught up");
+        for record in ROLLBACK_RECORDS {
+            if let Err(error) = self.put(record, Bytes::new()).await {
+                tracing::debug!(%error, "failed to record that this node has caught up");
+            }
         }
         self.input(RecoveryState::handle_caught_up);
     }

@@ -16,7 +16,7 @@
 //!   because members may have been replaced while this node was away, and its data would still list
 //!   the old ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -66,6 +66,8 @@ pub(crate) struct PeerReports {
     reported: BTreeMap<String, bool>,
     /// The highest reported generation that is later than this node's data, if any.
     later: Option<DataGeneration>,
+    /// The peers that have reported a later generation.
+    witnesses: BTreeSet<String>,
     /// When the first report was evaluated.
     first: Option<Instant>,
     /// When a majority had first reported.
@@ -115,6 +117,7 @@ impl PeerReports {
         let known = known.unwrap_or(latest);
         if known > latest {
             self.later = self.later.max(Some(known));
+            self.witnesses.insert(name.to_owned());
         }
         if is_first {
             let in_contact = known.0 + UNREPORTED_MAX >= self.at_startup.0;
@@ -130,6 +133,11 @@ impl PeerReports {
     /// Whether peer `name` has reported since this node started.
     pub(crate) fn has_reported(&self, name: &str) -> bool {
         self.reported.contains_key(name)
+    }
+
+    /// Returns the names of the peers that have reported a later generation.
+    pub(crate) fn witnesses(&self) -> impl Iterator<Item = &str> {
+        self.witnesses.iter().map(String::as_str)
     }
 
     /// Returns the latest generation that a peer knows, if this node's data is older.

@@ -151,12 +151,9 @@ impl RecoveryState {
             .map(|(node, _)| *node)
     }
 
-    /// Returns the names of the connected peers.
-    pub(super) fn linked_names(&self) -> Vec<&str> {
-        self.linked
-            .values()
-            .map(|peer| peer.name.as_str())
-            .collect()
+    /// Returns the names of the peers that have exposed a rollback.
+    pub(super) fn witnesses(&self) -> Vec<&str> {
+        self.reports.witnesses().collect()
     }
 
     /// Returns the report to send to each connected peer.

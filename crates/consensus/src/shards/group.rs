@@ -460,6 +460,11 @@ impl ShardGroup {
 
     /// Removes the state and the log of a stopped group.
     pub(crate) async fn clear(&self) -> std::io::Result<()> {
+        // A restored backup has forgotten entries, and its lower bound is dropped after this.
+        let bound = self.generations.enforced_bound(log::group_of(self.shard));
+        if let Some(bound) = bound {
+            self.log.raise_last_cleared(bound.last()).await?;
+        }
         let through = self.log.begin_clearing().await?;
         let forgotten = self.feed.delete_state().await;
         forgotten.map_err(std::io::Error::other)?;

@@ -161,8 +161,8 @@ impl ShardGroup {
 
     /// Ends the fenced `term` by moving to the next one, so that this node can stand for election.
     ///
-    /// openraft cannot cancel a transfer, and sends no heartbeats during one. It would never notice
-    /// that the only other voter has lost entries and can therefore not be elected.
+    /// openraft sends no heartbeats during a transfer, and with elections paused it never gives up.
+    /// It would not notice that the only other voter has lost entries and can therefore not be elected.
     async fn step_down(&self, term: u64) {
         tracing::debug!(
             shard = self.shard.0,

@@ -177,6 +177,7 @@ async fn backup_of_sole_voter_does_not_lead_again_once_exposed() {
     world.start("a").await;
     world.wait_rolled_back("a", false).await;
     assert!(!world.at("a").wait_routable(TIMEOUT).await);
+    assert!(world.at("a").has_diverged() && !world.at("b").has_diverged());
 }
 
 /// After all three nodes lose power at once, two need not wait for the third, because they were

@@ -159,7 +159,7 @@ impl StoredCluster {
             match StoredShard::read(&*survivor.storage, shard) {
                 Ok(None) => {}
                 Ok(Some(replica)) => {
-                    holders.insert(*id);
+                    holders.extend((!replica.log.is_refilling()).then_some(*id));
                     let is_newer = |(_, other): &(usize, StoredShard)| {
                         replica.log.end() > other.log.end() && !mutant!(StaleSurvivorChosen)
                     };

@@ -217,6 +217,14 @@ impl RaftLog {
             .await
     }
 
+    /// Records that this replica may have held the entries up to `last`.
+    pub(crate) async fn raise_last_cleared(&self, last: Option<LogId>) -> io::Result<()> {
+        match last.max(self.last_cleared()?) {
+            Some(highest) => self.put(LAST_CLEARED, &LogIdRecord::from(highest)).await,
+            None => Ok(()),
+        }
+    }
+
     /// Persists the intent to clear the log, and returns the store index to pass to
     /// [`Self::finish_clearing`]. If the node stops first, clearing is finished when the log is
     /// next opened.
@@ -225,10 +233,7 @@ impl RaftLog {
     /// still rely on them.
     pub(crate) async fn begin_clearing(&self) -> io::Result<u64> {
         let last = self.clone().get_log_state().await?.last_log_id;
-        if let Some(last_cleared) = last.max(self.last_cleared()?) {
-            self.put(LAST_CLEARED, &LogIdRecord::from(last_cleared))
-                .await?;
-        }
+        self.raise_last_cleared(last).await?;
         let last = self
             .store
             .bounds(self.group)
