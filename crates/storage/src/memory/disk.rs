@@ -17,6 +17,9 @@ use super::spaces::{Batch, Spaces};
 use super::{Completion, MemoryStorage};
 use crate::{ChunkId, StorageError, StorageStats, WriteCallback, reserve};
 
+/// The interval at which a hung sync checks whether it may complete.
+const HANG_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 /// A simulated disk. Clones share their contents.
 #[derive(Clone, Default)]
 pub struct Disk {
@@ -50,6 +53,10 @@ pub(super) struct DiskState {
     pub(super) syncing: bool,
     /// The number of upcoming syncs that will fail.
     pub(super) syncs_to_fail: u64,
+    /// Whether spawned syncs do not complete for now.
+    pub(super) hangs: bool,
+    /// Whether reads that miss the cache fail.
+    pub(super) fails_reads: bool,
     pub(super) capacity_bytes: Option<u64>,
     /// The size of the disk reserve, which is part of the capacity.
     pub(super) reserve_bytes: u64,
@@ -149,6 +156,14 @@ impl Disk {
             if inner.epoch != epoch || !inner.syncing {
                 return;
             }
+            if let (true, Completion::Spawned(spawner)) = (inner.hangs, inner.completion.clone()) {
+                drop(inner);
+                let disk = self.clone();
+                return spawner(
+                    HANG_POLL_INTERVAL,
+                    Box::new(move || disk.end_sync(epoch, count)),
+                );
+            }
             inner.syncing = false;
             inner.sync_log(count)
         };
@@ -184,6 +199,19 @@ impl DiskState {
             return Err(self.stop(StorageError::Full { path: path() }));
         }
         Ok(())
+    }
+
+    /// Fails if read errors are being injected.
+    pub(super) fn check_read(&self) -> Result<(), StorageError> {
+        if !self.fails_reads {
+            return Ok(());
+        }
+        Err(StorageError::Io {
+            path: path(),
+            operation: "read",
+            detail: "simulated read error".to_owned(),
+            remedy: "check the disk, then restart the node",
+        })
     }
 
     pub(super) fn used_bytes(&self) -> u64 {

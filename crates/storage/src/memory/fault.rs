@@ -1,5 +1,5 @@
-//! Fault injection for a simulated disk: power loss, failing syncs, a full or slow disk, flipped
-//! bits, and reads that return nothing.
+//! Fault injection for a simulated disk: power loss, syncs that fail or hang, a full or slow
+//! disk, flipped bits, lost records, and reads that fail or return nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,8 @@ use parking_lot::Mutex;
 use super::disk::DiskState;
 use super::logs::Change;
 use super::{Completion, Disk};
+use crate::record::{self, Address};
+use crate::{Space, Write};
 
 /// Offset of the checksum in a stored record, after the version and the length.
 const CHECKSUM_AT: usize = 5;
@@ -41,6 +43,29 @@ impl Disk {
     /// reopened.
     pub fn fail_syncs(&self, count: u64) {
         self.inner.lock().syncs_to_fail = count;
+    }
+
+    /// Makes syncs of the log wait until this is called with `false`, for [`Completion::Spawned`].
+    pub fn hang_syncs(&self, hangs: bool) {
+        self.inner.lock().hangs = hangs;
+    }
+
+    /// Sets whether reads of chunks and of uncached log entries fail.
+    pub fn fail_reads(&self, fails: bool) {
+        self.inner.lock().fails_reads = fails;
+    }
+
+    /// Returns an intact log entry. Unlike a read, this is invisible to the process and to faults.
+    #[must_use]
+    pub fn peek_entry(&self, group: u64, index: u64) -> Option<Bytes> {
+        let stored = self.inner.lock().logs.entry(group, index)?.clone();
+        record::decode(Address::Entry { group, index }, stored).ok()
+    }
+
+    /// Like [`Disk::peek_entry`], for a group's named record.
+    #[must_use]
+    pub fn peek_record(&self, group: u64, name: &str) -> Option<Bytes> {
+        self.inner.lock().logs.record(group, name).ok()?
     }
 
     /// Makes the next read of this group's log succeed with no entries. `None` cancels the fault.
@@ -196,6 +221,28 @@ impl Disk {
             }
         }
         corruptions
+    }
+
+    /// Removes records from the state store of a stopped process: all of them, or one or a run of
+    /// them from the routing table or the queues. `draw(n)` must return a number below `n`.
+    pub fn lose_state(&self, draw: &mut impl FnMut(u64) -> u64) {
+        let inner = &mut *self.inner.lock();
+        let lost = match [Space::Table, Space::Queue].get(draw_up_to(draw, 2)) {
+            None => Space::ALL
+                .map(|space| (space, vec![Write::DeleteAll]))
+                .into(),
+            Some(&space) => {
+                let records = inner.state.scan(space, &[], None).flatten();
+                let keys: Vec<Bytes> = records.map(|(key, _)| key).collect();
+                let first = draw_up_to(draw, keys.len().saturating_sub(1));
+                let count = if draw(2) == 0 { 1 } else { keys.len() };
+                let keys = keys.into_iter().skip(first).take(count);
+                vec![(space, keys.map(Write::Delete).collect())]
+            }
+        };
+        inner.state.apply(&lost);
+        inner.state_synced = inner.state.clone();
+        inner.state_unsynced.clear();
     }
 
     /// Reverts the bit flips in all entries that have not been removed or overwritten since.

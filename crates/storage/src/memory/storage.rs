@@ -15,6 +15,9 @@ use crate::{
     Storage, StorageError, StorageLocation, StorageStats, Write, WriteCallback,
 };
 
+/// Only this many of the newest entries count as cached, so that simulations take both paths.
+const CACHED_ENTRIES: u64 = 64;
+
 /// A [`Disk`] opened by a simulated process. Clones refer to that one process.
 ///
 /// Dropping it does not close the disk. The process ends with `close`, with a crash of the disk, or
@@ -188,6 +191,9 @@ impl LogStore for Process {
         if inner.read_to_miss.take_if(|of| *of == group).is_some() {
             return Ok(Vec::new());
         }
+        if inner.logs.bounds(group).last.saturating_sub(from) >= CACHED_ENTRIES {
+            inner.check_read()?;
+        }
         inner
             .logs
             .read(group, from, until, bytes_max)
@@ -201,8 +207,6 @@ impl LogStore for Process {
         until: u64,
         bytes_max: usize,
     ) -> Option<Result<Vec<LogEntry>, StorageError>> {
-        // Only the newest entries count as cached, so that simulations take both paths.
-        const CACHED_ENTRIES: u64 = 64;
         let last = self.bounds(group).map_or(0, |bounds| bounds.last);
         (last.saturating_sub(from) < CACHED_ENTRIES)
             .then(|| self.read(group, from, until, bytes_max))
@@ -277,6 +281,7 @@ impl ChunkStore for Process {
     }
 
     fn read_chunk(&self, id: ChunkId, range: Range<u64>) -> Result<Option<Bytes>, StorageError> {
+        self.lock_disk()?.check_read()?;
         let Some(chunk) = self.lock_disk()?.chunks.get(&id).cloned() else {
             return Ok(None);
         };
