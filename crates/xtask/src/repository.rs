@@ -217,6 +217,13 @@ impl Repository {
         Ok(self.binaries.join("warren-simulations"))
     }
 
+    /// Builds the simulator with debug assertions and overflow checks, and returns its path.
+    pub fn build_checked_simulator(&self) -> Result<PathBuf> {
+        let mut cargo = self.release_compiler(&["build", "--profile", "checked"])?;
+        run::execute(cargo.args(SIMULATOR_PACKAGE))?;
+        Ok(self.target().join("checked/warren-simulations"))
+    }
+
     /// Builds a binary that only tests use, reusing the artifacts of the test build.
     pub fn build_test_binary(&self, program: &str) -> Result<PathBuf> {
         Ok(self.build_with_tests(&["--bin", program])?.join(program))

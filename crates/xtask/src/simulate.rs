@@ -9,6 +9,9 @@ use crate::run;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: cargo xtask simulate run --seeds 30")]
 pub struct Arguments {
+    /// Enable debug assertions and overflow checks; needs a build of its own.
+    #[arg(long)]
+    checked: bool,
     /// Simulator subcommand and its arguments; see `cargo xtask simulate help`.
     #[arg(
         trailing_var_arg = true,
@@ -22,11 +25,20 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<()> {
     let repository = Repository::find()?;
     let words: Vec<&str> = arguments.arguments.iter().map(String::as_str).collect();
-    simulate(&repository, &words)
+    match arguments.checked {
+        true => simulate_checked(&repository, &words),
+        false => simulate(&repository, &words),
+    }
 }
 
 /// Builds and runs the simulator with these arguments.
 pub fn simulate(repository: &Repository, arguments: &[&str]) -> Result<()> {
     let simulator = repository.build_simulator()?;
+    run::execute(repository.command(simulator).args(arguments))
+}
+
+/// Like [`simulate`], with debug assertions and overflow checks.
+pub fn simulate_checked(repository: &Repository, arguments: &[&str]) -> Result<()> {
+    let simulator = repository.build_checked_simulator()?;
     run::execute(repository.command(simulator).args(arguments))
 }

@@ -1,8 +1,8 @@
 //! The simulator steps.
 //!
 //! The `simulate` step runs a fixed set of short seeds and every regression seed. The `fresh` step
-//! runs seeds derived from the commit id for a few minutes, then checks that a sample of mutants,
-//! chosen in the same way, is detected.
+//! runs the regression seeds and, for a few minutes, seeds derived from the commit id, both with
+//! assertions. It then checks that a sample of mutants, chosen in the same way, is detected.
 //!
 //! Each commit is therefore tested with new seeds. The run is still reproducible, because the
 //! simulator prints the seeds and the command that repeats them.
@@ -11,10 +11,10 @@ use anyhow::Result;
 
 use super::TimeBudget;
 use crate::repository::Repository;
-use crate::simulate::simulate;
+use crate::simulate::{simulate, simulate_checked};
 
 /// Wall-clock minutes to spend on fresh seeds.
-const FRESH_MINUTES: u64 = 2;
+const FRESH_MINUTES: u64 = 10;
 /// Number of mutants to sample. Seeds that are known to detect a mutant run first, so each takes
 /// only seconds.
 const MUTANT_SAMPLE_SIZE: &str = "6";
@@ -42,7 +42,9 @@ pub fn run_fresh_seeds(repository: &Repository, limit: TimeBudget) -> Result<()>
     let minutes = limit.minutes_left(FRESH_MINUTES);
     println!("running fresh seeds for {minutes} of {FRESH_MINUTES} minutes");
     if minutes > 0 {
-        simulate(repository, &["fresh", "--minutes", &minutes.to_string()])?;
+        let minutes = minutes.to_string();
+        simulate_checked(repository, &["pinned", "--limit", &minutes])?;
+        simulate_checked(repository, &["fresh", "--minutes", &minutes])?;
     }
     // Mutants have no shorter limit of their own, because it could expire while other steps occupy
     // the CPU.

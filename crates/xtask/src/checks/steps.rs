@@ -87,8 +87,8 @@ pub enum Step {
     CrashLong,
     /// Verify that the crash test detects a mutant in the server.
     CrashFinds,
-    /// Property tests with a random seed, two minutes of simulator seeds derived from the commit
-    /// id, and a sample of mutants.
+    /// Property tests with a random seed, the pinned seeds and ten minutes of seeds derived from the
+    /// commit id with assertions, and a sample of mutants.
     Fresh,
     /// Simulator: verify that every mutant is detected.
     Mutants,
