@@ -6,34 +6,31 @@
 //! oracle observe the node.
 
 use crate::certificates::Certificates;
-use crate::faults::FaultKind;
+use crate::faults::Fault;
 use crate::network::HostNetwork;
 use crate::node_task::NodeTask;
 use crate::operator::OperatorRequest;
 use crate::options::{Options, node_name};
 use crate::oracle::Oracle;
+use crate::roster::Roster;
 use crate::run::TICK;
-use std::cell::{Cell, RefCell};
+use crate::shard_probe;
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use turmoil::net::TcpListener;
-use warren_consensus::OpenError;
-use warren_model::command::{DeclareQueue, QueueLocation};
-use warren_model::{Command, FeatureLevel, NodeId, ShardId};
+use warren_model::{Command, NodeId, ShardId};
 use warren_node::{
-    Config, FreeDiskProbe, Node, NodeError, RecoveryAction, RollbackStatus, Settings,
+    Config, FreeDiskProbe, Node, PeerAccess, RecoveryEvent, RecoveryHost, RollbackStatus, Settings,
     StoredCluster, Survivor,
 };
 use warren_protocol::OwnedTable;
+use warren_storage::Storage;
 use warren_storage::memory::{Completion, Disk, InjectedCorruption, Job};
-use warren_storage::{Storage, StorageError};
-use warren_transport::PeerAddress;
 
-/// UDP port for peer links.
-const PEER_PORT: u16 = 25_672;
 /// TCP port for AMQP.
 pub(crate) const AMQP_PORT: u16 = 5_672;
 /// The port of the stream protocol.
@@ -42,6 +39,11 @@ pub(crate) const STREAM_PORT: u16 = 5_552;
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(2);
 /// A node counts as faulted for this long after it quarantines its data.
 const QUARANTINE_FAULT_DURATION: Duration = Duration::from_secs(1);
+
+/// The free space that a node needs to restart after a failed write.
+const RESTART_FREE_BYTES_MIN: u64 = 32 << 20;
+/// How long a node whose storage may not respond takes to shut down for a restart.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A shared handle to the hosts and disks of one run.
 #[derive(Clone)]
@@ -58,8 +60,13 @@ struct Inner {
     networks: Vec<HostNetwork>,
     /// Pending commands, by node.
     commands: RefCell<Vec<VecDeque<NodeCommand>>>,
-    /// Whether the extra node should run and join the cluster.
-    joined: Cell<bool>,
+    roster: RefCell<Roster>,
+    /// Whether the random operator has yet to finish.
+    is_operating: Cell<bool>,
+    /// Whether the random operator has suspended the scheduled faults.
+    holds_faults: Cell<bool>,
+    /// Faults that the random operator wants injected now.
+    requested_faults: RefCell<Vec<Fault>>,
     /// The node that has been lost permanently, if any.
     gone: Cell<Option<usize>>,
     /// Whether the lost node should be removed from the cluster.
@@ -68,8 +75,6 @@ struct Inner {
     damage: RefCell<Vec<DiskDamage>>,
     /// Nodes that exited to recover their data and must be restarted.
     pending_restarts: RefCell<Vec<usize>>,
-    /// The highest feature level that each node supports at its next start.
-    supported_levels: RefCell<Vec<FeatureLevel>>,
     /// The node that forces a new cluster at its next start, and the other survivors.
     founder: RefCell<Option<(usize, Vec<usize>)>>,
 }
@@ -85,15 +90,25 @@ struct DiskDamage {
     rejoins: bool,
     /// Whether an older backup has been restored.
     rolled_back: bool,
+    /// Whether records have been removed from the state store.
+    lost_state: bool,
 }
 
-/// The reason why a node process exited.
-enum ExitReason {
-    Stopped,
-    /// Its stored data is corrupt, and the other nodes have a quorum without it.
-    Damaged,
-    /// It detected that its stored data was rolled back.
-    RolledBack(RecoveryAction),
+/// Answers the questions of a node's recovery supervisor, as the server does.
+struct SimulatedHost(Disk);
+
+impl RecoveryHost for SimulatedHost {
+    fn has_peers(&self) -> bool {
+        true
+    }
+
+    fn has_quarantined_data(&self) -> bool {
+        false
+    }
+
+    fn has_space_to_restart(&self) -> bool {
+        self.0.free_bytes() >= RESTART_FREE_BYTES_MIN
+    }
 }
 
 /// A command that is executed on a node's own host.
@@ -127,41 +142,77 @@ impl Cluster {
                 backups: RefCell::new(vec![None; hosts]),
                 networks: (0..hosts).map(|_| HostNetwork::default()).collect(),
                 commands: RefCell::new(vec![VecDeque::new(); hosts]),
-                joined: Cell::new(false),
+                roster: RefCell::new(Roster::new(options)),
+                is_operating: Cell::new(options.exploration.is_some()),
+                holds_faults: Cell::new(false),
+                requested_faults: RefCell::default(),
                 gone: Cell::new(None),
                 forget_requested: Cell::new(false),
                 damage: RefCell::new((0..hosts).map(|_| DiskDamage::default()).collect()),
                 pending_restarts: RefCell::default(),
                 founder: RefCell::default(),
-                supported_levels: RefCell::new(
-                    (0..hosts)
-                        .map(|node| initial_level(options, node))
-                        .collect(),
-                ),
             }),
         }
     }
 
-    /// Returns the number of node hosts, including the one that may join later.
+    /// Returns the number of node hosts, including those that may join later.
     pub(crate) fn hosts(&self) -> usize {
         self.inner.options.hosts()
     }
 
     /// Returns the nodes that are, or are about to become, cluster members.
     pub(crate) fn members(&self) -> Vec<usize> {
-        let joined = usize::from(self.inner.joined.get());
-        let all = 0..(self.inner.options.nodes + joined).min(self.hosts());
-        all.filter(|node| !self.is_gone(*node)).collect()
+        self.inner.roster.borrow().members()
+    }
+
+    /// Returns the nodes that clients connect to. Only the random operator tells them of changes.
+    pub(crate) fn client_nodes(&self) -> Vec<usize> {
+        match self.inner.options.exploration {
+            Some(_) => self.members(),
+            None => (0..self.inner.options.nodes).collect(),
+        }
+    }
+
+    pub(crate) fn roster(&self) -> RefMut<'_, Roster> {
+        self.inner.roster.borrow_mut()
+    }
+
+    /// Returns whether the run has a random operator that has yet to finish.
+    pub(crate) fn is_operating(&self) -> bool {
+        self.inner.is_operating.get()
+    }
+
+    pub(crate) fn finish_operating(&self) {
+        self.inner.is_operating.set(false);
+    }
+
+    /// Sets whether the fault driver skips the faults that become due.
+    pub(crate) fn hold_faults(&self, holds: bool) {
+        self.inner.holds_faults.set(holds);
+    }
+
+    pub(crate) fn holds_faults(&self) -> bool {
+        self.inner.holds_faults.get()
+    }
+
+    /// Makes the fault driver inject a fault at its next step.
+    pub(crate) fn request_fault(&self, fault: Fault) {
+        self.inner.requested_faults.borrow_mut().push(fault);
+    }
+
+    pub(crate) fn take_requested_faults(&self) -> Vec<Fault> {
+        self.inner.requested_faults.take()
+    }
+
+    /// Makes the fault driver start a node, unless a fault keeps it down.
+    pub(crate) fn request_start(&self, node: usize) {
+        self.inner.pending_restarts.borrow_mut().push(node);
     }
 
     /// Marks a node as permanently lost. It never runs again.
     pub(crate) fn mark_lost(&self, node: usize) {
         self.inner.gone.set(Some(node));
-    }
-
-    /// Returns whether a node has been lost permanently.
-    pub(crate) fn is_gone(&self, node: usize) -> bool {
-        self.inner.gone.get() == Some(node)
+        self.roster().nodes[node].is_member = false;
     }
 
     /// Makes every running node, including those started later, propose removing the lost node from
@@ -176,16 +227,6 @@ impl Cluster {
             .gone
             .get()
             .filter(|_| self.inner.forget_requested.get())
-    }
-
-    /// Allows the extra node to run.
-    pub(crate) fn join(&self) {
-        self.inner.joined.set(true);
-    }
-
-    /// Makes a node run the newest release from its next start.
-    pub(crate) fn upgrade(&self, node: usize) {
-        self.inner.supported_levels.borrow_mut()[node] = FeatureLevel::NEWEST;
     }
 
     /// Queues a command for a node. Pending commands are discarded when the node restarts.
@@ -240,6 +281,12 @@ impl Cluster {
             .extend(corrupted);
     }
 
+    /// Removes records from the state store of a stopped node.
+    pub(crate) fn lose_state(&self, node: usize, draw: &mut impl FnMut(u64) -> u64) {
+        self.disk(node).lose_state(draw);
+        self.inner.damage.borrow_mut()[node].lost_state = true;
+    }
+
     /// Undoes the corruption on a node's disk. Returns whether the running process has read a
     /// corrupted entry.
     pub(crate) fn repair_log(&self, node: usize) -> bool {
@@ -270,6 +317,21 @@ impl Cluster {
         };
         let stored =
             StoredCluster::read(survivor(node), others.into_iter().map(survivor).collect())?;
+        let config = self.config(node, 0);
+        let access = PeerAccess {
+            bind: config.bind,
+            tls: config.tls,
+            peers: config.peers,
+            round_trip_max: config.settings.round_trip_max,
+            rng_seed: Some([node as u8; 32]),
+        };
+        let network = &self.inner.networks[node];
+        let checked = stored.check_replaceable(access, network).await;
+        network.close_all();
+        if let Err(refusal) = checked {
+            oracle.record(&node_name(node), refusal);
+            return Ok(());
+        }
         let (old_cluster, _) = stored.table().read().cluster().unwrap_or_default();
         let (report, next_publisher) = (stored.shards().to_vec(), oracle.new_publisher());
         oracle.record_disturbance(format_args!("{} forces a new cluster", node_name(node)));
@@ -277,9 +339,8 @@ impl Cluster {
             .state()
             .forced_recovery
             .recovered(old_cluster, report, next_publisher);
-        let address = format!("{}:{PEER_PORT}", node_name(node));
         Ok(stored
-            .force_new_cluster(&address, self.inner.options.seed as u32)
+            .force_new_cluster(&config.address, self.inner.options.seed as u32)
             .await?)
     }
 
@@ -299,28 +360,17 @@ impl Cluster {
         }
     }
 
-    /// Handles a detected rollback in the same way as the real server.
-    fn recover_from_rollback(&self, node: usize, remedy: RecoveryAction, oracle: &Oracle) {
-        match remedy {
-            RecoveryAction::Quarantine => self.quarantine(node, oracle),
-            RecoveryAction::Restart => self.inner.pending_restarts.borrow_mut().push(node),
-        }
-    }
-
-    /// Handles detected corruption in the same way as the real server.
-    fn recover_from_corruption(&self, node: usize, oracle: &Oracle) {
-        if self.inner.damage.borrow()[node].corrupted.is_empty() {
-            let description = format!(
-                "{} detected corruption, but none was injected",
-                node_name(node)
-            );
+    /// Discards a node's data and schedules a restart with an empty disk.
+    fn quarantine(&self, node: usize, reason: &str, oracle: &Oracle) {
+        let is_expected = {
+            let damage = &self.inner.damage.borrow()[node];
+            !damage.corrupted.is_empty() || damage.rolled_back || damage.lost_state
+        };
+        if !is_expected {
+            let name = node_name(node);
+            let description = format_args!("{name} quarantines intact data: {reason}");
             oracle.report_violation("nodes-start", description);
         }
-        self.quarantine(node, oracle);
-    }
-
-    /// Discards a node's data and schedules a restart with an empty disk.
-    fn quarantine(&self, node: usize, oracle: &Oracle) {
         oracle.record_disturbance(format_args!("{} quarantines its data", node_name(node)));
         oracle.node_faulted(node, oracle.now() + QUARANTINE_FAULT_DURATION);
         let mut damage = self.inner.damage.borrow_mut();
@@ -331,7 +381,7 @@ impl Cluster {
         drop(damage);
         self.inner.backups.borrow_mut()[node] = None;
         self.replace_disk(node);
-        self.inner.pending_restarts.borrow_mut().push(node);
+        self.request_start(node);
     }
 
     /// Resets a disk's sync delay to the run's default.
@@ -351,12 +401,12 @@ impl Cluster {
                         return Ok(());
                     }
                     match cluster.run(node, &oracle).await {
-                        Ok(ExitReason::Stopped) => {}
-                        Ok(ExitReason::Damaged) => cluster.recover_from_corruption(node, &oracle),
-                        Ok(ExitReason::RolledBack(remedy)) => {
-                            cluster.recover_from_rollback(node, remedy, &oracle)
+                        Ok(None) => {}
+                        Ok(Some(RecoveryEvent::Restart)) => cluster.request_start(node),
+                        Ok(Some(RecoveryEvent::Quarantine { reason })) => {
+                            cluster.quarantine(node, &reason, &oracle);
                         }
-                        Err(error) if oracle.is_faulted(node) && !reports_corruption(&*error) => {
+                        Err(error) if oracle.is_faulted(node) => {
                             // A process exits if it cannot use its disk. The fault driver restarts
                             // it when the fault ends.
                             oracle.record(
@@ -378,12 +428,12 @@ impl Cluster {
         }
     }
 
-    /// Runs one node process from startup to exit.
+    /// Runs one node process from startup to exit. Returns the recovery that made it exit, if any.
     async fn run(
         &self,
         number: usize,
         oracle: &Oracle,
-    ) -> Result<ExitReason, Box<dyn std::error::Error>> {
+    ) -> Result<Option<RecoveryEvent>, Box<dyn std::error::Error>> {
         let start = oracle.node_starts(number);
         self.inner.commands.borrow_mut()[number].clear();
         self.inner.damage.borrow_mut()[number].detected = false;
@@ -401,17 +451,26 @@ impl Cluster {
             network,
             warren_node::Runtimes::current(self.inner.options.threads(number)),
         );
-        let node = match (node.await, storage.corruption()) {
-            (Err(error), Some(_)) => {
-                let description = format!("failed to start: {error}");
-                oracle.record(&node_name(number), description);
-                return Ok(ExitReason::Damaged);
+        let node = match node.await {
+            Ok(node) => node,
+            Err(error) => {
+                let Some(corruption) = storage.corruption().or_else(|| error.corruption()) else {
+                    return Err(error.into());
+                };
+                let reason = corruption.to_string();
+                oracle.record(
+                    &node_name(number),
+                    format_args!("failed to start: {reason}"),
+                );
+                return Ok(Some(RecoveryEvent::Quarantine { reason }));
             }
-            (started, _) => started?,
         };
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, AMQP_PORT)).await?;
         let stream_listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, STREAM_PORT)).await?;
         oracle.node_up(number, node.clone());
+        if self.inner.options.exploration.is_some() {
+            tokio::task::spawn_local(shard_probe::run(number, node.clone(), oracle.clone()));
+        }
         let (observed, observer, cluster) = (node.clone(), oracle.clone(), self.clone());
         let mut stop = Box::pin(async move {
             let mut forgotten = None;
@@ -419,9 +478,6 @@ impl Cluster {
                 observer.observe_node(number, &observed);
                 if observed.storage_corruption().is_some() {
                     cluster.inner.damage.borrow_mut()[number].detected = true;
-                    if observed.placement().has_quorum_without_self().await {
-                        return ExitReason::Damaged;
-                    }
                 }
                 if matches!(
                     observed.metadata().rollback_status(),
@@ -429,15 +485,12 @@ impl Cluster {
                 ) {
                     cluster.check_rollback_expected(number, &observer);
                 }
-                if let Some(remedy) = observed.recovery_action() {
-                    return ExitReason::RolledBack(remedy);
-                }
                 if let Some(gone) = cluster.to_forget().filter(|gone| forgotten != Some(*gone)) {
                     forgotten = Some(gone);
                     tokio::spawn(forget(observed.clone(), gone));
                 }
                 match cluster.next_command(number) {
-                    Some(NodeCommand::Stop) => return ExitReason::Stopped,
+                    Some(NodeCommand::Stop) => return,
                     Some(NodeCommand::Jump(by)) => tokio::time::advance(by).await,
                     Some(NodeCommand::Replicate(replicas)) => {
                         let shards = cluster.inner.options.shards;
@@ -460,10 +513,13 @@ impl Cluster {
                 }
             }
         });
+        let host = SimulatedHost(self.disk(number));
+        let mut recovery = Box::pin(node.wait_for_recovery(&host));
         let end = loop {
             tokio::select! {
                 biased;
-                end = &mut stop => break end,
+                () = &mut stop => break None,
+                event = &mut recovery => break Some(event),
                 accepted = listener.accept() => {
                     let (stream, peer) = accepted?;
                     tokio::spawn(node.clone().serve(stream, peer));
@@ -479,7 +535,11 @@ impl Cluster {
         };
         oracle.node_down(number);
         drop((listener, stream_listener));
-        node.shutdown().await;
+        if end == Some(RecoveryEvent::Restart) {
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
+        } else {
+            node.shutdown().await;
+        }
         // The process has exited, so its sockets are closed.
         self.inner.networks[number].close_all();
         oracle.record(&node_name(number), "stopped gracefully");
@@ -488,21 +548,18 @@ impl Cluster {
 
     fn config(&self, number: usize, start: u64) -> Config {
         let options = &self.inner.options;
-        let address = |node: usize| format!("{}:{PEER_PORT}", node_name(node));
-        let peers = (0..options.nodes)
-            .map(|node| PeerAddress {
-                name: node_name(node),
-                address: address(node),
-            })
-            .collect();
+        let (own, address) = {
+            let roster = self.roster();
+            (roster.nodes[number].clone(), roster.address(number).address)
+        };
         // Simulated clients connect from another host, so guest must not be restricted to loopback.
         let settings = Settings {
             loopback_users: Vec::new(),
             logs: options.logs,
             round_trip_max: options.round_trip_max(),
-            ring: crate::placement::ring_config(options.seed, number),
+            ring: own.ring,
             snapshot_bytes_per_second: options.snapshot_bytes_per_second(),
-            wall_clock_ms: crate::wall_clock::now_ms,
+            wall_clock_ms: crate::wall_clock::of_node(number),
             ..Settings::default()
         };
         // Without a reserve, a full disk goes unnoticed until a write fails.
@@ -511,13 +568,13 @@ impl Cluster {
         Config {
             name: node_name(number),
             cluster_name: "simulated".into(),
-            bind: (IpAddr::V4(Ipv4Addr::UNSPECIFIED), PEER_PORT).into(),
-            address: address(number),
+            bind: (IpAddr::V4(Ipv4Addr::UNSPECIFIED), own.peer_port).into(),
+            address,
             amqp: format!("{}:{AMQP_PORT}", node_name(number)),
             http: String::new(),
             listeners: Vec::new(),
             files: Default::default(),
-            peers,
+            peers: own.peers,
             rejoins: self.inner.damage.borrow()[number].rejoins,
             may_be_restored: options.awaits_all(),
             shards: options.shards,
@@ -530,20 +587,10 @@ impl Cluster {
             settings,
             log: None,
             free_disk: Some(FreeDiskProbe::new(free_bytes)),
-            max_feature_level: self.inner.supported_levels.borrow()[number],
+            max_feature_level: own.level,
             first_user: Some(("guest".into(), "guest".into())),
             first_vhost: "/".into(),
         }
-    }
-}
-
-/// Returns a node's initial feature level. In an upgrade run the initial members start at the first
-/// level; a node that joins always runs the newest release.
-fn initial_level(options: &Options, node: usize) -> FeatureLevel {
-    if options.kinds.contains(&FaultKind::Upgrade) && node < options.nodes {
-        FeatureLevel::FIRST
-    } else {
-        FeatureLevel::NEWEST
     }
 }
 
@@ -561,16 +608,6 @@ fn new_disk(options: &Options) -> Disk {
     )));
     disk.set_sync_delay(options.sync_delay);
     disk
-}
-
-/// Returns whether a startup error reports corrupt data. No injected fault may cause such an error.
-fn reports_corruption(error: &(dyn std::error::Error + 'static)) -> bool {
-    let Some(NodeError::Storage(error) | NodeError::Metadata(OpenError::Storage(error))) =
-        error.downcast_ref()
-    else {
-        return false;
-    };
-    matches!(error.root(), StorageError::Corrupt { .. })
 }
 
 /// Makes this host's clock run faster than simulated time by the fraction `rate`, by periodically
@@ -618,22 +655,9 @@ async fn replicate(node: Arc<Node>, replicas: u32, shards: u16) {
         .put("x-queue-type", "quorum")
         .put("x-quorum-initial-group-size", i64::from(replicas));
     for shard in 0..shards {
-        let declare = DeclareQueue {
-            vhost: "/".into(),
-            name: format!("replicas.{shard}"),
-            durable: true,
-            exclusive: false,
-            auto_delete: false,
-            server_named: false,
-            arguments: arguments.to_bytes(),
-            session: node.own_session(),
-            location: QueueLocation::Shard(ShardId(shard)),
-        };
         // If this fails, the shard keeps the default number of replicas.
-        let _ = node
-            .metadata()
-            .propose(Command::DeclareQueue(declare), Duration::from_secs(5))
-            .await;
+        let name = format!("replicas.{shard}");
+        shard_probe::declare_in_shard(&node, ShardId(shard), name, &arguments).await;
     }
 }
 

@@ -41,7 +41,7 @@ pub(crate) async fn run(oracle: Oracle) {
 }
 
 async fn drain(oracle: &Oracle, queue: &str) -> Result<(), ClientError> {
-    let node = usize::from(oracle.is_gone(0));
+    let node = oracle.running().first().map_or(0, |(node, _)| *node);
     let mut client = Client::connect(oracle, HOST, node, 0, None).await?;
     client.declare_queue(queue, true, false).await?;
     client.consume(queue, 100).await?;

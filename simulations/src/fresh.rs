@@ -7,7 +7,7 @@ use crate::processes::{self, SeedBatch};
 use anyhow::bail;
 use std::process::Command;
 use std::time::Duration;
-use warren_simulations::options::FRESH_FAMILIES;
+use warren_simulations::options::{EXPLORATION_SEEDS, SCRIPTED_FAMILIES};
 
 /// The revision of the checked-out commit.
 pub(crate) const HEAD: &str = "HEAD";
@@ -59,10 +59,12 @@ impl Iterator for CommitRng {
     }
 }
 
-/// Returns an endless sequence of seeds for a commit. It cycles through the seed families.
+/// Returns an endless sequence of seeds for a commit. Two in three belong to the main family, and
+/// the others cycle through the scripted ones.
 pub(crate) fn seeds(id: &str) -> impl Iterator<Item = u64> + Send + use<> {
+    let scripted = SCRIPTED_FAMILIES.into_iter().cycle();
     CommitRng::new(id)
-        .zip(FRESH_FAMILIES.into_iter().cycle())
+        .zip(scripted.flat_map(|family| [EXPLORATION_SEEDS, EXPLORATION_SEEDS, family]))
         .map(|(number, family)| family.start + number % (family.end - family.start))
 }
 
@@ -92,17 +94,15 @@ mod tests {
 
     #[test]
     fn seeds_depend_only_on_commit_and_cover_all_families() {
-        let of = |id: &str| seeds(id).take(38).collect::<Vec<_>>();
+        let of = |id: &str| seeds(id).take(72).collect::<Vec<_>>();
         let one = of("f639f76");
         assert_eq!(one, of("f639f76"));
         assert_ne!(one, of("f639f77"));
-        for round in one.chunks(19) {
+        for round in one.chunks(36) {
             let millions: Vec<u64> = round.iter().map(|seed| seed / 1_000_000).collect();
-            assert_eq!(
-                millions,
-                Vec::from_iter((0..=8).chain(11..=17).chain(17..=19))
-            );
+            let scripted = [2, 3, 4, 7, 8, 11, 12, 13, 14, 16, 18, 19];
+            assert_eq!(millions, scripted.map(|family| [20, 20, family]).concat());
         }
-        assert_ne!(one[0], one[19]);
+        assert_ne!(one[0], one[36]);
     }
 }

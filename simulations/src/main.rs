@@ -23,8 +23,6 @@ use warren_simulations::faults::FaultKind;
 use warren_simulations::workloads::Workload;
 use warren_simulations::{Certificates, Detail, Options, Report, invariants, run};
 
-/// Number of nodes to generate certificates for.
-const NODES: usize = 6;
 /// Wall-clock interval at which the watchdog checks a run's progress.
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(20);
 /// A run is stuck if simulated time does not advance for this many watchdog checks. Elapsed time
@@ -282,7 +280,7 @@ fn run_on_thread(options: Options, detail: Detail) -> anyhow::Result<Report> {
     let simulation = move || -> anyhow::Result<Report> {
         // Use a fixed seed, so that certificates are identical for all seeds and processes.
         seeded::seed(0);
-        let certificates = Certificates::generate(NODES)?;
+        let certificates = Certificates::generate(warren_simulations::options::HOSTS_MAX)?;
         seeded::seed(seed);
         Ok(run(&options, &certificates, detail, &progress))
     };

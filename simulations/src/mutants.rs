@@ -16,8 +16,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use warren_model::mutant::{self, Mutant};
 use warren_simulations::options::{
-    INSPECTION_SEEDS, LEADER_SEEDS, METADATA_SEEDS, QUEUE_SEEDS, SETTINGS_SEEDS, SHORT_SEEDS,
-    UPGRADE_SEEDS, VOTER_SEEDS,
+    EXPLORATION_SEEDS, INSPECTION_SEEDS, LEADER_SEEDS, METADATA_SEEDS, QUEUE_SEEDS, SETTINGS_SEEDS,
+    SHORT_SEEDS, UPGRADE_SEEDS, VOTER_SEEDS,
 };
 
 /// Environment variable that names the mutant to enable.
@@ -207,6 +207,7 @@ fn default_seeds() -> Vec<u64> {
         (SHORT_SEEDS, 4),
         (SETTINGS_SEEDS, 4),
         (VOTER_SEEDS, 1),
+        (EXPLORATION_SEEDS.start, 8),
     ];
     families
         .iter()

@@ -26,15 +26,29 @@ where
     T: Send + 'static,
     F: Future<Output = Option<T>> + Send + 'static,
 {
+    run_on_within(cluster, node, TASK_TIMEOUT, task).await
+}
+
+/// Like [`run_on`], for a task that may take up to `timeout`.
+pub(crate) async fn run_on_within<T, F>(
+    cluster: &Cluster,
+    node: usize,
+    timeout: Duration,
+    task: impl Fn(Arc<Node>) -> F + Send + Sync + 'static,
+) -> Option<T>
+where
+    T: Send + 'static,
+    F: Future<Output = Option<T>> + Send + 'static,
+{
     let (done, mut result) = mpsc::unbounded_channel();
     let task = NodeTask(Arc::new(move |node| {
-        let (task, done) = (tokio::time::timeout(TASK_TIMEOUT, task(node)), done.clone());
+        let (task, done) = (tokio::time::timeout(timeout, task(node)), done.clone());
         // The client may have timed out.
         task.map(move |output| drop(done.send(output.ok().flatten())))
             .boxed()
     }));
     cluster.send_command(node, NodeCommand::Run(task));
-    let output = tokio::time::timeout(TASK_TIMEOUT, result.recv()).await;
+    let output = tokio::time::timeout(timeout, result.recv()).await;
     output.ok()??
 }
 

@@ -7,9 +7,11 @@
 //! fault, a membership change, or a lost lease. Invariants that hold only in steady state check how
 //! long ago the last disturbance was.
 
+use crate::faults::Conditions;
 use crate::invariants::{
-    Breach, Declares, Digests, Exclusives, ForcedRecovery, HashRing, Homes, Inspections, Levels,
-    Messages, Moves, ObservedShard, Role, SettingsChecker, SteadyState, UnackedTracker,
+    Availability, Breach, CommittedEntries, Declares, Digests, Exclusives, ForcedRecovery,
+    HashRing, Homes, Inspections, Levels, Messages, Moves, ObservedShard, Role, SettingsChecker,
+    SteadyState, UnackedTracker,
 };
 use crate::options::node_name;
 use crate::timeline::Timeline;
@@ -63,6 +65,13 @@ pub(crate) struct OracleState {
     publishers: u32,
     clients_done: usize,
     operations: u64,
+    /// The effect of the active faults.
+    pub(crate) conditions: Conditions,
+    /// Whether a random operator changes the cluster. Leaders then move for many reasons, and a shard
+    /// may have too few replicas to survive one fault.
+    pub(crate) has_operator: bool,
+    pub(crate) availability: Availability,
+    pub(crate) committed_entries: CommittedEntries,
     pub(crate) digests: Digests,
     pub(crate) declares: Declares,
     pub(crate) messages: Messages,
@@ -129,6 +138,10 @@ impl Oracle {
             publishers: 0,
             clients_done: 0,
             operations: 0,
+            conditions: Conditions::default(),
+            has_operator: false,
+            availability: Availability::default(),
+            committed_entries: CommittedEntries::default(),
             digests: Digests::default(),
             declares: Declares::new(nodes),
             messages: Messages::default(),
@@ -347,7 +360,8 @@ impl Oracle {
             .nodes
             .iter()
             .filter(|node| node.faulted_until >= since);
-        state.nodes.len() > 3 && faulted.count() >= 2
+        let faulted = faulted.count();
+        (state.nodes.len() > 3 && faulted >= 2) || (state.has_operator && faulted >= 1)
     }
 
     /// Evaluates the suspected violations whose waiting period has ended.
@@ -479,6 +493,9 @@ impl Oracle {
             agreed.retain(|shard, seen| other(shard) == Some(seen));
         }
         self.state().steady_state.observe_shards(now, &agreed);
+        if self.state().has_operator {
+            return;
+        }
         for (shard, seen) in agreed {
             let verdict = {
                 let mut state = self.state();

@@ -13,14 +13,15 @@ use crate::certificates::Certificates;
 use crate::cluster::{Cluster, NodeCommand};
 use crate::faults::FaultDriver;
 use crate::invariants::{
-    Balance, Digests, Exclusives, Fact, Growth, Leaders, Levels, Memory, Space,
+    Availability, Balance, CommittedEntries, Digests, Exclusives, Fact, Growth, Leaders, Levels,
+    Memory, Space,
 };
 use crate::options::{Options, node_name};
 use crate::oracle::{Oracle, Phase, Violation};
 use crate::placement::PlacementScenario;
 use crate::timeline::{Detail, Timeline};
 use crate::workloads::{Workload, WorkloadContext};
-use crate::{drain, panics, probe};
+use crate::{drain, panics, probe, random_operator};
 use futures::future::{FutureExt as _, LocalBoxFuture};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -145,6 +146,8 @@ fn clients(
     let probe = |node| probe::run(oracle.clone(), cluster.clone(), node).boxed_local();
     let mut clients: Vec<_> = options.workloads.iter().enumerate().map(work).collect();
     clients.extend((0..options.hosts()).map(probe));
+    let operator = random_operator::run(options.clone(), cluster.clone(), oracle.clone());
+    clients.push(operator.boxed_local());
     if options.workloads.contains(&Workload::Publish) {
         clients.push(drain::run(oracle.clone()).boxed_local());
     }
@@ -177,6 +180,7 @@ impl<'a> Run<'a> {
             .simulation_duration(Duration::from_secs(86_400))
             .build();
         let oracle = Oracle::new(options.hosts(), timeline.clone());
+        oracle.state().has_operator = options.exploration.is_some();
         let cluster = Cluster::new(options, certificates);
         cluster.add_hosts(&mut sim, &oracle);
         let clients = clients(options, &cluster, &oracle);
@@ -238,14 +242,14 @@ impl<'a> Run<'a> {
         self.oracle.enter(Phase::Working);
         let begins = self.sim.elapsed();
         let mut driver = FaultDriver::new(
-            &self.options.faults,
+            self.options,
             begins,
             StdRng::seed_from_u64(self.options.seed ^ 0xfa17),
         );
         let (end, mut done) = (begins + self.options.work, false);
         while self.sim.elapsed() < end || !done {
             driver.step(&mut self.sim, &self.cluster, &self.oracle);
-            done = driver.is_done();
+            done = driver.is_done() && !self.cluster.is_operating();
             self.step()?;
         }
         self.oracle.enter(Phase::Healing);
@@ -461,6 +465,7 @@ impl<'a> Run<'a> {
         self.oracle.check_suspicions();
         if self.oracle.phase() >= Phase::Working && self.is_periodic_check_due() {
             self.oracle.observe_shards();
+            self.check_replicas();
         }
         self.progress.store(
             u64::try_from(self.sim.elapsed().as_millis()).unwrap_or(u64::MAX),
@@ -476,6 +481,23 @@ impl<'a> Run<'a> {
                 self.oracle.report_violation("no-panic", error);
                 None
             }
+        }
+    }
+
+    /// Checks the invariants that compare the replicas of all nodes.
+    fn check_replicas(&self) {
+        let running = self.oracle.running();
+        // A forced recovery may replace committed entries.
+        for (number, node) in running.iter().filter(|_| !self.options.is_disaster()) {
+            let disk = self.cluster.disk(*number);
+            let verdict = (self.oracle.state().committed_entries).observe(*number, node, &disk);
+            self.oracle
+                .report_if_failed(CommittedEntries::NAME, verdict);
+        }
+        if self.options.exploration.is_some() && !self.oracle.is_stopping() {
+            let (now, conditions) = (self.sim.elapsed(), self.oracle.state().conditions.clone());
+            let verdict = (self.oracle.state().availability).check(&running, &conditions, now);
+            self.oracle.report_if_failed(Availability::NAME, verdict);
         }
     }
 

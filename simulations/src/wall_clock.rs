@@ -1,16 +1,21 @@
-//! The wall clock of the simulated nodes. It follows the run's global simulated time, not the
-//! system clock.
+//! The wall clocks of the simulated nodes. They follow the run's global simulated time, not the
+//! system clock, and a fault can set each of them wrong.
 //!
 //! turmoil's own time includes a host's clock jump until the end of the step, which would make
 //! deadlines expire early.
 
+use crate::options::HOSTS_MAX;
 use std::cell::Cell;
 use std::time::Duration;
+
+/// The time at which a run begins, in milliseconds. It leaves room for clocks that are behind.
+const START_MS: u64 = 1_700_000_000_000;
 
 thread_local! {
     /// Thread-local because nodes read the clock through a plain function pointer and each run has
     /// its own thread.
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static ERRORS_MS: [Cell<i64>; HOSTS_MAX] = const { [const { Cell::new(0) }; HOSTS_MAX] };
 }
 
 /// Records the simulated time after a step.
@@ -18,7 +23,20 @@ pub(crate) fn set_time(to: Duration) {
     NOW.set(to);
 }
 
-/// Returns the time in milliseconds. It is offset by one, because 0 means "no time".
-pub(crate) fn now_ms() -> u64 {
-    1 + NOW.get().as_millis() as u64
+/// Sets by how much a node's clock is ahead.
+pub(crate) fn set_error(node: usize, error_ms: i64) {
+    ERRORS_MS.with(|errors| errors[node].set(error_ms));
+}
+
+/// Returns the function that reads a node's clock, in milliseconds.
+pub(crate) fn of_node(node: usize) -> fn() -> u64 {
+    let clocks: [fn() -> u64; HOSTS_MAX] = [
+        read::<0>, read::<1>, read::<2>, read::<3>, read::<4>, read::<5>,
+    ];
+    clocks[node]
+}
+
+fn read<const NODE: usize>() -> u64 {
+    let error_ms = ERRORS_MS.with(|errors| errors[NODE].get());
+    (START_MS + NOW.get().as_millis() as u64).saturating_add_signed(error_ms)
 }

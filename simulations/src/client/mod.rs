@@ -12,6 +12,7 @@
 //! - `calm`: the connection is not lost while the cluster is in steady state.
 
 mod consume;
+mod half_open;
 mod incoming;
 mod queues;
 

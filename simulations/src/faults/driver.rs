@@ -1,14 +1,17 @@
 //! Applies and reverts the scheduled faults as simulated time passes. The run calls the driver
 //! before each step.
 
-use super::{Fault, FaultKind, SLOW_SYNC_MIN, split};
+use super::triggers::Triggers;
+use super::{Conditions, Fault, FaultKind, SLOW_SYNC_MIN, split};
 use crate::cluster::{Cluster, NodeCommand};
-use crate::options::node_name;
+use crate::invariants::METADATA_GROUP;
+use crate::options::{Options, node_name};
 use crate::oracle::Oracle;
 use crate::run::CLIENTS;
 use rand::Rng;
 use rand::rngs::StdRng;
 use std::time::Duration;
+use warren_model::FeatureLevel;
 
 /// On a lossy link, the probability that a packet is dropped together with all packets in flight.
 const LOSS_RATE: f64 = 0.05;
@@ -16,13 +19,15 @@ const LOSS_RATE: f64 = 0.05;
 const RECOVERY_GRACE: Duration = Duration::from_secs(1);
 /// Maximum number of log entries corrupted by one fault.
 const MAX_CORRUPTED_ENTRIES: u64 = 20;
-/// The id of the metadata group in a node's log store.
-const METADATA_GROUP: u64 = 0;
+const HOUR_MS: i64 = 3_600_000;
 
 /// Executes a fault schedule.
 pub(crate) struct FaultDriver {
     /// Faults that have not started yet, latest first.
     pending: Vec<Fault>,
+    triggers: Triggers,
+    /// Whether the members change, so that each fault must be aimed when it starts.
+    has_operator: bool,
     /// Faults that have started and not yet ended.
     active: Vec<Fault>,
     /// Whether the active split has already swapped sides.
@@ -34,9 +39,12 @@ pub(crate) struct FaultDriver {
 }
 
 impl FaultDriver {
-    pub(crate) fn new(faults: &[Fault], base: Duration, rng: StdRng) -> Self {
+    pub(crate) fn new(options: &Options, base: Duration, rng: StdRng) -> Self {
+        let exploration = options.exploration.as_ref();
         Self {
-            pending: faults.iter().rev().copied().collect(),
+            triggers: Triggers::new(exploration.map_or(&[], |run| &run.triggered_faults)),
+            has_operator: exploration.is_some(),
+            pending: options.faults.iter().rev().copied().collect(),
             active: Vec::new(),
             has_swapped: false,
             base,
@@ -54,7 +62,15 @@ impl FaultDriver {
         let now = sim.elapsed().saturating_sub(self.base);
         while let Some(fault) = self.pending.pop_if(|fault| fault.at <= now) {
             let fault = split::target_leader(fault, cluster.hosts(), oracle);
-            self.inject(fault, sim, cluster, oracle);
+            if let Some(fault) = self.aim(fault, cluster) {
+                self.inject(fault, sim, cluster, oracle);
+            }
+        }
+        let triggered = (cluster.is_operating() && !cluster.holds_faults())
+            .then(|| self.triggers.poll(now, oracle, &mut self.rng))
+            .flatten();
+        for fault in triggered.into_iter().chain(cluster.take_requested_faults()) {
+            self.inject(Fault { at: now, ..fault }, sim, cluster, oracle);
         }
         self.swap_sides(sim, cluster, oracle);
         while let Some(index) = self
@@ -65,10 +81,31 @@ impl FaultDriver {
             let fault = self.active.remove(index);
             oracle.record_disturbance(format_args!("end of {fault}"));
             self.revert(fault, sim, cluster, oracle);
+            self.publish_conditions(sim, cluster, oracle);
         }
         for node in cluster.take_pending_restarts() {
             self.start(node, sim, cluster);
         }
+    }
+
+    /// Selects the nodes of a scheduled fault. Returns `None` if the cluster cannot have it now.
+    fn aim(&self, fault: Fault, cluster: &Cluster) -> Option<Fault> {
+        if !self.has_operator {
+            return Some(fault);
+        }
+        let mut fault = fault
+            .among(&cluster.members())
+            .filter(|_| !cluster.holds_faults())?;
+        if fault.kind == FaultKind::ZoneLoss {
+            fault.parameter = cluster.roster().zone_of(fault.node);
+        }
+        // The majority of the clocks must be right.
+        let is_clock = |fault: &Fault| fault.kind == FaultKind::WrongClock;
+        (!is_clock(&fault) || !self.active.iter().any(is_clock)).then_some(fault)
+    }
+
+    fn publish_conditions(&self, sim: &turmoil::Sim<'_>, cluster: &Cluster, oracle: &Oracle) {
+        oracle.state().conditions = Conditions::of(&self.active, cluster.hosts(), sim.elapsed());
     }
 
     /// Once per split, moves the majority's newly elected leader to the old leader's side.
@@ -98,6 +135,7 @@ impl FaultDriver {
     ) {
         oracle.record_disturbance(format_args!("{fault}"));
         self.active.push(fault);
+        self.publish_conditions(sim, cluster, oracle);
         let until = sim.elapsed() + fault.duration + RECOVERY_GRACE;
         oracle.state().steady_state.extend_disturbance(until);
         if fault.kind == FaultKind::SlowDisks {
@@ -111,17 +149,24 @@ impl FaultDriver {
         match fault.kind {
             FaultKind::PowerLoss => self.crash(node, true, sim, cluster, oracle),
             FaultKind::Kill => self.crash(node, false, sim, cluster, oracle),
-            FaultKind::PowerLossOfAll => {
-                (0..cluster.hosts()).for_each(|node| self.crash(node, true, sim, cluster, oracle))
+            FaultKind::PowerLossOfAll | FaultKind::ZoneLoss => (0..cluster.hosts())
+                .filter(|node| fault.affects(*node))
+                .for_each(|node| self.crash(node, true, sim, cluster, oracle)),
+            FaultKind::WrongClock => {
+                crate::wall_clock::set_error(node, fault.clock_error_hours() * HOUR_MS);
             }
             FaultKind::Stop => cluster.send_command(node, NodeCommand::Stop),
             FaultKind::Upgrade => {
-                cluster.upgrade(node);
+                cluster.roster().nodes[node].level = FeatureLevel::NEWEST;
                 cluster.send_command(node, NodeCommand::Stop);
             }
             FaultKind::Wipe => {
                 self.crash(node, true, sim, cluster, oracle);
                 cluster.replace_disk(node);
+            }
+            FaultKind::LostState => {
+                self.crash(node, false, sim, cluster, oracle);
+                cluster.lose_state(node, &mut |below| self.rng.random_range(0..below));
             }
             FaultKind::Leave => {
                 self.crash(node, true, sim, cluster, oracle);
@@ -129,7 +174,7 @@ impl FaultDriver {
                 oracle.node_gone(node);
             }
             FaultKind::Join => {
-                cluster.join();
+                cluster.roster().nodes[cluster.hosts() - 1].is_member = true;
                 sim.bounce(node_name(cluster.hosts() - 1));
             }
             FaultKind::Move => cluster.send_command(
@@ -154,7 +199,10 @@ impl FaultDriver {
             FaultKind::OlderDisk => cluster.back_up_disk(node),
             FaultKind::FailingSync => cluster.disk(node).fail_syncs(1),
             FaultKind::MissedRead => cluster.disk(node).miss_read(Some(METADATA_GROUP)),
-            FaultKind::SlowDisk | FaultKind::FullDisk => self.set_disk(node, cluster),
+            FaultKind::SlowDisk
+            | FaultKind::FullDisk
+            | FaultKind::HungDisk
+            | FaultKind::ReadErrors => self.set_disk(node, cluster),
             FaultKind::SlowDisks => self.set_disks(cluster),
             FaultKind::Garble => self.set_packets(node, cluster),
             FaultKind::Partition
@@ -176,14 +224,13 @@ impl FaultDriver {
     ) {
         let node = fault.node;
         match fault.kind {
-            FaultKind::PowerLoss | FaultKind::Kill | FaultKind::Wipe => {
+            FaultKind::PowerLoss | FaultKind::Kill | FaultKind::Wipe | FaultKind::LostState => {
                 self.start(node, sim, cluster)
             }
-            FaultKind::PowerLossOfAll => {
-                for node in cluster.members() {
-                    self.start(node, sim, cluster);
-                }
-            }
+            FaultKind::PowerLossOfAll | FaultKind::ZoneLoss => (0..cluster.hosts())
+                .filter(|node| fault.affects(*node))
+                .for_each(|node| self.start(node, sim, cluster)),
+            FaultKind::WrongClock => crate::wall_clock::set_error(node, 0),
             FaultKind::Leave => cluster.forget_gone(),
             FaultKind::Stop | FaultKind::Upgrade => {
                 if sim.is_host_running(node_name(node)) {
@@ -201,12 +248,12 @@ impl FaultDriver {
                 self.crash(node, false, sim, cluster, oracle);
                 self.start(node, sim, cluster);
             }
-            FaultKind::FullDisk => {
+            FaultKind::FullDisk | FaultKind::ReadErrors => {
                 self.set_disk(node, cluster);
                 self.crash(node, false, sim, cluster, oracle);
                 self.start(node, sim, cluster);
             }
-            FaultKind::SlowDisk => self.set_disk(node, cluster),
+            FaultKind::SlowDisk | FaultKind::HungDisk => self.set_disk(node, cluster),
             FaultKind::SlowDisks => self.set_disks(cluster),
             FaultKind::Garble => self.set_packets(node, cluster),
             FaultKind::Corruption => {
@@ -260,7 +307,7 @@ impl FaultDriver {
     /// Restarts a node unless another fault keeps it down.
     fn start(&self, node: usize, sim: &mut turmoil::Sim<'_>, cluster: &Cluster) {
         let keeps_down = |fault: &Fault| fault.kind.keeps_node_down() && fault.affects(node);
-        let stays_down = cluster.is_gone(node) || self.active.iter().any(keeps_down);
+        let stays_down = !cluster.members().contains(&node) || self.active.iter().any(keeps_down);
         if !stays_down && !sim.is_host_running(node_name(node)) {
             sim.bounce(node_name(node));
         }
@@ -276,7 +323,7 @@ impl FaultDriver {
         (0..cluster.hosts()).for_each(|node| self.set_disk(node, cluster));
     }
 
-    /// Sets a disk's sync delay and capacity according to the active faults.
+    /// Sets a disk's behaviour according to the active faults.
     fn set_disk(&self, node: usize, cluster: &Cluster) {
         let disk = cluster.disk(node);
         let of_all = self
@@ -291,6 +338,8 @@ impl FaultDriver {
             Some(slow) => disk.set_sync_delay(slow),
             None => cluster.reset_disk(node),
         }
+        disk.hang_syncs(self.active_fault(node, FaultKind::HungDisk).is_some());
+        disk.fail_reads(self.active_fault(node, FaultKind::ReadErrors).is_some());
         let full = self.active_fault(node, FaultKind::FullDisk);
         let reserve = full.map_or(0, Fault::reserve_bytes);
         disk.set_reserve(reserve);
@@ -357,6 +406,11 @@ impl FaultDriver {
                 | FaultKind::Jump
                 | FaultKind::Upgrade
                 | FaultKind::SlowDisks
+                | FaultKind::HungDisk
+                | FaultKind::ReadErrors
+                | FaultKind::ZoneLoss
+                | FaultKind::WrongClock
+                | FaultKind::LostState
                 | FaultKind::OlderDisk => {}
             }
         }

@@ -7,16 +7,20 @@
 //! Invariants:
 //!
 //! - Every fault ends within the run's working phase.
-//! - A run destroys the data of at most one node, temporarily or permanently. Losing two disks
-//!   could legitimately lose data that only they held.
+//! - At most one node lacks its data at a time. Losing two disks could legitimately lose data that
+//!   only they held.
 
+mod conditions;
 mod driver;
 mod plans;
 mod split;
+mod triggers;
 
+pub(crate) use conditions::Conditions;
 pub(crate) use driver::FaultDriver;
 pub(crate) use plans::{
-    plan, plan_catch_up, plan_frequent, plan_one, plan_restores, plan_sequential, plan_upgrades,
+    MIN_BACKUP_AGE, STOP_ALLOWANCE, plan, plan_catch_up, plan_frequent, plan_lasting, plan_one,
+    plan_restores, plan_sequential, plan_upgrades,
 };
 
 use crate::cluster::Cluster;
@@ -101,11 +105,22 @@ pub enum FaultKind {
     Split,
     /// A read of a node's metadata log returns nothing. When the fault ends, the node restarts.
     MissedRead,
+    /// No sync of a node's log returns until the fault ends.
+    HungDisk,
+    /// All reads of a node's older log entries and chunks fail. When the fault ends, the node
+    /// restarts.
+    ReadErrors,
+    /// All nodes in one zone lose power.
+    ZoneLoss,
+    /// A node's wall clock is hours ahead or behind.
+    WrongClock,
+    /// A node is killed, and its state store loses some or all of its records.
+    LostState,
 }
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 30] = [
         Self::PowerLoss,
         Self::Kill,
         Self::PowerLossOfAll,
@@ -131,6 +146,11 @@ impl FaultKind {
         Self::OlderDisk,
         Self::Split,
         Self::MissedRead,
+        Self::HungDisk,
+        Self::ReadErrors,
+        Self::ZoneLoss,
+        Self::WrongClock,
+        Self::LostState,
     ];
 
     /// Returns the name used in output.
@@ -162,6 +182,11 @@ impl FaultKind {
             Self::OlderDisk => "older-disk",
             Self::Split => "split",
             Self::MissedRead => "missed-read",
+            Self::HungDisk => "hung-disk",
+            Self::ReadErrors => "read-errors",
+            Self::ZoneLoss => "zone-loss",
+            Self::WrongClock => "wrong-clock",
+            Self::LostState => "lost-state",
         }
     }
 
@@ -178,6 +203,9 @@ impl FaultKind {
             | Self::FullDisk
             | Self::Jump
             | Self::Upgrade
+            | Self::HungDisk
+            | Self::ReadErrors
+            | Self::ZoneLoss
             | Self::SlowDisks => true,
             Self::PowerLossOfAll
             | Self::Partition
@@ -190,7 +218,11 @@ impl FaultKind {
             | Self::Join
             | Self::Move => nodes > 1,
             // The two remaining nodes must form a majority.
-            Self::Leave | Self::Corruption | Self::OlderDisk => nodes > 2,
+            Self::Leave
+            | Self::Corruption
+            | Self::OlderDisk
+            | Self::WrongClock
+            | Self::LostState => nodes > 2,
             Self::Split => nodes > 4,
         }
     }
@@ -204,6 +236,8 @@ impl FaultKind {
             | Self::Stop
             | Self::Wipe
             | Self::Leave
+            | Self::ZoneLoss
+            | Self::LostState
             | Self::Upgrade => true,
             Self::Partition
             | Self::Cut
@@ -222,6 +256,9 @@ impl FaultKind {
             | Self::Jump
             | Self::SlowDisks
             | Self::OlderDisk
+            | Self::HungDisk
+            | Self::ReadErrors
+            | Self::WrongClock
             | Self::Split => false,
         }
     }
@@ -239,6 +276,11 @@ impl FaultKind {
                 | Self::OlderDisk
                 | Self::Split
                 | Self::MissedRead
+                | Self::HungDisk
+                | Self::ReadErrors
+                | Self::ZoneLoss
+                | Self::WrongClock
+                | Self::LostState
         )
     }
 
@@ -261,7 +303,8 @@ pub struct Fault {
     pub node: usize,
     /// The second node, for kinds that involve two.
     pub other: usize,
-    /// A random number from which kind-specific parameters are derived.
+    /// A random number from which kind-specific parameters are derived. Once a zone is lost, it has
+    /// one bit for each of its nodes.
     pub parameter: u64,
 }
 
@@ -270,6 +313,7 @@ impl Fault {
     fn affects(&self, node: usize) -> bool {
         match self.kind {
             FaultKind::PowerLossOfAll | FaultKind::Split => true,
+            FaultKind::ZoneLoss => self.parameter >> node & 1 == 1,
             FaultKind::Cut | FaultKind::Loss => node == self.node || node == self.other,
             FaultKind::PowerLoss
             | FaultKind::Kill
@@ -287,11 +331,16 @@ impl Fault {
             | FaultKind::Leave
             | FaultKind::Corruption
             | FaultKind::Jump
+            | FaultKind::HungDisk
+            | FaultKind::ReadErrors
+            | FaultKind::LostState
             | FaultKind::Upgrade => node == self.node,
             // These must be invisible to clients. A backup has an effect only once it is restored.
-            FaultKind::Join | FaultKind::Move | FaultKind::SlowDisks | FaultKind::OlderDisk => {
-                false
-            }
+            FaultKind::Join
+            | FaultKind::Move
+            | FaultKind::SlowDisks
+            | FaultKind::OlderDisk
+            | FaultKind::WrongClock => false,
         }
     }
 }
@@ -312,6 +361,23 @@ impl Fault {
     /// Returns whether the fault affects any node or link.
     fn affects_any(&self, cluster: &Cluster) -> bool {
         (0..cluster.hosts()).any(|node| self.affects(node))
+    }
+
+    /// Returns by how many hours a wrong clock is ahead.
+    fn clock_error_hours(&self) -> i64 {
+        [-26, -2, 1, 2, 26][(self.parameter % 5) as usize]
+    }
+
+    /// Aims the fault at members, whose number changes during a run of the main family. Returns
+    /// `None` if there are too few.
+    fn among(self, members: &[usize]) -> Option<Self> {
+        let first = self.node % members.len();
+        let second = first + 1 + self.other % (members.len() - 1).max(1);
+        self.kind.fits(members.len()).then(|| Self {
+            node: members[first],
+            other: members[second % members.len()],
+            ..self
+        })
     }
 
     /// Returns the size of a clock jump.
@@ -347,7 +413,12 @@ impl fmt::Display for Fault {
             | FaultKind::Leave
             | FaultKind::Corruption
             | FaultKind::Upgrade
+            | FaultKind::HungDisk
+            | FaultKind::ReadErrors
+            | FaultKind::ZoneLoss
+            | FaultKind::LostState
             | FaultKind::OlderDisk => write!(f, " of {node}"),
+            FaultKind::WrongClock => write!(f, " of {node} by {} h", self.clock_error_hours()),
             FaultKind::Jump => write!(f, " of {node} by {:?}", self.jump_size()),
             FaultKind::SlowDisks => write!(f, " with syncs of {:?}", self.slow_sync()),
         }?;

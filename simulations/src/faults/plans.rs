@@ -13,12 +13,12 @@ use std::time::Duration;
 /// Fault-free time at the start, so that the cluster has data that it could lose.
 const WARM_UP: Duration = Duration::from_secs(3);
 /// Time allowed for a graceful stop. A node that is still running when the fault ends is killed.
-const STOP_ALLOWANCE: Duration = Duration::from_secs(2);
+pub(crate) const STOP_ALLOWANCE: Duration = Duration::from_secs(2);
 /// Minimum time between clock jumps, so that no lease spans two of them.
 const MIN_JUMP_SPACING: Duration = Duration::from_secs(2);
 /// Minimum age of a restored backup. A newer one may be missing too little for peers to detect the
 /// rollback.
-const MIN_BACKUP_AGE: Duration = Duration::from_millis(1500);
+pub(crate) const MIN_BACKUP_AGE: Duration = Duration::from_millis(1500);
 
 /// Generates a schedule of faults that may overlap.
 pub(crate) fn plan(
@@ -87,6 +87,27 @@ pub(crate) fn plan_sequential(
         at += duration;
     }
     faults
+}
+
+/// Generates one fault that lasts longer than the cluster may take to adapt to it.
+pub(crate) fn plan_lasting(
+    rng: &mut StdRng,
+    kinds: &[FaultKind],
+    nodes: usize,
+    work: Duration,
+) -> Vec<Fault> {
+    let duration = Duration::from_millis(rng.random_range(12_000..15_000));
+    let Some(latest) = work.checked_sub(WARM_UP + duration) else {
+        return Vec::new();
+    };
+    vec![Fault {
+        at: WARM_UP + latest.mul_f64(rng.random_range(0.0..1.0)),
+        duration,
+        kind: *pick(rng, kinds),
+        node: rng.random_range(0..nodes),
+        other: rng.random_range(0..nodes),
+        parameter: rng.random(),
+    }]
 }
 
 /// Generates frequent short faults that rarely overlap. Leaders change often, and a majority is

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::time::Duration;
+use warren_model::ShardId;
 use warren_node::Node;
 
 /// The stateless check for this invariant.
@@ -50,7 +51,9 @@ impl Leaders {
             known.map_or_else(|| "no node".to_owned(), |known| known.name.to_owned())
         };
         let pairs = ownership.shard_leaders().zip(ownership.preferred());
-        first_mismatch(pairs).map(|(shard, actual, preferred)| LeaderMismatch {
+        let shards = pairs.enumerate();
+        let active = shards.filter(|(shard, _)| !table.is_retired(ShardId(*shard as u16)));
+        first_mismatch(active).map(|(shard, actual, preferred)| LeaderMismatch {
             observer: node.name().to_owned(),
             shard,
             actual: name(actual),
@@ -60,10 +63,9 @@ impl Leaders {
 }
 
 fn first_mismatch<T: PartialEq>(
-    shards: impl Iterator<Item = (Option<T>, Option<T>)>,
+    mut shards: impl Iterator<Item = (usize, (Option<T>, Option<T>))>,
 ) -> Option<(usize, Option<T>, Option<T>)> {
     shards
-        .enumerate()
         .find(|(_, (actual, preferred))| actual.is_none() || actual != preferred)
         .map(|(shard, (actual, preferred))| (shard, actual, preferred))
 }
@@ -75,7 +77,7 @@ mod tests {
     #[test]
     fn wrong_or_missing_leader_is_detected() {
         let find = |shards: &[(Option<u8>, Option<u8>)]| {
-            first_mismatch(shards.iter().copied()).map(|(shard, ..)| shard)
+            first_mismatch(shards.iter().copied().enumerate()).map(|(shard, ..)| shard)
         };
         assert_eq!(find(&[(Some(1), Some(1)), (Some(2), Some(2))]), None);
         assert_eq!(find(&[(Some(1), Some(1)), (Some(1), Some(2))]), Some(1));

@@ -16,6 +16,7 @@ use super::matches;
 use super::no_ack_losses::{NoAckLosses, NoAckRisk};
 use crate::message::MessageId;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 /// How long after a disturbance in-flight messages may still arrive late.
@@ -76,6 +77,8 @@ pub struct Messages {
     /// The latest message delivered, by consumer and publisher.
     latest: BTreeMap<(u32, u32), MessageId>,
     no_ack_losses: NoAckLosses,
+    /// The publish times of the messages that a lossy operation may have cost each queue.
+    losses: Vec<(String, Range<Duration>)>,
     deliveries: u64,
     confirmed: u64,
     drained: u64,
@@ -183,6 +186,20 @@ impl Messages {
         self.no_ack_losses.ended(channel, until);
     }
 
+    /// Records that a lossy operation may cost `queue` the messages published from `since` until
+    /// [`Self::end_losses`]. It may also undo the deliveries of any earlier message.
+    pub(crate) fn begin_loss(&mut self, queue: &str, since: Duration) {
+        self.losses.push((queue.to_owned(), since..Duration::MAX));
+    }
+
+    pub(crate) fn end_losses(&mut self, now: Duration) {
+        // A requeued message may be among the lost ones.
+        self.requeued.clear();
+        for (_, times) in &mut self.losses {
+            times.end = times.end.min(now);
+        }
+    }
+
     /// Records a requeue by a consumer.
     pub fn requeued(&mut self, queue: &str, id: MessageId, at: Duration) {
         self.requeued
@@ -249,7 +266,10 @@ impl Messages {
                     Some(None) => "was delivered, never acknowledged, and not delivered again",
                     None => "was never delivered",
                 };
-                if self.no_ack_losses.may_lose(queue, sent.at) {
+                let mut losses = self.losses.iter();
+                if losses.any(|(of, times)| of == queue && times.contains(&sent.at))
+                    || self.no_ack_losses.may_lose(queue, sent.at)
+                {
                     continue;
                 }
                 let lost_gets = gets
@@ -345,7 +365,7 @@ impl Messages {
         // A redelivered message must be acked again. Another consumer's ack stays valid, because it
         // may still be in flight even after that connection has ended.
         *acknowledged_by = acknowledged_by.filter(|by| *by != delivery.consumer);
-        if delivery.redelivered {
+        if delivery.redelivered || self.losses.iter().any(|(_, times)| at < times.end) {
             return Ok(id);
         }
         // A delivery that was sent to a node before it was marked down may reach its client after

@@ -6,6 +6,8 @@
 //! again soon after the last fault. The run itself checks that nothing panics and that every node
 //! starts.
 
+mod availability;
+mod committed_entries;
 mod consumer_groups;
 mod deadlines;
 mod declares;
@@ -32,6 +34,9 @@ mod steady_state;
 mod streams;
 mod unacked;
 
+pub use availability::Availability;
+pub use committed_entries::CommittedEntries;
+pub(crate) use committed_entries::METADATA_GROUP;
 pub use consumer_groups::ConsumerGroups;
 pub(crate) use deadlines::Deadline;
 pub use declares::{Declares, Fact};
@@ -61,7 +66,23 @@ pub(crate) use streams::{StreamModel, StreamReading};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 29] = [
+pub const ALL: [(&str, &str); 33] = [
+    (
+        crate::random_operator::GUARDS,
+        "retiring or recovering a shard, and forcing a new cluster, are refused while the data is intact",
+    ),
+    (
+        CommittedEntries::NAME,
+        "replicas never apply different entries at the same index",
+    ),
+    (
+        Availability::NAME,
+        "while a fault lasts, a shard with a connected majority on working disks commits within 10 s, and so does one that is reported as running; a node that reports ready gets its publishes to both confirmed",
+    ),
+    (
+        crate::random_operator::OPERATIONS_FINISH,
+        "every operation that the manual allows completes once the faults have ended",
+    ),
     (
         Digests::NAME,
         "routing tables at the same applied index have the same digest",

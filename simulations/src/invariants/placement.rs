@@ -74,7 +74,8 @@ impl Growth {
             return Err(format!("{nodes} nodes have only {shards} shards"));
         }
         let leaders = node.queue_leaders(&table);
-        for (shard, leader) in (0..).map(ShardId).zip(leaders.shard_leaders()) {
+        let all = (0..).map(ShardId).zip(leaders.shard_leaders());
+        for (shard, leader) in all.filter(|(shard, _)| !table.is_retired(*shard)) {
             let placed: BTreeSet<NodeId> = replicas_of(&table, shard).iter().copied().collect();
             let voters = node.shard_status(shard).map(|status| status.voters);
             let voters = voters.map(BTreeSet::from_iter);

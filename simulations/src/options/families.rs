@@ -44,6 +44,9 @@ impl Options {
     /// Derives the options from `seed`. `work` overrides the duration of the load and fault phase.
     #[must_use]
     pub fn from_seed(seed: u64, work: Option<Duration>) -> Self {
+        if EXPLORATION_SEEDS.contains(&seed) {
+            return Self::exploration_run(seed, work);
+        }
         if CONSUMER_GROUP_SEEDS.contains(&seed) {
             return Self::consumer_group_run(seed, work);
         }
@@ -79,7 +82,7 @@ impl Options {
             .with_more_replicas()
     }
 
-    fn general_run(seed: u64, work: Option<Duration>) -> Self {
+    pub(super) fn general_run(seed: u64, work: Option<Duration>) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let drawn = Duration::from_secs(rng.random_range(15..50));
         let work = work.unwrap_or(drawn);
@@ -134,6 +137,7 @@ impl Options {
             kinds,
             faults,
             work,
+            exploration: None,
             sabotage: false,
         }
     }
@@ -183,6 +187,7 @@ impl Options {
             kinds,
             faults,
             work,
+            exploration: None,
             sabotage: false,
         }
     }
@@ -515,6 +520,7 @@ impl Options {
             kinds: Vec::new(),
             faults: Vec::new(),
             work,
+            exploration: None,
             sabotage: false,
         }
     }

@@ -1,6 +1,7 @@
 //! Derives the options of a run from its seed: cluster, network, disks, workloads and faults.
 //!
-//! The seed's range selects a *family* of runs that targets one area, such as metadata or upgrades.
+//! The seed's range selects a *family* of runs. The main one combines everything at random, and each
+//! of the others targets one area, such as metadata or upgrades.
 //! Within a family the simulator uses swarm testing: each run disables some workloads and fault
 //! kinds, because a feature that is always on can hide bugs that appear only without it.
 //!
@@ -8,11 +9,13 @@
 //! a new option its own generator.
 
 mod draws;
+mod exploration;
 mod extra_faults;
 mod families;
 mod seeds;
 
 pub(crate) use draws::pick;
+pub use exploration::{Exploration, HOSTS_MAX};
 pub use seeds::*;
 
 use crate::faults::{Fault, FaultKind};
@@ -63,6 +66,8 @@ pub struct Options {
     pub faults: Vec<Fault>,
     /// Duration of the load and fault phase, measured from when the cluster has formed.
     pub work: Duration,
+    /// The parameters of the main family, if the run belongs to it.
+    pub exploration: Option<Exploration>,
     /// Whether to give the oracle a false fact, to test that it reports a violation.
     pub sabotage: bool,
 }
@@ -84,10 +89,17 @@ impl Options {
     /// steady state.
     pub(crate) fn time_after_recovery(&self) -> Option<Duration> {
         match self.seed {
+            // A half-open connection keeps its messages until its heartbeats time out.
+            _ if self.has_half_open_connections() => Some(Duration::from_secs(6)),
             SETTINGS_SEEDS..VOTER_SEEDS => Some(Duration::from_secs(9)),
             SHORT_SEEDS.. => Some(Duration::from_secs(3)),
             ..SHORT_SEEDS => None,
         }
+    }
+
+    /// Returns whether some clients vanish without closing their sockets.
+    pub(crate) fn has_half_open_connections(&self) -> bool {
+        (self.exploration.as_ref()).is_some_and(|run| run.has_half_open_connections)
     }
 
     /// Returns whether nodes treat every start as a possible restore from backup, and so wait for
@@ -104,6 +116,9 @@ impl Options {
     /// Returns the rate limit for snapshots. A low one makes a small backlog take many parts and
     /// several seconds.
     pub(crate) fn snapshot_bytes_per_second(&self) -> u64 {
+        if let Some(exploration) = &self.exploration {
+            return exploration.snapshot_bytes_per_second;
+        }
         match self.seed {
             _ if self.is_disaster() => Settings::default().snapshot_bytes_per_second,
             seed if MESSAGE_KEY_SEEDS.contains(&seed) => 16 << 20,
@@ -131,10 +146,11 @@ impl Options {
         [1, 2, 3, 8][(self.seed as usize + node) % 4]
     }
 
-    /// Returns the number of node hosts: the initial nodes, plus one if a node may join.
+    /// Returns the number of node hosts: the initial nodes, and those that may join.
     #[must_use]
     pub fn hosts(&self) -> usize {
-        self.nodes + usize::from(self.kinds.contains(&FaultKind::Join))
+        let joining = usize::from(self.kinds.contains(&FaultKind::Join));
+        (self.exploration.as_ref()).map_or(self.nodes + joining, |run| run.hosts)
     }
 }
 
@@ -188,6 +204,12 @@ impl fmt::Display for Options {
         }
         if self.consume_modes.contains(&ConsumeMode::Get) {
             write!(f, ", with basic.get")?;
+        }
+        if let Some(run) = &self.exploration {
+            let (replicas, zones, level) = (run.replicas, run.zones, run.level);
+            write!(f, ", {replicas} replicas, {zones} zones, level {level}")?;
+            let operations = names(&mut run.operations.iter().map(|o| format!("{o:?}")));
+            write!(f, ", operations {operations}")?;
         }
         write!(f, ", {workloads}, {kinds}")
     }

@@ -49,26 +49,22 @@ pub(super) const FULL_DESTINATION_SEEDS: Range<u64> = 16_500_000..17_000_000;
 /// The family in which a single node with a slow disk loses power.
 pub(super) const POWER_LOSS_SEEDS: Range<u64> = 19_000_000..20_000_000;
 
-/// The families from which fresh seeds come, in turn. The two others each reproduce one scenario,
-/// which their pinned seeds cover.
-pub const FRESH_FAMILIES: [Range<u64>; 19] = [
-    0..QUEUE_SEEDS,
-    QUEUE_SEEDS..METADATA_SEEDS,
+/// The main family, in which a random operator works amid random workloads and faults.
+pub const EXPLORATION_SEEDS: Range<u64> = 20_000_000..21_000_000;
+
+/// The scripted families from which fresh seeds come, in turn. The main family rarely reaches their
+/// scenarios. The remaining families are kept for their pinned seeds.
+pub const SCRIPTED_FAMILIES: [Range<u64>; 12] = [
     METADATA_SEEDS..LEADER_SEEDS,
     LEADER_SEEDS..UPGRADE_SEEDS,
     UPGRADE_SEEDS..INSPECTION_SEEDS,
-    INSPECTION_SEEDS..SHORT_SEEDS,
-    SHORT_SEEDS..SETTINGS_SEEDS,
     SETTINGS_SEEDS..VOTER_SEEDS,
     VOTER_SEEDS..MISSED_READ_SEEDS,
     BACKUP_SEEDS..CATCH_UP_SEEDS,
     CATCH_UP_SEEDS..PLACEMENT_SEEDS.start,
     PLACEMENT_SEEDS,
     DISASTER_SEEDS,
-    MESSAGE_KEY_SEEDS,
-    SHOVEL_SEEDS,
-    STREAM_SEEDS,
-    CONSUMER_GROUP_SEEDS,
+    FULL_DESTINATION_SEEDS,
     SLOW_NETWORK_SEEDS..POWER_LOSS_SEEDS.start,
     POWER_LOSS_SEEDS,
 ];

@@ -99,6 +99,7 @@ async fn consume_with_acks(
         client.ack(last, ack_batch > 1).await?;
     }
     if !ctx.chance(0.5) {
+        ctx.abandon(client);
         return Ok(());
     }
     if ack_batch > 1 && !waiting.is_empty() {

@@ -114,7 +114,7 @@ async fn handle_frame(
 
 /// Returns when steady state began, which is in the future during a fault.
 fn steady_since(ctx: &WorkloadContext) -> Duration {
-    let has_fault = (0..ctx.nodes).any(|node| ctx.oracle.is_faulted(node));
+    let has_fault = (0..ctx.cluster.hosts()).any(|node| ctx.oracle.is_faulted(node));
     let disturbed = if has_fault {
         ctx.oracle.now()
     } else {

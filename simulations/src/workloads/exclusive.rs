@@ -48,6 +48,7 @@ async fn use_queue(
     if ctx.chance(0.5) {
         client.close().await
     } else {
+        ctx.abandon(client);
         Ok(())
     }
 }

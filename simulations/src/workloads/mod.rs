@@ -137,7 +137,7 @@ pub(crate) struct WorkloadContext {
     cluster: Cluster,
     pub(crate) host: String,
     pub(crate) rng: StdRng,
-    nodes: usize,
+    has_half_open_connections: bool,
     think: Duration,
     heartbeat_s: u16,
     disconnect_probability: f64,
@@ -163,7 +163,7 @@ impl WorkloadContext {
             cluster,
             host: host(client),
             rng,
-            nodes: options.nodes,
+            has_half_open_connections: options.has_half_open_connections(),
             think: options.think,
             heartbeat_s: options.heartbeat_s,
             disconnect_probability: options.disconnect_probability,
@@ -200,12 +200,25 @@ impl WorkloadContext {
     }
 
     pub(crate) fn any_node(&mut self) -> usize {
-        self.rng.random_range(0..self.nodes)
+        *pick(&mut self.rng, &self.cluster.client_nodes())
     }
 
     /// Returns a random node other than `node`, if the cluster has more than one.
     pub(crate) fn node_other_than(&mut self, node: usize) -> usize {
-        (node + self.rng.random_range(1..self.nodes.max(2))) % self.nodes
+        let nodes = self.cluster.client_nodes();
+        let position = nodes.iter().position(|other| *other == node).unwrap_or(0);
+        nodes[(position + self.rng.random_range(1..nodes.len().max(2))) % nodes.len()]
+    }
+
+    /// Gives up a connection without closing it. In some runs its socket stays open, as it would if
+    /// the client's host had lost power.
+    pub(crate) fn abandon(&mut self, client: Client) {
+        if self.has_half_open_connections
+            && self.oracle.phase() == crate::oracle::Phase::Working
+            && self.extra_rng.random_bool(0.5)
+        {
+            tokio::task::spawn_local(client.stay_half_open());
+        }
     }
 
     pub(crate) fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {

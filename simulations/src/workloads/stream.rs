@@ -45,7 +45,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
     }
     // All faults have ended. If the whole stream cannot be read, the run reports a hang. Each node
     // reads from its own replica, so one intact replica must not be enough.
-    for node in 0..ctx.nodes {
+    for node in ctx.cluster.client_nodes() {
         while !append_and_read(ctx, &name, &mut model, Some(node), 0).await {
             ctx.think().await;
         }

@@ -1,0 +1,174 @@
+//! The `availability` invariant: the cluster keeps working while a fault lasts, and says so only if
+//! it does.
+//!
+//! A shard *can work* if a majority of its voters runs on working disks and is connected. Within
+//! [`TIMEOUT`], such a shard must have a leader that commits, and every node that reports ready
+//! must get a publish to it confirmed. The same holds for a shard that such a node reports as
+//! running. The time starts again whenever a fault begins or ends.
+
+use crate::faults::Conditions;
+use crate::options::node_name;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use warren_consensus::{RollbackStatus, ShardStatus};
+use warren_model::{NodeId, ShardId};
+use warren_node::Node;
+
+/// The time within which the cluster must adapt to a fault.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Tracks since when each shard has been able to work without doing so.
+#[derive(Debug, Default)]
+pub struct Availability {
+    shards: BTreeMap<ShardId, ShardProgress>,
+    /// The last time at which a node did not report ready, or was not running.
+    unready_at: BTreeMap<usize, Duration>,
+    /// The last time at which a node got a confirm from a shard, or did not have to.
+    served_at: BTreeMap<(usize, ShardId), Duration>,
+    /// The shards that each node last reported as running.
+    reported_running: BTreeMap<usize, BTreeSet<ShardId>>,
+}
+
+#[derive(Debug, Default)]
+struct ShardProgress {
+    /// The term and the voter sets of the latest leader. Running replicas may know only older ones.
+    membership: (u64, Vec<Vec<NodeId>>),
+    /// The last time at which the shard committed, or did not have to.
+    committed_at: Duration,
+    /// The end of the leader's log at that time.
+    awaited: Option<u64>,
+}
+
+/// A running replica.
+struct Replica {
+    host: usize,
+    id: NodeId,
+    status: ShardStatus,
+}
+
+impl Availability {
+    /// The invariant's name.
+    pub const NAME: &str = "availability";
+
+    /// Records that a node does not report ready.
+    pub(crate) fn record_unready(&mut self, node: usize, now: Duration) {
+        self.unready_at.insert(node, now);
+    }
+
+    /// Records that a publish through a node was confirmed.
+    pub(crate) fn record_confirm(&mut self, node: usize, shard: ShardId, now: Duration) {
+        self.served_at.insert((node, shard), now);
+    }
+
+    /// Records which shards a node reports as running.
+    pub(crate) fn record_running(&mut self, node: usize, shards: BTreeSet<ShardId>) {
+        self.reported_running.insert(node, shards);
+    }
+
+    /// Checks all shards. Call it periodically.
+    pub(crate) fn check(
+        &mut self,
+        running: &[(usize, Arc<Node>)],
+        conditions: &Conditions,
+        now: Duration,
+    ) -> Result<(), String> {
+        let tables = running
+            .iter()
+            .map(|(_, node)| node.metadata().table().read());
+        let newest = tables.max_by_key(|table| table.index());
+        let shards: Vec<ShardId> = newest.map_or(Vec::new(), |t| t.active_shards().collect());
+        let hosts: Vec<usize> = running.iter().map(|(host, _)| *host).collect();
+        for shard in shards {
+            // A node that waits for the rollback check may not vote yet.
+            let participating = running.iter().filter(|(_, node)| {
+                node.metadata().rollback_status() == RollbackStatus::Participating
+            });
+            let replicas = participating.filter_map(|(host, node)| {
+                let (host, id, status) = (*host, node.id(), node.shard_status(shard)?);
+                Some(Replica { host, id, status })
+            });
+            self.check_shard(
+                shard,
+                &replicas.collect::<Vec<_>>(),
+                &hosts,
+                conditions,
+                now,
+            )?;
+        }
+        Ok(())
+    }
+
+    fn check_shard(
+        &mut self,
+        shard: ShardId,
+        replicas: &[Replica],
+        hosts: &[usize],
+        conditions: &Conditions,
+        now: Duration,
+    ) -> Result<(), String> {
+        let is_overdue = |since: Duration| now > since.max(conditions.since) + TIMEOUT;
+        let progress = self.shards.entry(shard).or_default();
+        let can_work = progress.observe(replicas, conditions, now);
+        if is_overdue(progress.committed_at) {
+            return Err(format!(
+                "shard {} has a connected majority, but has committed nothing since {:?}",
+                shard.0, progress.committed_at
+            ));
+        }
+        for host in hosts {
+            let reported = self.reported_running.get(host);
+            let is_reported = reported.is_some_and(|running| running.contains(&shard));
+            let served_at = self.served_at.entry((*host, shard)).or_insert(now);
+            if conditions.may_stall || !(can_work || is_reported) {
+                *served_at = now;
+            }
+            let since = (*served_at).max(self.unready_at.get(host).copied().unwrap_or_default());
+            if is_overdue(since) {
+                let state = if can_work {
+                    "has a connected majority"
+                } else {
+                    "is reported as running"
+                };
+                return Err(format!(
+                    "{} reports ready and shard {} {state}, but no publish was confirmed since {since:?}",
+                    node_name(*host),
+                    shard.0
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ShardProgress {
+    /// Records the state of the replicas, and returns whether the shard can work.
+    fn observe(&mut self, replicas: &[Replica], conditions: &Conditions, now: Duration) -> bool {
+        let leader = (replicas.iter())
+            .filter(|replica| replica.status.leading >= Some(self.membership.0))
+            .max_by_key(|replica| replica.status.leading);
+        if let Some(Replica { status, .. }) = leader {
+            self.membership = (status.term, status.voter_sets.clone());
+        }
+        let reaches_majority = |replica: &Replica| {
+            let is_reached = |id: &&NodeId| {
+                let voter = replicas.iter().find(|other| other.id == **id);
+                voter.is_some_and(|voter| conditions.connects(replica.host, voter.host))
+            };
+            let mut sets = self.membership.1.iter().chain(&replica.status.voter_sets);
+            replica.status.voters.contains(&replica.id)
+                && sets.all(|set| set.iter().filter(is_reached).count() * 2 > set.len())
+        };
+        let can_work = !conditions.may_stall && replicas.iter().any(reaches_majority);
+        let committing = leader
+            .filter(|leader| reaches_majority(leader) && leader.status.committed >= self.awaited);
+        if !can_work || committing.is_some() {
+            self.awaited = committing.and_then(|leader| leader.status.last_log);
+            self.committed_at = now;
+        } else if leader.is_none() {
+            // The next leader's log may be shorter.
+            self.awaited = None;
+        }
+        can_work
+    }
+}
