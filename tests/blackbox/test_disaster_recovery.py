@@ -153,6 +153,8 @@ def test_forced_recovery_is_refused_until_the_majority_has_stopped(tmp_path):
 
         cluster.kill(2, 3)
         eventually(lambda: not cluster.nodes[0].healthy(), 60, "node1 has lost its quorum")
+        assert "the running voters (node1) form a majority" in warren(stale, "force-new-cluster", "--yes", status=69)
+        cluster.kill(1)
         assert "only member of a new cluster" in warren(stale, "force-new-cluster", "--yes")
 
 

@@ -35,9 +35,9 @@ pub enum ForceRefusal {
         .0.join(", ")
     )]
     Serving(Vec<String>),
-    /// Enough members are running to have a quorum, although none has reported one.
+    /// Enough members are running to have a quorum with this node, although none has reported one.
     #[error(
-        "refusing to force a new cluster: a majority of the voters is running ({}); start this node to let it rejoin, or stop all nodes first; nothing was changed",
+        "refusing to force a new cluster: this node and the running voters ({}) form a majority; start this node to let it rejoin, or stop all nodes first; nothing was changed",
         .0.join(", ")
     )]
     MajorityRunning(Vec<String>),
@@ -51,7 +51,7 @@ impl StoredCluster {
     /// few seconds if a node is unreachable.
     ///
     /// # Errors
-    /// Refuses if a reachable node has a quorum, or a majority of the voters is running.
+    /// Refuses if a reachable node has a quorum, or the running voters would have one with this node.
     pub async fn check_replaceable(
         &self,
         access: PeerAccess,
@@ -95,13 +95,19 @@ impl StoredCluster {
         };
         let probed = peers.iter().zip(results);
         let probed = probed.map(|(peer, result)| (expected(peer), peer.name.clone(), result));
-        evaluate(self.metadata.cluster(), self.metadata.voters(), probed)
+        evaluate(
+            self.metadata.cluster(),
+            *node,
+            self.metadata.voters(),
+            probed,
+        )
     }
 }
 
 /// Decides from the expected member, its name and the probe's result for each address.
 fn evaluate(
     cluster: u128,
+    own: NodeId,
     voters: &BTreeSet<NodeId>,
     probed: impl Iterator<Item = (Option<NodeId>, String, ProbeResult)>,
 ) -> Result<(), ForceRefusal> {
@@ -121,9 +127,11 @@ fn evaluate(
             running_voters.insert(name);
         }
     }
+    // Starting this node would add its vote, and lose nothing.
+    let votes = running_voters.len() + usize::from(voters.contains(&own));
     if !serving.is_empty() {
         Err(ForceRefusal::Serving(Vec::from_iter(serving)))
-    } else if running_voters.len() * 2 > voters.len() {
+    } else if !running_voters.is_empty() && votes * 2 > voters.len() {
         Err(ForceRefusal::MajorityRunning(Vec::from_iter(
             running_voters,
         )))
@@ -154,11 +162,11 @@ mod tests {
         ProbeResult::Reported(hello, state)
     }
 
-    /// Evaluates the results for nodes 1 and 2 of three voters.
+    /// Evaluates the results for nodes 1 and 2 of three voters, on node 3.
     fn is_refused(results: [ProbeResult; 2]) -> bool {
         let probed = (1..).zip(results);
         let probed = probed.map(|(node, result)| (Some(NodeId(node)), node.to_string(), result));
-        evaluate(CLUSTER, &[1, 2, 3].map(NodeId).into(), probed).is_err()
+        evaluate(CLUSTER, NodeId(3), &[1, 2, 3].map(NodeId).into(), probed).is_err()
     }
 
     #[test]
@@ -167,20 +175,19 @@ mod tests {
         let successor = Some(successor_cluster(CLUSTER, 1));
         assert!(is_refused([own(1, Serving), Unreachable]));
         assert!(is_refused([reported(1, successor, Serving), Unreachable]));
-        assert!(is_refused([own(1, Waiting), own(2, Waiting)]));
+        assert!(is_refused([own(1, Waiting), Unreachable]));
         assert!(is_refused([Refused, Refused]));
     }
 
     #[test]
-    fn minority_and_nodes_outside_the_cluster_allow_forced_recovery() {
-        let waiting = || reported(1, Some(CLUSTER), Waiting);
+    fn stopped_members_and_nodes_outside_the_cluster_allow_forced_recovery() {
         for other in [
             Unreachable,
             reported(2, Some(CLUSTER), Fenced),
             reported(12, None, Waiting),
             reported(12, Some(8 << 64), Serving),
         ] {
-            assert!(!is_refused([waiting(), other]));
+            assert!(!is_refused([Unreachable, other]));
         }
     }
 }
