@@ -4,7 +4,7 @@
 //! Invariants:
 //! - The voters that are not drained form a majority, so all drained nodes can be stopped at once.
 //! - If any selection keeps a quorum through the loss of any one zone, the result does. This takes
-//!   precedence over the number of voters.
+//!   precedence over the number of voters, while all of them are up.
 //! - A selection is stable: equal candidates yield the current voters again.
 
 use std::collections::BTreeSet;
@@ -38,7 +38,13 @@ pub(super) fn select_voters(candidates: &[Candidate<'_>]) -> BTreeSet<NodeId> {
         voters.push(best);
     }
     let mut sizes = (1..=voters.len()).rev();
-    if let Some(size) = sizes.find(|size| survives_zone_loss(&voters[..*size])) {
+    // Fewer voters are worse while one of them is down: any further failure would end the quorum.
+    let is_better = |voters: &[Candidate<'_>]| {
+        survives_zone_loss(voters) && voters.iter().all(|voter| voter.is_up)
+    };
+    if !survives_zone_loss(&voters)
+        && let Some(size) = sizes.find(|size| is_better(&voters[..*size]))
+    {
         voters.truncate(size);
     }
     // One more voter does not raise the quorum of an even number. While it runs, the group
@@ -121,6 +127,13 @@ mod tests {
             all[4].is_up = false;
             assert_eq!(selected(&all), voters, "{zones}");
         }
+    }
+
+    #[test]
+    fn all_nodes_vote_while_the_only_node_of_a_zone_is_down() {
+        let mut all = candidates("xxxyz");
+        all[4].is_up = false;
+        assert_eq!(selected(&all), [0, 1, 2, 3, 4]);
     }
 
     #[test]
