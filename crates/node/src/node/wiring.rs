@@ -17,6 +17,7 @@ use crate::stats::churn::ChurnEvent;
 use crate::worker::{ShardMessage, WorkerMessage};
 use futures::future::BoxFuture;
 use std::sync::Weak;
+use std::time::Duration;
 use warren_consensus::MetadataHooks;
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueId};
@@ -24,6 +25,9 @@ use warren_routing::{NodeRecord, RecordChange, TableEvent};
 use warren_transport::{
     Frame, Handler, Hello, LinkId, MemberClaim, PeerAddress, ReplyTo, ServiceState, TrafficClass,
 };
+
+/// The time after its start within which a node that reaches its cluster has a current table.
+const CATCH_UP_TIME: Duration = Duration::from_secs(10);
 
 /// Implements the callbacks of the metadata group and the transport. The reference is weak because
 /// the node owns both.
@@ -198,6 +202,10 @@ impl Handler for NodeCallbacks {
         let Some(node) = (self.0.upgrade()).filter(|node| node.fence_reason().is_none()) else {
             return Vec::new();
         };
+        // The table of a starting node may still list a member that was removed and is now reused.
+        if !node.metadata().may_route() && node.cluster.local.started.elapsed() < CATCH_UP_TIME {
+            return Vec::new();
+        }
         let linked = node.cluster.linked_peers();
         let table = node.metadata().table().read();
         let missing = (table.nodes()).filter(|n| n.id != node.id() && !linked.contains(&n.id));
