@@ -80,21 +80,21 @@ pub(crate) async fn watch_for_rollback(
     tracing::error!(
         "data rollback detected (restored backup?); not voting; will resync once peers are up to date"
     );
-    let (mut needed_since, mut logged_divergence) = (None, false);
+    let (mut needed_since, mut logged_remedy) = (None, false);
     while !placement.cluster.local.is_stopping() {
         match placement.query_dependence().await {
             Dependence::None => return set_action(RecoveryAction::Quarantine),
-            Dependence::Permanent if placement.cluster.metadata().has_diverged() => {
-                if !std::mem::replace(&mut logged_divergence, true) {
-                    tracing::error!(
-                        "this node has served with rolled-back data and cannot rejoin, and its peer has no quorum without it; run `warren force-new-cluster` on the peer, then start this node empty"
-                    );
-                }
-            }
-            Dependence::Permanent => {
+            Dependence::Permanent if !placement.cluster.metadata().has_diverged() => {
                 let since = *needed_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= NEEDED_FOR && placement.accept_loss().await {
                     return set_action(RecoveryAction::Restart);
+                }
+            }
+            Dependence::Permanent | Dependence::SoleVoter => {
+                if !std::mem::replace(&mut logged_remedy, true) {
+                    tracing::error!(
+                        "the peers have no quorum without this node, and its rolled-back data would overwrite theirs; stop all nodes and run `warren force-new-cluster` on the newest data"
+                    );
                 }
             }
             Dependence::Temporary => needed_since = None,
@@ -111,6 +111,8 @@ enum Dependence {
     Temporary,
     /// They will always need it, because there are at most two voters including this node.
     Permanent,
+    /// They can never proceed, because this node is the only voter.
+    SoleVoter,
 }
 
 impl PlacementView {
@@ -147,6 +149,8 @@ impl PlacementView {
             Dependence::None
         } else if all_reports().next().is_some() && all_reports().all(has_voting_peer) {
             Dependence::Permanent
+        } else if all_reports().any(|report| report.voters == 1) && !peer_routes {
+            Dependence::SoleVoter
         } else {
             Dependence::Temporary
         }

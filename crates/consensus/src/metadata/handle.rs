@@ -29,7 +29,7 @@ use crate::metadata::config::{Config, OpenError, ProposeError};
 use crate::metadata::lease::holder::Lease;
 use crate::metadata::lease::table::LeaseTable;
 use crate::metadata::machine::{AppliedObserver, MetadataMachine};
-use crate::metadata::membership::logged::logged_membership;
+use crate::metadata::membership::logged::awaited_members;
 use crate::metadata::proposer::{Proposed, Proposer};
 use crate::metadata::shared_table::SharedTable;
 use crate::metadata::snapshots::IncomingSnapshot;
@@ -162,8 +162,7 @@ impl Metadata {
         if config.max_level < FeatureLevel::DATA_GENERATIONS {
             generations.disable_check();
         } else {
-            let logged = logged_membership(storage.log(), machine.applied());
-            let mut members = machine.members(&config.name, logged.as_ref());
+            let mut members = awaited_members(&config, &machine, storage.log());
             if members.is_empty() {
                 members.extend(config.names().into_iter().map(|name| (name, false)));
             }

@@ -268,7 +268,8 @@ impl MetadataMachine {
     }
 
     /// Returns the members' names and whether each votes, according to the `logged` membership or
-    /// else the applied one. Empty before bootstrap.
+    /// else the applied one. Beside a sole voter, the members that are `up` count as voters. Empty
+    /// before bootstrap.
     ///
     /// This node is listed under its current name, `own`. Otherwise a renamed node would wait for a
     /// report from its former name.
@@ -276,10 +277,14 @@ impl MetadataMachine {
         &self,
         own: &str,
         logged: Option<&crate::raft::Membership>,
+        up: &BTreeSet<NodeId>,
     ) -> BTreeMap<String, bool> {
         let position = self.position.lock();
         let membership = logged.unwrap_or(position.membership.membership());
-        let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
+        let mut voters: BTreeSet<NodeId> = membership.voter_ids().collect();
+        if voters.iter().eq([&self.me]) {
+            voters.extend(up);
+        }
         let mut members = BTreeMap::new();
         for (node, member) in membership.nodes() {
             // A replacement node shares the name of the node it replaces.

@@ -54,6 +54,11 @@ async fn cluster_shrinks_to_any_one_node_that_survives_crashes() {
                 world.kill(name).await;
             }
             declare_ok(world.at(last), "stopped").await;
+            eventually("the others are marked down", || {
+                let members = world.at(last).status().members;
+                (members.iter().filter(|member| member.up).count() == 1).then_some(())
+            })
+            .await;
             world.power_off(last).await;
             world.start(last).await;
             world.all_routable().await;
@@ -71,6 +76,21 @@ async fn cluster_shrinks_to_any_one_node_that_survives_crashes() {
             world.all_routable().await;
         }
     }
+}
+
+/// The data may be a snapshot from before the peer was revived.
+#[tokio::test(start_paused = true)]
+async fn sole_voter_waits_for_drained_peer_that_was_running() {
+    let mut world = MetadataCluster::cluster(&["a", "b"]).await;
+    set_draining(&world, "b", true).await;
+    wait_for_voters(&world, "a", |voters| voters == ["a"]).await;
+    for name in ["a", "b"] {
+        world.power_off(name).await;
+    }
+    world.start("a").await;
+    assert!(!world.at("a").wait_routable(TIMEOUT * 3).await);
+    world.start("b").await;
+    world.all_routable().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,32 +1,72 @@
-//! Finds the newest membership in the metadata log of a starting node.
+//! Finds the peers whose reports a starting node awaits in the rollback check.
 //!
-//! The state store lags behind the log, so after a crash its membership may list nodes that have
-//! since left. The rollback check would wait for their reports forever.
+//! The state store lags behind the log, so after a crash it may list nodes that have since stopped
+//! or left, and the check would wait for them forever. The end of the log is therefore read too.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use warren_model::{Command, NodeId};
 use warren_storage::LogStore;
 
+use crate::metadata::Config;
+use crate::metadata::machine::MetadataMachine;
+use crate::raft::entry::{Malformed, ProposalBatch};
 use crate::raft::log::{METADATA, RaftLog};
-use crate::raft::{EntryPayload, LogId, Membership};
+use crate::raft::{Entry, EntryPayload, Membership};
 
-/// Returns the last membership that was logged after `applied`, if any. Reads all those entries.
-pub(crate) fn logged_membership(
+/// Returns the members' names, and whether each counts as a voter. Empty before bootstrap.
+///
+/// A sole voter starts without any report, so that its drained peers can be stopped for good. A peer
+/// that was still up counts as a voter then: it may since have been revived, and have entries that
+/// this node's data lacks.
+pub(crate) fn awaited_members(
+    config: &Config,
+    machine: &MetadataMachine,
     store: Arc<dyn LogStore>,
-    applied: Option<LogId>,
-) -> Option<Membership> {
-    let mut newest = None;
+) -> BTreeMap<String, bool> {
+    let up = {
+        let table = machine.table().read();
+        table.nodes().filter(|n| n.up).map(|n| n.id).collect()
+    };
+    let mut logged = LoggedMembers {
+        membership: None,
+        up,
+    };
     let replayed = RaftLog::open_offline(store, METADATA).and_then(|log| {
-        log.replay(applied, |entry| {
-            if let EntryPayload::Membership(membership) = entry.payload {
-                newest = Some(membership);
-            }
-            Ok(())
+        log.replay(machine.applied(), |entry| {
+            logged.apply(config, entry).map_err(Malformed::io)
         })
     });
     // The group reads the same entries when it starts, and its recovery handles the failure.
     if let Err(error) = replayed {
         tracing::warn!(%error, "failed to read the membership from the metadata log");
     }
-    newest
+    machine.members(&config.name, logged.membership.as_ref(), &logged.up)
+}
+
+/// The members as of the end of the log.
+struct LoggedMembers {
+    /// The last membership after the applied entry, if any.
+    membership: Option<Membership>,
+    up: BTreeSet<NodeId>,
+}
+
+impl LoggedMembers {
+    fn apply(&mut self, config: &Config, entry: Entry) -> Result<(), Malformed> {
+        match entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Membership(membership) => self.membership = Some(membership),
+            EntryPayload::Normal(payload) => {
+                for proposal in ProposalBatch::decode(&payload, config.max_level)?.proposals {
+                    if let Command::NodeUp(up) = &proposal.command {
+                        self.up.insert(up.node);
+                    } else if let Command::NodeDown { node, .. } = &proposal.command {
+                        self.up.remove(node);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
 }
