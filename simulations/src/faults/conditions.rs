@@ -4,6 +4,7 @@
 use super::{Fault, FaultKind};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use warren_model::FeatureLevel;
 
 /// The effect of the active faults.
 #[derive(Clone, Debug, Default)]
@@ -14,6 +15,8 @@ pub(crate) struct Conditions {
     pub(crate) has_faults: bool,
     /// Whether the faults may stall the whole cluster, for example by a disk alarm.
     pub(crate) may_stall: bool,
+    /// Whether a disk hangs or a link is broken. Only the nodes' reports reveal these faults.
+    needs_reports: bool,
     /// The nodes that cannot take part in a quorum.
     failed: BTreeSet<usize>,
     /// The two nodes between which the link is broken.
@@ -28,6 +31,7 @@ impl Conditions {
             ..Self::default()
         };
         for fault in active {
+            conditions.needs_reports |= matches!(fault.kind, FaultKind::HungDisk | FaultKind::Cut);
             match fault.kind {
                 FaultKind::PowerLoss
                 | FaultKind::Kill
@@ -70,6 +74,15 @@ impl Conditions {
             }
         }
         conditions
+    }
+
+    /// Returns the conditions for a cluster at the given feature level.
+    pub(crate) fn at_level(&self, level: FeatureLevel) -> Self {
+        let is_undetected = self.needs_reports && level < FeatureLevel::NODE_CONDITIONS;
+        Self {
+            may_stall: self.may_stall || is_undetected,
+            ..self.clone()
+        }
     }
 
     /// Returns whether two nodes both work and reach each other. They may be the same node.

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use warren_consensus::{RollbackStatus, ShardStatus};
-use warren_model::{NodeId, ShardId};
+use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_node::Node;
 
 /// The time within which the cluster must adapt to a fault.
@@ -76,6 +76,8 @@ impl Availability {
         let tables = running
             .iter()
             .map(|(_, node)| node.metadata().table().read());
+        let oldest_level = tables.clone().map(|table| table.level()).min();
+        let conditions = &conditions.at_level(oldest_level.unwrap_or(FeatureLevel::NEWEST));
         let newest = tables.max_by_key(|table| table.index());
         let shards: Vec<ShardId> = newest.map_or(Vec::new(), |t| t.active_shards().collect());
         let hosts: Vec<usize> = running.iter().map(|(host, _)| *host).collect();
