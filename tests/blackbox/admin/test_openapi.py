@@ -204,7 +204,7 @@ def test_strange_queries(cluster, document):
     client, failures = Client(cluster[3]), []
     values = ["", "0", "99999999999999999999", "%00%FF", "%", "a.b,,", "x" * 3000, "(a{1000}){1000}"]
     right = {"vhost": "%2F", "user": "guest", "exchange": "amq.topic", "queue": "fuzz", "source": "amq.topic", "kind": "q", "destination": "fuzz", "component": "c", "name": "fuzz",
-             "node": "node1", "properties_key": "~", "within": "1", "unit": "days", "port": "1", "protocol": "amqp", "pattern": ".*"}
+             "node": "node1", "properties_key": "~", "within": "1", "unit": "days", "port": "1", "protocol": "amqp", "pattern": ".*", "shard": "0"}
     for method, path, operation in operations(document):
         if method != "GET":
             continue

@@ -14,6 +14,8 @@ ELSEWHERE = {("get", "/api/health/checks/port-listener/{port}"), ("post", "/api/
 ELSEWHERE |= {("post", f"/api/auth/{path}") for path in ("explain", "sso/authorize", "sso/token")} | {("get", "/js/oidc-oauth/login-callback.html")}
 #: These need a client of the stream protocol, and are in test_stream_admin.py.
 ELSEWHERE |= {("get", "/api/stream/connections/{vhost}/{name}" + below) for below in ("", "/publishers", "/consumers")}
+#: This route needs a lost shard, so test_lost_shards.py covers it.
+ELSEWHERE |= {("get", "/api/ring/shards/{shard}/recovery")}
 
 
 def arguments(source: str, start: int) -> str:
