@@ -166,11 +166,20 @@ impl Admin {
             )
         };
         let pending = requests.into_iter().map(|(node, wanted)| async move {
-            if node == self.cluster.id() {
-                let wanted = wanted.map(|ids| ids.into_iter().map(QueueId).collect());
-                return (node, Some(self.local_report(wanted).await));
+            let ids: Option<Vec<QueueId>> =
+                (wanted.as_ref()).map(|ids| ids.iter().copied().map(QueueId).collect());
+            let requested_shards = ids.as_deref().map(|ids| self.shards_of(Some(ids)));
+            let mut report = if node == self.cluster.id() {
+                Some(self.local_report(ids).await)
+            } else {
+                self.remote_report(node, &wanted, timeout).await
+            };
+            // The node may have just taken over another shard. Its report omits that shard's
+            // queues, which would then count as empty.
+            if let Some((report, shards)) = report.as_mut().zip(requested_shards) {
+                report.led_shards.retain(|shard| shards.contains(shard));
             }
-            (node, self.remote_report(node, &wanted, timeout).await)
+            (node, report)
         });
         for (node, report) in join_all(pending).await {
             counts.add(node, report);
