@@ -255,11 +255,11 @@ fn only_one_of_two_concurrent_recoveries_takes_effect() {
     assert_eq!(world.table.recoveries().count(), 0);
     world.run_refused(begin(1, 99));
     world.run_ok(begin(1, 2));
-    world.run_refused(begin(1, 3));
+    world.run_refused(begin(1, 1));
     assert_eq!(recorded(&world), (1, Some(NodeId(2))));
-    world.run_ok(begin(2, 3));
+    world.run_ok(begin(2, 1));
     world.run_ok(finish(1));
-    assert_eq!(recorded(&world), (2, Some(NodeId(3))));
+    assert_eq!(recorded(&world), (2, Some(NodeId(1))));
     world.run_ok(finish(2));
     assert_eq!(recorded(&world), (2, None));
     assert!(world.table.queue("/", "kept").is_some());
