@@ -233,7 +233,7 @@ fn obstacles(ring: &Value) -> Vec<String> {
         let has_replica = |shard: &&Value| rows(&shard["replicas"]).any(|replica| replica == name);
         if let replicas @ 1.. = rows(&ring["placements"]).filter(has_replica).count() {
             all.push(format!(
-                "{} is down, with replicas of {}. They are not moved automatically: start the node, or see `warrenctl doctor`.",
+                "{} is down, with replicas of {}. They stay there unless a spare node can take them after `cluster.restore_replicas_after_s`. Start the node, or see `warrenctl doctor`.",
                 output::cell(name),
                 output::count(replicas, "shard")
             ));
