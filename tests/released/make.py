@@ -11,14 +11,27 @@ import shutil
 import sys
 import tempfile
 from pathlib import Path
+from typing import Any
 
 FOLDER = Path(__file__).parent
 sys.path[:0] = [str(FOLDER.parent / "blackbox")]
 
 from interface import interface  # noqa: E402  (they import what lies in that folder)
-from release import NODES, nodes_of, save  # noqa: E402
+from release import NODES, is_balanced, nodes_of, save  # noqa: E402
 from stored import fill, look  # noqa: E402
 from stored_streams import fill_backlogs  # noqa: E402
+from targets import eventually  # noqa: E402
+
+
+def look_at_saved(release: Path, server: Path) -> dict[str, Any]:
+    """Returns what a release finds in its saved data. It differs from an earlier look, which raised the delivery counts."""
+    with tempfile.TemporaryDirectory() as folder, nodes_of(Path(folder), release, release / "data.tar.xz", binary=server) as cluster:
+        eventually(lambda: is_balanced(cluster), 60, "all nodes lead equal shares")
+        return look(cluster)
+
+
+def counts(stored: dict[str, Any]) -> dict[str, int]:
+    return {name: queue["messages"] for name, queue in stored["queues"].items()}
 
 
 def main(commit: str, checkout: Path) -> None:
@@ -31,11 +44,13 @@ def main(commit: str, checkout: Path) -> None:
         with nodes_of(Path(folder), release, binary=binaries / "warren") as cluster:
             fill(cluster)
             fill_backlogs(cluster)
-            stored = look(cluster)
+            filled = look(cluster)
             programs = [binaries / program for program in ("warren", "warrenctl", "xtask")]
             lines = interface(cluster, programs, (release / "node1.toml").read_text())
             cluster.kill(*cluster.all())
             save(cluster, release / "data.tar.xz")
+    stored = look_at_saved(release, binaries / "warren")
+    assert counts(stored) == counts(filled), "the release has lost messages of its own"
     (release / "stored.json").write_text(json.dumps(stored, indent=1, ensure_ascii=False) + "\n")
     (release / "interface.txt").write_text("\n".join(sorted(lines)) + "\n")
 
