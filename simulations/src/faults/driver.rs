@@ -99,9 +99,19 @@ impl FaultDriver {
         if fault.kind == FaultKind::ZoneLoss {
             fault.parameter = cluster.roster().zone_of(fault.node);
         }
-        // The majority of the clocks must be right.
-        let is_clock = |fault: &Fault| fault.kind == FaultKind::WrongClock;
-        (!is_clock(&fault) || !self.active.iter().any(is_clock)).then_some(fault)
+        (fault.kind != FaultKind::WrongClock || self.tolerates_wrong_clock(cluster))
+            .then_some(fault)
+    }
+
+    /// Returns whether all members compare their clocks, and all clocks are right. Until an upgrade
+    /// is complete, each node follows its own clock.
+    fn tolerates_wrong_clock(&self, cluster: &Cluster) -> bool {
+        let interferes =
+            |fault: &Fault| matches!(fault.kind, FaultKind::WrongClock | FaultKind::Upgrade);
+        let roster = cluster.roster();
+        let mut members = roster.nodes.iter().filter(|node| node.is_member);
+        members.all(|node| node.level >= FeatureLevel::CLOCK_COMPARISON)
+            && !self.active.iter().any(interferes)
     }
 
     fn publish_conditions(&self, sim: &turmoil::Sim<'_>, cluster: &Cluster, oracle: &Oracle) {
