@@ -1,5 +1,5 @@
-//! [`NodeHealth`]: what a node knows about its own and its peers' disks and links, shared with its
-//! Raft groups.
+//! [`NodeHealth`]: the state of the disks and links of a node and its peers, shared with the
+//! node's Raft groups.
 //!
 //! Raft detects a node that stops responding, but not one whose heartbeats continue while its disk
 //! hangs. The node detects that and records it here, and the groups act on it:

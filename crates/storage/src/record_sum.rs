@@ -1,7 +1,7 @@
 //! [`RecordSum`], a checksum over a set of records in the state store.
 //!
-//! An engine verifies the bytes that it serves, but cannot always tell that a key is missing or has
-//! an older value. The owner of a set of records therefore stores their sum in every write that
+//! An engine verifies the bytes that it serves, but cannot always detect that a key is missing or
+//! has an older value. The owner of a set of records therefore stores their sum in every write that
 //! changes them, and verifies it when it loads them.
 //!
 //! The sum is derived from the store's contents alone, never from the owner's state in memory. It

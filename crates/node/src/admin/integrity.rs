@@ -1,5 +1,5 @@
-//! What a node knows about the integrity of its data, for operators and for its peers.
-//! [`crate::recovery`] finds it out and acts on it.
+//! The integrity status of a node's data, for operators and for its peers.
+//! [`crate::recovery`] determines the status and acts on it.
 
 use crate::admin::Admin;
 use futures::future::join_all;

@@ -58,7 +58,7 @@ pub(crate) enum NodeMessage {
     Condition(Box<NodeCondition>),
 }
 
-/// What a node reports to its peers so that they can work around partial failures.
+/// A node's report to its peers, which lets them work around partial failures.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct NodeCondition {
     pub(crate) disk: DiskState,

@@ -1,4 +1,4 @@
-//! [`LinkMonitor`], which tells a broken link from a node that is down.
+//! [`LinkMonitor`], which distinguishes a broken link from a node that is down.
 //!
 //! A link is broken if this node lacks it, while a linked peer keeps reporting a link to the same
 //! member. A link that fails in one direction times out on both sides, so it needs no special case.

@@ -23,7 +23,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a lost shard is recovered, and what that may lose.
+/// The plan for recovering a lost shard, including the possible data loss.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryPlan {
     /// The shard.
@@ -72,7 +72,7 @@ pub enum LostShardError {
 }
 
 impl Node {
-    /// Returns what [`Node::recover_shard`] would do now, and changes nothing.
+    /// Returns the plan that [`Node::recover_shard`] would follow now, and changes nothing.
     ///
     /// # Errors
     /// Fails unless the shard is lost and has a surviving replica.

@@ -239,7 +239,7 @@ async fn interrupted_removal_leaves_no_replica() {
 }
 
 /// The start of the log names node 1 as the only voter. A replica that has received only that part
-/// needs nobody's vote, so only its own check keeps it from overwriting its peers.
+/// needs no other vote, so only its own check keeps it from overwriting its peers.
 #[tokio::test(start_paused = true)]
 async fn refilled_replica_does_not_lead_on_old_membership() {
     for restarts in [false, true] {

@@ -36,7 +36,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The peers that are failing their checks, with the time of the first failure.
 ///
 /// A peer may stay up although this node cannot reach it. Remembering that keeps every further
-/// redeclare from waiting in vain. Each entry has one task, which removes it even if no redeclare
+/// redeclare from waiting needlessly. Each entry has one task, which removes it even if no redeclare
 /// runs, so that the peer's next failure is waited for in full.
 #[derive(Default)]
 pub(crate) struct SuspectedPeers(Arc<Mutex<FirstFailures>>);

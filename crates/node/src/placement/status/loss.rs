@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use warren_consensus::LogPosition;
 use warren_model::NodeId;
 
-/// What remains of a lost shard.
+/// The surviving replicas of a lost shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remains {
     /// The intact replicas with the ends of their logs, the most up-to-date first.

@@ -56,7 +56,7 @@ pub(crate) enum Condition {
     Failed,
 }
 
-/// What only a shard's leader knows.
+/// The part of a replica's report that only the shard's leader can provide.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct LeaderReport {

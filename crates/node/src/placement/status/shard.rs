@@ -24,7 +24,7 @@ pub struct ShardHealth {
     pub voter_sets: Vec<Vec<NodeId>>,
     /// The placed nodes, followed by the other members of the Raft group.
     pub replicas: Vec<ReplicaHealth>,
-    /// What remains of the shard if it is lost for good, and otherwise why it is not.
+    /// The surviving replicas if the shard is permanently lost, or else the reason that it is not.
     pub loss: Result<Remains, NotLost>,
     /// If an older release leads the shard, the nodes without which it would keep a quorum.
     dispensable: Option<BTreeSet<NodeId>>,
@@ -81,7 +81,7 @@ pub enum ReplicaState {
     Lost,
 }
 
-/// What the routing table and the leader directory record about a shard.
+/// A shard's entries in the routing table and the leader directory.
 pub(crate) struct ShardRecord {
     pub(crate) id: ShardId,
     pub(crate) placed: Vec<NodeId>,
@@ -321,7 +321,7 @@ impl<'a> ShardView<'a> {
         }
     }
 
-    /// Returns the state of a node's replica, including what the shard's leader knows about it.
+    /// Returns the state of a node's replica, taking the leader's report into account.
     fn state_under(&self, leader: Option<&Leader<'_>>, node: NodeId) -> ReplicaState {
         let (own, report) = (
             self.own_state(node),

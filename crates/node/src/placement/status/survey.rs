@@ -1,6 +1,6 @@
 //! Collects the nodes' reports, and turns them into a [`ShardSurvey`].
 //!
-//! A release without [`FeatureLevel::REPLICA_REPORTS`] tells only which shards it leads with a
+//! A release without [`FeatureLevel::REPLICA_REPORTS`] reports only which shards it leads with a
 //! lease, and whether they keep a quorum without a given node. It is asked that for every member.
 
 use super::report::NodeReport;

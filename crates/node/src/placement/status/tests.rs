@@ -265,7 +265,7 @@ fn membership_of_a_partly_refilled_replica_is_not_trusted() {
 }
 
 #[test]
-fn survivor_that_cannot_begin_is_passed_over_only_if_corrupt() {
+fn survivor_that_cannot_begin_is_skipped_only_if_corrupt() {
     let mut scene = Scene::new(&[1, 2, 3]);
     scene.record.recovery = ShardRecovery {
         epoch: RecoveryEpoch(1),
