@@ -71,9 +71,7 @@ pub use admin::counts::QueueCounts;
 pub use admin::history::{HistorySample, HistorySeries, NodeLoad, QueueMetrics, TopObjects};
 pub use admin::integrity::{DifferingState, IntegrityReport};
 pub use admin::log_level::SetLogLevelError;
-pub use admin::membership::{
-    Forgotten, MembershipError, ReplicaCounts, shards_without_quorum, takeover_nodes,
-};
+pub use admin::membership::{Forgotten, MembershipError, ReplicaCounts, takeover_nodes};
 pub use admin::process::{LinkStatus, LinkTraffic, NodeInfo};
 pub use admin::stored::StoredMessages;
 pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};
@@ -104,7 +102,6 @@ pub use node::{Node, NodeError, publish};
 pub use placement::PlacementView;
 pub use placement::lag::ReplicaLag;
 pub use placement::moves::ReplicaMove;
-pub use placement::quorum_critical::CriticalShards;
 pub use placement::status::loss::{NotLost, Remains};
 pub use placement::status::shard::{ReplicaHealth, ReplicaState, ShardHealth, ShardState};
 pub use placement::status::survey::ShardSurvey;

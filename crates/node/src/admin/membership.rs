@@ -12,7 +12,7 @@ use crate::auth::proposals::Proposer;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::ProposeError;
-use warren_model::{Command, CommandOutcome, NodeId, Refusal, ShardId};
+use warren_model::{Command, CommandOutcome, NodeId, Refusal};
 use warren_routing::Table;
 
 /// Interval for polling the routing table and the metadata group's membership.
@@ -80,6 +80,12 @@ pub enum MembershipError {
     },
 }
 
+impl From<Refusal> for MembershipError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
 /// The replica counts of durable queues that do not request a specific count, before and after a
 /// drain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -128,7 +134,7 @@ impl Admin {
             counts
         };
         let draining = true;
-        self.change_membership(actor, Command::DrainNode { node, draining })
+        self.commit_change::<MembershipError>(actor, Command::DrainNode { node, draining })
             .await?;
         Ok(counts)
     }
@@ -139,7 +145,7 @@ impl Admin {
     /// Fails if the node is unknown or the change does not commit.
     pub async fn revive_node(&self, actor: &Actor, name: &str) -> Result<(), MembershipError> {
         let (node, draining) = (self.member_id(name)?, false);
-        self.change_membership(actor, Command::DrainNode { node, draining })
+        self.commit_change(actor, Command::DrainNode { node, draining })
             .await
     }
 
@@ -160,19 +166,12 @@ impl Admin {
         if metadata.table().read().node(node).is_some_and(|n| n.up) {
             return Err(MembershipError::NodeIsUp { name });
         }
-        // A shard without a leader may still need this node, even if it has since been placed
-        // elsewhere.
-        let mut at_risk = (self.placement.shards_depending_on(node).await).without_leader;
-        at_risk.extend(shards_without_quorum(
-            &metadata.table().read(),
-            node,
-            |_| true,
-        ));
-        let shards = at_risk.len();
+        let survey = self.placement.survey_after_elections().await;
+        let shards = (survey.shards.iter().filter(|shard| shard.may_need(node))).count();
         if shards > 0 && !force {
             return Err(MembershipError::ShardsWithoutQuorum { name, shards });
         }
-        self.change_membership(actor, Command::NodeForgotten { node })
+        self.commit_change::<MembershipError>(actor, Command::NodeForgotten { node })
             .await?;
         // The node counts towards the quorum until it loses its vote. An operator who assumed that
         // it was gone could stop one node too many.
@@ -248,18 +247,19 @@ impl Admin {
             })
     }
 
-    async fn change_membership(
+    /// Commits an operator's change, and turns a refusal into an error.
+    pub(crate) async fn commit_change<E: From<ProposeError> + From<Refusal>>(
         &self,
         actor: &Actor,
         command: Command,
-    ) -> Result<(), MembershipError> {
+    ) -> Result<(), E> {
         let proposer = Proposer {
             cluster: self.cluster.clone(),
             counters: self.counters.clone(),
         };
         let proposed = proposer.propose_for(&|| actor.clone(), command, CHANGE_TIMEOUT);
         match proposed.await?.outcome {
-            CommandOutcome::Refused(refusal) => Err(MembershipError::Refused(refusal)),
+            CommandOutcome::Refused(refusal) => Err(refusal.into()),
             CommandOutcome::Done | CommandOutcome::Queue { .. } | CommandOutcome::Retry => Ok(()),
         }
     }
@@ -294,37 +294,15 @@ pub fn takeover_nodes(table: &Table, id: NodeId) -> Vec<String> {
     names
 }
 
-/// Returns the shards with a replica on node `id` whose other running replicas do not form a
-/// majority.
-///
-/// The routing table lists a failed node as up until it is marked down, so `is_responsive` can
-/// exclude such nodes.
-pub fn shards_without_quorum(
-    table: &Table,
-    id: NodeId,
-    is_responsive: impl Fn(NodeId) -> bool,
-) -> impl Iterator<Item = ShardId> {
-    let is_up = move |node: NodeId| table.node(node).is_some_and(|n| n.up) && is_responsive(node);
-    let at_risk = move |replicas: &[NodeId]| {
-        let others = replicas.iter().filter(|node| **node != id && is_up(**node));
-        others.count() * 2 <= replicas.len()
-    };
-    let placed = table.placed_on(id);
-    placed
-        .filter(move |(_, placed)| at_risk(&placed.replicas))
-        .map(|(shard, _)| shard)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use warren_model::Incarnation;
-    use warren_model::command::{NodeUp, Placement};
+    use warren_model::command::NodeUp;
     use warren_routing::ApplyOutput;
 
-    /// Builds the routing table of a cluster with `nodes` nodes and the given replicas for each
-    /// shard.
-    fn table_with_placements<const N: usize>(nodes: u64, shards: [&[u64]; N]) -> Table {
+    /// Builds the routing table of a cluster with `nodes` nodes.
+    fn table_with(nodes: u64) -> Table {
         let up = |node| {
             Command::NodeUp(NodeUp {
                 node: NodeId(node),
@@ -335,18 +313,11 @@ mod tests {
                 incarnation: Incarnation(1),
             })
         };
-        let placement = |(shard, replicas): (u16, &[u64])| Placement {
-            shard: ShardId(shard),
-            replicas: replicas.iter().copied().map(NodeId).collect(),
-        };
         let mut commands = vec![Command::BootstrapCluster {
             cluster: 1,
-            shards: u16::try_from(N).unwrap(),
+            shards: 1,
         }];
         commands.extend((1..=nodes).map(up));
-        commands.push(Command::PlaceShards {
-            placements: (0..).zip(shards).map(placement).collect(),
-        });
         let mut table = Table::new();
         table.apply(1, &commands, &mut ApplyOutput::default());
         table
@@ -355,7 +326,7 @@ mod tests {
     #[test]
     fn drain_to_single_replica_loses_redundancy() {
         let drained = |nodes: u64, drained: &[u64]| {
-            let mut table = table_with_placements(nodes, [&[1]]);
+            let mut table = table_with(nodes);
             let drain = |node: &u64| Command::DrainNode {
                 node: NodeId(*node),
                 draining: true,
@@ -384,21 +355,5 @@ mod tests {
             ((1, 0, 2), false),
             "draining the last node is refused elsewhere"
         );
-    }
-
-    #[test]
-    fn shards_losing_quorum_without_node_are_listed() {
-        let at_risk = |table: &Table, id, dead| {
-            let shards = shards_without_quorum(table, NodeId(id), |node| node != NodeId(dead));
-            shards.map(|shard| shard.0).collect::<Vec<_>>()
-        };
-        // Node 3 is drained, so each shard has two replicas and needs both.
-        let drained = table_with_placements(3, [&[1, 2], &[2, 1]]);
-        assert_eq!(at_risk(&drained, 1, 0), [0, 1]);
-        assert!(at_risk(&drained, 3, 0).is_empty());
-        let five = table_with_placements(5, [&[1, 2, 3], &[2, 3, 4], &[3, 4, 5]]);
-        assert!(at_risk(&five, 2, 0).is_empty());
-        assert_eq!(at_risk(&five, 2, 4), [1], "node 4 has just failed");
-        assert!(at_risk(&five, 1, 4).is_empty());
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{LogPosition, ProposeError};
 use warren_model::ring::{RecoveryEpoch, RingCommand};
-use warren_model::{Command, CommandOutcome, FeatureLevel, NodeId, Refusal, ShardId};
+use warren_model::{Command, FeatureLevel, NodeId, Refusal, ShardId};
 
 /// How long a shard must stay lost. The reports of one survey are not simultaneous, and an election
 /// takes less than this.
@@ -21,7 +21,7 @@ const LOST_FOR: Duration = Duration::from_secs(2);
 /// How long to wait for an election, or until a node that has just failed is marked down.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The plan for recovering a lost shard, including the possible data loss.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +69,12 @@ pub enum LostShardError {
     /// The metadata group has no quorum. The change may still take effect if it was proposed.
     #[error(transparent)]
     Unavailable(#[from] ProposeError),
+}
+
+impl From<Refusal> for LostShardError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
 }
 
 impl Node {
@@ -161,7 +167,7 @@ impl Node {
         lost_for: Duration,
         accepts: impl Fn(&Result<Remains, NotLost>) -> bool,
     ) -> Result<ShardHealth, LostShardError> {
-        self.metadata().barrier(PROPOSAL_TIMEOUT).await?;
+        self.metadata().barrier(BARRIER_TIMEOUT).await?;
         let (until, mut lost_since) = (Instant::now() + SETTLE_TIMEOUT, None);
         loop {
             let health = self.placement.survey_shard(shard).await;
@@ -184,12 +190,7 @@ impl Node {
     fn not_lost(&self, shard: ShardId, reason: NotLost) -> LostShardError {
         let table = self.metadata().table().read();
         let names = |nodes: &[NodeId]| {
-            let name = |id: &NodeId| {
-                table
-                    .node(*id)
-                    .map_or_else(|| id.to_string(), |n| n.name.clone())
-            };
-            let mut names: Vec<String> = nodes.iter().map(name).collect();
+            let mut names: Vec<String> = nodes.iter().map(|id| table.name_or_id(*id)).collect();
             names.sort_unstable();
             names.join(", ")
         };
@@ -232,10 +233,6 @@ impl Node {
 
     async fn change_ring(&self, actor: &Actor, command: RingCommand) -> Result<(), LostShardError> {
         let command = Command::Ring(Box::new(command));
-        let proposed = self.propose_for(&|| actor.clone(), command, PROPOSAL_TIMEOUT);
-        match proposed.await?.outcome {
-            CommandOutcome::Refused(refusal) => Err(LostShardError::Refused(refusal)),
-            CommandOutcome::Done | CommandOutcome::Queue { .. } | CommandOutcome::Retry => Ok(()),
-        }
+        self.admin().commit_change(actor, command).await
     }
 }

@@ -14,7 +14,6 @@
 
 use crate::cluster::rpc::NodeResponses;
 use crate::placement::PlacementView;
-use crate::placement::status::survey::ShardSurvey;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use warren_model::{NodeId, ShardId};
@@ -47,36 +46,6 @@ impl QuorumReport {
     }
 }
 
-/// The shards that would be unavailable without a given node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CriticalShards {
-    /// Shards that have a leader but would lack an up-to-date majority.
-    pub losing_quorum: BTreeSet<ShardId>,
-    /// Shards that have no leader, even with the node.
-    pub without_leader: BTreeSet<ShardId>,
-}
-
-impl CriticalShards {
-    fn without(node: NodeId, survey: &ShardSurvey) -> Self {
-        let placed = survey
-            .shards
-            .iter()
-            .filter(|shard| !shard.placed.is_empty());
-        let mut critical = Self::default();
-        for shard in placed.filter(|shard| !shard.has_quorum_without(node)) {
-            match shard.state.is_available() {
-                true => critical.losing_quorum.insert(shard.id),
-                false => critical.without_leader.insert(shard.id),
-            };
-        }
-        critical
-    }
-
-    fn is_empty(&self) -> bool {
-        self.losing_quorum.is_empty() && self.without_leader.is_empty()
-    }
-}
-
 impl PlacementView {
     /// Returns whether all other nodes are up and linked, and every Raft group has an up-to-date
     /// majority without this node. Returns false if that cannot be determined.
@@ -94,13 +63,8 @@ impl PlacementView {
         let voters = members.iter().filter(|member| member.voter);
         let routing = (voters.clone())
             .filter(|voter| voter.node != me && survey.routing.contains(&voter.node));
-        CriticalShards::without(me, &survey).is_empty() && routing.count() > voters.count() / 2
-    }
-
-    /// Returns the shards that have no up-to-date majority without `node`. Waits briefly for shards
-    /// whose leadership is changing.
-    pub async fn shards_depending_on(&self, node: NodeId) -> CriticalShards {
-        CriticalShards::without(node, &self.survey_after_elections().await)
+        let mut placed = (survey.shards.iter()).filter(|shard| !shard.placed.is_empty());
+        placed.all(|shard| shard.has_quorum_without(me)) && routing.count() > voters.count() / 2
     }
 
     /// Returns whether some report vouches for each placed shard.

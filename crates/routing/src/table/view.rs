@@ -86,6 +86,12 @@ impl Table {
         self.nodes.get(&id)
     }
 
+    /// Returns a node's name, or its id if it has been forgotten.
+    pub fn name_or_id(&self, id: NodeId) -> String {
+        self.node(id)
+            .map_or_else(|| id.to_string(), |node| node.name.clone())
+    }
+
     /// Returns whether any non-durable object outlives a single node, that is, a non-durable
     /// exchange or a non-durable queue in a shard.
     pub fn has_replicated_transients(&self) -> bool {

@@ -57,12 +57,7 @@ pub(crate) async fn retire(
 
 fn plan_json(node: &Node, plan: &RecoveryPlan) -> Json<Value> {
     let table = node.metadata().table().read();
-    // A forgotten node has no name, so show its id.
-    let name = |id: &NodeId| {
-        table
-            .node(*id)
-            .map_or_else(|| id.to_string(), |node| node.name.clone())
-    };
+    let name = |id: &NodeId| table.name_or_id(*id);
     Json(json!({
         "shard": plan.shard.0,
         "survivor": name(&plan.survivor),

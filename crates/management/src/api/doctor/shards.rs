@@ -62,14 +62,7 @@ fn check_quorums(cluster: &Availability, findings: &mut Findings) {
     if shards.is_empty() {
         return;
     }
-    let replicas = shards.iter().flat_map(|shard| &shard.replicas);
-    let absent = replicas.filter(|replica| {
-        matches!(
-            replica.state,
-            ReplicaState::Down | ReplicaState::Unreachable | ReplicaState::Failed
-        )
-    });
-    let absent = names(cluster, absent.map(|replica| replica.node));
+    let absent = names(cluster, shards.iter().copied().flat_map(awaited_nodes));
     let (cause, remedy) = if absent.is_empty() {
         (
             "too few of their replicas work".to_owned(),
@@ -88,6 +81,22 @@ fn check_quorums(cluster: &Availability, findings: &mut Findings) {
         )
     };
     findings.add(unavailable(cluster, shards.len(), &cause, remedy));
+}
+
+/// Returns the nodes whose return may give a shard its quorum back. They include nodes that may hold
+/// a replica which the survivors do not know of.
+pub(super) fn awaited_nodes(shard: &ShardHealth) -> Vec<NodeId> {
+    let absent = shard.replicas.iter().filter(|replica| {
+        matches!(
+            replica.state,
+            ReplicaState::Down | ReplicaState::Unreachable | ReplicaState::Failed
+        )
+    });
+    let mut nodes: Vec<NodeId> = absent.map(|replica| replica.node).collect();
+    if let (true, Err(NotLost::Down(down))) = (nodes.is_empty(), &shard.loss) {
+        nodes.clone_from(down);
+    }
+    nodes
 }
 
 fn check_leaders(me: &str, cluster: &Availability, findings: &mut Findings) {

@@ -69,9 +69,14 @@ pub(super) fn assess(
             .any(|(holder, report, _)| holder == node && report.is_complete)
     };
     // A replica that is being refilled may have stopped at an old membership. Unless the best
-    // survivor is complete, the voters are unknown, and the placement may have moved away from them.
+    // survivor is complete, the voters are unknown.
     let are_voters_known = survivors.first().is_some_and(|(node, _)| has_all(*node));
-    let possible_holders = if are_voters_known { &involved } else { &all };
+    // While the configuration is joint, the lost voters may have gone on to the new set alone.
+    let could_commit_alone = |set| has_majority(std::slice::from_ref(set), |node| !has_all(node));
+    let is_complete = are_voters_known && !voter_sets.iter().any(could_commit_alone);
+    // Voters that could commit without the survivors could also add a replica on any node, and the
+    // placement may have moved away from that node since.
+    let possible_holders = if is_complete { &involved } else { &all };
     let is_older = |node: &NodeId| matches!(evidence.reports.get(node), Some(PeerReport::Older(_)));
     let older = possible_holders.iter().copied().filter(is_older);
     refuse_if_any(older.collect(), NotLost::OlderRelease)?;
@@ -84,11 +89,8 @@ pub(super) fn assess(
         in_state(possible_holders, ReplicaState::Down),
         NotLost::Down,
     )?;
-
-    // While the configuration is joint, the lost voters may have gone on to the new set alone.
-    let could_commit_alone = |set| has_majority(std::slice::from_ref(set), |node| !has_all(node));
     Ok(Remains {
-        is_complete: are_voters_known && !voter_sets.iter().any(could_commit_alone),
+        is_complete,
         survivors,
     })
 }

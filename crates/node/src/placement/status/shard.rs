@@ -239,6 +239,18 @@ impl ShardHealth {
         self.state.is_available() && has_majority(&self.voter_sets, counts)
     }
 
+    /// Returns whether the shard may have no quorum if `node`, which is down, never returns. Without
+    /// a leader, the voters are not known for certain, so any node may be needed.
+    pub fn may_need(&self, node: NodeId) -> bool {
+        if !self.state.is_available() {
+            return !self.placed.is_empty();
+        }
+        let works =
+            |other| other != node && self.replica(other).is_some_and(ReplicaState::is_working);
+        self.voter_sets.iter().any(|set| set.contains(&node))
+            && !has_majority(&self.voter_sets, works)
+    }
+
     /// Returns whether stopping `node` would make the shard unavailable, or keep it so.
     pub fn depends_on(&self, node: NodeId) -> bool {
         if !self.state.is_available() {

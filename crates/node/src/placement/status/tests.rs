@@ -198,7 +198,6 @@ fn shard_is_not_lost_while_a_node_is_unaccounted_for() {
         refusal(|scene| scene.node(6).linked = [2].into()),
         unreported(2)
     );
-    assert_eq!(refusal(|scene| scene.mark_down(7)), None);
     assert_eq!(
         refusal(|scene| scene.mark_down(4)),
         Some(NotLost::Down(ids(&[4])))
@@ -219,6 +218,32 @@ fn shard_is_not_lost_while_a_node_is_unaccounted_for() {
         refusal(|scene| scene.replica(1).condition = Condition::Corrupt),
         None
     );
+}
+
+#[test]
+fn any_node_that_is_down_may_hold_a_replica_unless_every_quorum_included_a_survivor() {
+    let mut scene = lost_two_of_three();
+    scene.mark_down(7);
+    assert_eq!(scene.health().loss, Err(NotLost::Down(ids(&[7]))));
+
+    let mut pair = Scene::new(&[1, 2]);
+    pair.replace(2, 3);
+    pair.mark_down(7);
+    assert_eq!(pair.survivors(), (vec![1], true));
+}
+
+#[test]
+fn node_is_needed_by_its_voters_and_not_by_the_placement() {
+    let mut scene = Scene::new(&[1, 2]);
+    scene.lead(1, &[1, 2]);
+    // Node 2 has just stopped, so the leader still has its lease.
+    scene.mark_down(2);
+    scene.mark_down(7);
+    scene.record.placed = ids(&[1, 7]);
+    let needed = |scene: &Scene| [2, 7].map(|node| scene.health().may_need(NodeId(node)));
+    assert_eq!(needed(&scene), [true, false]);
+    scene.replica(1).leading = None;
+    assert_eq!(needed(&scene), [true, true]);
 }
 
 #[test]
