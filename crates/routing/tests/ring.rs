@@ -264,3 +264,22 @@ fn only_one_of_two_concurrent_recoveries_takes_effect() {
     assert_eq!(recorded(&world), (2, None));
     assert!(world.table.queue("/", "kept").is_some());
 }
+
+#[test]
+fn node_forgotten_without_a_drain_is_recorded_until_its_name_returns() {
+    let (mut world, node) = (balanced(3), NodeId(2));
+    let (level, draining) = (warren_model::FeatureLevel::MEMBER_CLAIMS.0, true);
+    for (command, address) in [
+        (Command::NodeForgotten { node }, None),
+        (node_up(2, 2), None),
+        (Command::RaiseLevel { level }, None),
+        (Command::NodeForgotten { node }, Some("127.0.0.1:2")),
+        (node_up(2, 3), None),
+        (Command::DrainNode { node, draining }, None),
+        (Command::NodeForgotten { node }, None),
+    ] {
+        world.run_ok(command.clone());
+        assert_eq!(world.table.former_address("n2"), address, "{command:?}");
+        world.assert_consistent();
+    }
+}

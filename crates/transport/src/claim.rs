@@ -5,6 +5,8 @@
 //! members, and each dial carries a [`MemberClaim`] that lists them. If it includes the accepting
 //! node, and the clusters differ, [`crate::Handler::claimed`] is called.
 //!
+//! A member that was lost and forgotten is claimed too, for as long as a configuration lists it.
+//!
 //! A node that is only listed in a configuration, or has another address than the member, is not
 //! claimed. A claim is read only from a peer whose certificate has been verified.
 
@@ -19,8 +21,8 @@ const MEMBERS_MAX: usize = 12;
 /// The members that a node of another cluster is missing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberClaim {
-    /// Whether that node has a quorum, so that its list of members is current.
-    pub has_quorum: bool,
+    /// Whether they are known to be current members, which requires that node to have a quorum.
+    pub is_current: bool,
     /// A digest of each member's name and address.
     pub(crate) members: Vec<u64>,
 }
@@ -31,20 +33,28 @@ impl MemberClaim {
         self.members.contains(&digest(name, address))
     }
 
-    /// Returns the claim to send when dialling `name`, if that is a missing member.
+    /// Returns the claim to send when dialling `name`, if that is a missing or former member.
     pub(crate) fn for_dial(inner: &TransportState, own: &Hello, name: &str) -> Option<Self> {
+        if own.level < FeatureLevel::MEMBER_CLAIMS {
+            return None;
+        }
         let mut missing = inner.handler.missing_members();
-        let dialled = missing.iter().position(|member| member.name == name)?;
+        let Some(dialled) = missing.iter().position(|member| member.name == name) else {
+            return Some(Self {
+                is_current: false,
+                members: vec![digest(name, &inner.handler.former_address(name)?)],
+            });
+        };
         missing.swap(0, dialled);
         let digest = |member: &PeerAddress| digest(&member.name, &member.address);
-        (own.level >= FeatureLevel::MEMBER_CLAIMS).then(|| Self {
-            has_quorum: inner.handler.service_state() == ServiceState::Serving,
+        Some(Self {
+            is_current: inner.handler.service_state() == ServiceState::Serving,
             members: missing.iter().take(MEMBERS_MAX).map(digest).collect(),
         })
     }
 
     pub(crate) fn encode(&self, body: &mut Vec<u8>) {
-        body.put_u8(self.has_quorum.into());
+        body.put_u8(self.is_current.into());
         // There are at most `MEMBERS_MAX`.
         body.put_u8(self.members.len() as u8);
         for member in &self.members {
@@ -53,11 +63,11 @@ impl MemberClaim {
     }
 
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let has_quorum = bytes.try_get_u8().ok()? != 0;
+        let is_current = bytes.try_get_u8().ok()? != 0;
         let count = bytes.try_get_u8().ok()?;
         let members = (0..count).map(|_| bytes.try_get_u64_le().ok());
         Some(Self {
-            has_quorum,
+            is_current,
             members: members.collect::<Option<_>>()?,
         })
     }

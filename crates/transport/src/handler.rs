@@ -56,6 +56,12 @@ pub trait Handler: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the recorded address of a node that this node's cluster has lost and forgotten.
+    fn former_address(&self, name: &str) -> Option<String> {
+        let _ = name;
+        None
+    }
+
     /// Called when the node named `peer` belongs to another cluster, which has a member with this
     /// node's name and address. Called on every attempt of that node to link.
     fn claimed(&self, peer: &str, claim: &MemberClaim) {

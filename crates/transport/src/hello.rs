@@ -4,7 +4,7 @@
 //! `u128 cluster`, `u64 node`, `u64 incarnation`, the name and the address (each with a `u16`
 //! length), and `u8 level`. From feature level 8, the [`LinkOptions`] follow: `u16 round_trip_max_ms`,
 //! `u8 threads`, and a `u16` port per thread. From feature level 9, a dialler may append a
-//! [`MemberClaim`]: a `u8` that is 1, `u8 has_quorum`, `u8 members`, and a `u64` digest per member.
+//! [`MemberClaim`]: a `u8` that is 1, `u8 is_current`, `u8 members`, and a `u64` digest per member.
 //! Integers are little-endian.
 //!
 //! The version comes first so that incompatible releases can still report the mismatch. Trailing
@@ -234,7 +234,7 @@ mod tests {
             for claim in [
                 None,
                 Some(MemberClaim {
-                    has_quorum: true,
+                    is_current: true,
                     members: vec![7, u64::MAX],
                 }),
             ] {

@@ -65,8 +65,9 @@ impl Node {
     /// Fences this node if its cluster was bootstrapped by mistake, by nodes that should have
     /// replaced members of the cluster of `peer`.
     ///
-    /// A peer without a quorum may be the remnant of a cluster that was rebuilt on purpose, so it can
-    /// stop only a node that no other has ever joined.
+    /// A peer without a quorum may be the remnant of a cluster that was rebuilt on purpose, and a
+    /// forgotten node may have been kept on purpose. Such claims stop only a node that no other has
+    /// ever joined.
     pub(super) fn on_claimed(self: Arc<Self>, peer: &str, claim: &MemberClaim) {
         let members = self.metadata().status().members;
         let are_all_claimed = {
@@ -75,7 +76,7 @@ impl Node {
             !members.is_empty()
                 && records.all(|record| record.is_some_and(|r| claim.includes(&r.name, &r.address)))
         };
-        if claim.has_quorum && are_all_claimed || self.metadata().has_always_been_alone() {
+        if claim.is_current && are_all_claimed || self.metadata().has_always_been_alone() {
             self.raise_fence(FenceCause::SecondCluster { peer });
         }
     }

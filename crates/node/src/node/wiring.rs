@@ -216,6 +216,12 @@ impl Handler for NodeCallbacks {
         missing.map(address).collect()
     }
 
+    fn former_address(&self, name: &str) -> Option<String> {
+        let node = (self.0.upgrade()).filter(|_| self.service_state() == ServiceState::Serving)?;
+        let table = node.metadata().table().read();
+        table.former_address(name).map(str::to_owned)
+    }
+
     fn claimed(&self, peer: &str, claim: &MemberClaim) {
         if let Some(node) = self.0.upgrade() {
             node.on_claimed(peer, claim);

@@ -20,6 +20,10 @@ use warren_model::{
     CommandOutcome, FeatureLevel, Incarnation, NodeId, QueueId, Refusal, SessionId, ShardId,
 };
 
+/// The most former members that the table records. The oldest are kept, because a cluster's first
+/// nodes are those whose configuration lists no others.
+const FORMER_MEMBERS_MAX: usize = 64;
+
 /// The table's record of a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
@@ -210,6 +214,7 @@ impl Table {
             self.drop_transients(applied);
         }
         self.set_absent(up.node, false, applied);
+        self.set_former_address(&up.name, None, applied);
         self.write_node(record, applied);
         self.members_changed(applied);
         Ok(())
@@ -233,7 +238,14 @@ impl Table {
         node: NodeId,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        if self.nodes.contains_key(&node) {
+        if let Some(member) = self.nodes.get(&node).cloned() {
+            // A node that was lost is likely to be replaced. A drained one may be put to other use.
+            if self.level() >= FeatureLevel::MEMBER_CLAIMS
+                && !self.draining.contains(&node)
+                && self.ring.former_members.len() < FORMER_MEMBERS_MAX
+            {
+                self.set_former_address(&member.name, Some(member.address), applied);
+            }
             self.erase_pins_of(node, applied);
             self.forget_node(node, applied);
             self.members_changed(applied);

@@ -167,6 +167,22 @@ impl Table {
         self.write_ring_record(before, after, applied);
     }
 
+    pub(crate) fn set_former_address(
+        &mut self,
+        name: &str,
+        address: Option<String>,
+        applied: &mut ApplyOutput,
+    ) {
+        let before = self.ring.former_members.remove(name);
+        let entry = address.clone().map(|address| (name.to_owned(), address));
+        self.ring.former_members.extend(entry);
+        let record = |address| RingRecord::FormerMember {
+            name: name.to_owned(),
+            address,
+        };
+        self.write_ring_record(before.map(record), address.map(record), applied);
+    }
+
     /// Removes the pins to a node that leaves for good.
     pub(crate) fn erase_pins_of(&mut self, node: NodeId, applied: &mut ApplyOutput) {
         let is_pinned = |shard: &ShardId| self.pinned_leader(*shard).is_some_and(|n| n.id == node);

@@ -86,6 +86,10 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             },
         )),
         kind::ABSENT_NODE => Record::Ring(RingRecord::Absent(NodeId(k.u64()?))),
+        kind::FORMER_MEMBER => Record::Ring(RingRecord::FormerMember {
+            name: k.text()?.into_owned(),
+            address: v.sized_text()?,
+        }),
         kind::SHARD_RECOVERY => Record::Ring(RingRecord::Recovery(
             ShardId(k.u16()?),
             ShardRecovery {

@@ -364,7 +364,7 @@ fn limits_value<L: Copy>(limits: &Limits<L>, code: impl Fn(L) -> u8) -> Vec<u8> 
     out
 }
 
-fn key(kind: u8, names: &[&str]) -> Vec<u8> {
+pub(super) fn key(kind: u8, names: &[&str]) -> Vec<u8> {
     let mut out = vec![kind];
     for name in names {
         put_name(&mut out, name.as_bytes());

@@ -59,6 +59,7 @@ pub(crate) mod kind {
     pub const SHARD_RECOVERY: u8 = 25;
     pub const HISTORY: u8 = 26;
     pub const REPLAY: u8 = 27;
+    pub const FORMER_MEMBER: u8 = 28;
     pub const LINK: u8 = 30;
     pub const CONSUMER_GROUP: u8 = 45;
 }

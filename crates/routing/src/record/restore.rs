@@ -76,6 +76,7 @@ impl Table {
             .chain(level)
             .chain(self.ring.records())
             .chain(self.history_records())
+            .chain(self.ring.former_member_records())
             .chain(self.link_records())
             .chain(self.consumer_group_records())
     }

@@ -1,6 +1,6 @@
 //! The records of the inputs of shard placement. An absent zone or pin is stored as an empty name.
 
-use super::encode::put_sized;
+use super::encode::{self, put_sized};
 use super::{VERSION, kind};
 use crate::table::ring::{RingState, ShardOptions};
 use warren_model::ring::{NodeProfile, RingSettings, ShardRecovery};
@@ -13,6 +13,7 @@ pub(crate) enum RingRecord {
     Options(ShardId, ShardOptions),
     Absent(NodeId),
     Recovery(ShardId, ShardRecovery),
+    FormerMember { name: String, address: String },
 }
 
 impl RingRecord {
@@ -43,6 +44,10 @@ impl RingRecord {
                 value.extend(survivor.iter().flat_map(|node| node.0.to_be_bytes()));
                 [&[kind::SHARD_RECOVERY][..], &shard.0.to_be_bytes()].concat()
             }
+            Self::FormerMember { name, address } => {
+                put_sized(&mut value, address.as_bytes());
+                encode::key(kind::FORMER_MEMBER, &[name])
+            }
         };
         (key, value)
     }
@@ -67,6 +72,9 @@ impl RingRecord {
                 ],
             ),
             Self::Absent(node) => ("absent_node", vec![("node", node.to_string())]),
+            Self::FormerMember { name, address } => {
+                ("former_member", vec![("name", name), ("address", address)])
+            }
             Self::Options(shard, options) => (
                 "shard_options",
                 vec![
@@ -91,7 +99,7 @@ impl RingRecord {
 }
 
 impl RingState {
-    /// Returns all records, sorted by key.
+    /// Returns all records except those of former members, sorted by key.
     pub(crate) fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
         let profiles = self.profiles.iter();
         let profiles = profiles.map(|(node, profile)| RingRecord::Profile(*node, profile.clone()));
@@ -104,6 +112,12 @@ impl RingState {
         (all.chain(options).chain(absent).chain(recoveries)).map(|record| record.encode())
     }
 
+    /// Returns the records of former members, sorted by key.
+    pub(crate) fn former_member_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
+        let all = self.former_members.clone().into_iter();
+        all.map(|(name, address)| RingRecord::FormerMember { name, address }.encode())
+    }
+
     /// Adds a stored record. Returns whether it is a duplicate.
     pub(crate) fn load(&mut self, record: RingRecord) -> bool {
         match record {
@@ -112,6 +126,9 @@ impl RingState {
             RingRecord::Options(shard, options) => self.options.insert(shard, options).is_some(),
             RingRecord::Absent(node) => !self.absent.insert(node),
             RingRecord::Recovery(shard, last) => self.recoveries.insert(shard, last).is_some(),
+            RingRecord::FormerMember { name, address } => {
+                self.former_members.insert(name, address).is_some()
+            }
         }
     }
 }

@@ -21,6 +21,8 @@ pub(crate) struct RingState {
     pub absent: BTreeSet<NodeId>,
     /// Only shards that have been recovered.
     pub recoveries: BTreeMap<ShardId, ShardRecovery>,
+    /// The address of each node that was forgotten without a drain, by name.
+    pub former_members: BTreeMap<String, String>,
     /// The number of queues in each shard. Derived from the queue records.
     queue_counts: BTreeMap<ShardId, u32>,
 }
@@ -61,6 +63,12 @@ impl Table {
     /// Returns whether a member has been down for so long that its replicas move to other nodes.
     pub fn is_absent(&self, node: NodeId) -> bool {
         self.ring.absent.contains(&node)
+    }
+
+    /// Returns the address of a node that was forgotten without a drain, unless its name is in use
+    /// again.
+    pub fn former_address(&self, name: &str) -> Option<&str> {
+        self.ring.former_members.get(name).map(String::as_str)
     }
 
     /// Returns the node that a shard's leadership is pinned to.

@@ -40,7 +40,7 @@ pub(crate) fn run(
     }
     runtime.block_on(cluster.force_new_cluster(&address, random))?;
     print(&format!(
-        "\nNode '{name}' is now the only member of a new cluster. Start it, then start the other nodes with\nempty data directories. A node that starts with its old data is fenced."
+        "\nNode '{name}' is now the only member of a new cluster. Start it, then start the other nodes with\nempty data directories, and with this node in their cluster.peers. A node that\nstarts with its old data is fenced."
     ))
 }
 
