@@ -81,6 +81,7 @@ def test_shard_on_replaced_disks_is_reported_and_recovered(tmp_path: Path) -> No
         assert "has only 2 of 3 replicas" in eventually(lambda: findings(cluster, other).get("replicas-missing"), TIMEOUT_S)["summary"]
         cluster.kill(followers[1])
         logged(survivor, "shards lost quorum")
+        assert "\nwarren_shard_groups_without_leader 1\n" in survivor.metrics()
         assert_refused(cluster, other, "nodes that are down")
 
         for node in followers:
@@ -92,7 +93,8 @@ def test_shard_on_replaced_disks_is_reported_and_recovered(tmp_path: Path) -> No
         assert not lines_with(survivor, "shards regained quorum")
         for node in (leader, other):
             assert (shard(cluster, node)["state"], shard(cluster, node)["leader"]) == ("no-quorum", None)
-        assert cluster.api(other).get("queues", "/", "q")["state"] == "down"
+        for queue in (cluster.api(other).get("queues", "/", "q"), *cluster.api(other).get("queues")):
+            assert queue["state"] == "down" and set(queue["online"]) <= {survivor.name}, queue
         assert "shard 0 has none" in warrenctl(survivor, "cluster", "await-ready", "--timeout", "1").stderr
         assert warrenctl(survivor, "check", "node-is-quorum-critical").returncode == UNAVAILABLE
 

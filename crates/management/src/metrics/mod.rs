@@ -613,11 +613,11 @@ fn write_shard_replicas(out: &mut Exposition, node: &Node) {
         "Shard replicas on this node whose Raft group has stopped",
         failed,
     );
-    let leaderless = groups.iter().filter(|group| group.leader.is_none()).count();
+    let leaderless = node.placement().leaderless_replicas();
     let name = "warren_shard_groups_without_leader";
     out.gauge(
         name,
-        "Shard replicas on this node that know no leader",
+        "Shard replicas on this node that neither hear from a leader nor lead with a majority",
         leaderless,
     );
 }

@@ -25,11 +25,12 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use serde_json::{Map, Value};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::Instant;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Command, CommandOutcome, Definition, QueueId, SessionId, ShardId};
-use warren_node::{LeaderDirectory, Node, QueueCounts};
+use warren_node::{LeaderDirectory, Node, QueueCounts, ReplicaState, ShardHealth};
 use warren_routing::{NodeRecord, QUORUM, QueueView, Table};
 
 /// The argument that selects a queue's type.
@@ -79,10 +80,45 @@ async fn list_queues(
     }
     selection = listing.select_page(&queues, selection).await?;
     let detail = detail.required_for(listing.columns());
-    if queues.detail != detail {
-        queues = queues.fetch_counts(&selection.items, detail).await;
+    let columns = listing.columns();
+    let lists_online = detail != StatsDetail::Disabled
+        && (columns.is_empty() || columns.iter().any(|column| column == "online"));
+    let surveyed = if lists_online {
+        &selection.items[..]
+    } else {
+        &[]
+    };
+    let counted = async {
+        match queues.detail == detail {
+            true => queues,
+            false => queues.fetch_counts(&selection.items, detail).await,
+        }
+    };
+    // Run both concurrently, because each may wait for an unresponsive node.
+    let (queues, shards) = tokio::join!(counted, survey_shards(node, surveyed));
+    Ok(listing.respond(QueueRows { shards, ..queues }, selection))
+}
+
+/// Returns the state of at least the shards of the given queues, in ascending order.
+async fn survey_shards(node: &Node, ids: &[QueueId]) -> Vec<ShardHealth> {
+    if ids.len() > CHUNK_SIZE {
+        return node.placement().survey().await.shards;
     }
-    Ok(listing.respond(queues, selection))
+    let shards: BTreeSet<ShardId> = {
+        let table = node.metadata().table().read();
+        let shard_of = |id: &QueueId| match table.queue_by_id(*id)?.place {
+            QueueLocation::Shard(shard) => Some(shard),
+            QueueLocation::Node(..) => None,
+        };
+        ids.iter().filter_map(shard_of).collect()
+    };
+    match shards.first().copied() {
+        None => Vec::new(),
+        Some(only) if shards.len() == 1 => {
+            Vec::from_iter(node.placement().survey_shard(only).await)
+        }
+        Some(_) => node.placement().survey().await.shards,
+    }
 }
 
 /// Calls `visit` for each queue of a virtual host in name order, releasing the table lock between
@@ -163,6 +199,8 @@ struct QueueRows {
     node: Arc<Node>,
     detail: StatsDetail,
     counts: QueueCounts,
+    /// The state of the queues' shards, in ascending order. Empty unless `online` is requested.
+    shards: Vec<ShardHealth>,
     growth: GrowthTracker,
     requested_at: Instant,
 }
@@ -191,6 +229,7 @@ impl QueueRows {
             requested_at: Instant::now(),
             detail: StatsDetail::Disabled,
             counts: QueueCounts::default(),
+            shards: Vec::new(),
         }
     }
 
@@ -283,15 +322,24 @@ impl QueueRows {
         }
     }
 
-    /// Writes the nodes that have a replica of the queue, and those of them that are running.
+    /// Writes the nodes that should have a replica of the queue, and those of them that vote with one.
     fn put_replicas(&self, shard: ShardId, table: &Table, fields: &mut impl FieldSink) {
         let members = || {
             let placed = table.placement(shard).map(|placed| &placed.replicas[..]);
             let ids = placed.unwrap_or_default().iter();
             ids.filter_map(|id| table.node(*id))
         };
-        let is_running =
-            |member: &&NodeRecord| member.up && !self.counts.unresponsive.contains(&member.id);
+        let at = self.shards.binary_search_by_key(&shard, |health| health.id);
+        let replicas = at.map_or(&[][..], |at| &self.shards[at].replicas[..]);
+        let is_running = |member: &&NodeRecord| {
+            let replica = replicas.iter().find(|replica| replica.node == member.id);
+            // The counts may be later than the survey, so a replica that was starting may run by now.
+            let votes = replica.is_none_or(|replica| {
+                replica.is_voter
+                    && (replica.state.is_working() || replica.state == ReplicaState::Starting)
+            });
+            votes && member.up && !self.counts.unresponsive.contains(&member.id)
+        };
         fields.put("members", || node_names(members()));
         fields.put("online", || node_names(members().filter(is_running)));
     }
@@ -345,12 +393,13 @@ pub(crate) async fn get(
         let queue = queue.ok_or_else(|| queue_not_found(&vhost, &name))?;
         (queue.id, queue_details::settings_json(&table, &queue))
     };
-    let queues = QueueRows::without_counts(&node, growth)
-        .fetch_counts(&[id], StatsDetail::All)
-        .await;
+    let ids = [id];
+    let counted = QueueRows::without_counts(&node, growth).fetch_counts(&ids, StatsDetail::All);
+    let (queues, shards) = tokio::join!(counted, survey_shards(&node, &ids));
+    let queues = QueueRows { shards, ..queues };
     let consumers = connections::consumers_of_queue(&node, id).await;
     let mut text = JsonWriter::default();
-    queues.write_rows(&[id], &mut text);
+    queues.write_rows(&ids, &mut text);
     if text.row_count() == 0 {
         return Err(queue_not_found(&vhost, &name));
     }

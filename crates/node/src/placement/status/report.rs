@@ -159,6 +159,17 @@ impl PlacementView {
         }
     }
 
+    /// Counts this node's open replicas that neither hear from a leader nor lead with a lease. Raft
+    /// keeps naming the last leader of a shard that has lost its quorum.
+    pub fn leaderless_replicas(&self) -> usize {
+        let has_leader = |shard: ShardId| {
+            let election = self.shards.election_status(shard);
+            self.shards.is_sole_leader(shard) || election.is_none_or(|e| e.live_leader.is_some())
+        };
+        let open = self.shards.shards().into_iter();
+        open.filter(|shard| !has_leader(*shard)).count()
+    }
+
     fn replica_report(
         &self,
         shard: ShardId,
