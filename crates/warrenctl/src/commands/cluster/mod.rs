@@ -162,13 +162,9 @@ fn drain_node(context: &Context, options: &NodeMoveArgs, force: bool) -> Result<
     let timeout = Duration::from_secs(options.timeout);
     poll_until(context, timeout, &goal, || {
         let entry = fetch_member(context, &options.node)?;
-        // A node that is down cannot report the replicas left on its disk. No shard relies on them,
-        // and the node deletes them when it returns.
-        let is_down = entry.get("up") == Some(&Value::Bool(false));
         let is_zero = |name: &str| entry.get(name).and_then(Value::as_u64) == Some(0);
-        let is_down_and_unused = is_down && is_zero("shards_placed") && is_zero("shards_led");
         let is_draining = entry.get("draining") == Some(&Value::Bool(true));
-        if entry.get("drained") == Some(&Value::Bool(true)) || is_draining && is_down_and_unused {
+        if entry.get("drained") == Some(&Value::Bool(true)) {
             return Ok(None);
         }
         if !is_draining {
@@ -176,6 +172,16 @@ fn drain_node(context: &Context, options: &NodeMoveArgs, force: bool) -> Result<
                 "node '{}' is no longer draining: it was revived in the meantime",
                 options.node
             )));
+        }
+        // A node that is down cannot report the replicas left on its disk. It deletes them when it
+        // returns, so the drain is done once no shard relies on them.
+        if entry.get("up") == Some(&Value::Bool(false)) {
+            let node = &options.node;
+            let shards = count_shards_relying_on(&context.client.get("/api/ring", &[])?, node);
+            return Ok((shards > 0).then(|| {
+                let shards = output::count(shards, "shard");
+                format!("draining '{node}': the node is down, and {shards} may still need it")
+            }));
         }
         if is_zero("shards_held") && entry.get("voter") == Some(&Value::Bool(true)) {
             let node = &options.node;
@@ -190,6 +196,19 @@ fn drain_node(context: &Context, options: &NodeMoveArgs, force: bool) -> Result<
         )))
     })?;
     print_refreshed_result(context, response, &options.node)
+}
+
+/// Counts the shards that have or should have a replica on `node`, and those without a leader, whose
+/// replicas may be anywhere.
+fn count_shards_relying_on(ring: &Value, node: &str) -> usize {
+    let relies = |shard: &&Value| {
+        let rows = |key: &str| shard[key].as_array().into_iter().flatten();
+        shard["leader"].is_null()
+            || rows("replicas").any(|name| name == node)
+            || rows("members").any(|member| member["node"] == node)
+    };
+    let shards = ring["placements"].as_array().into_iter().flatten();
+    shards.filter(|s| s.is_object()).filter(relies).count()
 }
 
 /// Revives a drained node, so that it receives its share of replicas and leaderships again.
