@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import signal
+import subprocess
 import time
 
 import pytest
@@ -64,6 +65,33 @@ def test_cluster_shrinks_to_one_node_without_outage(tmp_path):
         assert_contents(cluster, staying, 10)
 
 
+@pytest.mark.timed
+def test_sole_voter_that_stopped_before_its_drained_peer_is_told_how_to_continue(tmp_path):
+    with configured_cluster(tmp_path, 2) as cluster:
+        cluster.settle(2)
+        publish(cluster, 1, 1, 5)
+        node = cluster.nodes[0]
+        run(node, "cluster", "drain", "node2", "--wait", "--yes", "--force")
+        cluster.kill(1, 2)
+        node.start()
+        eventually(lambda: "force-new-cluster" in warrenctl(node, "doctor").stdout, TIMEOUT_S, "the doctor names the remedy")
+        node.stop()
+        force = [node.binary, "force-new-cluster", "--config", node.folder / "node.toml", "--yes"]
+        subprocess.run(force, capture_output=True, timeout=TIMEOUT_S, check=True)
+        cluster.start(1)
+        assert_contents(cluster, 1, 5)
+
+
+def test_drain_of_stopped_node_does_not_finish_while_it_has_the_only_replica(tmp_path):
+    with configured_cluster(tmp_path, 3, shards=3, cluster="replicas = 1") as cluster:
+        cluster.settle(1)
+        cluster.nodes[2].stop()
+        result = warrenctl(cluster.nodes[0], "cluster", "drain", "node3", "--wait", "--yes", "--timeout", "1")
+        assert result.returncode != 0 and "may still need it" in " ".join(result.stderr.split()), result
+        cluster.nodes[2].start()
+        run(cluster.nodes[0], "cluster", "drain", "node3", "--wait", "--yes", "--timeout", "45")
+
+
 def test_lowest_named_node_rejoins_from_new_address(tmp_path):
     with configured_cluster(tmp_path, 3) as cluster:
         cluster.settle()
@@ -98,6 +126,25 @@ def test_replacement_that_forms_second_cluster_is_fenced(tmp_path):
         cluster.configure(node)
         cluster.start(1)
         assert_contents(cluster, 1, 10)
+
+
+@pytest.mark.parametrize("removal", ["forget", pytest.param("force-new-cluster", marks=pytest.mark.timed)])
+def test_replacement_of_removed_node_that_forms_second_cluster_is_fenced(tmp_path, removal):
+    with configured_cluster(tmp_path, 3) as cluster:
+        cluster.settle()
+        node, survivor = cluster.nodes[:2]
+        node.stop()
+        if removal == "forget":
+            run(survivor, "cluster", "forget", node.name, "--yes")
+        cluster.kill(2, 3)
+        if removal == "force-new-cluster":
+            force = [survivor.binary, removal, "--config", survivor.folder / "node.toml", "--yes"]
+            subprocess.run(force, capture_output=True, timeout=TIMEOUT_S, check=True)
+        shutil.rmtree(node.folder / "data")
+        cluster.configure(node, {})
+        cluster.start(1)
+        cluster.start(*((2, 3) if removal == "forget" else (2,)))
+        eventually(lambda: b"second cluster" in health_failure(node), TIMEOUT_S, "the replacement is fenced")
 
 
 @pytest.mark.timed
@@ -154,6 +201,8 @@ def test_replicas_of_node_that_stays_down_are_restored_on_spare_node(tmp_path):
         cluster.kill(4)
         eventually(lambda: replicas_on_fourth() == 0, TIMEOUT_S, "no shard is placed on node4")
         cluster.settle()
+        eventually(lambda: "replicas of node4 have been restored" in str(cluster.api(1).get("doctor")), TIMEOUT_S, "the doctor says so")
+        assert [member["name"] for member in cluster.view(1)["members"] if member["absent"]] == ["node4"]
         cluster.start(4)
         eventually(lambda: replicas_on_fourth() == 3, TIMEOUT_S, "node4 has its share again")
         cluster.settle()

@@ -33,6 +33,8 @@ pub(crate) struct Member {
     pub(crate) name: String,
     pub(crate) is_voter: bool,
     pub(crate) is_draining: bool,
+    /// Whether the node has been down for so long that its replicas move to other nodes.
+    pub(crate) is_absent: bool,
 }
 
 impl Availability {
@@ -64,6 +66,7 @@ impl Availability {
             name: record.name.clone(),
             is_voter: voters.contains(&record.id),
             is_draining: table.is_draining(record.id),
+            is_absent: table.is_absent(record.id),
         });
         let mut members: Vec<Member> = members.collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));

@@ -73,6 +73,7 @@ pub(crate) async fn cluster(
             "http": record.map(|record| reachable_address(&record.http, &record.address)),
             "up": process.is_some(),
             "serves_clients": process.is_some_and(|process| process.is_serving),
+            "absent": table.is_absent(member.node),
             "linked": member.linked,
             "voter": member.voter,
             "level": member.max_level.map(|level| level.0),

@@ -1,13 +1,16 @@
 //! Checks of nodes, peer links and quorums.
 
 use super::finding::{Check, Finding, Findings};
+use super::shards::awaited_nodes;
 use super::text::{count, list, quote};
 use crate::api::cluster::availability::{Availability, Member};
-use warren_node::{Node, NodeInfo, ShardState};
+use warren_node::{Node, NodeInfo, RollbackStatus, ShardHealth, ShardState};
 
 pub(super) fn check(node: &Node, cluster: &Availability, findings: &mut Findings) {
     if !cluster.has_quorum {
         findings.add(quorum_lost(node.name(), cluster));
+    } else if let Some(finding) = sole_voter_waiting(node) {
+        findings.add(finding);
     }
     super::shards::check(node, cluster, findings);
     for member in cluster.down() {
@@ -48,18 +51,47 @@ fn quorum_lost(me: &str, cluster: &Availability) -> Finding {
     Finding::error(Check::QuorumLost, summary, remedy).on_node(me)
 }
 
+/// Reports a sole voter whose rollback check waits for its drained peers. The members come from the
+/// Raft log, because the routing table of a node that has crashed may not list them yet.
+fn sole_voter_waiting(node: &Node) -> Option<Finding> {
+    let (me, members) = (node.name(), node.metadata().status().members);
+    let peers = members.iter().filter(|member| member.node != node.id());
+    let is_waiting = node.metadata().rollback_status() == RollbackStatus::Pending
+        && peers.clone().all(|peer| !peer.voter && !peer.linked);
+    let names: Vec<&str> = peers.map(|peer| peer.name.as_str()).collect();
+    (is_waiting && !names.is_empty()).then(|| {
+        let names = list(&names);
+        let summary = format!(
+            "{me} is the only voter, but waits for {names} to confirm that its data is current."
+        );
+        let remedy = format!(
+            "If this persists, start {names} with the existing data. If that is gone, stop {me} and \
+             run `warren force-new-cluster` on it."
+        );
+        Finding::error(Check::QuorumLost, summary, remedy).on_node(me)
+    })
+}
+
 fn node_down(me: &str, cluster: &Availability, member: &Member) -> Finding {
     let name = &member.name;
     let mut without_quorum = cluster.shards_in(ShardState::NoQuorum);
+    let involves = |shard: &ShardHealth| shard.replica(member.id).is_some();
+    let awaits = |shard: &ShardHealth| awaited_nodes(shard).contains(&member.id);
     let remedy = if !cluster.has_quorum {
         format!(
             "Start {name} with its data directory; it cannot be replaced without a quorum. If it \
              is running, read its log and check the network."
         )
-    } else if without_quorum.any(|shard| shard.replica(member.id).is_some()) {
+    } else if without_quorum.any(|shard| involves(shard) || awaits(shard)) {
         format!(
             "Start {name} with its data directory, because shards have no quorum without it. If it \
              is running, read its log and check the network."
+        )
+    } else if member.is_absent && !cluster.shards.iter().any(involves) {
+        format!(
+            "The replicas of {name} have been restored on other nodes. Start it to give it its \
+             share back. If it is lost for good, run `warrenctl cluster forget {}`.",
+            quote(name)
         )
     } else {
         format!(
@@ -76,8 +108,8 @@ fn link_refused(me: &str, peer: &str, reason: &str) -> Finding {
     let summary = format!("{peer} is running, but the link from {me} to it is refused: {reason}.");
     let remedy = format!(
         "Run `warrenctl doctor` on both nodes. If a certificate has expired or comes from another \
-         CA, renew it with `warrenctl cert generate NODE --folder CA_DIRECTORY`, copy it to the \
-         node and restart that node. Otherwise correct the [cluster] section of {peer}."
+         CA, renew it with `warrenctl cert generate NODE --folder CA_DIRECTORY`, and copy it to \
+         the node, which reloads it. Otherwise correct the [cluster] section of {peer}."
     );
     Finding::error(Check::LinkRefused, summary, remedy).on_node(peer)
 }
@@ -193,6 +225,7 @@ pub(super) mod tests {
             name: format!("node{}", id.0),
             is_voter: true,
             is_draining: false,
+            is_absent: false,
         });
         Availability {
             members: members.collect(),
