@@ -66,6 +66,8 @@ def lost(request, cluster):
     for path in ("parameters/c/%2F/w", "global-parameters/w"):
         assert first.put(path, {"value": 1}) in (201, 204)
     assert first.put("topic-permissions/%2F/guest", {"exchange": "w", "write": ".*", "read": ".*"}) in (201, 204)
+    assert first.put("queues/%2F/ws", {"durable": True, "arguments": {"x-queue-type": "stream"}}) in (201, 204)
+    assert first.ask("POST", "definitions/%2F", {"parameters": [{"component": "shovel", "name": "w", "value": {}}]}).status == 204
     led = leader(cluster)
     dead = next(n for n in cluster.nodes if (n.name == led) == (request.param == "leader"))
     living = [n for n in cluster.nodes if n is not dead]
@@ -73,6 +75,8 @@ def lost(request, cluster):
     yield living
     cluster.heal()
     for path in ("vhosts/od", "users/od", "topic-permissions/%2F/guest", "policies/%2F/w", "operator-policies/%2F/w", "parameters/c/%2F/w", "global-parameters/w", "queues/%2F/w"):
+        first.delete(path)
+    for path in ("shovels/vhost/%2F/w", "queues/%2F/ws"):
         first.delete(path)
 
 
