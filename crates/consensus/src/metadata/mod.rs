@@ -9,6 +9,7 @@ mod handle;
 mod lease;
 pub(crate) mod machine;
 mod membership;
+mod open;
 mod proposer;
 mod serve;
 mod shared_table;

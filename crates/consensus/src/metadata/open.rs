@@ -1,0 +1,218 @@
+//! Opens this node's member of the metadata group: restores and verifies the stored state, prepares
+//! the rollback check, and builds openraft and the state that the group's tasks share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use warren_model::{FeatureLevel, NodeId};
+use warren_transport::{Frame, TrafficClass};
+
+use crate::MetadataHooks;
+use crate::metadata::batcher::{ProposalBatcher, SharedLeaseTable};
+use crate::metadata::config::{Config, OpenError};
+use crate::metadata::lease::holder::Lease;
+use crate::metadata::lease::table::LeaseTable;
+use crate::metadata::machine::{AppliedObserver, MetadataMachine};
+use crate::metadata::membership::logged::awaited_members;
+use crate::metadata::proposer::Proposer;
+use crate::metadata::{Metadata, MetadataCore};
+use crate::raft::election_gate::ElectionGate;
+use crate::raft::heartbeat_ack::HeartbeatAcker;
+use crate::raft::log::verify::verify_state;
+use crate::raft::log::{METADATA, RaftLog};
+use crate::raft::network::{GroupNetwork, NetworkConfig};
+use crate::raft::vote_policy::VotePolicy;
+use crate::raft::wire::{Notification, WireSlot};
+use crate::raft::{LogId, Raft, Spawner};
+use crate::recovery::DataGenerations;
+
+impl Metadata {
+    /// Restores the table from storage and prepares this node's member of the group. The node
+    /// neither sends nor votes before [`Self::start`].
+    ///
+    /// Must be called on the tokio runtime that will run the group's tasks.
+    // Boxed so that crates that await the future do not compile openraft again.
+    pub fn open(
+        config: Config,
+        generations: DataGenerations,
+        hooks: Arc<dyn MetadataHooks>,
+    ) -> BoxFuture<'static, Result<Metadata, OpenError>> {
+        Self::unboxed_open(config, generations, hooks).boxed()
+    }
+
+    async fn unboxed_open(
+        mut config: Config,
+        generations: DataGenerations,
+        hooks: Arc<dyn MetadataHooks>,
+    ) -> Result<Metadata, OpenError> {
+        config.validate()?;
+        let storage = generations.storage();
+        let wire: Arc<WireSlot> = Arc::default();
+        let leader = watch::Sender::new(None);
+        let lease_table = Arc::new(SharedLeaseTable::new(LeaseTable::new(config.lease)));
+        let lease = Arc::new(Lease::new());
+        let observer = observer(&config, &wire, &leader, &lease_table, &lease);
+        let machine = MetadataMachine::open(
+            config.node,
+            config.incarnation,
+            config.max_level,
+            (storage.state(), config.blocking),
+            hooks,
+            observer,
+        )?;
+        verify_state(&*storage.log(), METADATA, machine.applied(), None)?;
+        lease.set_table_trusted(false);
+        lease.applied(machine.table().version(), machine.in_service());
+        if config.max_level < FeatureLevel::DATA_GENERATIONS {
+            generations.disable_check();
+        } else {
+            let mut members = awaited_members(&config, &machine, storage.log());
+            if members.is_empty() {
+                members.extend(config.names().into_iter().map(|name| (name, false)));
+            }
+            for witness in generations.witnesses()? {
+                config.may_be_restored = true;
+                members.entry(witness).or_insert(true);
+            }
+            generations.open(&config, members, machine.applied())?;
+        }
+        // This equals the length of openraft's leader lease.
+        let heartbeat_acker = Arc::new(HeartbeatAcker::new(config.election_timeout.1));
+        let log = RaftLog::new(storage.log(), Arc::clone(&heartbeat_acker), config.blocking);
+        let fresh = log.is_pristine()? && machine.applied().is_none();
+        let network = GroupNetwork {
+            wire: Arc::clone(&wire),
+            config: NetworkConfig::metadata(config.heartbeat * 5),
+            generations: generations.clone(),
+            blocking: config.blocking,
+            // Not throttled: the table is small, and a node cannot route until it has it.
+            throttle: Arc::default(),
+            acks: None,
+            health: Arc::clone(&config.health),
+        };
+        let last_id = log.last_id();
+        let spawner = Spawner::new(config.seed ^ config.node.0);
+        let raft = spawner
+            .scope(Raft::build(
+                config.node,
+                Arc::new(raft_config(&config)?),
+                network,
+                log,
+                machine.clone(),
+            ))
+            .await;
+        let raft = raft.map_err(|error| OpenError::Raft(error.to_string()))?;
+        generations.add_group(METADATA, raft.metrics());
+        // The metadata log is never cleared: a node that loses it gets a new id.
+        let elections =
+            ElectionGate::new(raft.clone(), METADATA, generations.clone(), last_id, None);
+        let batcher = ProposalBatcher::new(Arc::clone(&lease_table));
+        let core = MetadataCore {
+            proposer: Proposer::new(config.node, config.incarnation),
+            incarnation: AtomicU64::new(config.incarnation.0),
+            config,
+            generations,
+            vote_policy: Mutex::new(VotePolicy::Metadata),
+            raft,
+            elections,
+            heartbeat_acker,
+            machine,
+            lease,
+            lease_table,
+            table_difference: Mutex::default(),
+            is_table_confirmed: AtomicBool::new(false),
+            batcher,
+            wire,
+            leader,
+            unresponsive_leader: Mutex::default(),
+            links: Mutex::default(),
+            wakeups: Default::default(),
+            opened_fresh: AtomicBool::new(fresh),
+            not_a_member: AtomicBool::new(false),
+            continuity_in_doubt: AtomicBool::new(false),
+            hinted_leader: Mutex::default(),
+            last_join_refusal: Mutex::default(),
+            started: AtomicBool::new(false),
+            leaving: AtomicBool::new(false),
+            stopped: AtomicBool::new(false),
+            snapshots: Mutex::default(),
+            spawner,
+            runtime: tokio::runtime::Handle::current(),
+            tasks: Mutex::default(),
+        };
+        let core = Arc::new(core);
+        core.batcher.set_writer(core.entry_writer());
+        Ok(Metadata { core })
+    }
+}
+
+/// Builds the observer that reports each applied index to the lease, the lease table and the
+/// leader.
+fn observer(
+    config: &Config,
+    wire: &Arc<WireSlot>,
+    leader: &watch::Sender<Option<NodeId>>,
+    lease_table: &Arc<SharedLeaseTable>,
+    lease: &Arc<Lease>,
+) -> AppliedObserver {
+    let (wire, leader, lease_table, lease) = (
+        Arc::clone(wire),
+        leader.subscribe(),
+        Arc::clone(lease_table),
+        Arc::clone(lease),
+    );
+    let (me, incarnation) = (config.node, config.incarnation);
+    Arc::new(move |id: LogId, in_service: bool| {
+        lease_table.with(|lease_table| lease_table.applied_here(id));
+        lease.applied(id.index, in_service);
+        // Send directly instead of waking a task, because the leader is withholding results until
+        // it gets this report.
+        let to = (*leader.borrow()).filter(|leader| *leader != me);
+        if let Some(leader) = to {
+            match (Notification::Applied {
+                incarnation,
+                applied: id.index,
+            })
+            .encode()
+            {
+                Ok(head) => wire.send(leader, TrafficClass::Control, Frame::from_head(head)),
+                Err(error) => tracing::error!(%error, "failed to encode the applied index report"),
+            }
+        }
+    })
+}
+
+fn raft_config(config: &Config) -> Result<openraft::Config, OpenError> {
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let raft = openraft::Config {
+        cluster_name: "metadata".into(),
+        heartbeat_interval: millis(config.heartbeat),
+        election_timeout_min: millis(config.election_timeout.0),
+        election_timeout_max: millis(config.election_timeout.1),
+        // `ElectionGate` enables elections.
+        enable_elect: false,
+        enable_pre_vote: Some(true),
+        max_payload_entries: 1024,
+        broadcast_submitted_on_append: Some(true),
+        // A restarted leader may have applied less than it acknowledged. It must be re-elected and
+        // apply its first entry before the lease table can rely on its applied index.
+        enable_leader_restore: Some(false),
+        // A node may have accepted a data rollback (see `DataGenerations::accept_loss`). The leader
+        // then resends the lost entries.
+        allow_log_reversion: Some(true),
+        snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(config.snapshot_every),
+        max_in_snapshot_log_to_keep: config.log_kept,
+        // A node that lags beyond the retained log gets a snapshot instead of entries.
+        replication_lag_threshold: config.snapshot_every + config.log_kept,
+        purge_batch_size: 256,
+        backoff: Some("50ms 100ms 200ms ...500ms".into()),
+        ..openraft::Config::default()
+    };
+    raft.validate()
+        .map_err(|error| OpenError::Config(error.to_string()))
+}
