@@ -53,6 +53,9 @@ impl RaftLog {
         if first == Some(from) {
             return Ok(entries);
         }
+        // After a failed write, such as on a full disk, the store rejects appends. Their entries
+        // are missing too, so report that failure instead of corruption.
+        self.sync().await?;
         Err(io::Error::other(StorageError::Corrupt {
             detail: "committed entry is missing".to_owned(),
             location: StorageLocation::LogEntry {

@@ -101,6 +101,18 @@ async fn missing_committed_entry_is_reported_with_its_index() {
     }
 }
 
+#[tokio::test]
+async fn entry_rejected_by_failed_store_is_not_reported_as_corruption() {
+    let disk = Disk::new();
+    let mut log = open(&disk, 0).await;
+    disk.fail_syncs(1);
+    append(&mut log, vec![entry(1, 0, "fails")]).await;
+    let failure = log.sync().await.unwrap_err().to_string();
+    append(&mut log, vec![entry(1, 1, "rejected")]).await;
+    let mut read: Vec<_> = log.entries_stream(1..2).await.collect().await;
+    assert_eq!(read.pop().unwrap().unwrap_err().to_string(), failure);
+}
+
 async fn clear(log: &RaftLog) {
     let through = log.begin_clearing().await.unwrap();
     log.finish_clearing(through).await.unwrap();
