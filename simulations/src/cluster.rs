@@ -98,10 +98,6 @@ struct DiskDamage {
 struct SimulatedHost(Disk);
 
 impl RecoveryHost for SimulatedHost {
-    fn has_peers(&self) -> bool {
-        true
-    }
-
     fn has_quarantined_data(&self) -> bool {
         false
     }

@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from amqp import Connection
+from configured import warrenctl
 from own import OwnCluster, OwnNode, own_cluster
 from targets import eventually
-from test_damage import identity, restored
+from test_damage import COUNT, all_there, body, filled, identity, restored, rot
 
 RUNS = 3
 QUEUES_PER_RUN = 4
@@ -105,3 +106,21 @@ def test_single_node_with_truncated_manifest_refuses_to_start_and_keeps_its_file
             assert node.process.wait(30) == 69
             assert node.log.count("refusing to start with incomplete data") == attempt
         assert set(data.glob("*.sst")) == table_files
+
+
+@pytest.mark.slow
+@pytest.mark.timed
+def test_first_node_of_grown_cluster_resyncs_although_it_lists_no_peer(tmp_path: Path) -> None:
+    with own_cluster(tmp_path / "cluster", 1) as cluster:
+        # With lesser names, these nodes must ask the emptied node to dial them.
+        for name in ("joiner1", "joiner2"):
+            cluster.add(name)
+        cluster.settle()
+        filled(cluster)
+        before = identity(cluster, 1)
+        assert warrenctl(cluster.nodes[0], "cluster", "await-ready", "--nodes", "3").returncode == 0
+        cluster.kill(1)
+        rot(cluster, 1, body(COUNT // 2)[:40])
+        cluster.start_process(1)
+        restored(cluster, 1, before)
+        all_there(cluster, 1)

@@ -399,9 +399,17 @@ impl Node {
             rollback: self.recovery_action(),
             corruption: self.admin.corruption(),
         };
+        let has_peers = || self.metadata().status().members.len() > 1;
         let may_quarantine = async || self.admin.claim_quarantine().await;
         let has_quarantined_data = &self.admin.integrity.has_quarantined_data;
-        supervisor::supervise(host, faults, may_quarantine, has_quarantined_data).await
+        supervisor::supervise(
+            host,
+            faults,
+            has_peers,
+            may_quarantine,
+            has_quarantined_data,
+        )
+        .await
     }
 
     /// Returns storage statistics since the storage was opened.

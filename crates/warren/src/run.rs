@@ -234,10 +234,6 @@ pub(crate) async fn run(
 }
 
 impl RecoveryHost for ConfigFile {
-    fn has_peers(&self) -> bool {
-        self.cluster.peers.len().max(self.cluster.size()) >= 2
-    }
-
     fn has_quarantined_data(&self) -> bool {
         quarantine::has_quarantined_data(&self.node.data_dir)
     }
@@ -260,7 +256,8 @@ impl RecoveryHost for ConfigFile {
 /// in Raft either way, and its new identity becomes a member only with the votes of a quorum of the
 /// existing members.
 fn quarantine_and_restart(file: &ConfigFile, corruption: StorageError) -> anyhow::Error {
-    if !file.has_peers() {
+    // The stored membership may be unreadable, so only the configuration can name a peer.
+    if file.cluster.peers.len().max(file.cluster.size()) < 2 {
         return anyhow::anyhow!(
             "{corruption}; refusing to start with incomplete data, because there is no peer to resync from; restore a backup, or list the other nodes in cluster.peers if this node has any"
         );

@@ -29,8 +29,6 @@ pub enum RecoveryEvent {
 
 /// The facts that recovery needs from the program running a node.
 pub trait RecoveryHost {
-    /// Whether other nodes are configured, from which this node could resync.
-    fn has_peers(&self) -> bool;
     /// Whether data from an earlier quarantine still exists, which prevents another.
     fn has_quarantined_data(&self) -> bool;
     /// Whether enough disk space is free to open the storage again.
@@ -49,9 +47,13 @@ pub(crate) struct Faults {
 
 /// Waits until one of `faults` can be remedied. Logs each fault once while it waits, and keeps
 /// `has_quarantined_data` current.
+///
+/// `has_peers` returns whether the cluster has other members. The configuration cannot tell: the
+/// first node of a cluster that has grown may list only itself.
 pub(crate) async fn supervise(
     host: &impl RecoveryHost,
     faults: impl Fn() -> Faults,
+    has_peers: impl Fn() -> bool,
     may_quarantine: impl AsyncFn() -> bool,
     has_quarantined_data: &AtomicBool,
 ) -> RecoveryEvent {
@@ -93,7 +95,7 @@ pub(crate) async fn supervise(
             Some(RecoveryAction::Quarantine) | None => {}
         }
         if let Some(corruption) = corruption {
-            let resync_blocker = if !host.has_peers() {
+            let resync_blocker = if !has_peers() {
                 "there is no peer to resync from"
             } else if host.has_quarantined_data() {
                 "quarantined data already exists; check the disk, then remove the `damaged` directory"

@@ -20,13 +20,9 @@ use warren_transport::{PeerAddress, TokioNetwork};
 
 const SHARD: ShardId = ShardId(0);
 
-struct HostWithPeers;
+struct HealthyHost;
 
-impl RecoveryHost for HostWithPeers {
-    fn has_peers(&self) -> bool {
-        true
-    }
-
+impl RecoveryHost for HealthyHost {
     fn has_quarantined_data(&self) -> bool {
         false
     }
@@ -128,7 +124,7 @@ async fn outvoted_replica_is_quarantined_and_others_are_not() {
     let wrong = fill_queue(&nodes).await[0];
     lose_message(wrong, 3);
     publish_one_more(wrong).await;
-    let event = timeout(TEST_TIMEOUT, wrong.wait_for_recovery(&HostWithPeers)).await;
+    let event = timeout(TEST_TIMEOUT, wrong.wait_for_recovery(&HealthyHost)).await;
     let Ok(RecoveryEvent::Quarantine { reason }) = event else {
         panic!("{event:?}");
     };
