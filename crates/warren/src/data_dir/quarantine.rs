@@ -44,7 +44,7 @@ pub(crate) fn quarantine(data_dir: &Path, reason: &dyn Display) -> anyhow::Resul
             quarantine_dir.display()
         );
     }
-    tracing::error!(%reason, quarantine_dir = %quarantine_dir.display(), "quarantining unusable data; this node will resync from its peers; check the disk, then remove the quarantine directory");
+    tracing::error!(%reason, quarantine_dir = %quarantine_dir.display(), "quarantining unusable data; this node will resync if its peers have a quorum; keep the quarantine directory until then, and check the disk");
     fs::create_dir(data_dir.join(PARTIAL_DIR))
         .and_then(|()| move_all(data_dir))
         .with_context(|| error_context(data_dir))?;
