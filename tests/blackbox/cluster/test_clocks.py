@@ -139,3 +139,23 @@ def test_node_that_starts_with_a_wrong_clock_expires_nothing(tmp_path: Path, siz
         cluster.wait_until_leading(size)
         assert cluster.lengths() == {1}
         assert list(cluster.reported_clocks()) == [f"node{size}"]
+
+
+@pytest.mark.timed
+def test_clock_that_is_behind_after_a_full_restart_expires_nothing(tmp_path: Path) -> None:
+    with filled_cluster(tmp_path, 2) as cluster:
+        # The certificates are not valid in the past, so the correct time moves ahead instead.
+        for node in (1, 2):
+            cluster.set_clock(node, 2 * HOUR_S)
+        eventually(lambda: all("time has stepped" in node.log for node in cluster.nodes), 15, "both nodes follow the step")
+        eventually(lambda: cluster.lengths() == {0}, 15, "the first messages expire")
+        for node in cluster.nodes:
+            node.stop()
+        cluster.set_clock(2, 0)
+        cluster.start(1, 2)
+        cluster.settle(2)
+        cluster.publish(1)
+        assert list(cluster.reported_clocks()) == ["node2"]
+        cluster.set_clock(2, 2 * HOUR_S)
+        eventually(lambda: not cluster.reported_clocks(), 15, "the finding disappears")
+        assert cluster.lengths() == {1}

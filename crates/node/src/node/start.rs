@@ -76,6 +76,8 @@ impl Node {
             None => StdRng::from_os_rng(),
         };
         let health = HealthHandles::new(storage);
+        // Writes to this log start no data generation.
+        let untracked_log = health.storage.log();
         let generations = DataGenerations::new(health.storage.clone());
         let storage = generations.storage();
         let (id, incarnation) = load_identity(&generations, &mut random)?;
@@ -131,6 +133,7 @@ impl Node {
                 fence,
             )
         });
+        node.cluster.clock.recorded.load(&*untracked_log)?;
         let config = node.config();
         let mut group = warren_consensus::Config::new(
             id,
@@ -209,7 +212,7 @@ impl Node {
         }
         runtime.spawn(log_quorum_changes(node.placement.clone()));
         runtime.spawn(watch_round_trips(Arc::downgrade(&node.cluster)));
-        runtime.spawn(compare_clocks(Arc::downgrade(&node.cluster)));
+        runtime.spawn(compare_clocks(Arc::downgrade(&node.cluster), untracked_log));
         runtime.spawn(publish_events(node.publish.clone()));
         runtime.spawn(watch_disk(node.alarms.clone()));
         runtime.spawn(crate::admin::replay::run(node.publish.clone()));

@@ -7,12 +7,12 @@
 //! 1. If the wall clocks of a majority of the members agree, their time counts.
 //! 2. Otherwise the time that a majority confirmed most recently counts, on whichever node.
 //! 3. If no majority has ever agreed, a running node's time counts before a starting node's, and
-//!    then the earliest, because a message that expires late is not lost. A clock that has
-//!    evidently been reset comes last. While a member runs an older release, each node follows its
-//!    own wall clock instead, as that release does.
+//!    then the earliest, because a message that expires late is not lost. A clock that is
+//!    evidently behind, because a node recorded a later time before it stopped, comes last. While a
+//!    member runs an older release, each node follows its own wall clock instead, as that release does.
 //!
-//! Rule 3 can select a clock that is behind. Messages that arrive meanwhile are stamped with its
-//! time, and expire early once a majority corrects it.
+//! Rule 3 can select a clock that is behind by less than the cluster was down. Messages that arrive
+//! meanwhile are stamped with its time, and expire early once a majority corrects it.
 
 use std::cmp::Reverse;
 
@@ -20,6 +20,9 @@ use std::cmp::Reverse;
 pub(super) const TOLERANCE_MS: i64 = 1000;
 /// The start of 2026. A clock that shows an earlier time has been reset, as by a dead battery.
 const PLAUSIBLE_TIME_MIN_MS: i64 = 1_767_225_600_000;
+/// A clock may precede a recorded time by this much. A slight error must not favour a clock that is
+/// far ahead.
+const RECORDED_MARGIN_MS: i64 = 60_000;
 
 /// A node's estimate of the cluster's time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +47,8 @@ pub(super) struct PeerReading {
     pub(super) error_ms: i64,
     pub(super) is_settled: bool,
     pub(super) confirmed_at_ms: Option<i64>,
+    /// The last agreed time that the peer has recorded, or 0.
+    pub(super) recorded_ms: i64,
 }
 
 /// The input of one comparison.
@@ -52,6 +57,8 @@ pub(super) struct Round<'a> {
     pub(super) monotonic_ms: i64,
     /// The offset of this node's wall clock.
     pub(super) wall_offset_ms: i64,
+    /// The last agreed time that this node has recorded, or 0.
+    pub(super) recorded_ms: i64,
     pub(super) peers: &'a [PeerReading],
     /// The number of members, including this node and those that sent no reading. `None` until the
     /// node belongs to a cluster.
@@ -157,7 +164,9 @@ impl Round<'_> {
     }
 
     fn is_plausible(&self, offset_ms: i64) -> bool {
-        self.monotonic_ms + offset_ms >= PLAUSIBLE_TIME_MIN_MS
+        let of_peers = self.peers.iter().map(|peer| peer.recorded_ms);
+        let recorded_ms = of_peers.fold(self.recorded_ms, i64::max);
+        self.monotonic_ms + offset_ms >= PLAUSIBLE_TIME_MIN_MS.max(recorded_ms - RECORDED_MARGIN_MS)
     }
 }
 
@@ -219,6 +228,7 @@ mod tests {
     struct Nodes {
         walls: Vec<i64>,
         estimates: Vec<Estimate>,
+        recorded: Vec<i64>,
         monotonic_ms: i64,
         has_older_member: bool,
     }
@@ -228,6 +238,7 @@ mod tests {
             Self {
                 walls: walls.to_vec(),
                 estimates: walls.iter().copied().map(Estimate::at_start).collect(),
+                recorded: vec![0; walls.len()],
                 monotonic_ms: 0,
                 has_older_member: false,
             }
@@ -256,11 +267,13 @@ mod tests {
                 error_ms: 0,
                 is_settled: self.estimates[*peer].is_settled,
                 confirmed_at_ms: self.estimates[*peer].confirmed_at_ms,
+                recorded_ms: self.recorded[*peer],
             };
             let peers: Vec<_> = peers.iter().map(read).collect();
             self.estimates[node] = self.estimates[node].after(&Round {
                 monotonic_ms: self.monotonic_ms,
                 wall_offset_ms: self.walls[node],
+                recorded_ms: self.recorded[node],
                 peers: &peers,
                 members: Some(self.walls.len()),
                 is_final,
@@ -342,6 +355,17 @@ mod tests {
     }
 
     #[test]
+    fn starting_nodes_ignore_a_clock_before_the_time_that_either_has_recorded() {
+        let correct = PLAUSIBLE_TIME_MIN_MS + 24 * HOUR;
+        for (error, recorder) in [(-HOUR, 0), (-HOUR, 1), (HOUR, 0), (HOUR, 1)] {
+            let mut nodes = Nodes::start(&[correct + error, correct]);
+            // The recorded time may be slightly ahead of a correct clock.
+            nodes.recorded[recorder] = correct + 5000;
+            assert_eq!(nodes.compare_all(), [correct; 2]);
+        }
+    }
+
+    #[test]
     fn first_upgraded_node_follows_the_correction_of_its_clock() {
         let mut nodes = Nodes::start(&[HOUR, 0, 0]);
         nodes.has_older_member = true;
@@ -392,10 +416,12 @@ mod tests {
             error_ms: 900,
             is_settled: true,
             confirmed_at_ms: Some(0),
+            recorded_ms: 0,
         };
         let estimate = Estimate::at_start(0).after(&Round {
             monotonic_ms: 0,
             wall_offset_ms: 0,
+            recorded_ms: 0,
             peers: &[slow, slow],
             members: Some(3),
             is_final: false,

@@ -12,10 +12,11 @@ use crate::cluster::Cluster;
 use crate::cluster::rpc::AdminRequest;
 use futures::future::join_all;
 use std::collections::BTreeSet;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{FeatureLevel, NodeId};
+use warren_storage::LogStore;
 use warren_transport::Transport;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -35,8 +36,8 @@ struct Comparison {
     has_warned: bool,
 }
 
-/// Compares clocks until the node stops.
-pub(crate) async fn compare_clocks(cluster: Weak<Cluster>) {
+/// Compares clocks until the node stops, and records the agreed time in `log`.
+pub(crate) async fn compare_clocks(cluster: Weak<Cluster>, log: Arc<dyn LogStore>) {
     let mut comparison = Comparison::default();
     while let Some(cluster) = (cluster.upgrade()).filter(|cluster| cluster.clock.is_compared) {
         if cluster.local.is_stopping() {
@@ -44,6 +45,10 @@ pub(crate) async fn compare_clocks(cluster: Weak<Cluster>) {
         }
         comparison.run_round(&cluster).await;
         comparison.log_disagreement(&cluster.clock);
+        if cluster.clock.status().has_majority && cluster.level() >= FeatureLevel::CLOCK_COMPARISON
+        {
+            (cluster.clock.recorded).update(&*log, cluster.clock.now_ms());
+        }
         if cluster.clock.is_settled() {
             drop(cluster);
             tokio::time::sleep(INTERVAL).await;
@@ -82,6 +87,7 @@ impl Comparison {
         let round = Round {
             monotonic_ms,
             wall_offset_ms: signed((clock.wall_clock_ms)()) - monotonic_ms,
+            recorded_ms: signed(clock.recorded.get_ms()),
             peers: &peers,
             members,
             is_final: has_all || has_waited,
@@ -121,6 +127,7 @@ async fn read_peer(cluster: &Cluster, peer: NodeId) -> Option<PeerReading> {
         is_settled: report.is_settled,
         // Counted from the request, so that passing a confirmation on never makes it newer.
         confirmed_at_ms: (report.confirmed_ago_ms).map(|ago_ms| sent_ms - signed(ago_ms)),
+        recorded_ms: signed(report.recorded_ms),
     })
 }
 
@@ -158,6 +165,7 @@ mod tests {
         let round = Round {
             monotonic_ms,
             wall_offset_ms: signed(WALL_MS.get()) - monotonic_ms,
+            recorded_ms: 0,
             peers: &[],
             members: Some(members),
             is_final: false,

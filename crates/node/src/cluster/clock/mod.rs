@@ -15,9 +15,11 @@
 
 mod agreement;
 pub(crate) mod comparison;
+mod recorded;
 
 use agreement::{Estimate, TOLERANCE_MS};
 use parking_lot::RwLock;
+use recorded::RecordedTime;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -34,6 +36,7 @@ pub(crate) struct ClusterClock {
     /// False if the node behaves like a release that trusts its wall clock.
     is_compared: bool,
     estimate: RwLock<Estimate>,
+    pub(crate) recorded: RecordedTime,
     settled: watch::Sender<bool>,
     wakeup: Notify,
 }
@@ -63,6 +66,9 @@ pub(crate) struct ClockReport {
     is_settled: bool,
     /// The time since a majority last agreed with `cluster_ms`, if one ever has.
     confirmed_ago_ms: Option<u64>,
+    /// The last agreed time that the node has recorded, or 0.
+    #[serde(default)]
+    recorded_ms: u64,
 }
 
 impl ClusterClock {
@@ -73,6 +79,7 @@ impl ClusterClock {
             origin: Instant::now(),
             is_compared,
             estimate: RwLock::new(Estimate::at_start(signed(wall_clock_ms()))),
+            recorded: RecordedTime::default(),
             settled: watch::Sender::new(!is_compared),
             wakeup: Notify::new(),
         }
@@ -118,6 +125,7 @@ impl ClusterClock {
             cluster_ms,
             is_settled: estimate.is_settled,
             confirmed_ago_ms: estimate.confirmed_at_ms.map(ago_ms),
+            recorded_ms: self.recorded.get_ms(),
         }
     }
 
