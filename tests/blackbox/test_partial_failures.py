@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from incidents import TIMEOUT, await_finding, connect, findings, warrenctl
+from incidents import TIMEOUT, await_finding, connect, disk_alarm, findings, warrenctl
 from own import OwnCluster, own_cluster
 from targets import ApiError, eventually
 
@@ -127,6 +127,18 @@ def test_node_with_hung_disk_hands_over_reports_itself_and_returns(cluster: OwnC
             cluster.api(other).get("health", "checks", "node-is-quorum-critical")
     await_preferred_leaders(cluster)
     assert_serves(cluster, hung)
+
+
+def test_node_with_hung_log_closes_its_connections_and_blocks_no_publishers(cluster: OwnCluster) -> None:
+    consumer = connect(cluster, "consumer", 2)
+    consumer.channel().consume(QUEUES[0])
+    with disk_alarm(cluster):
+        with disk_fault(cluster, "hang-log", 2):
+            assert "disk is not responding" in consumer.expect_close(320, timeout=FAILOVER).text
+            assert_serves(cluster, 1)
+        await_preferred_leaders(cluster)
+        eventually(lambda: cluster.nodes[0].log.count("disk alarm raised on another node") == 2, TIMEOUT, "the alarm applies again")
+    assert_serves(cluster, 2)
 
 
 def test_slow_or_stalled_disks_on_all_nodes_are_reported_and_cause_no_election(cluster: OwnCluster) -> None:

@@ -8,7 +8,8 @@
 //!   so only if the other voters form a majority on working disks. Otherwise nothing would improve.
 //! - A replica with a hung disk does not stand for election, receives no leadership, and is
 //!   reported as not responding.
-//! - A replica whose log hangs refuses requests that need a write, which would only pile up.
+//! - A replica whose log hangs refuses requests that need a write, which would only pile up. If
+//!   only the state store hangs, a shard's replica refuses entries unless its majority needs it.
 //!
 //! Such a replica still acknowledges heartbeats, so a leader keeps its lease when all disks stall.
 //! Nothing here affects safety. While the local disk works, each check costs one atomic load.
@@ -86,7 +87,9 @@ impl NodeHealth {
         self.is_log_hung.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn is_peer_disk_hung(&self, peer: NodeId) -> bool {
+    /// Whether a linked peer reports that its disk hangs.
+    #[must_use]
+    pub fn is_peer_disk_hung(&self, peer: NodeId) -> bool {
         self.peer_disks.read().get(&peer) == Some(&DiskState::Hung)
     }
 

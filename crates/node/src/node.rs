@@ -14,6 +14,7 @@ pub(crate) mod lost_shards;
 mod readiness;
 mod start;
 mod wiring;
+mod withdrawal;
 
 use crate::admin::Admin;
 use crate::admin::certificates::{Certificate, CertificateUse};

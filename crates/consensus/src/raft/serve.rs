@@ -63,7 +63,11 @@ pub(crate) fn reply_if_log_hangs(
     {
         return Some(Reply::Appended);
     }
-    Some(Reply::Failed("the disk is not responding".into()))
+    Some(hung_disk_reply())
+}
+
+pub(crate) fn hung_disk_reply() -> Reply {
+    Reply::Failed("the disk is not responding".into())
 }
 
 pub(crate) fn append_request(

@@ -50,6 +50,16 @@ impl ShardGroup {
         self.config.health.is_peer_disk_hung(node)
     }
 
+    /// Whether this node's disk hangs, and the linked voters form a majority on working disks.
+    pub(super) fn should_withdraw(&self) -> bool {
+        let health = &self.config.health;
+        health.is_disk_hung()
+            && self.with_metrics(|metrics| {
+                let sets = metrics.membership_config.membership().get_joint_config();
+                health.should_withdraw(sets, |node| node != self.me())
+            })
+    }
+
     /// Called once per heartbeat interval. Transfers leadership if this node's disk hangs and the
     /// other voters can do without it. The followers commit entries, but the next checkpoint would
     /// keep this leader from applying them.

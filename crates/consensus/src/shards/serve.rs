@@ -74,6 +74,10 @@ impl ShardGroup {
         {
             return reply_to.send(&reply);
         }
+        // The log cannot be reclaimed while the state store hangs, so entries would fill the disk.
+        if !bulk.is_empty() && self.should_withdraw() {
+            return reply_to.send(&serve::hung_disk_reply());
+        }
         let spawn = |rest| drop(self.spawn(rest));
         let (raft, acker) = (self.raft.clone(), Arc::clone(&self.heartbeat_acker));
         match request {

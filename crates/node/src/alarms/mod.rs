@@ -2,7 +2,8 @@
 //!
 //! A node detects its own alarms ([`watermarks`], [`disk`]) and reports them to its sessions, to
 //! all linked peers, and to each peer that links later. A peer's report is valid only while its
-//! link is up.
+//! link is up. A node that has withdrawn because its disk hangs reports no alarm: it receives no
+//! more messages, and could not clear the alarm until the disk returns.
 //!
 //! Cost: checking for an alarm is one atomic load.
 
@@ -89,6 +90,7 @@ pub struct Alarms {
     messenger: Arc<Messenger>,
     storage: Arc<dyn Storage>,
     raised: AlarmState,
+    is_withdrawn: AtomicBool,
     stream_space: stream_space::StreamSpace,
     pub(crate) watermarks: Watermarks,
 }
@@ -108,6 +110,7 @@ impl Alarms {
         Self {
             watermarks: Watermarks::new(cluster.settings()),
             raised: AlarmState::default(),
+            is_withdrawn: AtomicBool::new(false),
             stream_space: Default::default(),
             cluster,
             messenger,
@@ -147,9 +150,31 @@ impl Alarms {
             change(&mut state.own);
             self.emit_events(before, state.own);
         });
-        let to_all = |low: &LowResources| self.cluster.send_to_linked(&alarm_message(*low));
-        self.raised.broadcaster.update(|| self.low(), to_all);
+        self.broadcast_alarms();
         self.block_or_unblock(changed);
+    }
+
+    /// Records whether this node has withdrawn from the cluster, and updates its peers.
+    pub(crate) fn set_withdrawn(&self, is_withdrawn: bool) {
+        self.is_withdrawn.store(is_withdrawn, Ordering::Relaxed);
+        self.broadcast_alarms();
+        self.broadcast_stream_space();
+    }
+
+    fn is_withdrawn(&self) -> bool {
+        self.is_withdrawn.load(Ordering::Relaxed)
+    }
+
+    fn broadcast_alarms(&self) {
+        let reported = || {
+            if self.is_withdrawn() {
+                LowResources::default()
+            } else {
+                self.low()
+            }
+        };
+        let to_all = |low: &LowResources| self.cluster.send_to_linked(&alarm_message(*low));
+        self.raised.broadcaster.update(reported, to_all);
     }
 
     fn emit_events(&self, before: LowResources, after: LowResources) {

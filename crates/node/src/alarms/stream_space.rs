@@ -38,28 +38,36 @@ impl Alarms {
         let margin = self.stream_margin();
         let for_streams = headroom.and_then(|bytes| bytes.checked_sub(margin));
         let is_short = for_streams.is_none() && self.cluster.level() >= FeatureLevel::STREAMS;
-        self.stream_space.broadcaster.update(
-            || is_short,
-            |&is_short| {
-                if is_short {
-                    tracing::warn!(margin_bytes = margin, "refusing publishes to streams: free disk space is close to limits.disk_free_bytes_min; free up disk space, or shorten the streams' retention");
-                } else {
-                    tracing::info!("streams have enough disk space again");
-                }
-                self.set_stream_space(self.cluster.id(), is_short);
-                self.cluster.send_to_linked(&NodeMessage::StreamSpace { is_short });
-            },
-        );
+        if self.set_stream_space(self.cluster.id(), is_short) {
+            if is_short {
+                tracing::warn!(
+                    margin_bytes = margin,
+                    "refusing publishes to streams: free disk space is close to limits.disk_free_bytes_min; free up disk space, or shorten the streams' retention"
+                );
+            } else {
+                tracing::info!("streams have enough disk space again");
+            }
+            self.broadcast_stream_space();
+        }
         for_streams.or(headroom)
     }
 
-    /// Records whether a node is short of space. A node whose link is lost is not.
-    pub(crate) fn set_stream_space(&self, node: NodeId, is_short: bool) {
+    pub(super) fn broadcast_stream_space(&self) {
+        let is_short = || self.stream_space.short.read().contains(&self.cluster.id());
+        self.stream_space.broadcaster.update(
+            || is_short() && !self.is_withdrawn(),
+            |&is_short| (self.cluster).send_to_linked(&NodeMessage::StreamSpace { is_short }),
+        );
+    }
+
+    /// Records whether a node is short of space, and returns whether that has changed. A node whose
+    /// link is lost is not short.
+    pub(crate) fn set_stream_space(&self, node: NodeId, is_short: bool) -> bool {
         let mut short = self.stream_space.short.write();
         if is_short {
-            short.insert(node);
+            short.insert(node)
         } else {
-            short.remove(&node);
+            short.remove(&node)
         }
     }
 

@@ -16,6 +16,9 @@ use warren_transport::TrafficClass;
 /// Close reason for connections that belong to an ended incarnation.
 pub(crate) const CUT_OFF_REASON: &str = "the node was cut off from the cluster; reconnect";
 
+/// Close reason for connections to a node that has withdrawn.
+const WITHDRAWN_REASON: &str = "the node's disk is not responding; reconnect to another node";
+
 /// Close reason for connections that used a shard before its recovery.
 pub(crate) const RECOVERED_REASON: &str =
     "a queue that this connection used was recovered from a single replica; reconnect";
@@ -42,6 +45,7 @@ pub(crate) struct Messenger {
     last_session: AtomicU64,
     /// Set while the node starts a new incarnation after being marked down.
     pub(crate) resetting: AtomicBool,
+    is_withdrawn: AtomicBool,
 }
 
 impl Messenger {
@@ -52,6 +56,7 @@ impl Messenger {
             sessions: RwLock::default(),
             last_session: AtomicU64::new(0),
             resetting: AtomicBool::new(false),
+            is_withdrawn: AtomicBool::new(false),
         }
     }
 
@@ -125,12 +130,22 @@ impl Messenger {
         }
     }
 
+    /// Closes all sessions, including new ones, while this node has withdrawn from the cluster.
+    pub(crate) fn set_withdrawn(&self, is_withdrawn: bool) {
+        self.is_withdrawn.store(is_withdrawn, Ordering::Release);
+        if is_withdrawn {
+            self.broadcast_to_sessions(|| InboxMessage::Close(WITHDRAWN_REASON.into()));
+        }
+    }
+
     pub(crate) fn register_session(&self, inbox: mpsc::UnboundedSender<InboxMessage>) -> SessionId {
         let number = self.last_session.fetch_add(1, Ordering::Relaxed) + 1;
         self.sessions.write().insert(number, inbox.clone());
         if self.cluster.local.is_stopping() {
             // The inbox is new, so this is the first message that the session receives.
             let _ = inbox.send(InboxMessage::Close("the node is shutting down".into()));
+        } else if self.is_withdrawn.load(Ordering::Acquire) {
+            let _ = inbox.send(InboxMessage::Close(WITHDRAWN_REASON.into()));
         } else if self.resetting.load(Ordering::Acquire) {
             // The session belongs to the ended incarnation and would never get a response.
             let _ = inbox.send(InboxMessage::Close(CUT_OFF_REASON.into()));

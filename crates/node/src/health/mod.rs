@@ -208,8 +208,7 @@ impl Health {
         if node == self.cluster.id() {
             return self.disk.state() == DiskState::Hung;
         }
-        let peers = self.peers.lock();
-        (peers.get(&node)).is_some_and(|peer| peer.disk == DiskState::Hung)
+        self.shared.is_peer_disk_hung(node)
     }
 
     /// Records a peer's report, or forgets it when the link is lost.

@@ -3,6 +3,7 @@
 
 use super::first_start::{first_user_commands, first_vhost_commands, load_identity};
 use super::wiring::NodeCallbacks;
+use super::withdrawal::follow_withdrawal;
 use super::{Node, NodeError};
 use crate::admin::Admin;
 use crate::admin::history::History;
@@ -209,6 +210,7 @@ impl Node {
             runtime.spawn(Placer::run(node.placement.clone()));
             // On the calling runtime, because a hung disk may block the threads of the others.
             tokio::spawn(Health::run(Arc::downgrade(&node.health)));
+            tokio::spawn(follow_withdrawal(Arc::downgrade(&node)));
         }
         runtime.spawn(log_quorum_changes(node.placement.clone()));
         runtime.spawn(watch_round_trips(Arc::downgrade(&node.cluster)));

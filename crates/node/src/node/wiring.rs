@@ -386,7 +386,9 @@ impl Node {
             NodeMessage::ReplicaRemoved { shard, last_log } => {
                 self.placement.inbox.record_removal(shard, last_log)
             }
-            NodeMessage::StreamSpace { is_short } => self.alarms.set_stream_space(from, is_short),
+            NodeMessage::StreamSpace { is_short } => {
+                self.alarms.set_stream_space(from, is_short);
+            }
             NodeMessage::Condition(condition) => {
                 self.health.set_peer_condition(from, Some(*condition))
             }

@@ -108,6 +108,22 @@ async fn idle_follower_with_hung_disk_is_reported_as_not_responding() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn follower_with_hung_state_store_takes_entries_only_when_needed() {
+    let world = reporting_cluster(&[1, 2, 3]).await;
+    world.converged(&[1, 2, 3]).await;
+    let (leader, _) = world.leader().await;
+    let (hung, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    health(&world, hung).set_hung(false, true);
+    world.propose("during").await;
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(world.seen(hung).entries.len(), 1);
+
+    health(&world, hung).set_peer_disk(NodeId(other), None);
+    let entries = world.converged(&[1, 2, 3]).await;
+    assert_eq!(texts(&entries), ["before", "during"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn leader_stays_without_a_majority_on_working_disks() {
     for (nodes, hung_followers) in [(1, 0), (2, 0), (3, 1), (3, 2), (5, 2)] {
         let nodes: Vec<u64> = (1..=nodes).collect();
