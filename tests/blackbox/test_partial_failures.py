@@ -170,6 +170,8 @@ def test_leaders_avoid_a_broken_link_and_return(tmp_path: Path) -> None:
                 assert_serves(cluster, node)
                 summary = await_finding(cluster, "link-missing", node)["summary"]
                 assert "far" in summary and name in summary
+            with pytest.raises(ApiError, match="would lose"):
+                cluster.api(third).get("health", "checks", "node-is-quorum-critical")
             with connect(cluster, "rpc-client", 3) as connection:
                 connection.channel().queue_declare("replies", exclusive=True)
                 eventually(lambda: not cluster.nodes[near - 1].healthy(), FAILOVER, "a queue that cannot move is out of reach")

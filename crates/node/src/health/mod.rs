@@ -183,6 +183,15 @@ impl Health {
         peers.get(&peer).is_some_and(|peer| peer.has_broken_link)
     }
 
+    /// Whether `from`, which may be this node, reports that its link to `to` is broken.
+    pub(crate) fn is_link_broken(&self, from: NodeId, to: NodeId) -> bool {
+        if from == self.cluster.id() {
+            return self.findings.lock().broken.contains(&to);
+        }
+        let lacks_link = |peer: &NodeCondition| peer.has_broken_link && !peer.linked.contains(&to);
+        from != to && self.peers.lock().get(&from).is_some_and(lacks_link)
+    }
+
     /// Whether a node, which may be this one, is reachable and not known to have a hung disk.
     pub(crate) fn is_usable(&self, node: NodeId) -> bool {
         let is_reachable = node == self.cluster.id() || self.cluster.linked_peers().contains(&node);

@@ -28,6 +28,8 @@ pub struct ShardHealth {
     pub loss: Result<Remains, NotLost>,
     /// If an older release leads the shard, the nodes without which it would keep a quorum.
     dispensable: Option<BTreeSet<NodeId>>,
+    /// The pairs of replicas that cannot reach each other, in both orders.
+    broken_links: BTreeSet<(NodeId, NodeId)>,
 }
 
 /// Whether a shard serves its queues.
@@ -215,7 +217,17 @@ impl ShardHealth {
             replicas,
             loss,
             dispensable,
+            broken_links: BTreeSet::new(),
         }
+    }
+
+    /// Records which replicas cannot reach each other.
+    pub(super) fn with_broken_links(mut self, is_broken: impl Fn(NodeId, NodeId) -> bool) -> Self {
+        let nodes = || self.replicas.iter().map(|replica| replica.node);
+        let pairs = nodes().flat_map(|from| nodes().map(move |to| (from, to)));
+        let broken = pairs.filter(|&(from, to)| is_broken(from, to) || is_broken(to, from));
+        self.broken_links = broken.collect();
+        self
     }
 
     /// Returns the state of a node's replica, if the node holds one or should.
@@ -230,13 +242,17 @@ impl ShardHealth {
         voters.filter(|voter| voter.state.is_working()).count()
     }
 
-    /// Returns whether the shard is available, and has an up-to-date majority without `gone`.
+    /// Returns whether the shard is available, and has a connected, up-to-date majority without `gone`.
     pub fn has_quorum_without(&self, gone: NodeId) -> bool {
         if let Some(dispensable) = &self.dispensable {
             return dispensable.contains(&gone);
         }
         let counts = |node| node != gone && self.replica(node) == Some(ReplicaState::Current);
-        self.state.is_available() && has_majority(&self.voter_sets, counts)
+        let could_lead = |leader| {
+            let follows = |node| counts(node) && !self.broken_links.contains(&(leader, node));
+            counts(leader) && has_majority(&self.voter_sets, follows)
+        };
+        self.state.is_available() && self.voter_sets.iter().flatten().copied().any(could_lead)
     }
 
     /// Returns whether the shard may have no quorum if `node`, which is down, never returns. Without

@@ -105,6 +105,9 @@ impl PlacementView {
         ShardSurvey {
             shards: (records.into_iter())
                 .map(|record| ShardHealth::new(&record, &evidence))
+                .map(|shard| {
+                    shard.with_broken_links(|from, to| self.health.is_link_broken(from, to))
+                })
                 .collect(),
             routing: routing.map(|(node, _)| *node).collect(),
             is_complete,
