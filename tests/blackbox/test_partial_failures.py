@@ -136,6 +136,9 @@ def test_node_with_hung_log_closes_its_connections_and_blocks_no_publishers(clus
         with disk_fault(cluster, "hang-log", 2):
             assert "disk is not responding" in consumer.expect_close(320, timeout=FAILOVER).text
             assert_serves(cluster, 1)
+            # The node no longer learns of deleted users.
+            with pytest.raises(ApiError, match="may be stale"):
+                cluster.api(2).put("nodes", "node1", "watermarks", body={"memory": {"bytes": 0}})
         await_preferred_leaders(cluster)
         eventually(lambda: cluster.nodes[0].log.count("disk alarm raised on another node") == 2, TIMEOUT, "the alarm applies again")
     assert_serves(cluster, 2)

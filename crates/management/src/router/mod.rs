@@ -121,7 +121,8 @@ async fn other_method(request: Request) -> Response {
 
 /// The consistency that a route requires of the routing table.
 enum ReadConsistency {
-    /// The route responds in any state of the node.
+    /// The route responds in any state of the node, but changes nothing while the node is behind its
+    /// peers.
     Local,
     /// The table must include every change that any node has acknowledged.
     Linearizable,
@@ -139,7 +140,9 @@ fn with_middleware(
         .route_layer(from_fn_with_state(node.clone(), samples::add_samples))
         .route_layer(from_fn_with_state(node.clone(), authorize::authorize_vhost));
     let routes = match consistency {
-        ReadConsistency::Local => routes,
+        ReadConsistency::Local => {
+            routes.route_layer(from_fn_with_state(node.clone(), refuse_stale_changes))
+        }
         ReadConsistency::Linearizable => {
             routes.route_layer(from_fn_with_state(node.clone(), read_barrier))
         }
@@ -635,6 +638,23 @@ fn topology_routes() -> Router<Arc<Node>> {
             "/api/bindings/{vhost}/e/{source}/{kind}/{destination}/{properties_key}",
             get(bindings::get).merge(delete(bindings::delete)),
         )
+}
+
+/// Middleware that refuses changes while the cluster runs without this node. Its users may be stale,
+/// and a deleted administrator could otherwise block or disconnect the clients of other nodes.
+async fn refuse_stale_changes(
+    State(node): State<Arc<Node>>,
+    path: MatchedPath,
+    request: Request,
+    next: Next,
+) -> Response {
+    let is_change = [Method::PUT, Method::DELETE].contains(request.method());
+    // Logging out affects only the caller.
+    if is_change && path.as_str() != "/api/session" && node.health().is_behind_peers() {
+        let reason = "this node's users and permissions may be stale, because the cluster is running without it; try another node";
+        return Error::unavailable(reason).into_response();
+    }
+    next.run(request).await
 }
 
 /// Middleware that waits until the routing table includes every change acknowledged so far, or

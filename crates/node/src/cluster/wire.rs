@@ -69,6 +69,8 @@ pub(crate) struct NodeCondition {
     pub(crate) led_shards: Vec<ShardId>,
     /// False if the sender is stopping, or if its data is corrupt or rolled back.
     pub(crate) accepts_leadership: bool,
+    /// Whether the sender holds a routing lease.
+    pub(crate) may_route: bool,
 }
 
 /// One node's connection and channel counts, for vhosts and users that have limits.

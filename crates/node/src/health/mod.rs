@@ -154,6 +154,13 @@ impl Health {
         }
     }
 
+    /// Whether a linked peer routes while this node does not. The cluster may then have made changes
+    /// that this node lacks.
+    pub fn is_behind_peers(&self) -> bool {
+        !self.cluster.metadata().may_route()
+            && self.peers.lock().values().any(|peer| peer.may_route)
+    }
+
     /// Describes the disk's failure if it hangs.
     pub(crate) fn disk_failure(&self) -> Option<String> {
         let hung_s = self.disk.report().hung_s?;
@@ -365,6 +372,7 @@ impl Health {
             accepts_leadership: !self.cluster.local.is_stopping()
                 && self.storage.corruption().is_none()
                 && self.cluster.metadata().rollback_status() == RollbackStatus::Participating,
+            may_route: self.cluster.metadata().may_route(),
         };
         self.broadcaster.update(
             || condition,
