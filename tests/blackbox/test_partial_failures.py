@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import os
 import signal
 import subprocess
@@ -67,6 +68,22 @@ def disk_fault(cluster: OwnCluster, fault: str, *nodes: int) -> Iterator[None]:
     finally:
         for file in files:
             file.unlink()
+
+
+@contextlib.contextmanager
+def stalled_shard_threads(cluster: OwnCluster, node: int) -> Iterator[None]:
+    """Stops a node's shard threads with ptrace, while its other threads keep running."""
+    seize, interrupt, detach, any_thread, ptrace = 0x4206, 0x4207, 17, 0x40000000, ctypes.CDLL(None).ptrace
+    tasks = Path(f"/proc/{cluster.pid(node)}/task").iterdir()
+    threads = [int(task.name) for task in tasks if (task / "comm").read_text().startswith("warren-shard")]
+    with contextlib.ExitStack() as stopped:
+        for thread in threads:
+            if ptrace(seize, thread, None, None) != 0:
+                pytest.skip("ptrace is not permitted")
+            stopped.callback(ptrace, detach, thread, None, None)
+            assert ptrace(interrupt, thread, None, None) == 0
+            os.waitpid(thread, any_thread)
+        yield
 
 
 def prepare(cluster: OwnCluster) -> None:
@@ -154,6 +171,18 @@ def test_slow_or_stalled_disks_on_all_nodes_are_reported_and_cause_no_election(c
         connection.channel().queue_declare("after-the-stall")
     assert_serves(cluster, 1)
     assert elections(cluster) == before
+
+
+def test_node_with_stalled_shard_threads_loses_its_shards_reports_itself_and_returns(cluster: OwnCluster) -> None:
+    with stalled_shard_threads(cluster, 2):
+        eventually(lambda: "a shard thread is not responding" in cluster.nodes[1].log, FAILOVER, "the node logs the stall")
+        eventually(lambda: not {"node2", None} & set(leaders(cluster, 1)), FAILOVER, "the shards have moved")
+        assert_serves(cluster, 1)
+        with pytest.raises(ApiError, match="a shard thread has not responded"):
+            cluster.api(2).get("health")
+        assert await_finding(cluster, "node-not-serving")["node"] == "node2"
+    await_preferred_leaders(cluster)
+    assert_serves(cluster, 2)
 
 
 def test_leaders_avoid_a_broken_link_and_return(tmp_path: Path) -> None:

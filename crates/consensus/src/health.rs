@@ -15,7 +15,7 @@
 //! Nothing here affects safety. While the local disk works, each check costs one atomic load.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -41,6 +41,8 @@ pub struct NodeHealth {
     is_disk_hung: AtomicBool,
     is_log_hung: AtomicBool,
     is_hang_lasting: AtomicBool,
+    /// One bit for each shard thread.
+    stalled_threads: AtomicU64,
     /// The last report of each linked peer.
     peer_disks: RwLock<BTreeMap<NodeId, DiskState>>,
     indirect_peers: RwLock<BTreeSet<NodeId>>,
@@ -57,6 +59,30 @@ impl NodeHealth {
     /// Records whether the local disk has hung for so long that even a suspect one is better.
     pub fn set_hang_is_lasting(&self, is_lasting: bool) {
         self.is_hang_lasting.store(is_lasting, Ordering::Relaxed);
+    }
+
+    /// Records whether the shard thread with this index has stalled for long, and returns the
+    /// previous value. Its shards neither send nor answer requests meanwhile, as if the node were down.
+    pub fn set_thread_stalled(&self, thread: usize, is_stalled: bool) -> bool {
+        let bit = 1 << thread;
+        let before = if is_stalled {
+            self.stalled_threads.fetch_or(bit, Ordering::Relaxed)
+        } else {
+            self.stalled_threads.fetch_and(!bit, Ordering::Relaxed)
+        };
+        before & bit != 0
+    }
+
+    /// Whether the shard thread with this index has stalled for long.
+    #[must_use]
+    pub fn is_thread_stalled(&self, thread: usize) -> bool {
+        self.stalled_threads.load(Ordering::Relaxed) & (1 << thread) != 0
+    }
+
+    /// Whether any shard thread has stalled for long.
+    #[must_use]
+    pub fn has_stalled_thread(&self) -> bool {
+        self.stalled_threads.load(Ordering::Relaxed) != 0
     }
 
     /// Records a peer's report of its disk, or that there is none.

@@ -18,7 +18,7 @@ use openraft::ServerState;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use tokio::time::{Instant, MissedTickBehavior};
 use warren_model::{FeatureLevel, NodeId, ShardId};
-use warren_transport::{Frame, TrafficClass};
+use warren_transport::{Frame, ShardThreads, TrafficClass};
 
 use super::config::ShardsConfig;
 use super::group::{Metrics, ShardGroup};
@@ -107,7 +107,7 @@ impl ShardGroup {
     /// A leader adds a heartbeat for each replica to `batches`; a follower runs its election timer
     /// only while the leader is unresponsive.
     fn heartbeat_tick(self: &Arc<Self>, wire: &dyn Wire, batches: &mut Batches) {
-        if self.ended.load(Ordering::Acquire) {
+        if self.ended.load(Ordering::Acquire) || self.is_thread_stalled() {
             return;
         }
         self.resign_if_too_slow(wire);
@@ -122,6 +122,14 @@ impl ShardGroup {
         if needs_raft == Some(true) {
             self.send_raft_heartbeat();
         }
+    }
+
+    /// Whether this group's thread has stalled for so long that other replicas should take over.
+    pub(super) fn is_thread_stalled(&self) -> bool {
+        self.config.threads.as_ref().is_some_and(|threads| {
+            let thread = ShardThreads::index_of(self.shard, threads.runtimes().len());
+            self.config.health.is_thread_stalled(thread)
+        })
     }
 
     /// Makes openraft send a heartbeat to the followers that are not settled. Never waits: the
@@ -184,6 +192,7 @@ impl ShardGroup {
         };
         let bound = self.generations.enforced_bound(log::group_of(self.shard));
         if self.ended.load(Ordering::Acquire)
+            || self.is_thread_stalled()
             || bound.is_some()
             || !self.heartbeat_acker.try_ack_heartbeat(leader, matched)
         {

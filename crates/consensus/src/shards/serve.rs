@@ -60,6 +60,11 @@ impl ShardGroup {
                 self.shard.0
             )));
         }
+        if self.is_thread_stalled() {
+            return reply_to.send(&Reply::Failed(
+                "the shard's thread is not responding".into(),
+            ));
+        }
         if let Some(refusal) = self.refuse_other_epoch(&request) {
             return reply_to.send(&refusal);
         }

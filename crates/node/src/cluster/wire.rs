@@ -67,7 +67,7 @@ pub(crate) struct NodeCondition {
     /// Whether the sender lacks a link to a member that its peers reach.
     pub(crate) has_broken_link: bool,
     pub(crate) led_shards: Vec<ShardId>,
-    /// False if the sender is stopping, or if its data is corrupt or rolled back.
+    /// False if the sender is stopping or has a stalled thread, or if its data is corrupt or rolled back.
     pub(crate) accepts_leadership: bool,
     /// Whether the sender holds a routing lease.
     pub(crate) may_route: bool,

@@ -1,5 +1,5 @@
 //! Detects partial failures, which leave a node running and in contact with a majority: a disk that
-//! hangs, and a broken link between two nodes.
+//! hangs, a broken link between two nodes, and a shard thread that has stalled ([`threads`]).
 //!
 //! [`Health`] samples the disk ([`disk`]) and the links ([`links`]) on a timer, and sends the result
 //! to all peers when it changes. The Raft groups act on hung disks through [`NodeHealth`]. This
@@ -15,6 +15,7 @@
 pub(crate) mod disk;
 mod hold_down;
 mod links;
+mod threads;
 mod timed_storage;
 
 use crate::cluster::Cluster;
@@ -28,12 +29,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use threads::ThreadMonitor;
 use timed_storage::TimedStorage;
 use tokio::time::Instant;
 use warren_consensus::{DiskState, NodeHealth, RollbackStatus};
 use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, NodeId, ShardId, mutant};
 use warren_storage::Storage;
+use warren_transport::ShardThreads;
 
 const TICK: Duration = Duration::from_millis(250);
 /// Minimum interval between two transfers of the metadata leadership.
@@ -169,6 +172,12 @@ impl Health {
         ))
     }
 
+    /// Describes the stall of a shard thread, if there is one.
+    pub(crate) fn thread_failure(&self) -> Option<String> {
+        let reason = "a shard thread has not responded for 10 s or more";
+        self.shared.has_stalled_thread().then(|| reason.into())
+    }
+
     /// Describes the queues that this node cannot reach because of a broken link, if there are any.
     pub(crate) fn link_failure(&self) -> Option<String> {
         self.findings.lock().unreachable_queues.clone()
@@ -179,9 +188,11 @@ impl Health {
         self.findings.lock().successors.clone()
     }
 
-    /// Whether the disk and the links have worked for long enough that this node may ask for shards.
+    /// Whether the disk, the threads and the links work well enough for this node to ask for shards.
     pub(crate) fn may_request_leadership(&self) -> bool {
-        !self.disk.is_held_down() && !self.findings.lock().is_held_down
+        !self.disk.is_held_down()
+            && !self.shared.has_stalled_thread()
+            && !self.findings.lock().is_held_down
     }
 
     /// Whether a peer reports a broken link, so that it would hand any leadership on.
@@ -247,7 +258,8 @@ impl Health {
     }
 
     /// Examines the node until it is dropped. Must run on a thread that never waits for the disk.
-    pub(crate) async fn run(health: Weak<Self>) {
+    pub(crate) async fn run(health: Weak<Self>, threads: ShardThreads) {
+        let mut threads = ThreadMonitor::new(threads);
         let mut examiner = Examiner {
             links: LinkMonitor::default(),
             hold_down: HoldDown::default(),
@@ -264,6 +276,7 @@ impl Health {
             if !mutant!(HungDiskIgnored) {
                 health.disk.examine(now, &health.shared);
             }
+            threads.examine(&health.shared);
             if !mutant!(BrokenLinkIgnored) {
                 health.examine_links(&mut examiner, now);
             }
@@ -370,6 +383,7 @@ impl Health {
             has_broken_link: !self.findings.lock().broken.is_empty(),
             led_shards: self.led_shards(),
             accepts_leadership: !self.cluster.local.is_stopping()
+                && !self.shared.has_stalled_thread()
                 && self.storage.corruption().is_none()
                 && self.cluster.metadata().rollback_status() == RollbackStatus::Participating,
             may_route: self.cluster.metadata().may_route(),

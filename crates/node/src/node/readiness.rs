@@ -28,6 +28,7 @@ impl Node {
         } else if let Some(failure) = self
             .health
             .disk_failure()
+            .or_else(|| self.health.thread_failure())
             .or_else(|| self.network_failure())
         {
             Some(failure)
@@ -57,7 +58,9 @@ impl Node {
             )
         } else if status.cluster.is_none() {
             "this node has not bootstrapped or joined a cluster yet"
-        } else if let Some(failure) = self.health.link_failure() {
+        } else if let Some(failure) =
+            (self.health.thread_failure()).or_else(|| self.health.link_failure())
+        {
             return failure;
         } else if status.leader.is_none() || rollback_status == RollbackStatus::Pending {
             "the metadata group has no known leader: a majority of the nodes is unreachable"

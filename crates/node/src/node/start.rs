@@ -198,7 +198,7 @@ impl Node {
             config.peers.clone(),
         )
         .with_round_trip_max(round_trip_max);
-        links.threads = Some(threads);
+        links.threads = Some(threads.clone());
         links.first_thread_port = config.settings.first_thread_port;
         links.rng_seed = quic_seed;
         let transport = Transport::start(links, network, wiring).await?;
@@ -209,7 +209,7 @@ impl Node {
         if !is_fenced {
             runtime.spawn(Placer::run(node.placement.clone()));
             // On the calling runtime, because a hung disk may block the threads of the others.
-            tokio::spawn(Health::run(Arc::downgrade(&node.health)));
+            tokio::spawn(Health::run(Arc::downgrade(&node.health), threads));
             tokio::spawn(follow_withdrawal(Arc::downgrade(&node)));
         }
         runtime.spawn(log_quorum_changes(node.placement.clone()));

@@ -140,7 +140,7 @@ fn check_serving(
     } else if !report.is_serving && cluster.has_quorum {
         let reason = match member.id == node.id() {
             true => node.not_serving_reason(),
-            false => "it is starting, stopping or cut off from a leader".to_owned(),
+            false => "it is starting, stopping, stalled or cut off from a leader".to_owned(),
         };
         let summary = format!("{name} is running but not serving clients: {reason}.");
         let remedy =
