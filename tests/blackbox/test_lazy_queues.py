@@ -24,10 +24,14 @@ def test_the_messages_take_no_memory(nodes, exclusive):
     def memory(queue):
         listed = nodes.api(3).get("queues", nodes.vhost, queue)
         assert (listed["messages"], listed["durable"]) == (20, False)
-        return {"bytes": listed["memory"]}
+        return listed["memory"]
 
-    taken = [eventually(lambda: memory(queue), 5, "it is counted")["bytes"] // size for queue in ("lazy", "eager")]
-    assert taken == [0, 20]
+    def only_eager_takes_memory():
+        assert [memory(queue) // size for queue in ("lazy", "eager")] == [0, 20]
+        return True
+
+    # The first listing reads the head message for its timestamp, and the queue keeps it for a second.
+    eventually(only_eager_takes_memory, 15, "only the eager queue holds messages in memory")
     assert [body[size:] for body in ch.bodies("lazy")] == bodies(1, 20)
 
 
