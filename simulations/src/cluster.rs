@@ -283,6 +283,12 @@ impl Cluster {
         self.inner.damage.borrow_mut()[node].lost_state = true;
     }
 
+    /// Removes a binding from the stored table of a stopped node.
+    pub(crate) fn lose_binding(&self, node: usize) {
+        crate::faults::lose_binding(&self.disk(node));
+        self.inner.damage.borrow_mut()[node].lost_state = true;
+    }
+
     /// Undoes the corruption on a node's disk. Returns whether the running process has read a
     /// corrupted entry.
     pub(crate) fn repair_log(&self, node: usize) -> bool {
@@ -369,6 +375,7 @@ impl Cluster {
         }
         oracle.record_disturbance(format_args!("{} quarantines its data", node_name(node)));
         oracle.node_faulted(node, oracle.now() + QUARANTINE_FAULT_DURATION);
+        oracle.set_table_damaged(node, false);
         let mut damage = self.inner.damage.borrow_mut();
         damage[node] = DiskDamage {
             rejoins: true,
@@ -555,6 +562,7 @@ impl Cluster {
             round_trip_max: options.round_trip_max(),
             ring: own.ring,
             snapshot_bytes_per_second: options.snapshot_bytes_per_second(),
+            append_entries_max: options.append_entries_max(),
             wall_clock_ms: crate::wall_clock::of_node(number),
             ..Settings::default()
         };

@@ -336,8 +336,12 @@ fn summary_line(report: &Report, took: Duration) -> String {
     } else {
         "ok"
     };
+    let performed = match report.performed.as_slice() {
+        [] => String::new(),
+        operations => format!("; performed {}", operations.join(" ")),
+    };
     format!(
-        "seed {}: {status}, {:.0} s in {:.1} s; {}; {} operations, {} deliveries ({} repeated), checks: {} drained, {} digests, {} declares, {} rings, {} exclusives, {} inspections",
+        "seed {}: {status}, {:.0} s in {:.1} s; {}{performed}; {} operations, {} deliveries ({} repeated), checks: {} drained, {} digests, {} declares, {} rings, {} exclusives, {} inspections",
         report.options.seed,
         report.simulated.as_secs_f64(),
         took.as_secs_f64(),

@@ -70,6 +70,8 @@ pub(crate) struct OracleState {
     /// Whether a random operator changes the cluster. Leaders then move for many reasons, and a shard
     /// may have too few replicas to survive one fault.
     pub(crate) has_operator: bool,
+    /// The operations that the random operator has performed.
+    pub(crate) performed: Vec<crate::random_operator::Operation>,
     pub(crate) availability: Availability,
     pub(crate) committed_entries: CommittedEntries,
     pub(crate) digests: Digests,
@@ -126,6 +128,9 @@ struct ObservedNode {
     /// The routing table's applied index at the last observation.
     index: Option<u64>,
     observations: u64,
+    /// Whether a fault has changed the routing table. It may then differ while the node does not
+    /// route.
+    is_table_damaged: bool,
 }
 
 impl Oracle {
@@ -140,6 +145,7 @@ impl Oracle {
             operations: 0,
             conditions: Conditions::default(),
             has_operator: false,
+            performed: Vec::new(),
             availability: Availability::default(),
             committed_entries: CommittedEntries::default(),
             digests: Digests::default(),
@@ -397,6 +403,7 @@ impl Oracle {
         *seen = ObservedNode {
             node: Some(node),
             starts: seen.starts,
+            is_table_damaged: seen.is_table_damaged,
             changed_at: now,
             faulted_until: seen.faulted_until,
             paused: seen.paused,
@@ -544,6 +551,11 @@ impl Oracle {
         self.state().moves.record_manual_move(now, shard.0, to);
     }
 
+    /// Records whether a node's routing table may be wrong because of a fault.
+    pub(crate) fn set_table_damaged(&self, node: usize, is_damaged: bool) {
+        self.state().nodes[node].is_table_damaged = is_damaged;
+    }
+
     /// Observes a node and checks its routing table. Must run on the node's host, because its lease
     /// is measured by that host's clock.
     pub(crate) fn observe_node(&self, number: usize, node: &Arc<Node>) {
@@ -571,8 +583,12 @@ impl Oracle {
                 state.last_disturbance = now;
             }
             seen.has_routed |= routes;
+            let compares = match seen.is_table_damaged {
+                true => routes && (moved || !seen.routes),
+                false => moved,
+            };
             (seen.routes, seen.epoch, seen.index) = (routes, table.epoch(), Some(table.index()));
-            if moved {
+            if compares {
                 verdicts.push((Digests::NAME, state.digests.observe(&name, &table)));
             }
             if moved || full_check {

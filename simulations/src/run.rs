@@ -62,6 +62,8 @@ pub struct Report {
     pub timeline: Timeline,
     /// Counts of operations and checks, which show whether the run did meaningful work.
     pub counts: RunCounts,
+    /// The names of the operations that the random operator performed, in order.
+    pub performed: Vec<String>,
 }
 
 /// Counts of the operations and checks in a run.
@@ -116,6 +118,9 @@ pub fn run(
         repeated_deliveries: state.holds.repeated_deliveries(),
         operations: 0,
     };
+    let performed = (state.performed.iter())
+        .map(|operation| format!("{operation:?}"))
+        .collect();
     drop(state);
     let counts = RunCounts {
         operations: oracle.operations(),
@@ -127,6 +132,7 @@ pub fn run(
         violation: oracle.violation(),
         timeline,
         counts,
+        performed,
     }
 }
 

@@ -139,6 +139,9 @@ pub struct Settings {
     pub stuck_consumer_after: Duration,
     /// Rate limit for all shard snapshots that this node sends; 0 means unlimited.
     pub snapshot_bytes_per_second: u64,
+    /// The most entries in one append to a shard. Simulations lower it, so that a short log takes
+    /// many appends to copy.
+    pub append_entries_max: u64,
     /// The round-trip time between nodes that heartbeats, elections and leases allow for.
     pub round_trip_max: RoundTripMax,
     /// The UDP port of the first shard thread, which the others follow. With 0, the system chooses.
@@ -249,6 +252,7 @@ impl Default for Settings {
             http_path_prefix: String::new(),
             stuck_consumer_after: Duration::from_secs(60),
             snapshot_bytes_per_second: 100 << 20,
+            append_entries_max: warren_consensus::ShardsConfig::APPEND_ENTRIES_MAX,
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,
             ring: RingConfig::default(),

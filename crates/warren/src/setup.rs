@@ -153,6 +153,7 @@ pub(crate) fn node_config(
             restore_replicas_after: Some(file.cluster.restore_replicas_after_s)
                 .filter(|seconds| *seconds > 0)
                 .map(|seconds| Duration::from_secs(seconds.into())),
+            append_entries_max: Settings::default().append_entries_max,
             logs: disk.map_or_else(ShardLogLimits::default, |bytes| {
                 ShardLogLimits::for_disk(bytes, file.cluster.shards)
             }),

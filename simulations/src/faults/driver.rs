@@ -176,7 +176,12 @@ impl FaultDriver {
             }
             FaultKind::LostState => {
                 self.crash(node, false, sim, cluster, oracle);
-                cluster.lose_state(node, &mut |below| self.rng.random_range(0..below));
+                if fault.parameter.is_multiple_of(3) {
+                    cluster.lose_binding(node);
+                    oracle.set_table_damaged(node, true);
+                } else {
+                    cluster.lose_state(node, &mut |below| self.rng.random_range(0..below));
+                }
             }
             FaultKind::Leave => {
                 self.crash(node, true, sim, cluster, oracle);

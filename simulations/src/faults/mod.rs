@@ -12,12 +12,14 @@
 
 mod conditions;
 mod driver;
+mod lost_binding;
 mod plans;
 mod split;
 mod triggers;
 
 pub(crate) use conditions::Conditions;
 pub(crate) use driver::FaultDriver;
+pub(crate) use lost_binding::lose_binding;
 pub(crate) use plans::{
     MIN_BACKUP_AGE, STOP_ALLOWANCE, plan, plan_catch_up, plan_frequent, plan_lasting, plan_one,
     plan_restores, plan_sequential, plan_upgrades,
@@ -114,7 +116,8 @@ pub enum FaultKind {
     ZoneLoss,
     /// A node's wall clock is hours ahead or behind.
     WrongClock,
-    /// A node is killed, and its state store loses some or all of its records.
+    /// A node is killed, and its state store loses some or all of its records. In one of three
+    /// cases it loses a binding in a way that only a comparison with its peers can detect.
     LostState,
 }
 

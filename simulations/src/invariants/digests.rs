@@ -1,5 +1,5 @@
 //! The `equal-digests` invariant: routing tables at the same applied index are equal on all nodes,
-//! across crashes and restarts.
+//! across crashes and restarts. A node whose table a fault has changed must not route with it.
 
 use std::collections::BTreeMap;
 use warren_routing::Table;

@@ -10,6 +10,7 @@ use crate::workloads::{ConsumeMode, Workload};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::time::Duration;
+use warren_consensus::ShardsConfig;
 use warren_model::FeatureLevel;
 use warren_node::ShardLogLimits;
 
@@ -76,6 +77,7 @@ pub struct Exploration {
     /// The highest feature level that the initial nodes support.
     pub(crate) level: FeatureLevel,
     pub(crate) snapshot_bytes_per_second: u64,
+    pub(crate) append_entries_max: u64,
     /// The operations from which the operator picks.
     pub(crate) operations: Vec<Operation>,
     /// The probability that the operator lets a change complete before it starts the next.
@@ -144,6 +146,8 @@ impl Options {
             patience: *pick(rng, &[0.3, 0.8, 1.0]),
             triggered_faults,
             has_half_open_connections,
+            // A new replica then passes slowly through each earlier membership.
+            append_entries_max: *pick(rng, &[4, 32, ShardsConfig::APPEND_ENTRIES_MAX]),
         });
         options
     }

@@ -131,6 +131,12 @@ impl Options {
         }
     }
 
+    /// Returns the most entries in one append to a shard.
+    pub(crate) fn append_entries_max(&self) -> u64 {
+        let default = Settings::default().append_entries_max;
+        (self.exploration.as_ref()).map_or(default, |run| run.append_entries_max)
+    }
+
     /// Returns the length at which a shovel's destination refuses messages, if it does.
     pub(crate) fn shovel_destination_length(&self) -> Option<i64> {
         FULL_DESTINATION_SEEDS.contains(&self.seed).then_some(150)

@@ -5,6 +5,7 @@ use crate::faults::{FaultKind, MIN_BACKUP_AGE, STOP_ALLOWANCE};
 use crate::options::{node_name, pick};
 use crate::roster::zone_name;
 use rand::Rng as _;
+use tokio::time::sleep;
 use warren_model::FeatureLevel;
 use warren_node::audit::Actor;
 
@@ -57,7 +58,13 @@ impl Operator {
         revive.await
     }
 
-    pub(super) async fn remove(&mut self, node: usize) -> Option<()> {
+    pub(super) async fn drain_and_revive(&mut self, node: usize) -> Option<()> {
+        self.drain_and_wait(node).await?;
+        sleep(self.pause(0..2000)).await;
+        self.revive(node).await
+    }
+
+    async fn drain_and_wait(&mut self, node: usize) -> Option<()> {
         self.drain(node).await?;
         let began = self.oracle.now();
         let is_drained = move |via: std::sync::Arc<warren_node::Node>| async move {
@@ -66,6 +73,11 @@ impl Operator {
         while self.command(is_drained).await != Some(true) {
             self.keep_waiting("the drain to finish", began).await;
         }
+        Some(())
+    }
+
+    pub(super) async fn remove(&mut self, node: usize) -> Option<()> {
+        self.drain_and_wait(node).await?;
         self.announce(format_args!("stops {}", node_name(node)));
         self.cluster.roster().nodes[node].is_member = false;
         self.inject(FaultKind::Stop, node, STOP_ALLOWANCE).await;
@@ -96,7 +108,7 @@ impl Operator {
         let mut kinds = vec![FaultKind::Corruption, FaultKind::OlderDisk];
         // Records that an earlier release has written have no sum.
         if self.exploration.level == FeatureLevel::NEWEST {
-            kinds.extend([FaultKind::LostState; 2]);
+            kinds.extend([FaultKind::LostState; 3]);
         }
         let kind = *pick(&mut self.rng, &kinds);
         let duration = MIN_BACKUP_AGE + self.pause(0..3000);

@@ -41,6 +41,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) enum Operation {
     /// Adds an empty node, or a forgotten one with its old data.
     Join,
+    /// Starts a drain. In half of the cases it also waits for it, and revives the node.
     Drain,
     Revive,
     /// Drains, stops and forgets a node.
@@ -127,6 +128,7 @@ pub(crate) async fn run(options: Options, cluster: Cluster, oracle: Oracle) {
             sleep(POLL_INTERVAL).await;
             continue;
         }
+        operator.oracle.state().performed.push(operation);
         if operator.rng.random_bool(operator.exploration.patience) {
             operator.await_ready().await;
         }
@@ -148,9 +150,14 @@ impl Operator {
 
     /// Performs an operation. Returns `None` if it does not apply to the cluster, or was refused.
     async fn perform(&mut self, operation: Operation) -> Option<()> {
-        let node = self.any_member();
+        // The first node has been in the most memberships, so it is picked more often.
+        let node = match self.rng.random_bool(0.25) {
+            true => *self.cluster.members().first()?,
+            false => self.any_member(),
+        };
         match operation {
             Operation::Join => self.join().await,
+            Operation::Drain if self.rng.random() => self.drain_and_revive(node).await,
             Operation::Drain => self.drain(node).await,
             Operation::Revive => {
                 let drained = self.drained_members();

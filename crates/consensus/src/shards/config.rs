@@ -22,6 +22,8 @@ pub struct ShardsConfig {
     /// Time after which an append is resent. Leader failure is detected by heartbeats, not by this
     /// timeout.
     pub append_timeout: Duration,
+    /// The most entries in one append.
+    pub append_entries_max: u64,
     /// Time allowed for new replicas to catch up.
     pub catch_up_timeout: Duration,
     /// Rate limit for all snapshots that this node sends; 0 means unlimited.
@@ -37,6 +39,9 @@ pub struct ShardsConfig {
 }
 
 impl ShardsConfig {
+    /// The default of `append_entries_max`.
+    pub const APPEND_ENTRIES_MAX: u64 = 1024;
+
     /// Returns a configuration with default timings.
     #[must_use]
     pub fn new(node: NodeId, seed: u64) -> Self {
@@ -45,6 +50,7 @@ impl ShardsConfig {
             heartbeat: Duration::from_millis(60),
             lease: Duration::from_millis(200),
             append_timeout: Duration::from_secs(5),
+            append_entries_max: Self::APPEND_ENTRIES_MAX,
             catch_up_timeout: Duration::from_secs(600),
             snapshot_bytes_per_second: 0,
             threads: None,
@@ -91,7 +97,7 @@ impl ShardsConfig {
             election_timeout_max: millis(self.lease),
             enable_pre_vote: Some(true),
             // The log's read limit bounds the size of an append.
-            max_payload_entries: 1024,
+            max_payload_entries: self.append_entries_max,
             broadcast_submitted_on_append: Some(true),
             // A replica becomes leader only when it applies its own first entry of a term, so a
             // restarted leader must be re-elected.

@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use warren_model::ring::RecoveryEpoch;
-use warren_model::{NodeId, ShardId};
+use warren_model::{NodeId, ShardId, mutant};
 use warren_storage::StorageError;
 use warren_transport::TrafficClass;
 
@@ -271,6 +271,9 @@ impl ShardGroup {
             let is_alone = |metrics: &Metrics| Self::is_only_voter(metrics).filter(|only| *only);
             if group.wait_for_metrics(wait, is_alone).await.is_none() {
                 tokio::time::sleep_until(group.votes_from).await;
+            } else if mutant!(StandsOnOldMembership) {
+                // Bypasses the gate, whose pause would otherwise often hide the missing check.
+                let _ = group.raft.trigger().elect(false).await;
             }
             group.elections.start();
         }));

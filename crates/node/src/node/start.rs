@@ -114,6 +114,7 @@ impl Node {
         };
         let shards_config = ShardsConfig {
             snapshot_bytes_per_second: config.settings.snapshot_bytes_per_second,
+            append_entries_max: config.settings.append_entries_max,
             blocking,
             health: health.shared.clone(),
             threads: Some(threads.clone()),
