@@ -1,13 +1,16 @@
 //! The operations that add, restart, replace and remove nodes.
 
-use super::Operator;
+use super::{COMMAND_TIMEOUT, Operator};
 use crate::faults::{FaultKind, MIN_BACKUP_AGE, STOP_ALLOWANCE};
 use crate::options::{node_name, pick};
 use crate::roster::zone_name;
 use rand::Rng as _;
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::sleep;
 use warren_model::FeatureLevel;
 use warren_node::audit::Actor;
+use warren_node::{Node, RollbackStatus};
 
 impl Operator {
     pub(super) async fn join(&mut self) -> Option<()> {
@@ -67,9 +70,8 @@ impl Operator {
     async fn drain_and_wait(&mut self, node: usize) -> Option<()> {
         self.drain(node).await?;
         let began = self.oracle.now();
-        let is_drained = move |via: std::sync::Arc<warren_node::Node>| async move {
-            Ok(via.admin().is_drained(&node_name(node)).await)
-        };
+        let is_drained =
+            move |via: Arc<Node>| async move { Ok(via.admin().is_drained(&node_name(node)).await) };
         while self.command(is_drained).await != Some(true) {
             self.keep_waiting("the drain to finish", began).await;
         }
@@ -128,10 +130,26 @@ impl Operator {
                 forgotten.map_err(|error| error.to_string())
             });
             forget.await;
+            if self.last_member_awaits_peer(began) {
+                self.announce(format_args!("starts {} again", node_name(node)));
+                self.cluster.roster().nodes[node].is_member = true;
+                self.cluster.request_start(node);
+                return self.await_routing(node).await;
+            }
             self.keep_waiting("the node to be forgotten", began).await;
         }
         self.await_ready().await;
         Some(())
+    }
+
+    /// Returns whether the only remaining member has restarted, and cannot pass its rollback check
+    /// without the node that was stopped at `since`.
+    fn last_member_awaits_peer(&self, since: Duration) -> bool {
+        let is_pending =
+            |node: Arc<Node>| node.metadata().rollback_status() == RollbackStatus::Pending;
+        self.cluster.members().len() == 1
+            && self.oracle.now() > since + COMMAND_TIMEOUT
+            && self.best_informed().is_some_and(is_pending)
     }
 
     pub(super) async fn await_routing(&self, node: usize) -> Option<()> {

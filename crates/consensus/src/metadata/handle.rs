@@ -149,27 +149,18 @@ impl Metadata {
         core.start_task(|core| async move { core.pause_election_timer().await });
         core.start_task(|core| async move { core.lease_table.run().await });
         core.start_task(|core| async move { core.compare_tables().await });
-        core.start_task(|core| {
-            let (proposer, leaders, weak) = (
-                Arc::clone(&core.proposer),
-                core.leader.subscribe(),
-                Arc::downgrade(&core),
-            );
-            let run = proposer.run(
-                leaders,
-                Box::new(move |leader, proposals, on_result| {
+        core.start_task(|core| Arc::clone(&core.proposer).run(core.leader.subscribe()));
+        core.start_task(|core| async move {
+            // After a rollback this incarnation may have been used before, and new proposals would
+            // be mistaken for duplicates of the old ones.
+            if core.generations.wait_participating().await {
+                let weak = Arc::downgrade(&core);
+                (core.proposer).start_sending(Box::new(move |leader, proposals, on_result| {
                     // Dropping `on_result` without calling it also counts as a failure.
                     if let Some(core) = weak.upgrade() {
                         core.send_proposals(leader, proposals, on_result);
                     }
-                }),
-            );
-            async move {
-                // After a rollback this incarnation may have been used before, and new proposals
-                // would be mistaken for duplicates of the old ones.
-                if core.generations.wait_participating().await {
-                    run.await;
-                }
+                }));
             }
         });
         core.start_task(|core| async move { core.bootstrap().await });

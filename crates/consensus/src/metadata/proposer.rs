@@ -199,13 +199,14 @@ impl Proposer {
         self.wake.notify_one();
     }
 
-    /// Runs the background task until [`Self::stop`].
-    pub(crate) async fn run(
-        self: Arc<Self>,
-        mut leaders: watch::Receiver<Option<NodeId>>,
-        send: SendBatch,
-    ) {
+    /// Allows proposals to be sent. Until then they only wait for their deadlines.
+    pub(crate) fn start_sending(&self, send: SendBatch) {
         self.queue.lock().send = Some(Arc::new(send));
+        self.wake.notify_one();
+    }
+
+    /// Runs the background task until [`Self::stop`].
+    pub(crate) async fn run(self: Arc<Self>, mut leaders: watch::Receiver<Option<NodeId>>) {
         loop {
             let now = Instant::now();
             let leader = *leaders.borrow_and_update();

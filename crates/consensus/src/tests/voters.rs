@@ -89,6 +89,12 @@ async fn sole_voter_waits_for_drained_peer_that_was_running() {
     }
     world.start("a").await;
     assert!(!world.at("a").wait_routable(TIMEOUT * 3).await);
+    let proposed = world.at("a").propose(Command::Barrier, TIMEOUT);
+    let proposed = tokio::time::timeout(TIMEOUT * 2, proposed).await;
+    assert!(matches!(
+        proposed,
+        Ok(Err(crate::ProposeError::NoQuorum { .. }))
+    ));
     world.start("b").await;
     world.all_routable().await;
 }

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_consensus::RollbackStatus;
 use warren_model::ShardId;
 use warren_model::command::QueueLocation;
 
@@ -185,9 +186,14 @@ impl PlacementView {
             .read()
             .active_shards()
             .collect();
+        // Even a sole voter may need one peer to pass its rollback check.
+        let awaits_peer = self.cluster.metadata().rollback_status() == RollbackStatus::Pending
+            && linked.is_empty()
+            && down.clone().next().is_some();
+        let lacks_majority = voters.clone().next().is_some() && 2 * linked_voters <= voters.count();
         Symptoms {
             nodes_down: down.map(|member| member.name.clone()).collect(),
-            is_total: voters.clone().next().is_some() && 2 * linked_voters <= voters.count(),
+            is_total: lacks_majority || awaits_peer,
             suspects: shards.into_iter().filter(is_suspect).collect(),
         }
     }
