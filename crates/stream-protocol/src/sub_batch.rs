@@ -3,7 +3,8 @@
 //! A stream stores and delivers a batch as it was published. The server unpacks it to verify it
 //! when it arrives, and to convert its messages for an AMQP 0-9-1 consumer.
 //!
-//! Cost: decompression stops one byte after the size that the batch declares.
+//! Cost: decompression stops within one block of the size that the batch declares. The largest
+//! blocks are those of LZ4, with 8 MiB.
 
 use crate::frame::wire::Reader;
 use std::borrow::Cow;
@@ -109,6 +110,8 @@ fn next_message<'a>(entries: &mut Reader<'a>) -> Option<&'a [u8]> {
 fn read_zstd(mut data: &[u8], size: usize, out: &mut Vec<u8>) -> io::Result<usize> {
     use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
     let mut decoder = FrameDecoder::new();
+    // A new decoder allocates only for its output, so the window's size does no harm.
+    decoder.set_max_window_size(u64::MAX);
     decoder.init(&mut data).map_err(io::Error::other)?;
     let strategy = BlockDecodingStrategy::UptoBytes(size + 1);
     if !decoder

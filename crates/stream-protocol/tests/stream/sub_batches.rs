@@ -77,6 +77,27 @@ fn compression_bomb_is_refused() {
     }
 }
 
+/// The format limits a block to 128 KiB of output. A decoder that does not check this could be made
+/// to allocate gigabytes before the declared size is compared.
+#[test]
+fn zstd_block_beyond_the_format_limit_is_not_decoded() {
+    // No literals, and sequences of one code each that repeat earlier output.
+    let frame = |sequences: u8| {
+        let mut block = vec![0, sequences, 0x54, 0, 0, 52];
+        block.extend([0, 0].repeat(sequences.into()));
+        block.push(1);
+        let size = 4 + 4 + 65_539 * u32::from(sequences);
+        // A 128 MiB window, and a raw block that starts one message.
+        let mut data = vec![0x28, 0xb5, 0x2f, 0xfd, 0, 0x88, 0x40, 0, 0];
+        data.extend((size - 4).to_be_bytes().into_iter().chain([0; 4]));
+        data.extend(&((block.len() as u32) << 3 | 5).to_le_bytes()[..3]);
+        data.extend(block);
+        header(4, 1, size as usize).unpack(&data).map(drop)
+    };
+    assert!(frame(1).is_ok());
+    assert!(matches!(frame(100), Err(SubBatchError::Corrupt(_))));
+}
+
 #[test]
 fn mutated_data_never_unpacks_to_another_count() {
     let (mut rng, mut refused) = (Rng::new(1), 0);
