@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import ssl
 import subprocess
 import sys
@@ -13,15 +14,18 @@ import stream_client as protocol
 from configured import add_keys
 from own import OwnCluster
 from ports import free_ports
+from small_disks import MIB, small_disk
 from stream_client import OK, StreamClient, sized
 from targets import HOST, REPOSITORY, eventually, from_environment
 
 
 @contextlib.contextmanager
-def stream_cluster(directory, size):
+def stream_cluster(directory, size, data=None):
     from_environment().skip_on("rabbitmq", "the test configures its own nodes")
     cluster, clients = OwnCluster(directory, size), []
     authority = cluster.authority
+    if data:
+        (cluster.nodes[0].folder / "data").symlink_to(data)
     for node in cluster.nodes:
         node.stream, node.stream_tls = free_ports(2)
         certificate = authority.issue(node.name)
@@ -71,6 +75,23 @@ def test_clients_of_other_nodes_continue_when_the_leader_is_killed(tmp_path):
         assert standby.consumer_update()[1]
 
 
+@pytest.mark.slow
+def test_named_publisher_is_disconnected_instead_of_refused_without_a_leader(tmp_path):
+    with stream_cluster(tmp_path, 3) as (cluster, connect):
+        cluster.settle()
+        assert connect(1).create("s", {"initial-cluster-size": "1"}) == OK
+        leader = cluster.number_of(eventually(lambda: cluster.api(1).get("queues", "/", "s")["leader"], 30))
+        other = leader % 3 + 1
+        producer = connect(other)
+        assert producer.declare_publisher("s", "orders") == OK
+        producer.publish([b"1"], [1])
+        cluster.kill(leader)
+        eventually(lambda: 'action="node.down"' in cluster.nodes[other - 1].log, 30, "the leader is marked down")
+        producer.send_entries([sized(b"2")], [2])
+        with pytest.raises(EOFError):
+            producer.wait(protocol.CONFIRM, protocol.PUBLISH_ERROR)
+
+
 def test_tls_listener_advertises_its_own_port_and_accepts_certificates(single):
     cluster, connect = single
     context = ssl.create_default_context(cafile=cluster.authority.folder / "ca.pem")
@@ -95,6 +116,22 @@ def test_alarm_holds_publishes_until_it_clears(single):
     finally:
         api.put("nodes", "node1", "watermarks", body={"memory": {"of_memory": 0.6}})
     producer.wait_for_confirms(ids)
+
+
+def test_named_publisher_waits_for_disk_space(tmp_path):
+    with small_disk(tmp_path / "disk", 256 * MIB) as disk, stream_cluster(tmp_path / "cluster", 1, disk) as (cluster, connect):
+        api, named, consumer = cluster.api(1), connect(1), connect(1)
+        assert [named.create("s"), named.declare_publisher("s", "orders")] == [OK] * 2
+        watermark, space = api.get("nodes", "node1")["disk_free_limit"], os.statvfs(disk)
+        with open(disk / "filler", "wb") as filler:
+            os.posix_fallocate(filler.fileno(), 0, space.f_bavail * space.f_frsize - watermark - 24 * MIB)
+        eventually(lambda: "refusing publishes to streams" in cluster.nodes[0].log, 30, "the node is short of space")
+        ids = named.send_entries([sized(b"1")], [1])
+        eventually(lambda: "blocked" in [row.get("state") for row in api.get("connections")], 30, "the publisher waits")
+        (disk / "filler").unlink()
+        named.wait_for_confirms(ids)
+        assert consumer.subscribe("s") == OK
+        assert [entry.data for entry in consumer.entries(1)] == [b"1"]
 
 
 def test_client_that_does_not_read_holds_little_and_loses_nothing(single):

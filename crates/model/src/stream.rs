@@ -189,6 +189,11 @@ impl<'a> StreamPayload<'a> {
         }
     }
 
+    /// Whether the entry has a publisher's name and a publishing id.
+    pub fn is_deduplicated(&self) -> bool {
+        matches!(self, Self::Amqp10(entry) if entry.publisher.is_some())
+    }
+
     /// Returns the entry's filter value.
     pub fn filter_value(&self) -> Option<&'a [u8]> {
         match self {

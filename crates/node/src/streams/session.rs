@@ -18,6 +18,7 @@ pub struct StreamAppend {
     block: Vec<u8>,
     /// The end of each record in `block`.
     ends: Vec<usize>,
+    pub(super) is_deduplicated: bool,
 }
 
 impl StreamAppend {
@@ -26,6 +27,7 @@ impl StreamAppend {
         Self {
             block: Vec::with_capacity(bytes + entries * RECORD_OVERHEAD),
             ends: Vec::with_capacity(entries),
+            is_deduplicated: false,
         }
     }
 
@@ -34,6 +36,7 @@ impl StreamAppend {
     pub fn push(&mut self, entry: &Amqp10Entry<'_>) {
         entry.append(&mut self.block);
         self.ends.push(self.block.len());
+        self.is_deduplicated |= entry.publisher.is_some();
     }
 
     /// Returns the number of entries.
@@ -72,6 +75,7 @@ pub struct StreamSession {
 impl StreamSession {
     /// Appends entries, and returns the indexes of those that were refused. All others are on the
     /// disks of a majority, or are duplicates. The caller must bound the bytes that await a result.
+    /// If deduplicated entries find no leader, the session ends instead.
     pub fn append(
         &self,
         stream: QueueRef,

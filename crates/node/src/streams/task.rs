@@ -56,6 +56,7 @@ struct PendingAppend {
     /// The entries without an outcome.
     remaining: usize,
     refused: Vec<u32>,
+    is_deduplicated: bool,
     reply: oneshot::Sender<Vec<u32>>,
 }
 
@@ -153,8 +154,16 @@ impl SessionTask {
                 self.tick();
             }
             self.publisher.flush();
+            let outcomes = self.publisher.outcomes().collect();
+            self.complete_appends(outcomes);
             let expired = self.publisher.expire_batches();
-            self.complete_appends();
+            let unsent: Vec<_> = self.publisher.outcomes().collect();
+            // After a refusal, a later publishing id would be stored and make the retry count as a
+            // duplicate. A client that has lost its connection resends in order.
+            if unsent.iter().any(|(tag, _)| self.is_deduplicated(*tag)) {
+                return tracing::debug!("stream session ended: a named publisher found no leader");
+            }
+            self.complete_appends(unsent);
             if let Err(error) = expired {
                 return tracing::debug!(%error, "stream session ended");
             }
@@ -173,6 +182,7 @@ impl SessionTask {
                 let append = PendingAppend {
                     remaining: entries.len(),
                     refused: Vec::new(),
+                    is_deduplicated: entries.is_deduplicated,
                     reply,
                 };
                 self.appends.insert(first, append);
@@ -311,8 +321,13 @@ impl SessionTask {
         let _ = pending.reply.send(result);
     }
 
-    fn complete_appends(&mut self) {
-        for (PublishTag { sequence, .. }, is_accepted) in self.publisher.outcomes() {
+    fn is_deduplicated(&self, tag: PublishTag) -> bool {
+        let append = self.appends.range(..=tag.sequence).next_back();
+        append.is_some_and(|(_, append)| append.is_deduplicated)
+    }
+
+    fn complete_appends(&mut self, outcomes: Vec<(PublishTag, bool)>) {
+        for (PublishTag { sequence, .. }, is_accepted) in outcomes {
             let Some((&first, append)) = self.appends.range_mut(..=sequence).next_back() else {
                 continue;
             };

@@ -11,6 +11,7 @@ use crate::queue::{Admission, QueueChange};
 use crate::replica::refusals::RefusedItems;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::message::preload;
+use warren_model::stream::StreamPayload;
 use warren_model::{
     ConsumerId, FeatureLevel, Incarnation, NodeId, QueueId, SessionId, Settlement, mutant,
 };
@@ -248,9 +249,17 @@ impl QueueLeader {
             };
             if served.stream.is_some() {
                 if !step.env.streams_may_grow() {
-                    admitted.hit_length_limit = true;
-                    admitted.refused.extend(run.clone().map(|(n, _)| n));
-                    admitted.omitted.extend(run.map(|(n, _)| n));
+                    // The retry of a refused publishing id would count as a duplicate once a later one
+                    // is stored. Named publishers therefore wait in their connections instead.
+                    let refused = run.filter(|(_, item)| {
+                        let record = &batch.block[item.offset as usize..][..item.len as usize];
+                        !StreamPayload::of(record).is_deduplicated()
+                    });
+                    for (n, _) in refused {
+                        admitted.hit_length_limit = true;
+                        admitted.refused.push(n);
+                        admitted.omitted.push(n);
+                    }
                 }
                 continue;
             }

@@ -5,6 +5,7 @@ mod groups;
 mod handshake;
 mod permissions;
 pub(crate) mod publishers;
+mod refused_ids;
 mod requests;
 pub(crate) mod subscriptions;
 
@@ -24,6 +25,8 @@ use subscriptions::Subscription;
 const WORK_PER_INPUT: usize = 1 << 20;
 /// Maximum length of a publisher reference, a consumer name or a user name, in bytes.
 const NAME_MAX: usize = 255;
+/// The offset of the publisher id in a Publish frame, after its key and version.
+const PUBLISHER_ID_AT: usize = 4;
 
 /// What the server announces and enforces.
 #[derive(Clone, Debug)]
@@ -198,8 +201,8 @@ impl Session {
         input.len() - rest.len()
     }
 
-    /// Checks whether a frame can be processed now. Only its key is read, because a stalled frame
-    /// is checked many times.
+    /// Checks whether a frame can be processed now. Only its first bytes are read, because a stalled
+    /// frame is checked many times.
     fn check_ready(&mut self, frame: &[u8], host: &mut impl Host) -> Result<(), Stall> {
         if self.login_request.is_some() {
             return Err(Stall::Pending);
@@ -217,8 +220,12 @@ impl Session {
         if !self.requests.has_room() || (command == key::PUBLISH && !self.publishers.has_room()) {
             return Err(Stall::Pending);
         }
+        let is_deduplicated = || {
+            let id = frame.get(PUBLISHER_ID_AT);
+            id.is_some_and(|id| self.publishers.is_deduplicated(*id))
+        };
         match host.may_look_up() {
-            Ok(true) if command != key::PUBLISH || host.may_publish() => Ok(()),
+            Ok(true) if command != key::PUBLISH || host.may_publish(is_deduplicated()) => Ok(()),
             Ok(_) => Err(Stall::Blocked),
             Err(reason) => {
                 self.fail(ResponseCode::InternalError, reason, host);

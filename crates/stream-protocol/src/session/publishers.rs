@@ -1,5 +1,6 @@
 //! A connection's publishers, and their entries until they are confirmed.
 
+use super::refused_ids::RefusedIds;
 use super::{NAME_MAX, Phase, Session};
 use crate::frame::publish::PublishedEntry;
 use crate::frame::wire::FrameWriter;
@@ -32,6 +33,7 @@ pub struct Publisher {
     pub confirmed: u64,
     /// Entries refused.
     pub errored: u64,
+    refused_ids: RefusedIds,
 }
 
 /// The entries of a Publish frame that the host has accepted.
@@ -55,6 +57,10 @@ pub(super) struct Publishers {
 impl Publishers {
     pub(super) fn has_room(&self) -> bool {
         self.unconfirmed_bytes < UNCONFIRMED_MAX
+    }
+
+    pub(super) fn is_deduplicated(&self, id: u8) -> bool {
+        (self.by_id.get(&id)).is_some_and(|publisher| !publisher.reference.is_empty())
     }
 
     pub(super) fn remove(&mut self, id: u8) -> Result<(), ResponseCode> {
@@ -98,6 +104,7 @@ impl Session {
             published: 0,
             confirmed: 0,
             errored: 0,
+            refused_ids: RefusedIds::default(),
         };
         self.publishers.by_id.insert(id, publisher);
         Ok(())
@@ -123,10 +130,12 @@ impl Session {
         publisher.published += entries.len() as u64;
         publisher.errored += refused.len() as u64;
         self.publishers.totals.0 += entries.len() as u64;
+        let refused = publishing_ids(refused);
+        publisher.refused_ids.record_refusals(&refused);
         write_errors(
             &mut self.out,
             id,
-            &publishing_ids(refused),
+            &refused,
             ResponseCode::PreconditionFailed,
         );
         if valid.is_empty() {
@@ -169,8 +178,14 @@ impl Session {
             };
             refused.extend(confirmed.extract_if(.., is_refused));
         }
+        let mut skipped = Vec::new();
+        if !publisher.reference.is_empty() {
+            let ids = &mut publisher.refused_ids;
+            ids.record_refusals(&refused);
+            skipped.extend(confirmed.extract_if(.., |id| !ids.record_confirm(*id)));
+        }
         publisher.confirmed += confirmed.len() as u64;
-        publisher.errored += refused.len() as u64;
+        publisher.errored += (refused.len() + skipped.len()) as u64;
         self.publishers.totals.1 += confirmed.len() as u64;
         // Like RabbitMQ, confirm a frame's duplicates separately. The Rust client stops reading a
         // frame at an id that occurs twice.
@@ -182,6 +197,12 @@ impl Session {
         write_confirms(&mut self.out, batch.publisher, &repeated);
         let code = result.err().unwrap_or(ResponseCode::StreamUnavailable);
         write_errors(&mut self.out, batch.publisher, &refused, code);
+        write_errors(
+            &mut self.out,
+            batch.publisher,
+            &skipped,
+            ResponseCode::PreconditionFailed,
+        );
     }
 
     /// Iterates the publishers with their ids.

@@ -112,6 +112,7 @@ pub struct TestHost {
     pub calls: Vec<Call>,
     pub now_ms: u64,
     pub has_alarm: bool,
+    pub is_short_of_space: bool,
     pub is_read_only: bool,
     pub awaits_backend: bool,
 }
@@ -172,8 +173,8 @@ impl Host for TestHost {
         self.calls.push(Call::Request(ticket, request));
     }
 
-    fn may_publish(&self) -> bool {
-        !self.has_alarm
+    fn may_publish(&self, is_deduplicated: bool) -> bool {
+        !(self.has_alarm || is_deduplicated && self.is_short_of_space)
     }
 
     fn publish(&mut self, ticket: u64, _: StreamKey, _: &str, entries: &[PublishedEntry<'_>]) {

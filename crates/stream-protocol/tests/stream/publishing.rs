@@ -79,6 +79,51 @@ fn oversized_message_refuses_the_rest_of_its_frame() {
 }
 
 #[test]
+fn retry_of_a_refused_id_is_confirmed_only_before_any_later_id() {
+    let mut peer = with_publisher();
+    let mut outcome = |ids: &[u64], refused: &[u32]| {
+        peer.send(&publish(1, ids, b"m"));
+        let ticket = peer.ticket();
+        peer.session.confirm(ticket, Ok(refused));
+        peer.frames()
+    };
+    let confirm = |id| Frame::new(3).u8(1).u32(1).u64(id);
+    outcome(&[1, 2], &[0, 1]);
+    assert_eq!(outcome(&[1], &[]), [confirm(1)]);
+    assert_eq!(outcome(&[3], &[]), [confirm(3)]);
+    let error = Frame::new(4).u8(1).u32(1).u64(2).u16(17);
+    assert_eq!(outcome(&[1, 2], &[]), [confirm(1), error]);
+}
+
+#[test]
+fn retry_of_an_invalid_entry_is_refused_after_a_later_id() {
+    let mut peer = with_publisher();
+    peer.send(&publish(1, &[1], &[0; 2001]));
+    peer.send(&publish(1, &[2, 1], b"m"));
+    let ticket = peer.ticket();
+    peer.session.confirm(ticket, Ok(&[]));
+    let expected = [
+        Frame::new(3).u8(1).u32(1).u64(2),
+        Frame::new(4).u8(1).u32(1).u64(1).u16(17),
+    ];
+    assert_eq!(peer.frames(), expected);
+}
+
+#[test]
+fn only_named_publishers_wait_for_disk_space() {
+    let mut peer = with_publisher();
+    peer.host.is_short_of_space = true;
+    peer.send(&declare_publisher(2, ""));
+    peer.send(&publish(2, &[0], b"m"));
+    assert_eq!((peer.session.stall(), peer.calls().len()), (None, 1));
+    peer.send(&publish(1, &[0], b"m"));
+    assert_eq!(
+        (peer.session.stall(), peer.calls()),
+        (Some(Stall::Blocked), vec![])
+    );
+}
+
+#[test]
 fn deleted_stream_ends_its_publishers() {
     let mut peer = with_publisher();
     peer.session.stream_deleted(LOG, &mut peer.host);

@@ -507,8 +507,9 @@ impl Host for StreamHost {
         }
     }
 
-    fn may_publish(&self) -> bool {
+    fn may_publish(&self, is_deduplicated: bool) -> bool {
         !self.handles.alarms.is_active()
+            && (!is_deduplicated || self.handles.streams.has_disk_space())
     }
 
     fn publish(

@@ -40,6 +40,7 @@ pub(super) struct TestEnv {
     pub(super) was_leader: bool,
     pub(super) activity: u64,
     pub(super) is_unlinked: bool,
+    pub(super) is_short_of_space: bool,
     /// Whether all entries are cached in memory. Otherwise none is, and every read goes to the
     /// disk.
     pub(super) is_warm: bool,
@@ -78,6 +79,10 @@ impl LeaderEnv for TestEnv {
 
     fn peer_activity(&self, _: NodeId) -> Option<u64> {
         (!self.is_unlinked).then_some(self.activity)
+    }
+
+    fn streams_may_grow(&self) -> bool {
+        !self.is_short_of_space
     }
 }
 

@@ -61,6 +61,11 @@ impl StreamStorage for TestEnv {
 
 impl Rig {
     fn append(&mut self, entries: &[Amqp10Entry<'_>]) {
+        assert_eq!(self.try_append(entries), Some(Vec::new()));
+    }
+
+    /// Returns the indexes of the refused entries.
+    fn try_append(&mut self, entries: &[Amqp10Entry<'_>]) -> Option<Vec<u32>> {
         let (mut block, mut items) = (Vec::new(), Vec::new());
         for entry in entries {
             let offset = block.len() as u32;
@@ -68,10 +73,7 @@ impl Rig {
             let (queue, len) = (QUEUE, block.len() as u32 - offset);
             items.push(PublishItem { queue, offset, len });
         }
-        assert_eq!(
-            self.batch(items, block.into(), Vec::new()),
-            Some(Vec::new())
-        );
+        self.batch(items, block.into(), Vec::new())
     }
 
     fn stream_request(&mut self, request: StreamRequest) -> Option<StreamResponse> {
@@ -226,6 +228,15 @@ fn stored_offset_survives_a_failover_and_can_be_deleted() {
         rig.stream_request(query()).is_none(),
         "answered without a lease"
     );
+}
+
+#[test]
+fn disk_shortage_refuses_no_entry_of_a_named_publisher() {
+    let mut rig = stream(UNLIMITED);
+    rig.env.is_short_of_space = true;
+    let refused = rig.try_append(&[entry(b"a"), named(b"p", 1, b"b"), entry(b"c")]);
+    assert_eq!(refused, Some(vec![0, 2]));
+    assert_eq!(rig.replay(0, None), [(0, b"b".to_vec())]);
 }
 
 #[test]
