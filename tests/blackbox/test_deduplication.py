@@ -50,6 +50,29 @@ def test_policy_turns_it_on_and_a_retried_dead_letter_is_no_duplicate(nodes):
     assert b"second" not in ch.bodies("q")
 
 
+def test_messages_are_moved_out_and_back_in(nodes):
+    ch = nodes.channel(1, confirm=True)
+    ch.queue_declare("q", arguments={**ON, "x-cache-ttl": 600_000})
+    ch.queue_declare("aside")
+    send(ch, "q", "job", b"only copy")
+    for source, target in (("q", "aside"), ("aside", "q")):
+        nodes.api(2).post("queues", nodes.vhost, source, "move", body={"queue": target})
+    send(ch, "q", "job", b"duplicate")
+    assert (ch.bodies("q"), ch.bodies("aside")) == ([b"only copy"], [])
+
+
+@pytest.mark.parametrize("durable", [True, False])
+def test_worker_republishes_a_dead_letter(nodes, durable):
+    ch = nodes.channel(1, confirm=True)
+    ch.queue_declare("q", durable=durable, arguments={**ON, "x-cache-ttl": 600_000, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "failed"})
+    ch.queue_declare("failed")
+    send(ch, "q", "job", b"first")
+    ch.reject(ch.get("q", no_ack=False).delivery_tag, requeue=False)
+    eventually(lambda: ch.bodies("failed"), 20)
+    send(ch, "q", "job", b"retry")
+    assert ch.bodies("q") == [b"retry"]
+
+
 @pytest.mark.parametrize("arguments", [{"x-message-deduplication": "yes"}, {**ON, "x-cache-size": 1_000_001}, {**ON, "x-cache-ttl": 0}, {"x-queue-type": "stream", **ON}])
 def test_invalid_argument_is_refused(nodes, arguments):
     assert list(arguments)[-1] in refused(nodes.connect(1), 406, "queue.declare", queue="q", durable=True, arguments=arguments).text

@@ -67,6 +67,22 @@ def test_shovel_with_a_limit_deletes_itself(site, limit, moved):
     assert site.channel.bodies("a") == numbered(moved, 30)
 
 
+def test_only_a_returning_dead_letter_bypasses_deduplication(site):
+    site.channel.queue_declare("once", arguments={"x-message-deduplication": True})
+
+    def publish(queue, body, died_in):
+        headers = {"x-deduplication-header": "job", "x-death": [{"queue": died_in, "reason": "rejected"}]}
+        assert site.channel.publish_confirmed("", queue, body, headers=headers).outcome == "ack"
+
+    publish("once", b"first", "once")
+    publish("once", b"from a client", "once")
+    publish("a", b"from another queue", "other")
+    publish("a", b"returning", "once")
+    site.put("shovel", "s", a_to_b(site, dest_queue="once"))
+    site.await_shovel(forwarded=2, pending=0)
+    assert site.channel.bodies("once") == [b"first", b"returning"]
+
+
 def test_full_destination_delays_messages_and_a_pause_keeps_the_count(site):
     site.channel.queue_declare("small", arguments={"x-max-length": 5, "x-overflow": "reject-publish"})
     site.fill("a", numbered(0, 20))

@@ -124,6 +124,9 @@ impl FeatureLevel {
     /// Enables deduplication: message keys in shard log entries and queue indexes, and their
     /// statistics.
     pub const DEDUPLICATION: FeatureLevel = FeatureLevel(8);
+    /// Makes queues exempt moved messages from deduplication, and lets shard log entries name a
+    /// duplicate as the cause of a removal.
+    pub const DEDUPLICATION_EXEMPTIONS: FeatureLevel = FeatureLevel(9);
     /// Enables the exchange types `x-recent-history` and `x-lvc`, and [`Command::Replay`].
     pub const EXCHANGE_HISTORY: FeatureLevel = FeatureLevel(8);
     /// Adds the event exchange and the firehose, and lets nodes share their open connections.

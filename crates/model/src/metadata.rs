@@ -32,6 +32,9 @@ impl RecordFlags {
     /// A dead-letter routing key has replaced all keys, so the `CC` header is no longer used for
     /// routing.
     pub const KEYS_REPLACED: Self = Self(1 << 5);
+    /// The broker is moving or returning the message, which may be the only copy, so deduplication
+    /// must not drop it. Releases before feature level 9 ignore this flag.
+    pub const MOVED: Self = Self(1 << 6);
     /// The record holds a stream entry in AMQP 1.0 format; see [`crate::stream`].
     pub const AMQP10: Self = Self(1 << 7);
 

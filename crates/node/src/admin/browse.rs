@@ -205,6 +205,9 @@ impl QueueBrowser {
         messages: Vec<(u64, Bytes, QueueRef)>,
         moved: &mut u64,
     ) -> Result<(), QueueOperationError> {
+        if (messages.iter()).any(|(.., target)| self.may_drop_moved_messages(*target)) {
+            return Err(QueueOperationError::Unsupported);
+        }
         let (report, mut results) = mpsc::unbounded_channel();
         let publisher = InternalPublisher::start(self.handles.clone(), move |results| {
             drop(report.send(results))
@@ -231,6 +234,14 @@ impl QueueBrowser {
         all_accepted
             .then_some(())
             .ok_or(QueueOperationError::TargetRefused)
+    }
+
+    /// Returns whether an earlier release may lead `target`, and take moved messages for duplicates.
+    fn may_drop_moved_messages(&self, target: QueueRef) -> bool {
+        let table = self.handles.cluster.metadata().table().read();
+        table.level() < FeatureLevel::DEDUPLICATION_EXEMPTIONS
+            && (table.queue_by_id(target.id))
+                .is_some_and(|queue| table.queue_settings(&queue).deduplication.is_some())
     }
 
     async fn execute_counted(&self, operation: QueueOperation) -> Result<u64, QueueOperationError> {

@@ -14,6 +14,7 @@ use warren_session::check_properties;
 impl Admin {
     /// Appends messages to a queue, in order, and waits until it has accepted them. Each keeps its
     /// exchange and routing key, and is delayed until the given Unix time in milliseconds.
+    /// Deduplication does not apply.
     ///
     /// # Errors
     /// If a message is invalid, none is added. After [`PublishError::Nacked`], some may have been.
@@ -68,6 +69,7 @@ impl Admin {
             persistent: delivery_mode(message.properties) == Some(2),
         };
         stored.append(&mut record);
+        RecordFlags::MOVED.set_in(&mut record);
         let metadata = RecordMetadata {
             delay_ms: (due_ms.min(i64::MAX as u64)).saturating_sub(self.cluster.clock.now_ms()),
             ..RecordMetadata::from_properties(message.properties, RecordFlags::default())

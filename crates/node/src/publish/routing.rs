@@ -15,8 +15,10 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;
 use warren_model::metadata::RecordFlags;
+use warren_model::queue_settings::Deduplication;
 use warren_model::{FeatureLevel, NodeId, QueueId, Refusal};
 use warren_protocol::{Properties, SYNTAX_ERROR, property_flags};
+use warren_queue::death::names_queue;
 use warren_routing::Table;
 
 /// The user who publishes. Cached routes reflect this user's permissions, so call
@@ -34,6 +36,9 @@ pub(super) struct HeaderRouting<'a> {
     /// The packed keys from `CC` and `BCC`.
     pub(super) cc_keys: &'a [u8],
     pub(super) flags: RecordFlags,
+    /// Whether a shovel or federation link publishes a message with a deduplication key, which may be
+    /// a dead letter on its way back.
+    pub(super) may_be_returning: bool,
 }
 
 impl Publisher {
@@ -88,6 +93,9 @@ impl Publisher {
         let cc_keys = cc_keys::from_headers(properties.headers.unwrap_or_default())?;
         self.resolve_route(publishing_user, message, &cc_keys, &mut hops)?;
         let flags = self.flags(&hops, &properties)?;
+        let may_be_returning = publishing_user.principal.is_unrestricted()
+            && (properties.headers)
+                .is_some_and(|headers| headers.get(Deduplication::HEADER).is_some());
         self.settle_before_keyed_publish(&hops, properties.headers.unwrap_or_default());
         self.trace_publish(publishing_user, message, &hops);
         let keeps_bcc = flags.has(RecordFlags::HAS_BCC);
@@ -105,6 +113,7 @@ impl Publisher {
             HeaderRouting {
                 cc_keys: &cc_keys,
                 flags,
+                may_be_returning,
             },
         ))
     }
@@ -131,7 +140,11 @@ impl Publisher {
         vhost: &str,
         message: &OutgoingMessage<'_>,
         hops: &[Hop],
-        HeaderRouting { cc_keys, flags }: HeaderRouting<'_>,
+        HeaderRouting {
+            cc_keys,
+            flags,
+            may_be_returning,
+        }: HeaderRouting<'_>,
         tag: Option<PublishTag>,
     ) -> u32 {
         let (histories, hops) = match hops.first() {
@@ -142,7 +155,9 @@ impl Publisher {
             Some(_) | None => (0, hops),
         };
         let queues = histories
-            + if flags.has(RecordFlags::EXCHANGE_DELAY) {
+            + if may_be_returning {
+                self.enqueue_returning(message, flags, hops, tag)
+            } else if flags.has(RecordFlags::EXCHANGE_DELAY) {
                 self.enqueue_delayed(message, flags, hops, tag)
             } else {
                 self.enqueue(message, flags, hops, tag)
@@ -153,6 +168,30 @@ impl Publisher {
             return queues;
         }
         queues + self.send_direct_replies(vhost, message, cc_keys, tag)
+    }
+
+    /// Enqueues a message from a link. The queues that have dead-lettered it do not deduplicate it.
+    #[cold]
+    fn enqueue_returning(
+        &mut self,
+        message: &OutgoingMessage<'_>,
+        flags: RecordFlags,
+        hops: &[Hop],
+        tag: Option<PublishTag>,
+    ) -> u32 {
+        let headers = Properties::parse(message.properties)
+            .unwrap_or_default()
+            .headers;
+        let (own, others): (Hops, Hops) = {
+            let table = self.handles.cluster.metadata().table().read();
+            hops.iter().copied().partition(|hop| {
+                let queue = table.queue_by_id(hop.queue);
+                (headers.zip(queue))
+                    .is_some_and(|(headers, queue)| names_queue(headers, queue.name))
+            })
+        };
+        self.enqueue_delayed(message, flags | RecordFlags::MOVED, &own, tag)
+            + self.enqueue_delayed(message, flags, &others, tag)
     }
 
     /// Enqueues a message with `x-delay`, which applies only to queues reached through a

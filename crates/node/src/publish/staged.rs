@@ -28,7 +28,7 @@ impl Publisher {
         self.with_route(
             publishing_user,
             message,
-            |publisher, message, hops, HeaderRouting { cc_keys, flags }| {
+            |publisher, message, hops, HeaderRouting { cc_keys, flags, .. }| {
                 let receivers = hops.len() + reply_addresses(message, cc_keys).len();
                 if receivers == 0 {
                     let unroutable = &mut publisher.unroutable;
@@ -75,6 +75,8 @@ impl Publisher {
             HeaderRouting {
                 cc_keys: &staged.cc_keys,
                 flags: staged.flags,
+                // Links do not use transactions.
+                may_be_returning: false,
             },
             Some(tag),
         )

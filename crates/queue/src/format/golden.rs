@@ -70,7 +70,8 @@ fn stored_formats() -> Vec<(&'static str, Vec<u8>)> {
         },
     );
     let (third_entry, third_index, refusals) = apply(entry.take());
-    for cause in ChangeCause::ALL {
+    let is_at_level_4 = |cause: &ChangeCause| cause.at_level(FeatureLevel(4)) == *cause;
+    for cause in ChangeCause::ALL.into_iter().filter(is_at_level_4) {
         entry.cause(cause);
     }
     entry.removed(&MessageSpan {

@@ -70,7 +70,7 @@ impl EntryPipeline {
         if let QueueChange::Removed(_, cause) | QueueChange::StateSet(_, _, cause) = change
             && level >= FeatureLevel::CAUSES
         {
-            self.pending.cause(cause);
+            self.pending.cause(cause.at_level(level));
         }
         match change {
             QueueChange::Removed(run, _) => {

@@ -4,6 +4,7 @@
 //! trace a message's history. The variant names appear in the `warren::messages` trace log.
 
 use crate::replica::delivery_state::DeathReason;
+use warren_model::FeatureLevel;
 
 /// Why a message was removed or changed state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,11 +43,13 @@ pub enum ChangeCause {
     NodeLost,
     /// The delivery was lost when a peer link failed, before any client saw it.
     LinkLost,
+    /// The queue knew the message's deduplication key when its delay ended.
+    Duplicate,
 }
 
 impl ChangeCause {
     /// All causes, indexed by their stored codes.
-    pub(crate) const ALL: [Self; 17] = [
+    pub(crate) const ALL: [Self; 18] = [
         Self::Accepted,
         Self::Taken,
         Self::Purged,
@@ -64,7 +67,16 @@ impl ChangeCause {
         Self::ChannelLost,
         Self::NodeLost,
         Self::LinkLost,
+        Self::Duplicate,
     ];
+
+    /// Returns the closest cause that all nodes at `level` can decode.
+    pub(crate) fn at_level(self, level: FeatureLevel) -> Self {
+        match self == Self::Duplicate && level < FeatureLevel::DEDUPLICATION_EXEMPTIONS {
+            true => Self::Maxlen,
+            false => self,
+        }
+    }
 
     /// Whether a delivery that ends with this cause counts towards the delivery limit.
     pub(crate) fn is_failure(self) -> bool {

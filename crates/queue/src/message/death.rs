@@ -232,8 +232,12 @@ pub(crate) fn has_died_in(record: &[u8], queue: &str) -> bool {
             .headers
     };
     RecordFlags::of(record).has(RecordFlags::DEAD_LETTER)
-        && entries(headers().unwrap_or_default())
-            .any(|entry| text(entry, "queue") == queue.as_bytes())
+        && names_queue(headers().unwrap_or_default(), queue)
+}
+
+/// Whether the `x-death` header has an entry for `queue`, whoever wrote it.
+pub fn names_queue(headers: Table<'_>, queue: &str) -> bool {
+    entries(headers).any(|entry| text(entry, "queue") == queue.as_bytes())
 }
 
 fn increment_count(entry: &Table<'_>) -> TableBuilder {

@@ -183,8 +183,11 @@ impl Queue {
             && settings_are_current
             && reason != DeathReason::DeliveryLimit
         {
-            return self.discard(position, reason.into());
+            // The removal frees a key without a TTL, and saves logging its release.
+            self.discard(position, reason.into());
+            return self.release_key(position);
         }
+        self.release_key(position);
         self.states.remove(position..position + 1);
         let is_replicated = self.replicated.is_some();
         let dead = self.dead_letter_state();

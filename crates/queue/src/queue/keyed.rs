@@ -5,14 +5,20 @@
 //! same log entry, so the retry of a refused or lost publish is never taken for a duplicate. A
 //! duplicate is left out of its batch. That batch follows the original in the log, so its confirm
 //! implies that the original is committed.
+//!
+//! Deduplication drops a publisher's repeat, never the only copy of a message:
+//! - A key is released in the log before its message is dead-lettered, parked or discarded.
+//! - Dead letters and moved messages are not checked.
+//! - A delayed message is checked when it becomes due, because a consumer may publish a delayed retry
+//!   before it acknowledges the original.
 
 use super::admission::Admission;
 use super::{Queue, QueueChange};
 use crate::message::cause::ChangeCause;
-use crate::message::death::has_died_in;
 use crate::replica::keys::{KeyHolder, KeyIndex, KeyUpdate, MessageKey, WITH_MESSAGE};
 use std::ops::Range;
 use warren_model::message::Message;
+use warren_model::metadata::{RecordFlags, RecordMetadata};
 use warren_model::queue_settings::Deduplication;
 use warren_protocol::{Properties, Table, Value};
 
@@ -29,6 +35,34 @@ pub(super) struct KeyedState {
     pub(super) duplicates: u64,
 }
 
+/// A message's claim to a deduplication key.
+struct KeyClaim {
+    key: MessageKey,
+    expires_ms: u64,
+    capacity: u32,
+    /// Whether the message is kept even if another one holds the key.
+    is_exempt: bool,
+}
+
+impl KeyClaim {
+    /// Returns the claim of a message that arrives or becomes due at `at_ms`, if it has a key.
+    fn of(record: &[u8], rule: Deduplication, at_ms: u64) -> Option<Self> {
+        let headers = headers_of(record)?;
+        let key = key_of(headers.get(Deduplication::HEADER)?)?;
+        let own_ttl = headers.get(TTL_HEADER).and_then(|ttl| ttl.as_integer());
+        let own_ttl = own_ttl.and_then(|ms| u64::try_from(ms).ok());
+        let ttl_ms = own_ttl.filter(|ms| *ms > 0).or(rule.ttl_ms);
+        Some(Self {
+            key,
+            expires_ms: ttl_ms.map_or(WITH_MESSAGE, |ms| {
+                at_ms.saturating_add(ms).min(WITH_MESSAGE - 1)
+            }),
+            capacity: rule.keys_max,
+            is_exempt: RecordFlags::of(record).has(RecordFlags::DEAD_LETTER | RecordFlags::MOVED),
+        })
+    }
+}
+
 impl Queue {
     /// Admits a message to a queue with deduplication.
     #[inline(never)]
@@ -38,40 +72,76 @@ impl Queue {
         rule: Deduplication,
         now_ms: u64,
     ) -> Admission {
-        let headers = headers_of(record).unwrap_or_default();
-        let Some(key) = headers.get(Deduplication::HEADER).and_then(key_of) else {
+        let claim = KeyClaim::of(record, rule, now_ms);
+        let Some(claim) = claim.filter(|_| RecordMetadata::of(record).delay_ms == 0) else {
             return self.admit_within_limits(record, now_ms);
         };
-        // A dead letter that returns for a retry is the original, not a duplicate of it.
-        if let Some(keyed) = &mut self.keyed
-            && keyed.index.find(key, now_ms).is_some()
-            && !has_died_in(record, &self.name)
-        {
-            keyed.duplicates += 1;
+        if !claim.is_exempt && self.holder_of(claim.key, now_ms).is_some() {
+            self.keyed.get_or_insert_default().duplicates += 1;
             return Admission::Duplicate;
         }
         let position = self.next_admitted();
         let admission = self.admit_within_limits(record, now_ms);
         if admission == Admission::Accepted {
-            let own_ttl = headers.get(TTL_HEADER).and_then(|ttl| ttl.as_integer());
-            let own_ttl = own_ttl.and_then(|ms| u64::try_from(ms).ok());
-            let ttl_ms = own_ttl.filter(|ms| *ms > 0).or(rule.ttl_ms);
-            let expires_ms = ttl_ms.map_or(WITH_MESSAGE, |ms| {
-                now_ms.saturating_add(ms).min(WITH_MESSAGE - 1)
-            });
-            self.update_keys(KeyUpdate {
-                now_ms,
-                capacity: rule.keys_max,
-                added: vec![(
-                    key,
-                    KeyHolder {
-                        expires_ms,
-                        position,
-                    },
-                )],
-            });
+            self.record_key(&claim, position, now_ms);
         }
         admission
+    }
+
+    /// Checks a detached message whose initial delay ended at `due_ms`. Its record must be in memory.
+    /// Returns true if it is a duplicate, which is removed.
+    ///
+    /// The end of a delay is not logged, so a new leader repeats this check. The key's TTL therefore
+    /// counts from `due_ms`: a message that took the key after that TTL is no reason to drop this one.
+    pub(super) fn drop_if_duplicate(&mut self, position: u64, due_ms: u64, now_ms: u64) -> bool {
+        let claim = self
+            .settings
+            .deduplication
+            .and_then(|rule| KeyClaim::of(self.records.get(position)?.bytes(), rule, due_ms));
+        let Some(claim) = claim.filter(|claim| claim.expires_ms > now_ms) else {
+            return false;
+        };
+        match self.holder_of(claim.key, now_ms) {
+            Some(holder) if holder == position => false,
+            Some(_) if !claim.is_exempt => {
+                self.keyed.get_or_insert_default().duplicates += 1;
+                self.remove(position, ChangeCause::Duplicate);
+                true
+            }
+            Some(_) | None => {
+                self.record_key(&claim, position, now_ms);
+                false
+            }
+        }
+    }
+
+    /// Frees the key of a message that no consumer of this queue will process.
+    #[inline]
+    pub(super) fn release_key(&mut self, position: u64) {
+        if let Some(update) =
+            (self.keyed.as_ref()).and_then(|keyed| keyed.index.release_of(position))
+        {
+            self.update_keys(update);
+        }
+    }
+
+    fn holder_of(&self, key: MessageKey, now_ms: u64) -> Option<u64> {
+        let position = self.keyed.as_ref()?.index.find(key, now_ms)?;
+        // Earlier releases kept the keys of parked messages.
+        let dead = self.dead_letters.as_ref();
+        (!dead.is_some_and(|dead| dead.parked.contains_key(&position))).then_some(position)
+    }
+
+    fn record_key(&mut self, claim: &KeyClaim, position: u64, now_ms: u64) {
+        let holder = KeyHolder {
+            expires_ms: claim.expires_ms,
+            position,
+        };
+        self.update_keys(KeyUpdate {
+            now_ms,
+            capacity: claim.capacity,
+            added: vec![(claim.key, holder)],
+        });
     }
 
     /// Admits a message to a replicated queue of last values. The previous value is removed in the same

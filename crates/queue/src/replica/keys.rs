@@ -10,7 +10,8 @@
 //! entry    key (16) expires (8) position (8)
 //! ```
 //!
-//! Cost: O(log keys) per operation, and about 110 bytes per key, however long the original is.
+//! Cost: O(log keys) per operation, and about 110 bytes per key, however long the original is. A key
+//! with a TTL takes 30 more.
 
 use crate::format::codec::{ByteReader, put_u32, put_u64};
 use std::collections::BTreeMap;
@@ -20,6 +21,10 @@ use std::ops::Range;
 pub(crate) const WITH_MESSAGE: u64 = u64::MAX;
 /// The approximate memory of one key in both maps, including node slack.
 const KEY_BYTES: u64 = 112;
+/// The approximate memory of one entry of `KeyIndex::expiries`.
+const EXPIRY_BYTES: u64 = 32;
+/// The expiry time of a key that was released early. It has always passed.
+const RELEASED: u64 = 1;
 
 /// A message's key, as a collision-resistant hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -76,6 +81,8 @@ pub(crate) struct KeyIndex {
     holders: BTreeMap<MessageKey, KeyHolder>,
     /// The inverse of `holders`.
     keys: BTreeMap<KeyHolder, MessageKey>,
+    /// The expiry times other than [`WITH_MESSAGE`], by position.
+    expiries: BTreeMap<u64, u64>,
 }
 
 impl KeyIndex {
@@ -84,13 +91,29 @@ impl KeyIndex {
     }
 
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.len() * KEY_BYTES
+        self.len() * KEY_BYTES + self.expiries.len() as u64 * EXPIRY_BYTES
     }
 
     /// Returns the position of the message that has `key`, unless the key has expired.
     pub(crate) fn find(&self, key: MessageKey, now_ms: u64) -> Option<u64> {
         let holder = self.holders.get(&key)?;
         (holder.expires_ms > now_ms).then_some(holder.position)
+    }
+
+    /// Returns the update that frees the key of the message at `position`, if it has one. The update
+    /// only lets the key expire, so every release that supports keys applies it alike.
+    pub(crate) fn release_of(&self, position: u64) -> Option<KeyUpdate> {
+        let holder = |expires_ms| KeyHolder {
+            expires_ms,
+            position,
+        };
+        let expires_ms = self.expiries.get(&position).copied();
+        let key = self.keys.get(&holder(expires_ms.unwrap_or(WITH_MESSAGE)))?;
+        Some(KeyUpdate {
+            now_ms: 0,
+            capacity: u32::MAX,
+            added: vec![(*key, holder(RELEASED))],
+        })
     }
 
     /// Returns the earliest time at which a key expires.
@@ -106,17 +129,22 @@ impl KeyIndex {
         for &(key, holder) in &update.added {
             if let Some(replaced) = self.holders.remove(&key) {
                 self.keys.remove(&replaced);
+                self.expiries.remove(&replaced.position);
             }
             while self.len() >= update.capacity.max(1).into() {
                 self.evict_first();
             }
             self.holders.insert(key, holder);
             self.keys.insert(holder, key);
+            if holder.expires_ms != WITH_MESSAGE {
+                self.expiries.insert(holder.position, holder.expires_ms);
+            }
         }
     }
 
     fn evict_first(&mut self) {
-        if let Some((_, key)) = self.keys.pop_first() {
+        if let Some((holder, key)) = self.keys.pop_first() {
+            self.expiries.remove(&holder.position);
             self.holders.remove(&key);
         }
     }
@@ -148,6 +176,10 @@ impl KeyIndex {
                 .map(|(key, holder)| (*holder, *key))
                 .collect(),
             holders: entries.iter().copied().collect(),
+            expiries: (entries.iter())
+                .filter(|(_, holder)| holder.expires_ms != WITH_MESSAGE)
+                .map(|(_, holder)| (holder.position, holder.expires_ms))
+                .collect(),
         };
         (index.keys.len() == entries.len() && index.holders.len() == entries.len()).then_some(index)
     }

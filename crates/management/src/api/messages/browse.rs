@@ -328,7 +328,7 @@ pub(crate) async fn move_to(
 
 /// Prepares a record for another queue. It takes the form that a consumer would receive, so that it
 /// is not delayed again. If `origin` is given, the original exchange and routing key are restored.
-/// The dead-letter history is preserved.
+/// The dead-letter history is preserved, and deduplication does not apply.
 fn record_for_resend(record: &[u8], origin: Option<DeathOrigin<'_>>) -> Option<Bytes> {
     let (as_delivered, mut resent) = (rewrite_for_delivery(record, None), Vec::new());
     let mut message = Message::read(as_delivered.as_deref().unwrap_or(record), 0).ok()?;
@@ -336,6 +336,7 @@ fn record_for_resend(record: &[u8], origin: Option<DeathOrigin<'_>>) -> Option<B
         (message.exchange, message.routing_key) = (origin.exchange, origin.routing_key);
     }
     message.append(&mut resent);
+    RecordFlags::MOVED.set_in(&mut resent);
     for flag in [RecordFlags::DEAD_LETTER, RecordFlags::KEYS_REPLACED] {
         if RecordFlags::of(record).has(flag) {
             flag.set_in(&mut resent);

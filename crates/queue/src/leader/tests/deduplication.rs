@@ -2,8 +2,10 @@
 
 use super::harness::*;
 use crate::protocol::QueueRequestKind;
+use crate::queue::DeadLetterOutcome;
 use crate::testing::{TestMessage, plain};
-use warren_model::queue_settings::{Deduplication, Overflow};
+use warren_model::metadata::{DELIVERY_DELAY, RecordFlags};
+use warren_model::queue_settings::{DeadLetterTarget, Deduplication, Overflow};
 use warren_model::{QueueSettings, Settlement};
 use warren_protocol::OwnedValue;
 
@@ -107,6 +109,120 @@ fn duplicate_is_not_confirmed_before_its_original_is_committed() {
     rig.finish_recovery();
     assert_eq!((rig.send(1), rig.send(2)), (Some(vec![]), Some(vec![])));
     assert_eq!(rig.ready(), [1]);
+}
+
+/// Returns an in-memory and a replicated queue, each with and without a TTL for its keys.
+fn all_kinds(adjust: impl Fn(QueueSettings) -> QueueSettings) -> impl Iterator<Item = Rig> {
+    let ttls = [None, Some(60_000)].into_iter();
+    ttls.flat_map(move |ttl_ms| Rig::both(&adjust(settings(ttl_ms, 10))))
+}
+
+fn with_dead_letters(settings: QueueSettings) -> QueueSettings {
+    let target = DeadLetterTarget {
+        exchange: b"dlx".to_vec(),
+        routing_key: None,
+        strategy: None,
+    };
+    QueueSettings {
+        dead_letters: Some(target),
+        ..settings
+    }
+}
+
+fn delayed(number: u64, delay_ms: i32) -> TestMessage {
+    keyed(number, "a").with_header(DELIVERY_DELAY, delay_ms)
+}
+
+#[test]
+fn key_is_free_before_its_dead_letter_is_confirmed() {
+    for fails_over in [false, true] {
+        for mut rig in all_kinds(with_dead_letters) {
+            rig.publish([keyed(1, "a"), keyed(2, "b")]);
+            let first = rig.get().unwrap();
+            rig.settle(&first, Settlement::Discard);
+            assert!(!rig.out.dead_letters.is_empty());
+            if fails_over {
+                rig.fail_over();
+            }
+            rig.publish([keyed(3, "a"), keyed(4, "b")]);
+            rig.forward(DeadLetterOutcome::Confirmed);
+            rig.publish([keyed(5, "a")]);
+            assert_eq!(rig.ready(), [2, 3]);
+        }
+    }
+}
+
+#[test]
+fn key_of_a_parked_or_discarded_message_is_free() {
+    for mut rig in all_kinds(with_dead_letters).chain(all_kinds(|settings| settings)) {
+        rig.publish([keyed(1, "a").with_ttl(10), keyed(2, "b")]);
+        rig.advance(100);
+        let second = rig.get().unwrap();
+        rig.settle(&second, Settlement::Discard);
+        rig.forward(DeadLetterOutcome::Unroutable);
+        rig.request(QueueRequestKind::Purge);
+        rig.advance(2000);
+        assert_eq!(key_count(&mut rig), 0);
+        rig.fail_over();
+        rig.publish([keyed(3, "a"), keyed(4, "b")]);
+        assert_eq!(rig.ready(), [3, 4]);
+    }
+}
+
+#[test]
+fn moved_messages_and_dead_letters_are_no_duplicates() {
+    for mut rig in all_kinds(|settings| settings) {
+        let flagged = |number, flags| TestMessage {
+            flags,
+            ..keyed(number, "a")
+        };
+        rig.publish([
+            flagged(1, RecordFlags::MOVED),
+            keyed(2, "a"),
+            flagged(3, RecordFlags::MOVED),
+            flagged(4, RecordFlags::DEAD_LETTER),
+        ]);
+        assert_eq!(rig.ready(), [1, 3, 4]);
+    }
+}
+
+#[test]
+fn delayed_retry_arrives_if_its_original_is_acknowledged_before_it_is_due() {
+    for mut rig in Rig::both(&settings(None, 10)) {
+        rig.publish([keyed(1, "a")]);
+        let original = rig.get().unwrap();
+        rig.publish([delayed(2, 5000)]);
+        rig.settle(&original, Settlement::Accept);
+        rig.fail_over();
+        rig.advance(6000);
+        rig.publish([keyed(3, "a")]);
+        assert_eq!(rig.ready(), [2]);
+    }
+}
+
+#[test]
+fn repeat_of_a_delayed_message_is_dropped_when_it_is_due() {
+    for mut rig in all_kinds(|settings| settings) {
+        rig.publish([delayed(1, 100_000), delayed(2, 101_000)]);
+        rig.advance(100_500);
+        rig.fail_over();
+        rig.advance(1000);
+        assert_eq!((rig.ready(), rig.stats().1.delayed), (vec![1], 0));
+        rig.fail_over();
+        assert_eq!(rig.ready(), [1]);
+    }
+}
+
+#[test]
+fn new_leader_keeps_a_due_message_whose_key_has_expired() {
+    let mut rig = Rig::replicated(settings(Some(5000), 10));
+    rig.publish([delayed(1, 100)]);
+    rig.advance(200);
+    rig.advance(10_000);
+    rig.publish([keyed(2, "a")]);
+    rig.fail_over();
+    rig.advance(1);
+    assert_eq!(rig.ready(), [1, 2]);
 }
 
 #[test]
