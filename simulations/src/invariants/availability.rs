@@ -110,7 +110,10 @@ impl Availability {
         now: Duration,
     ) -> Result<(), String> {
         let is_overdue = |since: Duration| now > since.max(conditions.since) + TIMEOUT;
-        let progress = self.shards.entry(shard).or_default();
+        let progress = self.shards.entry(shard).or_insert_with(|| ShardProgress {
+            committed_at: now,
+            ..ShardProgress::default()
+        });
         let can_work = progress.observe(replicas, conditions, now);
         if is_overdue(progress.committed_at) {
             return Err(format!(
