@@ -165,7 +165,9 @@ impl Round<'_> {
 
     fn is_plausible(&self, offset_ms: i64) -> bool {
         let of_peers = self.peers.iter().map(|peer| peer.recorded_ms);
-        let recorded_ms = of_peers.fold(self.recorded_ms, i64::max);
+        // The lowest counts: a node that was down may have missed a correction of all clocks.
+        let recorded = of_peers.chain([self.recorded_ms]).filter(|ms| *ms > 0);
+        let recorded_ms = recorded.min().unwrap_or(0);
         self.monotonic_ms + offset_ms >= PLAUSIBLE_TIME_MIN_MS.max(recorded_ms - RECORDED_MARGIN_MS)
     }
 }
@@ -363,6 +365,14 @@ mod tests {
             nodes.recorded[recorder] = correct + 5000;
             assert_eq!(nodes.compare_all(), [correct; 2]);
         }
+    }
+
+    #[test]
+    fn time_recorded_before_a_correction_does_not_rule_out_the_correct_clock() {
+        let correct = PLAUSIBLE_TIME_MIN_MS + 24 * HOUR;
+        let mut nodes = Nodes::start(&[correct + 2 * HOUR, correct]);
+        (nodes.recorded[0], nodes.recorded[1]) = (correct + 2 * HOUR, correct);
+        assert_eq!(nodes.compare_all(), [correct; 2]);
     }
 
     #[test]
