@@ -261,6 +261,13 @@ impl Shards {
         self.has_leader_lease(shard, self.inner.config.lease * 19 / 20)
     }
 
+    /// Whether this node's disk hangs and no shard needs it, so that all its replicas refuse entries.
+    #[must_use]
+    pub fn have_all_withdrawn(&self) -> bool {
+        let groups: Vec<_> = self.inner.groups.read().values().cloned().collect();
+        groups.iter().all(|group| group.should_withdraw())
+    }
+
     /// Returns the current status of a shard's group, or `None` if it is not open on this node.
     #[must_use]
     pub fn status(&self, shard: ShardId) -> Option<ShardStatus> {

@@ -16,7 +16,7 @@ const MARKED_DOWN_AFTER: Duration = Duration::from_millis(1500);
 
 /// Runs until the node is dropped. Must run on a thread that never waits for the disk.
 pub(super) async fn follow_withdrawal(node: Weak<Node>) {
-    let (mut since, mut was_withdrawn) = (None, false);
+    let (mut since, mut was_withdrawn, mut hid_alarms) = (None, false, false);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
@@ -26,8 +26,12 @@ pub(super) async fn follow_withdrawal(node: Weak<Node>) {
         let delay = (node.cluster.settings().round_trip_max).scale_node_timer(MARKED_DOWN_AFTER);
         let is_withdrawn = since.is_some_and(|since| since.elapsed() >= delay);
         if std::mem::replace(&mut was_withdrawn, is_withdrawn) != is_withdrawn {
-            node.alarms.set_withdrawn(is_withdrawn);
             node.messenger.set_withdrawn(is_withdrawn);
+        }
+        // A replica that its shard needs still stores messages, so the disk alarm must hold.
+        let hides_alarms = is_withdrawn && node.shards.have_all_withdrawn();
+        if std::mem::replace(&mut hid_alarms, hides_alarms) != hides_alarms {
+            node.alarms.set_withdrawn(hides_alarms);
         }
     }
 }

@@ -23,7 +23,7 @@ const OUTCOME_TIMEOUT: Duration = Duration::from_secs(15);
 /// A batch that was sent to a leader of this shard got no outcome in time.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
-    "shard {} has had no reachable leader for {} s; the outcome of the last publishes is unknown",
+    "shard {} has not responded for {} s; the outcome of the last publishes is unknown",
     (.0).0,
     OUTCOME_TIMEOUT.as_secs()
 )]

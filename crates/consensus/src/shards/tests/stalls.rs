@@ -117,8 +117,10 @@ async fn follower_with_hung_state_store_takes_entries_only_when_needed() {
     world.propose("during").await;
     sleep(Duration::from_secs(2)).await;
     assert_eq!(world.seen(hung).entries.len(), 1);
+    assert!(world.at(hung).have_all_withdrawn());
 
     health(&world, hung).set_peer_disk(NodeId(other), None);
+    assert!(!world.at(hung).have_all_withdrawn());
     let entries = world.converged(&[1, 2, 3]).await;
     assert_eq!(texts(&entries), ["before", "during"]);
 }
