@@ -119,6 +119,9 @@ impl FeatureLevel {
     pub const LOG_LEVEL_REQUESTS: FeatureLevel = FeatureLevel(7);
     /// Enables streams: their queue type, log operations, indexes and requests.
     pub const STREAMS: FeatureLevel = FeatureLevel(8);
+    /// All nodes hold back named stream publishers while disk space is short, so leaders need not
+    /// refuse them.
+    pub const WAITING_STREAM_PUBLISHERS: FeatureLevel = FeatureLevel(9);
     /// Enables the exchange types `x-random`, `x-local-random` and `x-modulus-hash`.
     pub const SINGLE_DESTINATION_EXCHANGES: FeatureLevel = FeatureLevel(8);
     /// Enables deduplication: message keys in shard log entries and queue indexes, and their

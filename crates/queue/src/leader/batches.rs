@@ -251,9 +251,10 @@ impl QueueLeader {
                 if !step.env.streams_may_grow() {
                     // The retry of a refused publishing id would count as a duplicate once a later one
                     // is stored. Named publishers therefore wait in their connections instead.
+                    let all_wait = step.now.level >= FeatureLevel::WAITING_STREAM_PUBLISHERS;
                     let refused = run.filter(|(_, item)| {
                         let record = &batch.block[item.offset as usize..][..item.len as usize];
-                        !StreamPayload::of(record).is_deduplicated()
+                        !(all_wait && StreamPayload::of(record).is_deduplicated())
                     });
                     for (n, _) in refused {
                         admitted.hit_length_limit = true;

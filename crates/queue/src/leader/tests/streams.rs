@@ -237,6 +237,9 @@ fn disk_shortage_refuses_no_entry_of_a_named_publisher() {
     let refused = rig.try_append(&[entry(b"a"), named(b"p", 1, b"b"), entry(b"c")]);
     assert_eq!(refused, Some(vec![0, 2]));
     assert_eq!(rig.replay(0, None), [(0, b"b".to_vec())]);
+    // Nodes of earlier releases do not hold their publishers back.
+    rig.now.level = warren_model::FeatureLevel::STREAMS;
+    assert_eq!(rig.try_append(&[named(b"p", 2, b"d")]), Some(vec![0]));
 }
 
 #[test]
