@@ -43,6 +43,11 @@ pub enum QueueOperationError {
         "a target queue is full or unreachable; the messages that it did not accept remain in the source queue"
     )]
     TargetRefused,
+    /// A target queue could drop the messages as duplicates.
+    #[error(
+        "the target queue could drop these messages as duplicates; finish the upgrade of all nodes first"
+    )]
+    TargetDeduplicates,
 }
 
 /// Looks up a queue for a user, who needs configure permission if `configures` is set and read
@@ -205,8 +210,8 @@ impl QueueBrowser {
         messages: Vec<(u64, Bytes, QueueRef)>,
         moved: &mut u64,
     ) -> Result<(), QueueOperationError> {
-        if (messages.iter()).any(|(.., target)| self.may_drop_moved_messages(*target)) {
-            return Err(QueueOperationError::Unsupported);
+        for (.., target) in &messages {
+            check_keeps_moved_messages(&self.handles, *target)?;
         }
         let (report, mut results) = mpsc::unbounded_channel();
         let publisher = InternalPublisher::start(self.handles.clone(), move |results| {
@@ -236,14 +241,6 @@ impl QueueBrowser {
             .ok_or(QueueOperationError::TargetRefused)
     }
 
-    /// Returns whether an earlier release may lead `target`, and take moved messages for duplicates.
-    fn may_drop_moved_messages(&self, target: QueueRef) -> bool {
-        let table = self.handles.cluster.metadata().table().read();
-        table.level() < FeatureLevel::DEDUPLICATION_EXEMPTIONS
-            && (table.queue_by_id(target.id))
-                .is_some_and(|queue| table.queue_settings(&queue).deduplication.is_some())
-    }
-
     async fn execute_counted(&self, operation: QueueOperation) -> Result<u64, QueueOperationError> {
         let QueueResponse::MessageCount(count) =
             execute(&self.handles, self.queue, operation).await?
@@ -251,6 +248,21 @@ impl QueueBrowser {
             return Err(QueueOperationError::TimedOut);
         };
         Ok(count)
+    }
+}
+
+/// Fails if an earlier release may lead `target`, and take moved messages for duplicates.
+pub(super) fn check_keeps_moved_messages(
+    handles: &PublishHandles,
+    target: QueueRef,
+) -> Result<(), QueueOperationError> {
+    let table = handles.cluster.metadata().table().read();
+    let may_drop = table.level() < FeatureLevel::DEDUPLICATION_EXEMPTIONS
+        && (table.queue_by_id(target.id))
+            .is_some_and(|queue| table.queue_settings(&queue).deduplication.is_some());
+    match may_drop {
+        true => Err(QueueOperationError::TargetDeduplicates),
+        false => Ok(()),
     }
 }
 

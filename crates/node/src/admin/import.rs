@@ -26,6 +26,9 @@ impl Admin {
         if self.alarms.is_active() {
             return Err(PublishError::Blocked);
         }
+        super::browse::check_keeps_moved_messages(&self.publish, to).map_err(|error| {
+            PublishError::Refused(Refusal::precondition_failed(error.to_string()))
+        })?;
         let records =
             (messages.iter()).map(|(message, due_ms)| self.import_record(message, *due_ms));
         let records: Result<Vec<Vec<u8>>, Refusal> = records.collect();

@@ -48,6 +48,8 @@ impl From<QueueOperationError> for Error {
     fn from(error: QueueOperationError) -> Self {
         match error {
             QueueOperationError::Deleted => Self::not_found(error.to_string()),
+            // Not 503, because a retry through a node of an earlier release would lose the messages.
+            QueueOperationError::TargetDeduplicates => Self::bad_request(error.to_string()),
             QueueOperationError::Unsupported
             | QueueOperationError::TimedOut
             | QueueOperationError::TargetRefused => Self::unavailable(error.to_string()),
