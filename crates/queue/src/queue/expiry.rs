@@ -327,7 +327,7 @@ impl Queue {
                 }
             };
             self.remove_delayed((due_ms, position), info.metadata.body_bytes);
-            if state.returns == 0 && self.drop_if_duplicate(position, due_ms, now_ms) {
+            if self.drop_if_duplicate(position, now_ms) {
                 continue;
             }
             // With a TTL of 0 this is the message's only chance of delivery, as arrival is for
@@ -348,9 +348,9 @@ impl Queue {
         }
     }
 
-    /// Looks up a message whose delay has ended. Its record is read only if a TTL, a byte limit or
-    /// deduplication depends on it: messages can become due much faster than they are consumed, so
-    /// the record would often be evicted and read again.
+    /// Looks up a message whose delay has ended. Its record is read only if a TTL or a byte limit
+    /// depends on it: messages can become due much faster than they are consumed, so the record
+    /// would often be evicted and read again.
     fn lookup_due(
         &mut self,
         position: u64,
@@ -359,7 +359,6 @@ impl Queue {
         if self.replicated.is_none()
             || self.settings.message_ttl_ms.is_some()
             || self.settings.bytes_max.is_some()
-            || self.settings.deduplication.is_some()
             || position < self.expiry.message_ttl_end
         {
             return self.lookup(position, context);

@@ -9,13 +9,16 @@
 //! Deduplication drops a publisher's repeat, never the only copy of a message:
 //! - A key is released in the log before its message is dead-lettered, parked or discarded.
 //! - Dead letters and moved messages are not checked.
-//! - A delayed message is checked when it becomes due, because a consumer may publish a delayed retry
-//!   before it acknowledges the original.
+//! - A delayed message whose key is taken is checked again when it becomes due, because a consumer may
+//!   publish a delayed retry before it acknowledges the original. Only the leader that admitted it
+//!   does so. Another would have to read every due message, and could not tell which had passed.
 
 use super::admission::Admission;
 use super::{Queue, QueueChange};
 use crate::message::cause::ChangeCause;
+use crate::replica::delivery_state::DeliveryState;
 use crate::replica::keys::{KeyHolder, KeyIndex, KeyUpdate, MessageKey, WITH_MESSAGE};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use warren_model::message::Message;
 use warren_model::metadata::{RecordFlags, RecordMetadata};
@@ -26,6 +29,8 @@ use warren_protocol::{Properties, Table, Value};
 const TTL_HEADER: &str = "x-cache-ttl";
 /// How long expired keys may stay in memory, so that one log entry removes many.
 const SWEEP_DELAY_MS: u64 = 1000;
+/// The approximate memory of a deferred claim, including node slack.
+const DEFERRED_CLAIM_BYTES: u64 = 96;
 
 /// The leader's state for a queue that has had keys.
 #[derive(Debug, Default)]
@@ -33,32 +38,46 @@ pub(super) struct KeyedState {
     pub(super) index: KeyIndex,
     /// Duplicates dropped since the leader opened the queue.
     pub(super) duplicates: u64,
+    /// The claims of delayed messages whose key was taken when they arrived, by position.
+    deferred: BTreeMap<u64, KeyClaim>,
+}
+
+impl KeyedState {
+    pub(super) fn new(index: KeyIndex) -> Self {
+        Self {
+            index,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.index.memory_bytes() + self.deferred.len() as u64 * DEFERRED_CLAIM_BYTES
+    }
+
+    pub(super) fn messages_removed(&mut self, positions: Range<u64>) {
+        self.index.messages_removed(positions.clone());
+        (self.deferred.extract_if(positions, |_, _| true)).for_each(drop);
+    }
 }
 
 /// A message's claim to a deduplication key.
+#[derive(Debug)]
 struct KeyClaim {
     key: MessageKey,
-    expires_ms: u64,
+    ttl_ms: Option<u64>,
     capacity: u32,
-    /// Whether the message is kept even if another one holds the key.
-    is_exempt: bool,
 }
 
 impl KeyClaim {
-    /// Returns the claim of a message that arrives or becomes due at `at_ms`, if it has a key.
-    fn of(record: &[u8], rule: Deduplication, at_ms: u64) -> Option<Self> {
+    fn of(record: &[u8], rule: Deduplication) -> Option<Self> {
         let headers = headers_of(record)?;
         let key = key_of(headers.get(Deduplication::HEADER)?)?;
         let own_ttl = headers.get(TTL_HEADER).and_then(|ttl| ttl.as_integer());
         let own_ttl = own_ttl.and_then(|ms| u64::try_from(ms).ok());
-        let ttl_ms = own_ttl.filter(|ms| *ms > 0).or(rule.ttl_ms);
         Some(Self {
             key,
-            expires_ms: ttl_ms.map_or(WITH_MESSAGE, |ms| {
-                at_ms.saturating_add(ms).min(WITH_MESSAGE - 1)
-            }),
+            ttl_ms: own_ttl.filter(|ms| *ms > 0).or(rule.ttl_ms),
             capacity: rule.keys_max,
-            is_exempt: RecordFlags::of(record).has(RecordFlags::DEAD_LETTER | RecordFlags::MOVED),
         })
     }
 }
@@ -72,47 +91,51 @@ impl Queue {
         rule: Deduplication,
         now_ms: u64,
     ) -> Admission {
-        let claim = KeyClaim::of(record, rule, now_ms);
-        let Some(claim) = claim.filter(|_| RecordMetadata::of(record).delay_ms == 0) else {
+        let Some(claim) = KeyClaim::of(record, rule) else {
             return self.admit_within_limits(record, now_ms);
         };
-        if !claim.is_exempt && self.holder_of(claim.key, now_ms).is_some() {
+        let is_exempt = RecordFlags::of(record).has(RecordFlags::DEAD_LETTER | RecordFlags::MOVED);
+        let holder = self.holder_of(claim.key, now_ms).filter(|_| !is_exempt);
+        let may_be_retry_of =
+            |holder| RecordMetadata::of(record).delay_ms > 0 && self.has_been_deliverable(holder);
+        if holder.is_some_and(|holder| !may_be_retry_of(holder)) {
             self.keyed.get_or_insert_default().duplicates += 1;
             return Admission::Duplicate;
         }
         let position = self.next_admitted();
         let admission = self.admit_within_limits(record, now_ms);
         if admission == Admission::Accepted {
-            self.record_key(&claim, position, now_ms);
+            match holder {
+                None => self.record_key(&claim, position, now_ms),
+                Some(_) => {
+                    drop((self.keyed.get_or_insert_default().deferred).insert(position, claim))
+                }
+            }
         }
         admission
     }
 
-    /// Checks a detached message whose initial delay ended at `due_ms`. Its record must be in memory.
-    /// Returns true if it is a duplicate, which is removed.
-    ///
-    /// The end of a delay is not logged, so a new leader repeats this check. The key's TTL therefore
-    /// counts from `due_ms`: a message that took the key after that TTL is no reason to drop this one.
-    pub(super) fn drop_if_duplicate(&mut self, position: u64, due_ms: u64, now_ms: u64) -> bool {
-        let claim = self
-            .settings
-            .deduplication
-            .and_then(|rule| KeyClaim::of(self.records.get(position)?.bytes(), rule, due_ms));
-        let Some(claim) = claim.filter(|claim| claim.expires_ms > now_ms) else {
+    /// Whether a message is past the log and its initial delay.
+    fn has_been_deliverable(&self, position: u64) -> bool {
+        let state = self.states.get(position).filter(|state| state.returns == 0);
+        let due_ms = state.and_then(DeliveryState::due_ms);
+        position < self.next && !due_ms.is_some_and(|ms| self.delayed.contains(&(ms, position)))
+    }
+
+    /// Makes the deferred check of a detached message whose delay has ended, if it needs one. Returns
+    /// true if the message is a duplicate, which is removed.
+    pub(super) fn drop_if_duplicate(&mut self, position: u64, now_ms: u64) -> bool {
+        let claim = (self.keyed.as_mut()).and_then(|keyed| keyed.deferred.remove(&position));
+        let Some(claim) = claim.filter(|_| self.settings.deduplication.is_some()) else {
             return false;
         };
-        match self.holder_of(claim.key, now_ms) {
-            Some(holder) if holder == position => false,
-            Some(_) if !claim.is_exempt => {
-                self.keyed.get_or_insert_default().duplicates += 1;
-                self.remove(position, ChangeCause::Duplicate);
-                true
-            }
-            Some(_) | None => {
-                self.record_key(&claim, position, now_ms);
-                false
-            }
+        if self.holder_of(claim.key, now_ms).is_none() {
+            self.record_key(&claim, position, now_ms);
+            return false;
         }
+        self.keyed.get_or_insert_default().duplicates += 1;
+        self.remove(position, ChangeCause::Duplicate);
+        true
     }
 
     /// Frees the key of a message that no consumer of this queue will process.
@@ -133,8 +156,9 @@ impl Queue {
     }
 
     fn record_key(&mut self, claim: &KeyClaim, position: u64, now_ms: u64) {
+        let expiry_after = |ttl_ms| now_ms.saturating_add(ttl_ms).min(WITH_MESSAGE - 1);
         let holder = KeyHolder {
-            expires_ms: claim.expires_ms,
+            expires_ms: claim.ttl_ms.map_or(WITH_MESSAGE, expiry_after),
             position,
         };
         self.update_keys(KeyUpdate {

@@ -95,10 +95,7 @@ impl Queue {
         let bookkeeping = MemoryUse {
             required: self.unacked * UNACKED_BYTES
                 + entries * ENTRY_BYTES
-                + self
-                    .keyed
-                    .as_ref()
-                    .map_or(0, |keyed| keyed.index.memory_bytes()),
+                + self.keyed.as_ref().map_or(0, |keyed| keyed.memory_bytes()),
             reclaimable: self.dead_letter_bytes_in_flight(),
         };
         bookkeeping + MemoryUse::of_records(self.records.footprint(), self.replicated.is_some())

@@ -62,10 +62,7 @@ impl Queue {
             queue.paused = false;
         }
         if let Some(keys) = index.keys().filter(|_| !mutant!(KeysForgotten)) {
-            queue.keyed = Some(Box::new(KeyedState {
-                index: keys.clone(),
-                duplicates: 0,
-            }));
+            queue.keyed = Some(Box::new(KeyedState::new(keys.clone())));
         }
         queue.consumers.active = index.active();
         queue.expiry.message_ttl_end = index.expiring_to();
@@ -173,7 +170,7 @@ impl Queue {
     #[inline]
     pub(super) fn log(&mut self, change: QueueChange) {
         if let (Some(keyed), QueueChange::Removed(run, _)) = (&mut self.keyed, &change) {
-            keyed.index.messages_removed(run.clone());
+            keyed.messages_removed(run.clone());
         }
         let Some(ReplicatedState { changes, .. }) = &mut self.replicated else {
             return;

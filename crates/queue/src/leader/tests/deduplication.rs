@@ -191,25 +191,34 @@ fn delayed_retry_arrives_if_its_original_is_acknowledged_before_it_is_due() {
     for mut rig in Rig::both(&settings(None, 10)) {
         rig.publish([keyed(1, "a")]);
         let original = rig.get().unwrap();
-        rig.publish([delayed(2, 5000)]);
+        rig.publish([delayed(2, 5000), delayed(3, 5000)]);
         rig.settle(&original, Settlement::Accept);
-        rig.fail_over();
         rig.advance(6000);
-        rig.publish([keyed(3, "a")]);
+        assert_eq!((rig.ready(), rig.stats().1.delayed), (vec![2], 0));
+        rig.fail_over();
+        rig.publish([keyed(4, "a")]);
         assert_eq!(rig.ready(), [2]);
     }
 }
 
 #[test]
-fn repeat_of_a_delayed_message_is_dropped_when_it_is_due() {
+fn repeat_of_a_message_that_is_still_delayed_is_dropped_at_once() {
     for mut rig in all_kinds(|settings| settings) {
         rig.publish([delayed(1, 100_000), delayed(2, 101_000)]);
-        rig.advance(100_500);
         rig.fail_over();
-        rig.advance(1000);
-        assert_eq!((rig.ready(), rig.stats().1.delayed), (vec![1], 0));
-        rig.fail_over();
-        assert_eq!(rig.ready(), [1]);
+        rig.publish([delayed(3, 102_000)]);
+        assert_eq!(rig.stats().1.delayed, 1);
+    }
+}
+
+#[test]
+fn purge_frees_the_memory_of_deferred_checks() {
+    for mut rig in Rig::both(&settings(None, 10)) {
+        rig.publish([keyed(1, "a")]);
+        rig.publish([delayed(2, 5000)]);
+        assert_eq!(rig.stats().1.delayed, 1);
+        rig.request(QueueRequestKind::Purge);
+        assert_eq!(rig.leader.memory().required, 0);
     }
 }
 
@@ -220,6 +229,17 @@ fn new_leader_keeps_a_due_message_whose_key_has_expired() {
     rig.advance(200);
     rig.advance(10_000);
     rig.publish([keyed(2, "a")]);
+    rig.fail_over();
+    rig.advance(1);
+    assert_eq!(rig.ready(), [1, 2]);
+}
+
+#[test]
+fn new_leader_keeps_messages_that_were_due_before_deduplication_was_on() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    rig.publish([delayed(1, 100), delayed(2, 100)]);
+    rig.advance(200);
+    rig.set_settings(settings(None, 10));
     rig.fail_over();
     rig.advance(1);
     assert_eq!(rig.ready(), [1, 2]);
