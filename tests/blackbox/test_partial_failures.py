@@ -173,6 +173,17 @@ def test_slow_or_stalled_disks_on_all_nodes_are_reported_and_cause_no_election(c
     assert elections(cluster) == before
 
 
+def test_stalled_shard_threads_cause_no_election_that_the_peer_cannot_win(tmp_path: Path) -> None:
+    with own_cluster(tmp_path, 2) as cluster:
+        cluster.settle()
+        before = elections(cluster)
+        with stalled_shard_threads(cluster, 2):
+            eventually(lambda: "a shard thread is not responding" in cluster.nodes[1].log, FAILOVER, "the node logs the stall")
+            assert await_finding(cluster, "node-not-serving")["node"] == "node2"
+        eventually(lambda: "the shard thread is responding again" in cluster.nodes[1].log, FAILOVER, "the stall ends")
+        assert elections(cluster) == before
+
+
 def test_node_with_stalled_shard_threads_loses_its_shards_reports_itself_and_returns(cluster: OwnCluster) -> None:
     with stalled_shard_threads(cluster, 2):
         eventually(lambda: "a shard thread is not responding" in cluster.nodes[1].log, FAILOVER, "the node logs the stall")

@@ -141,10 +141,19 @@ impl NodeHealth {
         voter_sets: &[BTreeSet<NodeId>],
         is_responsive_peer: impl Fn(NodeId) -> bool,
     ) -> bool {
+        self.is_disk_hung() && self.peers_can_take_over(voter_sets, is_responsive_peer)
+    }
+
+    /// Whether each voter set has a majority of peers that respond and have working disks.
+    pub(crate) fn peers_can_take_over(
+        &self,
+        voter_sets: &[BTreeSet<NodeId>],
+        is_responsive_peer: impl Fn(NodeId) -> bool,
+    ) -> bool {
         let counts = |node: &&NodeId| is_responsive_peer(**node) && self.may_take_over(**node);
         let has_majority =
             |set: &BTreeSet<NodeId>| set.iter().filter(counts).count() * 2 > set.len();
-        self.is_disk_hung() && !voter_sets.is_empty() && voter_sets.iter().all(has_majority)
+        !voter_sets.is_empty() && voter_sets.iter().all(has_majority)
     }
 }
 

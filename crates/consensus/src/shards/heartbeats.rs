@@ -124,12 +124,18 @@ impl ShardGroup {
         }
     }
 
-    /// Whether this group's thread has stalled for so long that other replicas should take over.
+    /// Whether this group's thread has stalled for so long that the other replicas should take over, and
+    /// they can. Otherwise their elections would achieve nothing.
     pub(super) fn is_thread_stalled(&self) -> bool {
-        self.config.threads.as_ref().is_some_and(|threads| {
-            let thread = ShardThreads::index_of(self.shard, threads.runtimes().len());
-            self.config.health.is_thread_stalled(thread)
-        })
+        let health = &self.config.health;
+        let is_stalled = self.config.threads.as_ref().is_some_and(|threads| {
+            health.is_thread_stalled(ShardThreads::index_of(self.shard, threads.runtimes().len()))
+        });
+        is_stalled
+            && self.with_metrics(|metrics| {
+                let sets = metrics.membership_config.membership().get_joint_config();
+                health.peers_can_take_over(sets, |node| node != self.me())
+            })
     }
 
     /// Makes openraft send a heartbeat to the followers that are not settled. Never waits: the

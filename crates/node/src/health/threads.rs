@@ -42,7 +42,7 @@ impl ThreadMonitor {
             match (groups.set_thread_stalled(thread, is_stalled), is_stalled) {
                 (false, true) => tracing::error!(
                     thread,
-                    "a shard thread is not responding; other replicas take over its shards; restart this node if that persists"
+                    "a shard thread is not responding; other replicas take over its shards if they can; restart this node if that persists"
                 ),
                 (true, false) => tracing::info!(thread, "the shard thread is responding again"),
                 (false, false) | (true, true) => {}
