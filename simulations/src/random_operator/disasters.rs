@@ -104,7 +104,9 @@ impl Operator {
         self.cluster.force_at_next_start(founder, Vec::new());
         self.inject(FaultKind::PowerLossOfAll, founder, POLL_INTERVAL)
             .await;
+        // The new cluster's shards start again with low terms.
         self.oracle.state().committed_entries = Default::default();
+        self.oracle.state().availability = Default::default();
         // No former member may return with its old data, because it would only be fenced.
         for node in (0..self.cluster.hosts()).filter(|node| *node != founder) {
             self.cluster.replace_disk(node);
