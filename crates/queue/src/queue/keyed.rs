@@ -108,7 +108,8 @@ impl Queue {
             match holder {
                 None => self.record_key(&claim, position, now_ms),
                 Some(_) => {
-                    drop((self.keyed.get_or_insert_default().deferred).insert(position, claim))
+                    let keyed = self.keyed.get_or_insert_default();
+                    keyed.deferred.insert(position, claim);
                 }
             }
         }
