@@ -175,11 +175,14 @@ def test_slow_or_stalled_disks_on_all_nodes_are_reported_and_cause_no_election(c
 
 def test_stalled_shard_threads_cause_no_election_that_the_peer_cannot_win(tmp_path: Path) -> None:
     with own_cluster(tmp_path, 2) as cluster:
-        cluster.settle()
+        cluster.settle(2)
+        eventually(lambda: leaders(cluster, 1).count("node2") == 6, TIMEOUT, "each node leads six shards")
         before = elections(cluster)
         with stalled_shard_threads(cluster, 2):
             eventually(lambda: "a shard thread is not responding" in cluster.nodes[1].log, FAILOVER, "the node logs the stall")
-            assert await_finding(cluster, "node-not-serving")["node"] == "node2"
+            # Long enough for many leader leases to expire.
+            time.sleep(8)
+            assert None not in leaders(cluster, 1)
         eventually(lambda: "the shard thread is responding again" in cluster.nodes[1].log, FAILOVER, "the stall ends")
         assert elections(cluster) == before
 
