@@ -48,7 +48,7 @@ pub(crate) struct Faults {
 /// Waits until one of `faults` can be remedied. Logs each fault once while it waits, and keeps
 /// `has_quarantined_data` current.
 ///
-/// `has_peers` returns whether the cluster has other members. The configuration cannot tell: the
+/// `has_peers` returns whether the cluster has other members. The configuration is not enough: the
 /// first node of a cluster that has grown may list only itself.
 pub(crate) async fn supervise(
     host: &impl RecoveryHost,

@@ -235,7 +235,7 @@ pub(crate) fn has_died_in(record: &[u8], queue: &str) -> bool {
         && names_queue(headers().unwrap_or_default(), queue)
 }
 
-/// Whether the `x-death` header has an entry for `queue`, whoever wrote it.
+/// Whether the `x-death` header has an entry for `queue`. A client may have written it.
 pub fn names_queue(headers: Table<'_>, queue: &str) -> bool {
     entries(headers).any(|entry| text(entry, "queue") == queue.as_bytes())
 }

@@ -11,7 +11,7 @@
 //! - Dead letters and moved messages are not checked.
 //! - A delayed message whose key is taken is checked again when it becomes due, because a consumer may
 //!   publish a delayed retry before it acknowledges the original. Only the leader that admitted it
-//!   does so. Another would have to read every due message, and could not tell which had passed.
+//!   does so. Another would have to read every due message, and has no record of earlier checks.
 
 use super::admission::Admission;
 use super::{Queue, QueueChange};
