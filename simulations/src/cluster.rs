@@ -24,8 +24,8 @@ use std::time::Duration;
 use turmoil::net::TcpListener;
 use warren_model::{Command, NodeId, ShardId};
 use warren_node::{
-    Config, FreeDiskProbe, Node, PeerAccess, RecoveryEvent, RecoveryHost, RollbackStatus, Settings,
-    StoredCluster, Survivor,
+    Config, Node, PeerAccess, RecoveryEvent, RecoveryHost, RollbackStatus, Settings, StoredCluster,
+    Survivor,
 };
 use warren_protocol::OwnedTable;
 use warren_storage::Storage;
@@ -566,9 +566,6 @@ impl Cluster {
             wall_clock_ms: crate::wall_clock::of_node(number),
             ..Settings::default()
         };
-        // Without a reserve, a full disk goes unnoticed until a write fails.
-        let disk = self.disk(number);
-        let free_bytes = move || (disk.reserve_bytes() > 0).then(|| disk.free_bytes());
         Config {
             name: node_name(number),
             cluster_name: "simulated".into(),
@@ -590,7 +587,6 @@ impl Cluster {
             ),
             settings,
             log: None,
-            free_disk: Some(FreeDiskProbe::new(free_bytes)),
             max_feature_level: own.level,
             first_user: Some(("guest".into(), "guest".into())),
             first_vhost: "/".into(),

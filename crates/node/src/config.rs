@@ -49,8 +49,6 @@ pub struct Config {
     pub tls: Tls,
     /// Random seed, set in simulations. `None` uses the operating system's entropy.
     pub seed: Option<u64>,
-    /// Reports the free space on the data volume. `None` disables the disk alarm.
-    pub free_disk: Option<FreeDiskProbe>,
     /// The process's log. `None` if the node does not own it, as in simulations.
     pub log: Option<Arc<dyn LogControl>>,
     /// Limits and timeouts that apply to clients.
@@ -274,29 +272,6 @@ pub trait LogControl: fmt::Debug + Send + Sync {
     /// Makes the log show `name` wherever a line mentions `node`. Most subsystems, and the errors
     /// of libraries, know nodes only by their ids.
     fn name_node(&self, node: NodeId, name: &str);
-}
-
-/// A callback that returns the free bytes on the data volume, or `None` if they cannot be
-/// determined.
-#[derive(Clone)]
-pub struct FreeDiskProbe(Arc<dyn Fn() -> Option<u64> + Send + Sync>);
-
-impl FreeDiskProbe {
-    /// Wraps `probe`, which is called for every measurement.
-    pub fn new(probe: impl Fn() -> Option<u64> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(probe))
-    }
-
-    /// Returns the free bytes, if they can be determined.
-    pub fn free_bytes(&self) -> Option<u64> {
-        (self.0)()
-    }
-}
-
-impl fmt::Debug for FreeDiskProbe {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("FreeDiskProbe")
-    }
 }
 
 #[cfg(test)]

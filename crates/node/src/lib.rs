@@ -88,8 +88,7 @@ pub use cluster::directory::leader_directory::LeaderDirectory;
 pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkAmount, WatermarkUpdate};
 pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION};
 pub use config::{
-    Config, FreeDiskProbe, LogControl, ProcessFiles, RingConfig, Runtimes, Settings,
-    ShardLogLimits, Stamping,
+    Config, LogControl, ProcessFiles, RingConfig, Runtimes, Settings, ShardLogLimits, Stamping,
 };
 pub use connection::registry::{ClientProtocol, ConnectionInfo, ConnectionOrigin, TlsPeer};
 pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};

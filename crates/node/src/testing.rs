@@ -73,7 +73,6 @@ pub(crate) fn config(max_level: FeatureLevel) -> Config {
         seed: None,
         settings: Settings::default(),
         log: None,
-        free_disk: None,
         max_feature_level: max_level,
         first_user: Some(("guest".into(), "guest".into())),
         first_vhost: "/".into(),

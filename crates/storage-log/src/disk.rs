@@ -14,7 +14,7 @@ use std::io::{IoSlice, Write as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::FallocateFlags;
-use warren_storage::{StorageError, StorageLocation};
+use warren_storage::{DiskBudget, Purpose, StorageError, StorageLocation, is_out_of_space};
 
 /// The operating system's limit on the number of slices in a vectored write.
 const SLICES_MAX: usize = 1024;
@@ -22,6 +22,7 @@ const SLICES_MAX: usize = 1024;
 pub(crate) struct LogDirectory {
     dir: PathBuf,
     lock: File,
+    pub(crate) budget: DiskBudget,
     #[cfg(test)]
     pub(crate) faults: parking_lot::Mutex<Faults>,
     /// The offset and bytes of each segment write since the directory was opened.
@@ -64,7 +65,7 @@ impl FileKind {
 
 impl LogDirectory {
     /// Creates the directory if necessary, and locks it.
-    pub(crate) fn open(dir: &Path) -> Result<LogDirectory, StorageError> {
+    pub(crate) fn open(dir: &Path, budget: DiskBudget) -> Result<LogDirectory, StorageError> {
         std::fs::create_dir_all(dir)
             .map_err(|error| failed(dir, "create the log directory", &error))?;
         let mut options = OpenOptions::new();
@@ -85,6 +86,7 @@ impl LogDirectory {
         Ok(LogDirectory {
             dir: dir.to_owned(),
             lock,
+            budget,
             #[cfg(test)]
             faults: parking_lot::Mutex::default(),
             #[cfg(test)]
@@ -132,14 +134,13 @@ impl LogDirectory {
             .map_err(|error| failed(&self.dir, "open a segment for writing", &error))
     }
 
-    /// Returns the free bytes on the directory's file system, or `None` if the query fails.
+    /// Returns the free bytes that no writer has reserved, or `None` if they are unknown.
     pub(crate) fn free_bytes(&self) -> Option<u64> {
         #[cfg(test)]
         if let Some(free) = self.faults.lock().free {
             return Some(free);
         }
-        let stats = rustix::fs::statvfs(&self.dir).ok()?;
-        Some(stats.f_bavail.saturating_mul(stats.f_frsize))
+        Some(self.budget.status()?.available(Purpose::Essential).bytes)
     }
 
     /// Preallocates the file, so that writes to it cannot fail on a full disk.
@@ -296,7 +297,7 @@ fn parse(name: &str) -> Option<(u32, FileKind)> {
 }
 
 fn failed(dir: &Path, operation: &'static str, error: &std::io::Error) -> StorageError {
-    if error.kind() == std::io::ErrorKind::StorageFull {
+    if is_out_of_space(error) {
         let path = dir.to_owned();
         return StorageError::Full { path };
     }

@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
-use warren_storage::{FirstCorruption, LogStore, StorageError, StorageStats};
+use warren_storage::{DiskBudget, FirstCorruption, LogStore, StorageError, StorageStats};
 
-use crate::LogSettings;
 use crate::disk::LogDirectory;
 use crate::recover::recover;
 use crate::segments::SegmentFiles;
 use crate::store::LogState;
 use crate::watermark::SyncWatermark;
 use crate::writer::LogWriter;
+use crate::{LogSettings, measure_volume};
 
 /// The Raft logs of a node, stored in one directory. Dropping this value closes the logs, so keep
 /// it while they are in use.
@@ -57,7 +57,21 @@ impl Counters {
 impl LogFiles {
     /// Opens the directory, creating it if necessary. Only one process can have it open.
     pub fn open(path: &Path, settings: &LogSettings) -> Result<LogFiles, StorageError> {
-        let disk = LogDirectory::open(path)?;
+        let dir = path.to_owned();
+        Self::open_with_budget(
+            path,
+            settings,
+            DiskBudget::new(move || measure_volume(&dir)),
+        )
+    }
+
+    /// Like [`Self::open`], for logs that share their volume with the other writers of `budget`.
+    pub fn open_with_budget(
+        path: &Path,
+        settings: &LogSettings,
+        budget: DiskBudget,
+    ) -> Result<LogFiles, StorageError> {
+        let disk = LogDirectory::open(path, budget)?;
         let watermark = SyncWatermark::open(&disk)?;
         let mut recovered = recover(&disk, watermark.get(&disk)?)?;
         // Recovery has synced all frames. This write also allocates the watermark file's space

@@ -48,8 +48,10 @@ mod store;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod volume;
 mod watermark;
 mod writer;
 
 pub use engine::LogFiles;
 pub use settings::LogSettings;
+pub use volume::measure_volume;

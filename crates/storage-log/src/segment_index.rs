@@ -118,7 +118,8 @@ mod tests {
     #[test]
     fn foreign_or_corrupt_segment_index_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let disk = LogDirectory::open(dir.path()).unwrap();
+        let disk =
+            LogDirectory::open(dir.path(), warren_storage::DiskBudget::new(|| None)).unwrap();
         let header = SegmentHeader {
             segment: 3,
             previous: 2,

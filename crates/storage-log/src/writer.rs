@@ -20,7 +20,7 @@ use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use warren_storage::record::{self, Address};
-use warren_storage::{LogBounds, LogEntry, StorageError, WriteCallback};
+use warren_storage::{DiskSpace, LogBounds, LogEntry, StorageError, WriteCallback};
 
 use self::compaction::Compaction;
 use crate::disk::FileKind;
@@ -287,6 +287,7 @@ impl LogWriter {
         let bytes = beginning.max(usual);
         let segment = self.next_segment;
         self.next_segment += 1;
+        let _reservation = (self.shared.disk.budget).reserve_essential(DiskSpace::file(bytes));
         let created = self.create_segment(segment, bytes);
         if created.is_err()
             && let Err(error) = self.shared.disk.remove(FileKind::Segment, segment)

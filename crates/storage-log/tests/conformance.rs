@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use warren_storage::conformance::{Harness, copy_in_use, corrupt_record_in};
 use warren_storage::memory::{Disk, MemoryStorage};
 use warren_storage::record::Address;
-use warren_storage::{LogStore, StateStore, Storage, StorageError, StorageStats};
+use warren_storage::{DiskBudget, LogStore, StateStore, Storage, StorageError, StorageStats};
 use warren_storage_log::{LogFiles, LogSettings};
 
 struct Files {
@@ -39,6 +39,10 @@ impl Storage for WithState {
 
     fn stats(&self) -> StorageStats {
         self.log.stats()
+    }
+
+    fn budget(&self) -> &DiskBudget {
+        self.state.budget()
     }
 
     fn close(&self) -> Result<(), StorageError> {

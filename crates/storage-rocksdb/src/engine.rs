@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use warren_storage::{
-    FirstCorruption, LogStore, Space, StateStore, Storage, StorageError, StorageStats,
+    DiskBudget, DiskSpace, FirstCorruption, LogStore, Space, StateStore, Storage, StorageError,
+    StorageStats, VolumeState,
 };
-use warren_storage_log::LogFiles;
+use warren_storage_log::{LogFiles, measure_volume};
 
 use crate::RocksSettings;
 use crate::database::{Database, Family};
@@ -35,16 +36,24 @@ pub(crate) struct SharedEngine {
     pub(crate) state_writes: AtomicU64,
     pub(crate) path: PathBuf,
     pub(crate) chunk_corruption: FirstCorruption,
-    pub(crate) reserve: Reserve,
+    pub(crate) reserve: Arc<Reserve>,
+    pub(crate) budget: DiskBudget,
     pub(crate) garbage: Mutex<Garbage>,
 }
 
 impl RocksStorage {
     /// Opens the directory, creating it if necessary. Only one process can have it open.
     pub fn open(path: &Path, settings: &RocksSettings) -> Result<RocksStorage, StorageError> {
-        let reserve = Reserve::open(path, settings.reserve_bytes);
+        let reserve = Arc::new(Reserve::open(path, settings.reserve_bytes));
+        let (dir, measured) = (path.to_owned(), reserve.clone());
+        let budget = DiskBudget::new(move || {
+            Some(VolumeState {
+                released_reserve: DiskSpace::bytes(measured.released_bytes()),
+                ..measure_volume(&dir)?
+            })
+        });
         let database = Database::open(path, settings)?;
-        let log = LogFiles::open(&path.join(LOG_DIR), &settings.log)?;
+        let log = LogFiles::open_with_budget(&path.join(LOG_DIR), &settings.log, budget.clone())?;
         reserve.adjust(free_bytes(path).unwrap_or(u64::MAX));
         // An earlier process may have deleted messages without freeing their space.
         let mut garbage = Garbage::default();
@@ -58,6 +67,7 @@ impl RocksStorage {
             path: path.to_owned(),
             chunk_corruption: FirstCorruption::default(),
             reserve,
+            budget,
             garbage: Mutex::new(garbage),
         });
         let reclaimer = Reclaimer::start(shared.clone(), settings.reclaim_interval)
@@ -110,8 +120,8 @@ impl Storage for RocksStorage {
         found.or_else(|| self.shared.chunk_corruption.first())
     }
 
-    fn released_reserve_bytes(&self) -> u64 {
-        self.shared.reserve.released_bytes()
+    fn budget(&self) -> &DiskBudget {
+        &self.shared.budget
     }
 
     fn close(&self) -> Result<(), StorageError> {

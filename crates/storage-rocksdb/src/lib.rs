@@ -44,3 +44,4 @@ mod watermark;
 
 pub use engine::RocksStorage;
 pub use settings::RocksSettings;
+pub use warren_storage_log::measure_volume;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::{LogStore, StateStore, StorageError};
+use crate::{DiskBudget, LogStore, StateStore, StorageError};
 
 /// One node's storage.
 pub trait Storage: Send + Sync + 'static {
@@ -27,11 +27,8 @@ pub trait Storage: Send + Sync + 'static {
         None
     }
 
-    /// Returns the size of the [disk reserve](crate::reserve) if it has been released, and
-    /// otherwise 0. These bytes count as free on the disk, but are not available to publishers.
-    fn released_reserve_bytes(&self) -> u64 {
-        0
-    }
+    /// The disk budget, from which every writer reserves space before it writes.
+    fn budget(&self) -> &DiskBudget;
 
     /// Waits for all pending writes, syncs, and releases the directory. Later calls fail with
     /// [`StorageError::Closed`].

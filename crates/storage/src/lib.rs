@@ -8,6 +8,8 @@
 //!   they can be replayed from the log. It includes a [`ChunkStore`] of immutable files for message
 //!   bodies.
 //!
+//! All writers of a node share the engine's [`DiskBudget`].
+//!
 //! There are two engines: `warren-storage-rocksdb` for production, and [`memory`], whose
 //! [`memory::Disk`] outlives simulated processes and loses unsynced writes in a simulated crash.
 //! The test suite in `conformance` (feature `conformance`) runs on both. This crate may depend only
@@ -32,6 +34,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod budget;
 mod chunk;
 #[cfg(feature = "conformance")]
 pub mod conformance;
@@ -44,12 +47,15 @@ pub mod memory;
 pub mod record;
 mod record_sum;
 pub mod reserve;
+mod space;
 mod state;
 
+pub use budget::{BudgetLimits, BudgetStatus, DiskBudget, Purpose, Reservation};
 pub use chunk::{ChunkId, ChunkStore};
 pub use corruption::FirstCorruption;
 pub use engine::{Storage, StorageStats};
 pub use error::{StorageError, StorageLocation};
 pub use log::{LogBounds, LogEntry, LogStore, WriteCallback};
 pub use record_sum::RecordSum;
+pub use space::{DiskSpace, VolumeState, is_out_of_space};
 pub use state::{Scan, Space, StateStore, Write};

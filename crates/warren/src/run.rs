@@ -9,7 +9,7 @@ use crate::listen::local;
 use crate::listen::tls::ClientTls;
 use crate::open_files;
 use crate::peer_tls::PeerTls;
-use crate::setup::{free_disk, node_config, reserve_bytes};
+use crate::setup::{node_config, reserve_bytes};
 use crate::telemetry::certificate_expiry::log_certificate_expiry;
 use crate::telemetry::logging;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use warren_node::{
     Node, NodeError, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes, StreamListener,
 };
 use warren_storage::{Space, Storage as _, StorageError};
-use warren_storage_rocksdb::{RocksSettings, RocksStorage};
+use warren_storage_rocksdb::{RocksSettings, RocksStorage, measure_volume};
 use warren_transport::TokioNetwork;
 
 /// The free disk space that a restart after a storage failure needs. It is enough to open the
@@ -244,8 +244,7 @@ impl RecoveryHost for ConfigFile {
             0 => RESTART_FREE_BYTES,
             reserve => RESTART_FREE_BYTES.min(reserve / 2),
         };
-        let free = free_disk(self.node.data_dir.clone()).free_bytes();
-        free.is_none_or(|free| free >= needed)
+        measure_volume(&self.node.data_dir).is_none_or(|volume| volume.free.bytes >= needed)
     }
 }
 

@@ -11,8 +11,7 @@ use std::time::Duration;
 use warren_auth::AuthSettings;
 use warren_model::ring::NodeProfile;
 use warren_node::{
-    Config, FreeDiskProbe, Limits, PasswordHashing, ProcessFiles, RingConfig, Settings,
-    ShardLogLimits,
+    Config, Limits, PasswordHashing, ProcessFiles, RingConfig, Settings, ShardLogLimits,
 };
 use warren_transport::{PeerAddress, RoundTripMax, Tls};
 
@@ -108,7 +107,6 @@ pub(crate) fn node_config(
         shards: file.cluster.shards,
         tls,
         seed: None,
-        free_disk: Some(free_disk(file.node.data_dir.clone())),
         log: crate::telemetry::logging::control(),
         settings: Settings {
             wall_clock_ms: Settings::default().wall_clock_ms,
@@ -180,13 +178,4 @@ pub(crate) fn reserve_bytes(file: &ConfigFile) -> u64 {
 fn disk_bytes(dir: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(dir).ok()?;
     Some(disk.f_blocks * disk.f_frsize)
-}
-
-/// Returns a probe for the space available to the server's user on the file system that contains
-/// `dir`.
-pub(crate) fn free_disk(dir: PathBuf) -> FreeDiskProbe {
-    FreeDiskProbe::new(move || {
-        let stats = rustix::fs::statvfs(&dir).ok()?;
-        Some(stats.f_bavail * stats.f_frsize)
-    })
 }

@@ -358,6 +358,7 @@ impl FaultDriver {
         let full = self.active_fault(node, FaultKind::FullDisk);
         let reserve = full.map_or(0, Fault::reserve_bytes);
         disk.set_reserve(reserve);
+        disk.hide_capacity(reserve == 0);
         disk.set_capacity(full.map(|fault| disk.used_bytes() + reserve + fault.parameter % 20_000));
     }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use tokio::sync::Notify;
 use warren_storage::{
-    FirstCorruption, LogBounds, LogEntry, LogStore, StateStore, Storage, StorageError,
+    DiskBudget, FirstCorruption, LogBounds, LogEntry, LogStore, StateStore, Storage, StorageError,
     StorageStats, WriteCallback,
 };
 
@@ -92,8 +92,8 @@ impl Storage for TrackedStorage {
         (self.reported_corruption.first()).or_else(|| self.inner.corruption())
     }
 
-    fn released_reserve_bytes(&self) -> u64 {
-        self.inner.released_reserve_bytes()
+    fn budget(&self) -> &DiskBudget {
+        self.inner.budget()
     }
 
     fn close(&self) -> Result<(), StorageError> {

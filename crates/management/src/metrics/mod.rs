@@ -288,12 +288,7 @@ fn write_resources(out: &mut Exposition, node: &Arc<Node>, process: &NodeInfo) {
         help,
         process.uptime_ms / 1000,
     );
-    if let Some(free) = node
-        .config()
-        .free_disk
-        .as_ref()
-        .and_then(|disk| disk.free_bytes())
-    {
+    if let Some(free) = node.alarms().free_disk_bytes() {
         let name = "rabbitmq_disk_space_available_bytes";
         out.gauge(name, "Disk space available in bytes", free);
     }

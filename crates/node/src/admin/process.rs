@@ -4,7 +4,7 @@ use crate::admin::Admin;
 use crate::admin::certificates::Certificate;
 use crate::admin::integrity::IntegrityReport;
 use crate::cluster::clock::ClockStatus;
-use crate::config::{FreeDiskProbe, ProcessFiles};
+use crate::config::ProcessFiles;
 use crate::health::HealthReport;
 use crate::placement::lag::ReplicaLag;
 use crate::placement::moves::ReplicaMove;
@@ -222,13 +222,7 @@ impl Admin {
             threads: threads().unwrap_or(0),
             threads_total: resource_limit("Max processes").or_else(host_thread_limit),
             run_queue: self.cluster.local.run_queue_depth() as u64,
-            disk_free: self
-                .cluster
-                .local
-                .config
-                .free_disk
-                .as_ref()
-                .and_then(FreeDiskProbe::free_bytes),
+            disk_free: self.alarms.free_disk_bytes(),
             disk_free_limit: self.alarms.watermarks.disk_free_limit(),
             links: self.link_traffic(),
             files: self.cluster.local.config.files.clone(),

@@ -107,7 +107,7 @@ impl Alarms {
         messenger: Arc<Messenger>,
         storage: Arc<dyn Storage>,
     ) -> Self {
-        Self {
+        let alarms = Self {
             watermarks: Watermarks::new(cluster.settings()),
             raised: AlarmState::default(),
             is_withdrawn: AtomicBool::new(false),
@@ -115,7 +115,9 @@ impl Alarms {
             cluster,
             messenger,
             storage,
-        }
+        };
+        alarms.update_budget_limits();
+        alarms
     }
 
     /// Returns whether publishers are blocked by an alarm on any node.

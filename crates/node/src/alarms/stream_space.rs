@@ -32,16 +32,13 @@ impl Alarms {
         (self.watermarks.disk_free_limit()).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX)
     }
 
-    /// Updates this node's state from its free bytes above the disk watermark. Returns the bytes
-    /// that can be written until the next threshold is reached.
-    pub(super) fn check_stream_space(&self, headroom: Option<u64>) -> Option<u64> {
-        let margin = self.stream_margin();
-        let for_streams = headroom.and_then(|bytes| bytes.checked_sub(margin));
-        let is_short = for_streams.is_none() && self.cluster.level() >= FeatureLevel::STREAMS;
+    /// Updates this node's state, given whether its budget has no room for streams.
+    pub(super) fn check_stream_space(&self, is_full: bool) {
+        let is_short = is_full && self.cluster.level() >= FeatureLevel::STREAMS;
         if self.set_stream_space(self.cluster.id(), is_short) {
             if is_short {
                 tracing::warn!(
-                    margin_bytes = margin,
+                    margin_bytes = self.stream_margin(),
                     "refusing publishes to streams: free disk space is close to limits.disk_free_bytes_min; free up disk space, or shorten the streams' retention"
                 );
             } else {
@@ -49,7 +46,6 @@ impl Alarms {
             }
             self.broadcast_stream_space();
         }
-        for_streams.or(headroom)
     }
 
     pub(super) fn broadcast_stream_space(&self) {

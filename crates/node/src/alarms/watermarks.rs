@@ -6,7 +6,7 @@
 //! Cost: accounting for a change in memory is one atomic addition and a few loads.
 
 use crate::alarms::Alarms;
-use crate::alarms::disk::{PendingWrites, check_disk};
+use crate::alarms::disk::check_disk;
 use crate::auth::audit::{self, Actor};
 use crate::cluster::rpc::{AdminRequest, WatermarkAmount, WatermarkUpdate};
 use crate::config::Settings;
@@ -31,7 +31,8 @@ pub(crate) struct Watermarks {
     is_low_on_memory: AtomicBool,
     memory_limit: AtomicU64,
     disk_free_limit: AtomicU64,
-    pub(super) pending_writes: PendingWrites,
+    /// Held during a check of the disk, so that an older result cannot replace a newer one.
+    pub(super) disk_check: parking_lot::Mutex<()>,
 }
 
 impl Watermarks {
@@ -43,7 +44,7 @@ impl Watermarks {
             is_low_on_memory: AtomicBool::new(false),
             memory_limit: settings.memory_limit_bytes.into(),
             disk_free_limit: settings.disk_free_limit_bytes.into(),
-            pending_writes: PendingWrites::default(),
+            disk_check: parking_lot::Mutex::default(),
         }
     }
 
@@ -146,6 +147,7 @@ pub(crate) fn set(alarms: &Alarms, new: WatermarkUpdate) {
     }
     if let Some(limit) = new.disk_free.map(bytes) {
         watermarks.disk_free_limit.store(limit, SeqCst);
+        alarms.update_budget_limits();
     }
     let (memory, disk_free) = (watermarks.memory_limit(), watermarks.disk_free_limit());
     tracing::info!(memory, disk_free, "alarm watermarks changed by an operator");

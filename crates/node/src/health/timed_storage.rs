@@ -8,8 +8,8 @@ use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 use warren_storage::{
-    ChunkId, ChunkStore, LogBounds, LogEntry, LogStore, Scan, Space, StateStore, Storage,
-    StorageError, StorageStats, Write, WriteCallback,
+    ChunkId, ChunkStore, DiskBudget, LogBounds, LogEntry, LogStore, Scan, Space, StateStore,
+    Storage, StorageError, StorageStats, Write, WriteCallback,
 };
 
 /// A storage engine whose operations are timed.
@@ -64,8 +64,8 @@ impl Storage for TimedStorage {
         self.inner.corruption()
     }
 
-    fn released_reserve_bytes(&self) -> u64 {
-        self.inner.released_reserve_bytes()
+    fn budget(&self) -> &DiskBudget {
+        self.inner.budget()
     }
 
     fn close(&self) -> Result<(), StorageError> {

@@ -203,8 +203,8 @@ impl Worker {
         let Some(replica) = self.replicas.get_mut(&shard) else {
             return;
         };
-        let job = replica.next_job(handles.cluster.settings().logs, level, |space| {
-            disk::claim(&handles.alarms, space.bytes, space.growth)
+        let job = replica.next_job(handles.cluster.settings().logs, level, |request| {
+            (handles.storage.budget()).try_reserve(request.space, request.purpose)
         });
         let leads = self.leaders.contains_key(&QueueGroup::Shard(shard));
         let slowest = |replica: &ShardReplica| {
@@ -213,11 +213,11 @@ impl Worker {
         if let Some(through) = replica.take_release(handles.cluster.settings().logs, slowest) {
             handles.shards.release(shard, through);
         }
-        if let Some((job, claim)) = job {
+        if let Some((job, reservation)) = job {
             let (generation, store) = (generation_of(&handles, shard, replica), replica.store.id());
             self.run_in_order(shard, move || {
                 let result = job.run(&generation, &log_reader(&handles, shard));
-                drop(claim);
+                drop(reservation);
                 handles
                     .workers
                     .send_to_shard(shard, ShardMessage::JobCompleted(store, Box::new(result)));

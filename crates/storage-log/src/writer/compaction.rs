@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use warren_storage::StorageError;
 use warren_storage::record::{self, Address};
+use warren_storage::{DiskSpace, Purpose, Reservation, StorageError};
 
 use super::{FREE_SPACE_DIVISOR, ITEM_BYTES, LogWriter};
 use crate::disk::FileKind;
@@ -57,7 +57,10 @@ impl LogWriter {
         if std::mem::replace(&mut pass.previous_active, active) == active {
             self.remove_spares();
         }
-        if active_data.is_some_and(|live| self.should_seal_early(live)) {
+        let budget = self.shared.disk.budget.clone();
+        if active_data.is_some_and(|live| self.should_seal_early(live))
+            && let Some(_reservation) = budget.try_reserve(DiskSpace::file(0), Purpose::Reclaim)
+        {
             self.write_and_commit(0, true, |_| ())?;
         }
         Ok(())
@@ -95,9 +98,8 @@ impl LogWriter {
         });
         let sizes = entries.iter().map(|(.., stored)| ITEM_BYTES + stored.len());
         let bytes: usize = sizes.sum();
-        // Compaction must never be the write that fills the disk.
-        let free = self.shared.disk.free_bytes().unwrap_or(u64::MAX);
-        if entries.is_empty() || !(self.fits(bytes) || free / 4 > bytes as u64) {
+        let reservation = entries.first().and_then(|_| self.reserve_for_copy(bytes));
+        if reservation.is_none() {
             self.compaction.remaining.remove(&segment);
             return Ok(());
         }
@@ -114,6 +116,18 @@ impl LogWriter {
         Counters::add(&self.shared.counters.entries_moved, entries.len());
         self.reclaim();
         Ok(())
+    }
+
+    /// Reserves the space that copying `bytes` bytes takes. The active segment is preallocated, so a
+    /// copy that fits into it takes none.
+    fn reserve_for_copy(&self, bytes: usize) -> Option<Reservation> {
+        let disk = &self.shared.disk;
+        let mut reservation = disk.budget.empty_reservation(Purpose::Reclaim);
+        // A new segment is larger than its first frame, and must never fill the disk.
+        let is_small = || disk.free_bytes().is_none_or(|free| free / 4 > bytes as u64);
+        let has_room =
+            self.fits(bytes) || (reservation.try_grow(DiskSpace::file(bytes as u64)) && is_small());
+        has_room.then_some(reservation)
     }
 
     /// Returns the group, index and verified record of the segment's first live entries.

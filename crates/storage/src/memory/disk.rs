@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::logs::{Change, Logs};
 use super::spaces::{Batch, Spaces};
 use super::{Completion, MemoryStorage};
-use crate::{ChunkId, StorageError, StorageStats, WriteCallback, reserve};
+use crate::{ChunkId, DiskSpace, StorageError, StorageStats, VolumeState, WriteCallback, reserve};
 
 /// The interval at which a hung sync checks whether it may complete.
 const HANG_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -58,6 +58,8 @@ pub(super) struct DiskState {
     /// Whether reads that miss the cache fail.
     pub(super) fails_reads: bool,
     pub(super) capacity_bytes: Option<u64>,
+    /// Whether the disk budget cannot see the capacity.
+    pub(super) hides_capacity: bool,
     /// The size of the disk reserve, which is part of the capacity.
     pub(super) reserve_bytes: u64,
     pub(super) is_reserve_released: bool,
@@ -226,6 +228,19 @@ impl DiskState {
     pub(super) fn free_bytes(&self) -> u64 {
         let capacity = self.capacity_bytes.unwrap_or(u64::MAX);
         capacity.saturating_sub(self.allocated_bytes())
+    }
+
+    /// Measures the disk for its budget. Returns `None` if it appears unlimited.
+    pub(super) fn measure(&mut self) -> Option<VolumeState> {
+        if self.capacity_bytes.is_none() || self.hides_capacity {
+            return None;
+        }
+        self.adjust_reserve(0);
+        let released = self.reserve_bytes * u64::from(self.is_reserve_released);
+        Some(VolumeState {
+            released_reserve: DiskSpace::bytes(released),
+            ..VolumeState::with_free_bytes(self.free_bytes())
+        })
     }
 
     /// Releases or retakes the reserve, for a disk that is about to receive `incoming` bytes.

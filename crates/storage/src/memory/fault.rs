@@ -79,16 +79,16 @@ impl Disk {
         self.inner.lock().capacity_bytes = bytes;
     }
 
+    /// Sets whether the capacity is hidden from the disk budget, like a quota that the file system
+    /// does not report. A full disk then goes unnoticed until a write fails.
+    pub fn hide_capacity(&self, is_hidden: bool) {
+        self.inner.lock().hides_capacity = is_hidden;
+    }
+
     /// Sets aside `bytes` of the capacity as the [disk reserve](crate::reserve).
     pub fn set_reserve(&self, bytes: u64) {
         let mut inner = self.inner.lock();
         (inner.reserve_bytes, inner.is_reserve_released) = (bytes, false);
-    }
-
-    /// Returns the size of the reserve, whether or not it has been released.
-    #[must_use]
-    pub fn reserve_bytes(&self) -> u64 {
-        self.inner.lock().reserve_bytes
     }
 
     /// Returns the capacity that is neither used nor held in reserve.

@@ -11,8 +11,8 @@ use super::logs::Change;
 use super::{Completion, Disk, spaces};
 use crate::record::{self, Address};
 use crate::{
-    ChunkId, ChunkStore, FirstCorruption, LogBounds, LogEntry, LogStore, Scan, Space, StateStore,
-    Storage, StorageError, StorageLocation, StorageStats, Write, WriteCallback,
+    ChunkId, ChunkStore, DiskBudget, FirstCorruption, LogBounds, LogEntry, LogStore, Scan, Space,
+    StateStore, Storage, StorageError, StorageLocation, StorageStats, Write, WriteCallback,
 };
 
 /// Only this many of the newest entries count as cached, so that simulations take both paths.
@@ -31,12 +31,15 @@ struct Process {
     disk: Disk,
     epoch: u64,
     corruption: FirstCorruption,
+    budget: DiskBudget,
 }
 
 impl MemoryStorage {
     pub(super) fn new(disk: Disk, epoch: u64) -> MemoryStorage {
+        let measured = disk.clone();
         MemoryStorage {
             process: Arc::new(Process {
+                budget: DiskBudget::new(move || measured.inner.lock().measure()),
                 disk,
                 epoch,
                 corruption: FirstCorruption::default(),
@@ -64,9 +67,8 @@ impl Storage for MemoryStorage {
         self.process.corruption.first()
     }
 
-    fn released_reserve_bytes(&self) -> u64 {
-        let inner = self.process.disk.inner.lock();
-        inner.reserve_bytes * u64::from(inner.is_reserve_released)
+    fn budget(&self) -> &DiskBudget {
+        &self.process.budget
     }
 
     fn close(&self) -> Result<(), StorageError> {

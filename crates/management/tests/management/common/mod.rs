@@ -83,7 +83,6 @@ async fn start_with(peers: &[&str], settings: Settings) -> Arc<Node> {
         seed: None,
         settings,
         log: None,
-        free_disk: None,
         max_feature_level: warren_model::FeatureLevel::NEWEST,
         first_user: Some(("guest".into(), "guest".into())),
         first_vhost: "/".into(),

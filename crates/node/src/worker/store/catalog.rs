@@ -187,6 +187,11 @@ impl Catalog {
         groups
     }
 
+    /// Returns whether half of a chunk may be dead.
+    pub(super) fn may_be_sparse(&self, order: u64) -> bool {
+        self.chunks.get(&order).is_some_and(Chunk::may_be_sparse)
+    }
+
     /// Records that a chunk was not worth rewriting when it had `live` live messages.
     pub(super) fn record_checked(&mut self, order: u64, live: u64) {
         if let Some(chunk) = self.chunks.get_mut(&order) {

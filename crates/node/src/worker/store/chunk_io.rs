@@ -12,7 +12,18 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use warren_model::ShardId;
-use warren_storage::{ChunkId, Space, StateStore, StorageError, Write};
+use warren_storage::{ChunkId, DiskSpace, Space, StateStore, StorageError, Write};
+
+impl ShardLogLimits {
+    /// Returns the disk space to reserve for writing a chunk of `bytes` bytes.
+    pub(crate) fn chunk_space(self, bytes: u64) -> DiskSpace {
+        if bytes > self.inline_chunk_bytes_max() {
+            DiskSpace::file(bytes)
+        } else {
+            DiskSpace::state(bytes)
+        }
+    }
+}
 
 impl Generation {
     /// Writes a chunk. It is durable no later than the next write to the state store.

@@ -8,7 +8,7 @@
 //! Invariants:
 //! - At most one job per shard is in flight. The entries that it reads are not purged meanwhile,
 //!   because a purge waits for a new checkpoint, which queues behind the job.
-//! - A job starts only if the disk has room for it. Messages can always stay where they are.
+//! - A job starts only with a reservation from the disk budget. Messages can always stay where they are.
 //! - Nothing is released or deleted while a snapshot is being sent.
 //!
 //! Cost: a short-lived message is never written to the store. Apart from the first move, data is
@@ -17,11 +17,11 @@
 use super::jobs::{ExtentsByEntry, JobKind, JobResult, StoreJob, extents_by_entry};
 use super::packer::ChunkPacker;
 use super::rewrite::LiveChunk;
-use crate::alarms::disk::Growth;
 use crate::config::ShardLogLimits;
 use crate::worker::ShardReplica;
-use std::collections::VecDeque;
-use warren_model::{FeatureLevel, mutant};
+use std::collections::{BTreeMap, VecDeque};
+use warren_model::{FeatureLevel, QueueId, mutant};
+use warren_storage::{DiskSpace, Purpose};
 
 /// Moving one byte to the store costs about as much as reading this many bytes from the log.
 const MOVE_COST: u64 = 16;
@@ -63,8 +63,8 @@ struct RunningJob {
 /// The disk space that a job needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SpaceRequest {
-    pub(crate) bytes: u64,
-    pub(crate) growth: Growth,
+    pub(crate) space: DiskSpace,
+    pub(crate) purpose: Purpose,
 }
 
 impl ReclaimPlan {
@@ -176,8 +176,8 @@ impl ShardReplica {
         if self.store.plan.running.is_some() || self.is_paused() {
             return None;
         }
-        let (kind, running, claim) =
-            (self.next_move(level, &mut claim)).or_else(|| self.next_rewrite(&mut claim))?;
+        let (kind, running, claim) = (self.next_move(limits, level, &mut claim))
+            .or_else(|| self.next_rewrite(limits, &mut claim))?;
         self.store.plan.running = Some(running);
         let number = self.store.next_chunk;
         self.store.next_chunk += kind.chunks();
@@ -298,25 +298,27 @@ impl ShardReplica {
 
     fn next_move<C>(
         &mut self,
+        limits: ShardLogLimits,
         level: FeatureLevel,
         claim: &mut impl FnMut(SpaceRequest) -> Option<C>,
     ) -> Option<(JobKind, RunningJob, C)> {
         loop {
             let &(through, bytes) = self.store.plan.moves.front()?;
             let uses_chunks = self.store.uses_chunks(level);
-            let growth = if uses_chunks {
-                Growth::None
+            // Without chunks, each queue gets its own copy of a message.
+            let (space, purpose) = if uses_chunks {
+                (limits.chunk_space(bytes), Purpose::Reclaim)
             } else {
-                Growth::Queues
+                (DiskSpace::state(bytes), Purpose::Growth)
             };
-            let mut space = claim(SpaceRequest { bytes, growth })?;
+            let mut space = claim(SpaceRequest { space, purpose })?;
             self.store.plan.moves.pop_front();
             let entries = extents_by_entry(&self.state, through);
             if entries.is_empty() {
                 continue;
             }
             let kind = if uses_chunks {
-                let (packer, larger_space) = self.packer_for(&entries, bytes, claim);
+                let (packer, larger_space) = self.packer_for(&entries, bytes, limits, claim);
                 space = larger_space.unwrap_or(space);
                 JobKind::MoveToChunks(entries, packer)
             } else {
@@ -335,33 +337,40 @@ impl ShardReplica {
 
     /// Returns the packer for a move that has claimed `bytes`, and a larger claim if it needs one.
     ///
-    /// A message that was routed to many streams is copied for each. If the disk has no room for
-    /// that, the streams share one chunk, so that the log can still be purged.
+    /// A chunk for each stream takes more space than the log did: a message that was routed to many
+    /// streams is copied for each, a small chunk burdens the state store, and a large one needs an
+    /// inode. If the disk has no room for that, the streams share one chunk, so that the log can
+    /// still be purged.
     fn packer_for<C>(
         &self,
         entries: &ExtentsByEntry,
         bytes: u64,
+        limits: ShardLogLimits,
         claim: &mut impl FnMut(SpaceRequest) -> Option<C>,
     ) -> (ChunkPacker, Option<C>) {
-        let extents = entries.values().flatten();
-        let of_streams = extents.filter(|(queue, _)| self.state.stream(*queue).is_some());
-        let copies: u64 = of_streams
-            .clone()
-            .map(|(_, extent)| extent.live_bytes())
-            .sum();
-        let packer = ChunkPacker::new(of_streams.map(|(queue, _)| *queue));
-        if copies <= bytes {
-            return (packer, None);
+        let mut streams: BTreeMap<QueueId, u64> = BTreeMap::new();
+        for (queue, extent) in entries.values().flatten() {
+            if self.state.stream(*queue).is_some() {
+                *streams.entry(*queue).or_default() += extent.live_bytes() + EXTENT_BYTES;
+            }
         }
-        let (bytes, growth) = (bytes + copies, Growth::Streams);
-        match claim(SpaceRequest { bytes, growth }) {
-            Some(space) => (packer, Some(space)),
+        if streams.is_empty() {
+            return (ChunkPacker::default(), None);
+        }
+        let chunks = streams.values().copied().chain([bytes]);
+        let request = SpaceRequest {
+            space: chunks.map(|bytes| limits.chunk_space(bytes)).sum(),
+            purpose: Purpose::Streams,
+        };
+        match claim(request) {
+            Some(space) => (ChunkPacker::new(streams.into_keys()), Some(space)),
             None => (ChunkPacker::default(), None),
         }
     }
 
     fn next_rewrite<C>(
         &mut self,
+        limits: ShardLogLimits,
         claim: &mut impl FnMut(SpaceRequest) -> Option<C>,
     ) -> Option<(JobKind, RunningJob, C)> {
         let catalog = self.store.catalog.read();
@@ -374,9 +383,19 @@ impl ShardReplica {
             let total: u64 = chunks.iter().map(|(_, summary)| summary.bytes).sum();
             // A single chunk is rewritten only if that halves it.
             let bytes = if chunks.len() == 1 { total / 2 } else { total };
+            // Merging a stream's chunks frees nothing, and their old copies remain until the next
+            // checkpoint or compaction. With thousands of streams, that could raise the alarm.
+            let is_optional = chunks.iter().all(|(order, summary)| {
+                matches!(&summary.sections[..], [only] if self.state.stream(only.queue).is_some())
+                    && !catalog.may_be_sparse(*order)
+            });
             let request = SpaceRequest {
-                bytes,
-                growth: Growth::None,
+                space: limits.chunk_space(bytes),
+                purpose: if is_optional {
+                    Purpose::Streams
+                } else {
+                    Purpose::Reclaim
+                },
             };
             if let Some(claim) = chunks.first().and_then(|_| claim(request)) {
                 let live = chunks

@@ -10,7 +10,6 @@ use super::chunk_io::list_chunks;
 use super::jobs::{StoreJob, records_of, value_of};
 use super::snapshot::{self, SnapshotReader};
 use super::{Generation, JobResult, LogReader, log_group, state_keys};
-use crate::alarms::disk::Growth;
 use crate::config::ShardLogLimits;
 use crate::worker::ShardReplica;
 use bytes::Bytes;
@@ -22,7 +21,7 @@ use warren_queue::entry::{EntryBuilder, MessageSpan};
 use warren_queue::index::ExtentLocation;
 use warren_queue::stored;
 use warren_storage::memory::{Disk, MemoryStorage};
-use warren_storage::{LogEntry, Space, Storage};
+use warren_storage::{LogEntry, Purpose, Space, Storage};
 
 const SHARD: ShardId = ShardId(3);
 const LIMITS: ShardLogLimits = ShardLogLimits {
@@ -188,7 +187,7 @@ impl Harness {
 
     fn execute_plan(&mut self) {
         let job = (self.replica).next_job(LIMITS, self.level, |space| {
-            let may_grow = self.has_room_for_streams || space.growth != Growth::Streams;
+            let may_grow = self.has_room_for_streams || space.purpose != Purpose::Streams;
             (self.has_room && may_grow).then_some(())
         });
         self.tasks.extend(job.map(|(job, ())| Task::Job(job)));
@@ -246,7 +245,7 @@ impl Harness {
 
     /// Runs ticks and their work until the replica asks for no more.
     fn settle(&mut self) {
-        (self.sending, self.has_room) = (None, true);
+        (self.sending, self.has_room, self.has_room_for_streams) = (None, true, true);
         for _ in 0..10 {
             self.finish_work();
             if !self.tick() {
